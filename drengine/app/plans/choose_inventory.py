@@ -39,48 +39,53 @@ class ChosenInventory:
     has_kept_values: bool = False
 
     def read(self) -> Inventory:
-        """Return the whole document. It is read again, because a home can have hundreds."""
+        """Return the whole document. It isn't kept, because there can be hundreds of them."""
         data = read_file(Path(self.path), "the inventory", max_bytes=MAX_INPUT_BYTES)
         return parse_inventory(data, self.path)
 
 
 def as_inventory(doc: Inventory, path: str) -> ChosenInventory:
-    """Return an inventory.
+    """Return the parts of an inventory document that a recovery uses.
 
     Raises:
         InputFileError: required members are missing.
     """
-    objects = [
+    malformed = [
         name for name in ("hsm", "security_domain") if not isinstance(doc.get(name) or {}, dict)
     ]
-    if missing := [*objects, *missing_members(doc)]:
+    if missing := [*malformed, *missing_members(doc)]:
         raise InputFileError(f"{path}: it lacks {', '.join(missing)}")
+    container_url = recorded_container(doc)
     return ChosenInventory(
         path,
         taken_ms=instant_ms(doc.get("taken_at")) or 0,
         hsm=doc.get("hsm") or {},
         domain=doc.get("security_domain") or {},
-        containers=[url] if (url := recorded_container(doc)) else [],
+        containers=[container_url] if container_url else [],
         folders=recorded_folders(doc),
         has_kept_values=bool(doc.get(KEPT)),
     )
 
 
 def choose_inventory(
-    found: Sequence[ChosenInventory], backup_ms: int | None, began_ms: int | None
+    inventories: Sequence[ChosenInventory], backup_ms: int | None, began_ms: int | None
 ) -> ChosenInventory | None:
     """Return the inventory nearest to the backup, if possible one from before the loss.
 
     Parameters:
-        backup_ms: None if the backup is not known; then the newest inventory is chosen.
+        backup_ms: when the backup began. If None, the newest inventory is chosen.
+        began_ms: when the loss began; None if unknown.
     """
-    earlier = [one for one in found if began_ms is None or one.taken_ms <= began_ms]
-    distance = (
-        (lambda one: -one.taken_ms)
-        if backup_ms is None
-        else (lambda one: abs(one.taken_ms - backup_ms))
-    )
-    return min(earlier or found, key=distance, default=None)
+
+    def distance(inventory: ChosenInventory) -> int:
+        if backup_ms is None:
+            return -inventory.taken_ms
+        return abs(inventory.taken_ms - backup_ms)
+
+    before_loss = [
+        inventory for inventory in inventories if began_ms is None or inventory.taken_ms <= began_ms
+    ]
+    return min(before_loss or inventories, key=distance, default=None)
 
 
 def read_back_to(
@@ -89,16 +94,19 @@ def read_back_to(
     times_ms: Sequence[int | None],
     skip: Callable[[str], None],
 ) -> Iterator[ChosenInventory]:
-    """Yield an HSM's inventories up to the first from before all these times: no older one fits."""
+    """Yield an HSM's inventories, the newest first, up to the first from before all the times.
+
+    No older inventory fits better. For an unreadable file, `skip` is called with the reason.
+    """
     for path in newest_first:
         name = str(path.absolute())
         try:
             data = read_file(path, "the inventory", max_bytes=MAX_INPUT_BYTES)
-            found = as_inventory(parse_inventory(data, name), name)
+            inventory = as_inventory(parse_inventory(data, name), name)
         except DrError as error:
             skip(error.message)
             continue
-        if str(found.hsm.get("name")).lower() == hsm.lower():
-            yield found
-            if all(at_ms is None or found.taken_ms <= at_ms for at_ms in times_ms):
+        if str(inventory.hsm.get("name")).lower() == hsm.lower():
+            yield inventory
+            if all(at_ms is None or inventory.taken_ms <= at_ms for at_ms in times_ms):
                 return

@@ -15,7 +15,8 @@ from drengine.model.ids import RunId
 def inventory_before_loss(kit: Kit, store: JournalStore, recovery: RunId) -> str:
     """Return the path of the kit's newest signed inventory from before a recovery's loss.
 
-    It is empty if there is none, or if the follow-up inherits an inventory from a recovery.
+    This is for the follow-up of a recovery that had no inventory, as when the kit was down. The
+    path is empty if there is none, or if the follow-up inherits an inventory from a recovery.
     """
     if inventories_of_recovery(store, recovery):
         return ""

@@ -35,12 +35,12 @@ from drengine.model.runbook import Runbook
 from drengine.model.times import instant_ms
 from drengine.shell import command
 
-_PROOFS: Final = ("proof.keys", "proof.databases")
+_PROOF_ACTIONS: Final = ("proof.keys", "proof.databases")
 _LONGEST_UNPROTECTED_MS: Final = 90 * 24 * 3_600_000
 """After this time, people have probably restored by hand what they still wanted."""
 
 _MAX_INVENTORY_BYTES: Final = 256 * 1024 * 1024
-_COPIED: Final = ("target_hsm", "resource_group", "storage_identity", "storage_sas")
+_COPIED_INPUTS: Final = ("target_hsm", "resource_group", "storage_identity", "storage_sas")
 
 
 def with_inputs_of_recovery(
@@ -51,7 +51,7 @@ def with_inputs_of_recovery(
 ) -> Mapping[str, Json]:
     """Return the inputs, completed from the run in the input `recovery`.
 
-    Given ones win, except that an inventory only adds to that of the recovery.
+    The given inputs take precedence, except that a given inventory only adds to the recovery's.
 
     Raises:
         InputError: that run is no recovery, hasn't proved its keys, or has been superseded.
@@ -59,43 +59,44 @@ def with_inputs_of_recovery(
     name = runbook.name_of("recovery")
     if not follows_recovery(runbook):
         return inputs
-    text = str(inputs.get(name) or LATEST).strip()
-    run = _newest_recovery(store) if text == LATEST else root_of(find_run(store, text))
-    if earlier := _inputs_of(store, run).get("recovery"):  # a follow-up names its recovery
-        run = RunId(str(earlier))
+    reference = str(inputs.get(name) or LATEST).strip()
+    run = _newest_recovery(store) if reference == LATEST else root_of(find_run(store, reference))
+    if followed := _inputs_of(store, run).get("recovery"):  # a follow-up names its recovery
+        run = RunId(str(followed))
     _check_recovery(store, run)
-    values = _values(store, run) | _of_earlier_recoveries(store, run)
-    if given := inputs.get(runbook.name_of("inventory")):
-        inputs = {**inputs, runbook.name_of("inventory"): _merged(store, run, values, given)}
-    found = {runbook.name_of(known): value for known, value in values.items() if value}
-    found.pop("", None)
-    return {**found, **inputs, name: run}
+    values = _inherited_inputs(store, run) | _inputs_from_earlier_recoveries(store, run)
+    inventory_name = runbook.name_of("inventory")
+    if user_inventory := inputs.get(inventory_name):
+        inputs = {**inputs, inventory_name: _merge_inventories(store, run, values, user_inventory)}
+    inherited = {runbook.name_of(standard): value for standard, value in values.items() if value}
+    inherited.pop("", None)  # the runbook doesn't declare these
+    return {**inherited, **inputs, name: run}
 
 
 def inventories_of_recovery(store: JournalStore, run: RunId) -> list[str]:
     """Return the stored inventories from which the follow-up of a recovery gets its own."""
     runs = (run, *_unprotected_before(store, run))
-    files = filter(None, (_inputs_of(store, each).get("inventory") for each in runs))
+    files = filter(None, (_inputs_of(store, recovery).get("inventory") for recovery in runs))
     digests = (file["sha256"] for file in files)
     return [str(store.object_path(sha256)) for sha256 in digests if store.has_object(sha256)]
 
 
-def _recoveries(store: JournalStore) -> list[KnownRun]:
+def _proved_recoveries(store: JournalStore) -> list[KnownRun]:
     """Return the recoveries that have proved their keys, the newest first.
 
     Drills and cancelled runs count, too: they may have switched consumers to their HSM.
     """
     proved = []
-    for known in reversed(list_runs(store)):
+    for candidate in reversed(list_runs(store)):
         with suppress(DrError):  # a damaged journal of another run must not block this one
-            if known.is_recovery and _has_proved_keys(store, known.run):
-                proved.append(known)
+            if candidate.is_recovery and _has_proved_keys(store, candidate.run):
+                proved.append(candidate)
     return proved
 
 
 def _newest_recovery(store: JournalStore) -> RunId:
-    for known in _recoveries(store):
-        return known.run
+    for recovery in _proved_recoveries(store):
+        return recovery.run
     raise InputError(
         f"no recovery in {store.location} has proved its keys; nothing was sent",
         hint="Plan in the home of the recovery. This lists its runs: drengine status --all",
@@ -103,43 +104,48 @@ def _newest_recovery(store: JournalStore) -> RunId:
 
 
 def loss_of(store: JournalStore, run: RunId) -> tuple[str, int]:
-    """Return the HSM that a recovery replaced or brought back, and when it was lost."""
+    """Return the HSM that a recovery replaced or restored, and when it was lost."""
     incident_ms = instant_ms(_inputs_of(store, run).get("incident_at"))
     return hsms_in(_inputs_of(store, run))[0], incident_ms or fold(store.read(run)).created_ms
 
 
 def _was_protected(store: JournalStore, recovery: RunId) -> bool:
-    found = (protection_in(one, store.get_object) for one in follow_ups(store, recovery))
-    return any(one is not None and one.is_protected for one in found)
+    """Return whether a follow-up run has protected the HSM of a recovery again."""
+    protections = (
+        protection_in(follow_up, store.get_object) for follow_up in follow_ups(store, recovery)
+    )
+    return any(protection is not None and protection.is_protected for protection in protections)
 
 
 def _unprotected_before(store: JournalStore, run: RunId) -> Iterator[RunId]:
     """Yield the recoveries that led to a run's lost HSM, as long as none was followed up."""
-    own, *older = dropwhile(lambda known: known.run != run, _recoveries(store))
-    lost = own.source
-    for other in older:
-        if other.target != lost:
+    own, *older = dropwhile(lambda recovery: recovery.run != run, _proved_recoveries(store))
+    lost_hsm = own.source
+    for earlier in older:
+        if earlier.target != lost_hsm:
             continue
-        is_too_old = own.created_ms - other.created_ms > _LONGEST_UNPROTECTED_MS
-        if is_too_old or _was_protected(store, other.run):
+        is_too_old = own.created_ms - earlier.created_ms > _LONGEST_UNPROTECTED_MS
+        if is_too_old or _was_protected(store, earlier.run):
             return
-        lost = other.source
-        yield other.run
+        lost_hsm = earlier.source
+        yield earlier.run
 
 
-def _of_earlier_recoveries(store: JournalStore, run: RunId) -> dict[str, Json]:
-    """Return an inventory that also has what earlier losses took away, and their recoveries."""
+def _inputs_from_earlier_recoveries(store: JournalStore, run: RunId) -> dict[str, Json]:
+    """Return the earlier unprotected recoveries, and an inventory that includes their losses."""
     earlier = list(_unprotected_before(store, run))
-    given = (_inputs_of(store, one).get("inventory") for one in (run, *earlier))
-    files = [one for one in given if one and store.has_object(one["sha256"])]
+    inventory_inputs = (
+        _inputs_of(store, recovery).get("inventory") for recovery in (run, *earlier)
+    )
+    files = [file for file in inventory_inputs if file and store.has_object(file["sha256"])]
     if not earlier or not files:
         return {"earlier_recoveries": [*earlier]}
-    merged = reduce(with_earlier, (read_inventory(store, one) for one in files))
+    merged = reduce(with_earlier, (read_inventory(store, file) for file in files))
     path = store.object_path(store.put_object(inventory_bytes(merged)))
     return {"inventory": str(path), "earlier_recoveries": [*earlier]}
 
 
-def _inventory_in(file: Json) -> Inventory:
+def _read_inventory_input(file: Json) -> Inventory:
     path = str(file.get("path") if isinstance(file, Mapping) else file)
     data = read_file(
         Path(path).expanduser(), "inventory", max_bytes=_MAX_INVENTORY_BYTES, allow_pipe=True
@@ -147,35 +153,43 @@ def _inventory_in(file: Json) -> Inventory:
     return parse_inventory(data, path)
 
 
-def _merged(store: JournalStore, run: RunId, values: Mapping[str, Json], file: Json) -> str:
-    """Return the path of the recovery's inventory with what a given one adds.
+def _merge_inventories(
+    store: JournalStore, run: RunId, values: Mapping[str, Json], file: Json
+) -> str:
+    """Store the recovery's inventory with what the user's inventory adds, and return its path.
 
     Raises:
-        InputError: it is of another HSM, or it is the only one and was taken after the loss.
+        InputError: the user's is of another HSM, or it is the only one and is from after the loss.
         InputFileError: it can't be read.
     """
-    given, runs = _inventory_in(file), [run, *map(RunId, as_names(values["earlier_recoveries"]))]
+    inventory = _read_inventory_input(file)
+    runs = [run, *map(RunId, as_names(values["earlier_recoveries"]))]
     _, lost_ms = loss_of(store, run)
-    is_before = (instant_ms(given.get("taken_at")) or lost_ms) < lost_ms
+    is_before = (instant_ms(inventory.get("taken_at")) or lost_ms) < lost_ms
     hint = "Give an inventory from before the loss, or leave the input out."
     try:
-        name = given["hsm"]["name"].lower()
-        if not any(name in hsms_in(_inputs_of(store, one)) for one in runs):
+        name = inventory["hsm"]["name"].lower()
+        if not any(name in hsms_in(_inputs_of(store, recovery)) for recovery in runs):
             text = f"the inventory is of {name}, which run {run} did not recover; nothing was sent"
             raise InputError(text, hint=hint)
-        if own := values.get("inventory"):
-            given = with_given(_inventory_in(own), given, is_before_loss=is_before)
+        if inherited := values.get("inventory"):
+            inventory = with_given(
+                _read_inventory_input(inherited), inventory, is_before_loss=is_before
+            )
         elif not is_before:
             text = "the inventory was taken after the loss, so it can't show what is missing"
             raise InputError(f"{text}; nothing was sent", hint=hint)
     except (AttributeError, KeyError, TypeError):
         raise InputFileError("the given inventory is incomplete or damaged", hint=hint) from None
-    return str(store.object_path(store.put_object(inventory_bytes(given))))
+    return str(store.object_path(store.put_object(inventory_bytes(inventory))))
 
 
 def follows_recovery(runbook: Runbook) -> bool:
-    """Whether its input `recovery` names a run: an earlier release's runbook may use that name."""
-    sources = (one.source for one in runbook.discovery)
+    """Return whether a runbook follows a recovery.
+
+    An input `recovery` isn't enough: a runbook of an earlier release may use that name otherwise.
+    """
+    sources = (discovery.source for discovery in runbook.discovery)
     return bool(runbook.name_of("recovery")) and "recovery.inspect" in sources
 
 
@@ -186,15 +200,18 @@ def _inputs_of(store: JournalStore, run: RunId) -> JsonObject:
 def _has_proved_keys(store: JournalStore, run: RunId) -> bool:
     for state in read_run(store, run).states.values():
         runbook = None if "actions" in state.first_record else runbook_of(store, state)
-        proofs = [step.id for step in runbook.steps if step.action in _PROOFS] if runbook else []
-        for step in proofs or steps_that(state.first_record, _PROOFS):
+        proofs = (
+            [step.id for step in runbook.steps if step.action in _PROOF_ACTIONS] if runbook else []
+        )
+        for step in proofs or steps_that(state.first_record, _PROOF_ACTIONS):
             if state.steps[step].status is StepStatus.SUCCEEDED:
                 return True
     return False
 
 
 def _check_recovery(store: JournalStore, run: RunId) -> None:
-    if not any(known.run == run and known.is_recovery for known in list_runs(store)):
+    """Raise `InputError` unless a run is a recovery that proved its keys and isn't superseded."""
+    if not any(candidate.run == run and candidate.is_recovery for candidate in list_runs(store)):
         raise InputError(
             f"run {run} is not a recovery after which an HSM serves; nothing was sent",
             hint="Name a rebuild, undelete, takeover or failback: drengine status --all",
@@ -204,7 +221,7 @@ def _check_recovery(store: JournalStore, run: RunId) -> None:
             f"run {run} has not proved its keys yet; nothing was sent",
             hint=command("Continue it first: drengine status {}", run),
         )
-    # Following an older recovery would move the users of the keys back to its HSM.
+    # Following an older recovery would switch the consumers back to its HSM.
     for later in _later_recoveries(store, run):
         raise InputError(
             f"run {later} has recovered the same keys since run {run}; nothing was sent",
@@ -218,43 +235,51 @@ def refuse_if_superseded(store: JournalStore, plan: Plan) -> None:
     Raises:
         PlanStale: a later recovery has replaced it. The run can still be cancelled or rolled back.
     """
-    run, recovery = plan.run_id, RunId(str(plan.root.inputs.get("recovery")))
+    run = plan.run_id
+    recovery = RunId(str(plan.root.inputs.get("recovery")))
     if not store.exists(recovery):
         return
-    cancel = ""
+    cancel_command = ""
     if store.exists(run):
         state = fold(store.read(run))
-        is_ending = any(one.kind in ("cancel", "rollback") for one in store.peek_signals(run))
+        is_ending = any(signal.kind in ("cancel", "rollback") for signal in store.peek_signals(run))
         if state.status.is_over or state.rolling_back or is_ending:
             return
-        cancel = command("drengine cancel {} --reason superseded; ", run)
+        cancel_command = command("drengine cancel {} --reason superseded; ", run)
     for later in _later_recoveries(store, recovery):
         raise PlanStale(
             f"this plan follows run {recovery}, and run {later} has recovered the same keys since;"
             " nothing was sent",
-            hint=f"Follow that one instead: {cancel}{protect_command(later, plan.run_class)}",
+            hint=f"Follow that one instead: {cancel_command}"
+            + protect_command(later, plan.run_class),
         )
 
 
 def _later_recoveries(store: JournalStore, run: RunId) -> Iterator[RunId]:
     """Yield the recoveries since a run that have moved away from its HSM."""
     _, hsm = hsms_in(_inputs_of(store, run))
-    for later in takewhile(lambda known: known.run != run, _recoveries(store)):
+    for later in takewhile(lambda recovery: recovery.run != run, _proved_recoveries(store)):
         if later.replaces == hsm:
             yield later.run
 
 
-def _values(store: JournalStore, run: RunId) -> dict[str, Json]:
-    given = _inputs_of(store, run)
-    values = {name: given.get(name) for name in _COPIED}
-    values["source_hsm"] = given.get("source_hsm") or given["target_hsm"]
-    values["container_url"] = given.get("target_container_url") or given.get("container_url")
+def _inherited_inputs(store: JournalStore, run: RunId) -> dict[str, Json]:
+    """Return the inputs that a follow-up run takes from a recovery, by their standard names."""
+    inputs = _inputs_of(store, run)
+    values = {name: inputs.get(name) for name in _COPIED_INPUTS}
+    values["source_hsm"] = inputs.get("source_hsm") or inputs["target_hsm"]
+    values["container_url"] = inputs.get("target_container_url") or inputs.get("container_url")
     with suppress(DrError):  # without it, a new backup is taken
-        done = [one.run for one in follow_ups(store, run) if one.status is RunStatus.FINISHED]
-        values["last_follow_up"] = done[-1] if done else None
+        finished = [
+            follow_up.run
+            for follow_up in follow_ups(store, run)
+            if follow_up.status is RunStatus.FINISHED
+        ]
+        values["last_follow_up"] = finished[-1] if finished else None
     deleted: Any = Plan.from_json(store.get_document(run, "plan")).root.discovery.get("deleted")
     hsm_id = (deleted or {}).get("hsm_id")
-    if (inventory := given.get("inventory")) and store.has_object(inventory["sha256"]):
+    inventory = inputs.get("inventory")
+    if inventory and store.has_object(inventory["sha256"]):
         # The daily check may have replaced the file since, so the stored copy is used.
         values["inventory"] = str(store.object_path(inventory["sha256"]))
         hsm_id = hsm_id or read_inventory(store, inventory)["hsm"].get("id")

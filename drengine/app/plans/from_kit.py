@@ -60,14 +60,16 @@ def kit_for_planning(
     """Open the kit, if there is one. A joined kit is opened only if it protects `hsm`.
 
     Raises:
-        DrError: neither it nor a local copy can be used; the hint says how to plan without it.
+        DrError: neither the kit nor a local copy is usable; the hint says how to plan without it.
     """
     with ExitStack() as stack:
         kit = None
         try:
-            named = _find_for_hsm(home, options, sign_in, reporter, hsm) if options else None
-            if named:
-                kit = stack.enter_context(open_kit(home, named, sign_in, Use.READ, reporter))
+            kit_options = (
+                _find_kit_for_hsm(home, options, sign_in, reporter, hsm) if options else None
+            )
+            if kit_options:
+                kit = stack.enter_context(open_kit(home, kit_options, sign_in, Use.READ, reporter))
         except DrError as error:
             error.hint = (
                 f"{error.hint}\nTo plan without the kit, add --no-kit. A rebuild then needs a"
@@ -77,16 +79,17 @@ def kit_for_planning(
         yield kit
 
 
-def _find_for_hsm(
+def _find_kit_for_hsm(
     home: Home, options: KitOptions, sign_in: SignIn, reporter: Reporter, hsm: str
 ) -> KitOptions | None:
-    if named := find_kit(home, options, reporter, hsm):
-        return named
+    """Return how to open the kit that protects an HSM; None if there is none."""
+    if kit_options := find_kit(home, options, reporter, hsm):
+        return kit_options
     # The HSM may be a successor that this machine's copy of a joined kit doesn't have yet.
     of_unsigned_recovery = None
     for joined in candidate_kits(home, options).values():
-        unasked = replace(joined, words="", ask_words=None)
-        with suppress(DrError), open_kit(home, unasked, sign_in, Use.READ, SILENT) as kit:
+        without_prompt = replace(joined, words="", ask_words=None)
+        with suppress(DrError), open_kit(home, without_prompt, sign_in, Use.READ, SILENT) as kit:
             if hsm.lower() in unsigned_successors(kit):  # it reads the signed ones, too
                 of_unsigned_recovery = joined
     return find_kit(home, options, reporter, hsm) or of_unsigned_recovery
@@ -96,7 +99,7 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
     """Return the request with what the kit knows; unchanged if it is about another HSM.
 
     Parameters:
-        request: the name of a shipped runbook stands for the owners' own, unless `use_shipped`.
+        use_shipped: don't replace a shipped runbook with the owners' own version of it.
 
     Raises:
         DrError: the runbook or an input is invalid.
@@ -105,39 +108,49 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
     runbook, _ = load_runbook(source)
     defaults = runbook.defaults
     if isinstance(source, str) and not use_shipped and kit.config.runbooks and source in shipped():
-        hsm = _hsm_of(kit, runbook, request)
+        hsm = _hsm_of_request(kit, runbook, request)
         if not hsm or is_of_estate(kit, hsm):
             used = Runbooks(kit).choose(source, kit.reporter)
-            source, runbook, defaults = used.source, used.runbook, used.defaults
-    if not (hsm := _hsm_of(kit, runbook, request)):
+            source = used.source
+            runbook = used.runbook
+            defaults = used.defaults
+    hsm = _hsm_of_request(kit, runbook, request)
+    if not hsm:
         return replace(request, runbook=source)
     if kit_for_hsm(kit, hsm) is None:
         return request
-    if runbook.name_of("incident_at") and not follows_recovery(runbook):
+    is_follow_up = follows_recovery(runbook)
+    if runbook.name_of("incident_at") and not is_follow_up:
         for warning in unsigned_recovery_warnings(kit, hsm):
             kit.reporter.warning(f"⚠ {warning}")
-    given = with_own_names(runbook, request.inputs)
-    if follows_recovery(runbook):
-        found = _follow_up_inputs(kit, runbook, request)
-        found |= _follow_up_storage(kit, runbook, request, hsm)
+
+    # The user's inputs take precedence over the kit's values, and these over the owners' defaults.
+    user_inputs = with_own_names(runbook, request.inputs)
+    if is_follow_up:
+        kit_values = _follow_up_inputs(kit, runbook, request)
+        kit_values |= _follow_up_storage(kit, runbook, request, hsm)
     else:
-        found = kit_inputs(kit, runbook, hsm, given)
-    for warning in replaced_defaults(defaults, found):
+        kit_values = kit_inputs(kit, runbook, hsm, user_inputs)
+    for warning in replaced_defaults(defaults, kit_values):
         kit.reporter.warning(f"⚠ {warning}")
-    found = {k: v for k, v in defaults.items() if k not in runbook.defaults} | found
-    inputs = found | given
-    if runbook.name_of("container_url") not in given:
+    extra_defaults = {
+        name: value for name, value in defaults.items() if name not in runbook.defaults
+    }
+    inputs = extra_defaults | kit_values | user_inputs
+    if runbook.name_of("container_url") not in user_inputs:
         refuse_sas_for_edited_container(kit, runbook, inputs)
-    inherited = _inherited_inventories(kit, runbook, request) if follows_recovery(runbook) else []
+    inherited = _inherited_inventories(kit, runbook, request) if is_follow_up else []
     signed = from_kit(kit, runbook, inputs, inherited=inherited)
     return replace(request, runbook=source, inputs=inputs, kit=signed)
 
 
 def refuse_sas_for_edited_container(kit: Kit, runbook: Runbook, inputs: JsonObject) -> None:
-    """Keep an unsigned edit from choosing where the SAS of an input or a runbook's default goes.
+    """Refuse to send a stored SAS to a container that only an unsigned edit names.
+
+    Call this only if the user hasn't named the container.
 
     Raises:
-        InputError: the plan would send it there. The caller knows that nobody typed the container.
+        InputError: the plan would send the SAS of an input or of a runbook's default there.
     """
     values = {**runbook.defaults, **inputs}
     edited = kit.effective_edits.get("container_url")
@@ -167,13 +180,13 @@ def is_of_estate(kit: Kit, hsm: str) -> bool:
     return name == serving_hsm(kit).lower() or name in unsigned_successors(kit)
 
 
-def replaced_defaults(defaults: JsonObject, found: JsonObject) -> Iterator[str]:
+def replaced_defaults(defaults: JsonObject, found_inputs: JsonObject) -> Iterator[str]:
     """Yield a warning for each default that differs from the value that was found."""
     for name, value in defaults.items():
-        if str(found.get(name, value)).lower() != str(value).lower():
+        if str(found_inputs.get(name, value)).lower() != str(value).lower():
             yield (
-                f"The input {name} is {found[name]}, not your runbook's default {value}. To use"
-                f" that, add --input {name}={value}"
+                f"The input {name} is {found_inputs[name]}, not your runbook's default {value}."
+                f" To use that, add --input {name}={value}"
             )
 
 
@@ -189,7 +202,7 @@ def from_kit(
 
     Parameters:
         inherited: the paths of the inventories that a follow-up takes from its recoveries.
-        consulted: those of other inventories from which inputs were taken.
+        consulted: the paths of other inventories from which inputs were taken.
     """
     values = {**runbook.defaults, **inputs}
     file: Any = values.get(runbook.name_of("inventory"))
@@ -200,31 +213,35 @@ def from_kit(
     if not follows_recovery(runbook):
         hsm = unquoted(str(values.get(_hsm_input(runbook)) or ""))
         marks += recovery_marks(kit, hsm, str(values.get(runbook.name_of("container_url")) or ""))
-    known = (*parties_among(kit.content.known), kit.config.hsm)
-    signed = SignedEstate(kit.id, kit.version.number, known, kit.config.consumers, kit.address)
+    known_parties = (*parties_among(kit.content.known), kit.config.hsm)
+    signed = SignedEstate(
+        kit.id, kit.version.number, known_parties, kit.config.consumers, kit.address
+    )
     return FromKit(signed, objectives_for(kit, runbook), tuple(dict.fromkeys(marks)))
 
 
 def objectives_for(kit: Kit, runbook: Runbook) -> Objectives:
     """Return a runbook's objectives, with the kit's where they apply."""
-    wanted = {name: parse_duration(text) for name, text in kit.config.objectives.items()}
-    rto_ms, rpo_ms = runbook.objectives.rto_ms, runbook.objectives.rpo_ms
+    kit_objectives = {name: parse_duration(text) for name, text in kit.config.objectives.items()}
+    rto_ms = runbook.objectives.rto_ms
+    rpo_ms = runbook.objectives.rpo_ms
     # Planned work, such as a failback, keeps its own time limit.
     if runbook.name_of("incident_at"):
-        rto_ms = wanted.get("rto", rto_ms)
-    has_backup = any(one.source in _RECOVERY_POINTS for one in runbook.discovery)
+        rto_ms = kit_objectives.get("rto", rto_ms)
+    has_backup = any(discovery.source in _RECOVERY_POINTS for discovery in runbook.discovery)
     if rpo_ms is not None or (has_backup and runbook.name_of("incident_at")):
-        rpo_ms = wanted.get("rpo", rpo_ms)
+        rpo_ms = kit_objectives.get("rpo", rpo_ms)
     return Objectives(rto_ms, rpo_ms)
 
 
 def _follow_up_inputs(kit: Kit, runbook: Runbook, request: PlanRequest) -> dict[str, Json]:
     """Return the kit's inventory for a follow-up that would otherwise have none."""
-    name, given = runbook.name_of("inventory"), with_own_names(runbook, request.inputs)
-    if not name or given.get(name):
+    name = runbook.name_of("inventory")
+    user_inputs = with_own_names(runbook, request.inputs)
+    if not name or user_inputs.get(name):
         return {}
     with kit.home.open() as store:
-        path = inventory_before_loss(kit, store, _recovery_in(store, runbook, request))
+        path = inventory_before_loss(kit, store, _followed_recovery(store, runbook, request))
     return {name: path} if path else {}
 
 
@@ -233,77 +250,86 @@ def _follow_up_storage(
 ) -> dict[str, Json]:
     """Return the kit's backup container for a follow-up whose recovery, like a triage, had none."""
     with kit.home.open() as store:
-        taken = _with_recovery(store, runbook, request)
-    if any(taken.get(runbook.name_of(name)) for name in ("container_url", *STORAGE_INPUTS)):
+        inputs = _inputs_with_recovery(store, runbook, request)
+    if any(inputs.get(runbook.name_of(name)) for name in ("container_url", *STORAGE_INPUTS)):
         return {}
     values = {"container_url": config_for(kit, hsm).container_url, **storage_inputs(kit, hsm, "")}
-    own = {runbook.name_of(name): value for name, value in values.items() if value}
-    return {name: value for name, value in own.items() if name}
+    by_own_name = {runbook.name_of(name): value for name, value in values.items() if value}
+    return {name: value for name, value in by_own_name.items() if name}
 
 
-def _with_recovery(store: JournalStore, runbook: Runbook, request: PlanRequest) -> JsonObject:
+def _inputs_with_recovery(
+    store: JournalStore, runbook: Runbook, request: PlanRequest
+) -> JsonObject:
     """Return a request's inputs, completed from the recovery that it follows."""
-    given = with_own_names(runbook, request.inputs)
-    given.pop(runbook.name_of("inventory"), None)  # it may be a pipe
-    return with_inputs_of_recovery(store, runbook, given, request.find_run)
+    user_inputs = with_own_names(runbook, request.inputs)
+    user_inputs.pop(runbook.name_of("inventory"), None)  # it may be a pipe
+    return with_inputs_of_recovery(store, runbook, user_inputs, request.find_run)
 
 
-def _recovery_in(store: JournalStore, runbook: Runbook, request: PlanRequest) -> RunId:
+def _followed_recovery(store: JournalStore, runbook: Runbook, request: PlanRequest) -> RunId:
     """Return the recovery that a request follows."""
-    return RunId(str(_with_recovery(store, runbook, request)[runbook.name_of("recovery")]))
+    return RunId(str(_inputs_with_recovery(store, runbook, request)[runbook.name_of("recovery")]))
 
 
 def _inherited_inventories(kit: Kit, runbook: Runbook, request: PlanRequest) -> list[str]:
     """Return the paths of the inventories that a follow-up takes from its recoveries."""
     with kit.home.open() as store:
-        return inventories_of_recovery(store, _recovery_in(store, runbook, request))
+        return inventories_of_recovery(store, _followed_recovery(store, runbook, request))
 
 
 def _hsm_input(runbook: Runbook) -> str:
     """Return the input that names the existing HSM; empty if the runbook creates its own."""
     if runbook.name_of("location") and runbook.name_of("custodians"):
         return ""  # a practice creates and purges its "source"
-    is_created = runbook.name_of("location")
-    return runbook.name_of("source_hsm") or ("" if is_created else runbook.name_of("target_hsm"))
+    if runbook.name_of("source_hsm"):
+        return runbook.name_of("source_hsm")
+    if runbook.name_of("location"):
+        return ""  # the runbook creates its target
+    return runbook.name_of("target_hsm")
 
 
-def _hsm_of(kit: Kit, runbook: Runbook, request: PlanRequest) -> str:
+def _hsm_of_request(kit: Kit, runbook: Runbook, request: PlanRequest) -> str:
     """Return the name of the HSM that a request is about; empty if there is none."""
-    given = with_own_names(runbook, request.inputs)
-    if not (name := _hsm_input(runbook)):
+    user_inputs = with_own_names(runbook, request.inputs)
+    name = _hsm_input(runbook)
+    if not name:
         return ""
     if follows_recovery(runbook):
-        given.pop(runbook.name_of("inventory"), None)  # it may be a pipe
-        taken = _of_recovery(kit, runbook, replace(request, inputs=given))
-        target = str(taken.get(runbook.name_of("target_hsm")))
-        return target if is_of_estate(kit, target) else str(taken[name])
-    typed = given.get(name) or runbook.inputs[name].default
+        user_inputs.pop(runbook.name_of("inventory"), None)  # it may be a pipe
+        inputs = _complete_follow_up_inputs(kit, runbook, replace(request, inputs=user_inputs))
+        target = str(inputs.get(runbook.name_of("target_hsm")))
+        return target if is_of_estate(kit, target) else str(inputs[name])
+    typed = user_inputs.get(name) or runbook.inputs[name].default
     if typed:
         return hsm_name(unquoted(str(typed)))
     return serving_here(kit).hsm if runbook.name_of("incident_at") else serving_hsm(kit)
 
 
-def _of_recovery(kit: Kit, runbook: Runbook, request: PlanRequest) -> Mapping[str, Json]:
-    """Return the inputs of a follow-up.
+def _complete_follow_up_inputs(
+    kit: Kit, runbook: Runbook, request: PlanRequest
+) -> Mapping[str, Json]:
+    """Return the inputs of a follow-up run, completed from its recovery.
 
     Raises:
-        InputError: this home lacks the recovery, or an earlier one that isn't protected again.
+        InputError: this state directory lacks the recovery, or an earlier recovery after which the
+            estate wasn't protected again.
     """
     work = OpenWork.read(kit)
     with kit.home.open() as store:
 
-        def elsewhere(hsm: str) -> list[str]:
-            runs = (one.recovery for one in work.unprotected(hsm))
+        def unprotected_elsewhere(hsm: str) -> list[str]:
+            runs = (outcome.recovery for outcome in work.unprotected(hsm))
             return [run for run in runs if not store.exists(RunId(run))]
 
         try:
-            taken = with_inputs_of_recovery(store, runbook, request.inputs, request.find_run)
+            inputs = with_inputs_of_recovery(store, runbook, request.inputs, request.find_run)
         except InputError as error:
-            for run in elsewhere(serving_hsm(kit)):
+            for run in unprotected_elsewhere(serving_hsm(kit)):
                 error.hint += f"\nTo get a recovery from another machine: {command(IMPORT, run)}"
             raise
         # What the earlier loss took away is in no later inventory.
-        if runs := elsewhere(str(taken[_hsm_input(runbook)])):
+        if runs := unprotected_elsewhere(str(inputs[_hsm_input(runbook)])):
             raise InputError(
                 f"the estate wasn't protected again after {', '.join(runs)}, which ran on another"
                 " machine, so this plan would miss what was lost then; nothing was sent",
@@ -311,15 +337,16 @@ def _of_recovery(kit: Kit, runbook: Runbook, request: PlanRequest) -> Mapping[st
                 f"\nIf that can't be imported: {command(ACCEPT, runs[0])}"
                 "\nIf the kit is down, plan with --no-kit, and again when it is back.",
             )
-    return taken
+    return inputs
 
 
 def kit_inputs(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> dict[str, Json]:
     """Return the kit's values for the inputs that a runbook declares and that are not given."""
     config = config_for(kit, hsm, is_lost=bool(runbook.name_of("incident_at")))
 
-    def lacks(known: str) -> bool:
-        return bool(name := runbook.name_of(known)) and name not in given
+    def lacks(standard_name: str) -> bool:
+        name = runbook.name_of(standard_name)
+        return bool(name) and name not in given
 
     values: dict[str, Json] = {
         **config.check,
@@ -327,7 +354,8 @@ def kit_inputs(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> dict[
         "container_url": config.container_url,
         "rpo_ms": config.objectives.get("rpo"),
     }
-    if not any({**runbook.defaults, **given}.get(runbook.name_of(one)) for one in STORAGE_INPUTS):
+    preset = {**runbook.defaults, **given}
+    if not any(preset.get(runbook.name_of(name)) for name in STORAGE_INPUTS):
         values |= storage_inputs(kit, hsm, str(given.get(runbook.name_of("container_url")) or ""))
     if lacks("sd_file") and kit.content.domain:
         values["sd_file"] = str(domain_file(kit))
@@ -336,29 +364,36 @@ def kit_inputs(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> dict[
     if lacks("previous_inventory"):
         values["previous_inventory"] = str(previous_inventory_file(kit, hsm) or "")
     is_for_standby = lacks("standby_hsm") and config.standby.lower() not in ("", hsm.lower())
-    is_needed = lacks("inventory") or is_for_standby
-    if inventory := _inventory(kit, runbook, hsm, given) if is_needed else None:
+    inventory = None
+    if lacks("inventory") or is_for_standby:
+        inventory = _choose_kit_inventory(kit, runbook, hsm, given)
+    if inventory:
         values["inventory"] = inventory.path
     if is_for_standby:
         values["standby_hsm"] = config.standby
-        for one in (inventory.read().get("standbys") if inventory else None) or ():
-            if str(one.get("name")).lower() == config.standby.lower():
-                values["resource_group"] = group_of(str(one.get("id")))
-    found = ((name, value) for name, value in values.items() if name and value not in (None, ""))
-    return {runbook.name_of(name): value for name, value in found if lacks(name)}
+    if is_for_standby and inventory:
+        for standby in inventory.read().get("standbys") or ():
+            if str(standby.get("name")).lower() == config.standby.lower():
+                values["resource_group"] = group_of(str(standby.get("id")))
+    return {
+        runbook.name_of(name): value
+        for name, value in values.items()
+        if name and value not in (None, "") and lacks(name)
+    }
 
 
 def config_for(kit: Kit, hsm: str, *, is_lost: bool = False) -> Config:
     """Return the configuration, with the container and identity that a recovery gave an HSM.
 
     Parameters:
-        is_lost: its newest backups are needed, even if an unsigned recovery has moved them.
+        is_lost: the HSM's newest backups are needed, even if an unsigned recovery has moved them.
     """
-    now = serving(kit)
-    if is_lost or now.hsm.lower() != hsm.lower():
-        here = serving_here(kit)
-        now = here if here.hsm.lower() == hsm.lower() else now
-    moved: Mapping[str, Any] = now.storage if now.hsm.lower() == hsm.lower() else {}
+    production = serving(kit)
+    if is_lost or production.hsm.lower() != hsm.lower():
+        on_this_machine = serving_here(kit)
+        if on_this_machine.hsm.lower() == hsm.lower():
+            production = on_this_machine
+    moved: Mapping[str, Any] = production.storage if production.hsm.lower() == hsm.lower() else {}
     return replace(kit.config, **moved)
 
 
@@ -368,20 +403,23 @@ def storage_inputs(kit: Kit, hsm: str, container_url: str) -> dict[str, Json]:
     if config.storage_identity:
         return {"storage_identity": config.storage_identity}
     urls = (container_url or config.container_url, kit.config.container_url)
-    is_own = len({primary_url(url).rstrip("/").lower() for url in urls}) == 1
-    if is_own or config.storage_sas == USER_DELEGATION:
+    is_kit_container = len({primary_url(url).rstrip("/").lower() for url in urls}) == 1
+    if is_kit_container or config.storage_sas == USER_DELEGATION:
         return {"storage_sas": absolute_reference(kit, config.storage_sas)}
     return {}
 
 
-def _inventory(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> ChosenInventory | None:
+def _choose_kit_inventory(
+    kit: Kit, runbook: Runbook, hsm: str, given: JsonObject
+) -> ChosenInventory | None:
     """Return the inventory that `recover` would choose for the given incident and backup."""
-    name, now = runbook.name_of("incident_at"), utc_text(kit.home.clock().now_ms())
+    name = runbook.name_of("incident_at")
+    now = utc_text(kit.home.clock().now_ms())
     typed = typed_inputs(runbook, {name: given[name]} if given.get(name) else {}, now=now)
     began_ms = instant_ms(typed.get(name))
     if began_ms is None and runbook.name_of("restored_by"):
         return None  # the newest one may show the result of the restore that is to be undone
     backup_ms = folder_time_ms(backup_folder(str(given.get("backup") or "")))
     skip = partial(kit.skip, f"an inventory of {hsm}")
-    found = read_back_to(inventory_files(kit, hsm), hsm, (began_ms, backup_ms), skip)
-    return choose_inventory([*found], backup_ms, began_ms)
+    inventories = read_back_to(inventory_files(kit, hsm), hsm, (began_ms, backup_ms), skip)
+    return choose_inventory([*inventories], backup_ms, began_ms)

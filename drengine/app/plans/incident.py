@@ -27,40 +27,44 @@ def typed_incident(text: str, now_ms: int) -> str:
         InputError: it is not a time, or it is in the future.
     """
     try:
-        named, named_ms = typed_time(text), typed_ms(text)
+        utc_time, incident_ms = typed_time(text), typed_ms(text)
     except ValueError as error:
         typed = shorten(text, 40)
         raise InputError(f"the time of the incident '{typed}': {error}") from None
-    if named_ms > now_ms + _SKEW_MS:
+    if incident_ms > now_ms + _SKEW_MS:
         raise InputError(
-            f"the time of the incident is in the future: {_utc_and_local(named_ms)}; it is now"
+            f"the time of the incident is in the future: {_utc_and_local(incident_ms)}; it is now"
             f" {_utc_and_local(now_ms)}"
         )
-    return named
+    return utc_time
 
 
 def with_utc_date(text: str, now_ms: int) -> str:
-    """Complete a plain HH:MM to a UTC time of this night; return any other text unchanged."""
+    """Complete a plain HH:MM to a UTC time of today, or of last evening if that is recent.
+
+    Any other text is returned unchanged.
+    """
     time_of_day = _TIME_OF_DAY.fullmatch(text.strip())
     if time_of_day is None:
         return text
     clock = f"T{time_of_day[1]:0>2}:{time_of_day[2]}:00Z"
-    evening = utc_seconds(now_ms - _SAME_NIGHT_MS)
+    earliest = utc_seconds(now_ms - _SAME_NIGHT_MS)
     # Only a recent time is yesterday's. Otherwise a local time that is ahead of UTC would
     # silently select a backup that is a day too old.
     today = utc_seconds(now_ms)[:10] + clock
-    is_yesterday = typed_ms(today) > now_ms + _SKEW_MS and evening[:10] + clock >= evening
-    return evening[:10] + clock if is_yesterday else today
+    last_evening = earliest[:10] + clock
+    is_in_future = typed_ms(today) > now_ms + _SKEW_MS
+    return last_evening if is_in_future and last_evening >= earliest else today
 
 
 def check_incident(plan: Plan, now_ms: int) -> None:
     """Check that the incident time of a plan is not in the future.
 
     Raises:
-        InputError: it is. If a local time seems to be mistaken for UTC, the hint converts it.
+        InputError: it is in the future. If it seems to be a local time, the hint converts it.
     """
-    named = plan.root.inputs.get("incident_at")
-    incident_ms = instant_ms(named)
+    incident_at = plan.root.inputs.get("incident_at")
+    incident_ms = instant_ms(incident_at)
     if incident_ms is None or incident_ms <= now_ms + _SKEW_MS:
         return
     meant_ms = incident_ms - time.localtime(incident_ms / 1000).tm_gmtoff * 1000
@@ -80,7 +84,8 @@ def check_incident(plan: Plan, now_ms: int) -> None:
 def passed_ms(plan: Plan, now_ms: int) -> int:
     """Return how long ago the RTO of a plan passed; 0 if it has not."""
     objectives = plan.summary.get("objectives", {})
-    incident_ms, rto_ms = instant_ms(plan.root.inputs.get("incident_at")), objectives.get("rto_ms")
+    incident_ms = instant_ms(plan.root.inputs.get("incident_at"))
+    rto_ms = objectives.get("rto_ms")
     if incident_ms is None or rto_ms is None or plan.run_class is RunClass.TABLETOP:
         return 0
     return max(0, now_ms - incident_ms - int(rto_ms))

@@ -42,7 +42,7 @@ def read_inputs(
 
     Parameters:
         runbook: says which inputs are paths. Without one, the standard inputs are assumed.
-        warn: is told of ambiguous YAML, which is then read and not refused.
+        warn: if set, ambiguous YAML is reported to it and then read, instead of being refused.
 
     Raises:
         InputError: the file is invalid, or a path in it is ambiguous.
@@ -67,20 +67,28 @@ def refuse_ambiguous(
     warn: Reporter | None = None,
 ) -> None:
     """Refuse values that were probably meant differently; `at` is their place in the file."""
-    errors = {p[len(at)]: error for p, error in tree.ambiguous.items() if p[:-1][: len(at)] == at}
+    depth = len(at)
+    errors = {
+        place[depth]: error for place, error in tree.ambiguous.items() if place[:-1][:depth] == at
+    }
     for name, value in inputs.items():
-        known = runbook.inputs.get(runbook.name_of(name)) if runbook else KNOWN_INPUTS.get(name)
-        # `recover` has no runbook yet; `soak` is the only duration of its ways that isn't known.
-        kind = known.type if known else InputType.DURATION if name == "soak" else InputType.STRING
-        if name in errors and kind in _FREE_TEXTS:
+        spec = runbook.inputs.get(runbook.name_of(name)) if runbook else KNOWN_INPUTS.get(name)
+        if spec:
+            input_type = spec.type
+        elif name == "soak":
+            # `recover` has no runbook yet, and this is its only duration that isn't a known input.
+            input_type = InputType.DURATION
+        else:
+            input_type = InputType.STRING
+        if name in errors and input_type in _FREE_TEXTS:
             if warn is None:
                 raise errors[name]
             warn_of_ambiguities([errors[name]], warn)
         try:
-            require_unit(InputSpec(name, kind), value, strict=True)
-        except MistypedInput as wrong:
+            require_unit(InputSpec(name, input_type), value, strict=True)
+        except MistypedInput as error:
             line = tree.place((*at, name)).value[0]
-            raise InputError(f"{tree.file}:{line}: input '{name}': {wrong}") from None
+            raise InputError(f"{tree.file}:{line}: input '{name}': {error}") from None
 
 
 def with_paths(
@@ -90,27 +98,29 @@ def with_paths(
     *,
     for_workers: bool = False,
 ) -> dict[str, Json]:
-    """Return the inputs that `file` has, with each path as `locate` finds it."""
-    found = dict(inputs)
+    """Return the inputs that `file` has, with each path resolved by `locate`."""
+    resolved = dict(inputs)
     for name, value in inputs.items():
-        own = runbook.inputs.get(runbook.name_of(name)) if runbook else None
-        if (spec := own or KNOWN_INPUTS.get(name)) is None:
+        declared = runbook.inputs.get(runbook.name_of(name)) if runbook else None
+        spec = declared or KNOWN_INPUTS.get(name)
+        if spec is None:
             continue
         if spec.type in FILES and isinstance(value, Mapping) and "path" in value:
-            found[name] = {**value, "path": locate(str(value["path"]), file)}
+            resolved[name] = {**value, "path": locate(str(value["path"]), file)}
         elif not isinstance(value, str):
             continue
         elif spec.type in FILES:
-            found[name] = locate(value, file)
+            resolved[name] = locate(value, file)
         elif spec.type is InputType.SECRET and value.strip().startswith(_SECRET_FILE):
             path = value.strip().removeprefix(_SECRET_FILE)
             located = locate(path, file, may_be_absent=True)
             # A secret is not stored with the run, so a path that works on any machine is kept.
             is_here = not for_workers and Path(located) == Path(path).absolute()
-            found[name] = _SECRET_FILE + (path if is_here or path.startswith("~") else located)
-        elif ((own and own.means) or name) in _STRING_PATHS:
-            found[name] = locate(value, file, may_be_absent=True)
-    return found
+            is_portable = is_here or path.startswith("~")
+            resolved[name] = _SECRET_FILE + (path if is_portable else located)
+        elif ((declared and declared.means) or name) in _STRING_PATHS:
+            resolved[name] = locate(value, file, may_be_absent=True)
+    return resolved
 
 
 def locate(text: str, file: Path | None, *, may_be_absent: bool = False) -> str:
@@ -120,35 +130,39 @@ def locate(text: str, file: Path | None, *, may_be_absent: bool = False) -> str:
         may_be_absent: leave a path unchanged if it is in neither folder; it is read later.
 
     Raises:
-        InputError: both folders have it, with different content.
+        InputError: the file's folder and the current folder both have it, with different content.
     """
     text = os.path.expanduser(text.strip())  # noqa: PTH111 - doesn't raise for an unknown user
     if not text or file is None or not file.is_file() or Path(text).is_absolute():
         return text  # a pipe is in no folder
-    beside, here = file.absolute().parent / text, Path(text).absolute()
-    first, second = _existing(beside), _existing(here)
-    if first and second and not _is_same(first, second):
+    beside_file = file.absolute().parent / text
+    in_current = Path(text).absolute()
+    first = _path_if_exists(beside_file)
+    second = _path_if_exists(in_current)
+    if first and second and not _has_same_content(first, second):
         raise InputError(
             f"'{text}' in {file} can mean {first} or {second}, and they differ",
             hint="Write the absolute path of the one that you mean.",
         )
-    if first or second:
-        return str(beside if first else here)
-    return text if may_be_absent else str(beside)
+    if first:
+        return str(beside_file)
+    if second:
+        return str(in_current)
+    return text if may_be_absent else str(beside_file)
 
 
-def _existing(reference: Path) -> Path | None:
+def _path_if_exists(reference: Path) -> Path | None:
     path, _ = split_reference(reference)
     return path if os.path.exists(path) else None  # noqa: PTH110 - never raises
 
 
-def _is_same(one: Path, other: Path) -> bool:
+def _has_same_content(first: Path, second: Path) -> bool:
     try:
-        if one.samefile(other):
+        if first.samefile(second):
             return True
-        if one.is_dir() and other.is_dir():
-            names = {each.name for folder in (one, other) for each in folder.iterdir()}
-            return all(_is_same(one / name, other / name) for name in names)
-        return filecmp.cmp(one, other, shallow=False)
+        if first.is_dir() and second.is_dir():
+            names = {child.name for folder in (first, second) for child in folder.iterdir()}
+            return all(_has_same_content(first / name, second / name) for name in names)
+        return filecmp.cmp(first, second, shallow=False)
     except OSError:
         return False

@@ -77,7 +77,7 @@ class PlanRequest:
         find_run: resolves an input that names an earlier run. The command line passes its own
             function, which refuses an ambiguous `@latest`.
         kit: set by `with_kit`.
-        ways: the ways that `recover` compared, for the first gate.
+        ways: the recovery options that `recover` compared, for the first gate.
     """
 
     runbook: str | Document
@@ -118,15 +118,25 @@ class Planned:
     @property
     def reminders(self) -> Findings:
         """What people must do before the run, each once."""
-        found = (one for some in self.findings.values() for one in some if one.is_reminder)
-        return tuple({one.rule: one for one in found}.values())
+        by_rule = {
+            finding.rule: finding
+            for findings in self.findings.values()
+            for finding in findings
+            if finding.is_reminder
+        }
+        return tuple(by_rule.values())
 
     def _findings(self, *, holds: bool) -> dict[str, Findings]:
-        chosen = {
-            step: tuple(one for one in found if one.holds is holds and not one.is_reminder)
-            for step, found in self.findings.items()
-        }
-        return {step: found for step, found in chosen.items() if found}
+        by_step = {}
+        for step, findings in self.findings.items():
+            selected = tuple(
+                finding
+                for finding in findings
+                if finding.holds is holds and not finding.is_reminder
+            )
+            if selected:
+                by_step[step] = selected
+        return by_step
 
 
 def make_plan(
@@ -147,7 +157,9 @@ def make_plan(
         if request.kit is None:  # a kit supplies the previous inventory and the acceptances
             inputs = with_previous_inventory(home, store, runbook, inputs)
         request = replace(request, inputs=with_recorded_retention(store, runbook, inputs))
-        return run_in_loop(_plan(home, store, request, runbook, library, sign_in, reporter))
+        return run_in_loop(
+            _discover_and_check(home, store, request, runbook, library, sign_in, reporter)
+        )
 
 
 def load_runbook(source: str | Document) -> tuple[Runbook, Library]:
@@ -194,7 +206,7 @@ def _hinting_at_storage_inputs(runbook: Runbook, inputs: JsonObject) -> Iterator
         raise
 
 
-def _summary_of(request: PlanRequest, home: Home) -> RequestSummary:
+def _summarize_request(request: PlanRequest, home: Home) -> RequestSummary:
     summary = cast("RequestSummary", checked_about(request.about))  # keyed by the options of `plan`
     if request.kit:
         summary[KIT] = request.kit.signed.to_json()
@@ -206,11 +218,14 @@ def _summary_of(request: PlanRequest, home: Home) -> RequestSummary:
     return summary
 
 
-def _with_more(found: dict[str, Findings], more: list[tuple[str, Findings]]) -> dict[str, Findings]:
-    for step, findings in more:
+def _prepend_findings(
+    by_step: dict[str, Findings], additions: list[tuple[str, Findings]]
+) -> dict[str, Findings]:
+    """Return the findings by step, with each addition before the step's other findings."""
+    for step, findings in additions:
         if findings:
-            found = {**found, step: (*findings, *found.get(step, ()))}
-    return found
+            by_step = {**by_step, step: (*findings, *by_step.get(step, ()))}
+    return by_step
 
 
 def _first_change(runbook: Runbook) -> str:
@@ -222,7 +237,7 @@ def _first_change(runbook: Runbook) -> str:
     return runbook.steps[0].id
 
 
-async def _plan(
+async def _discover_and_check(
     home: Home,
     store: JournalStore,
     request: PlanRequest,
@@ -231,6 +246,7 @@ async def _plan(
     sign_in: SignIn,
     reporter: Reporter,
 ) -> Planned:
+    """Sign in, plan the runbook, and evaluate the guards and permissions of its steps."""
     clock = home.clock()
     async with (
         signed_in(
@@ -282,22 +298,32 @@ async def _plan(
             allow_lab_names=session.where.lab,
             catalogue=catalogue(),
         )
-        plan = replace(plan, summary={**plan.summary, **_summary_of(request, home)})
+        plan = replace(plan, summary={**plan.summary, **_summarize_request(request, home)})
         check_incident(plan, clock.now_ms())
         root = replace(context, run=plan.run_id, root=plan.run_id)
-        given = (REGISTRY, runbook, plan.root, root, library.by_name)
-        findings, lacking = await gather(evaluate_planned_guards(*given), check_permissions(*given))
-    first = (*replaced_warning(store, runbook, plan), *session.warnings, *lacking)
-    more = [*command_findings(plan, library.from_part).items(), (_first_change(runbook), first)]
+        check_arguments = (REGISTRY, runbook, plan.root, root, library.by_name)
+        findings, permission_findings = await gather(
+            evaluate_planned_guards(*check_arguments), check_permissions(*check_arguments)
+        )
+    of_whole_run = (
+        *replaced_warning(store, runbook, plan),
+        *session.warnings,
+        *permission_findings,
+    )
+    additions = [
+        *command_findings(plan, library.from_part).items(),
+        (_first_change(runbook), of_whole_run),
+    ]
     begins_now = _clock_begins_now(plan, runbook, request)
     if plan.summary.get("key_path"):
-        seen = [finding.to_json() for of_step in findings.values() for finding in of_step]
-        outage = outage_summary(seen, plan.root.discovery, is_assumed=begins_now)
+        findings_json = [finding.to_json() for of_step in findings.values() for finding in of_step]
+        outage = outage_summary(findings_json, plan.root.discovery, is_assumed=begins_now)
         plan = replace(plan, summary={**plan.summary, **outage})
     targets = targets_of(plan, library.from_part, REGISTRY.actions)
-    return Planned(plan, runbook, _with_more(findings, more), begins_now, targets)
+    return Planned(plan, runbook, _prepend_findings(findings, additions), begins_now, targets)
 
 
 def _clock_begins_now(plan: Plan, runbook: Runbook, request: PlanRequest) -> bool:
+    """Return whether the RTO counts from the plan's creation, because no time was given."""
     has_time = plan.root.inputs.get("incident_at") is not None
     return has_time and lacks_incident_time(runbook, request.inputs)

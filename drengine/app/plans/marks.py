@@ -43,8 +43,10 @@ def edit_marks(kit: Kit) -> Iterator[Mark]:
             text = "removed"
         elif key == "notify":
             text = "; ".join(map(name_of, value))
+        elif isinstance(value, str):
+            text = value
         else:
-            text = value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+            text = json.dumps(value, sort_keys=True)
         yield Mark(MarkKind.EDIT, key, text)
 
 
@@ -53,8 +55,8 @@ def recovery_marks(kit: Kit, hsm: str, container_url: str) -> Iterator[Mark]:
     name = hsm_name(hsm).lower() if hsm else ""
     if run := unsigned_successors(kit).get(name):
         yield Mark(MarkKind.FILE, "recovery", f"the run {run}, which leads to {name}")
-    for run, own in own_successions(kit).items():
-        if own.target != name or own.storage.get("container_url") != container_url:
+    for run, succession in own_successions(kit).items():
+        if succession.target != name or succession.storage.get("container_url") != container_url:
             continue
         if container_url != serving(kit).storage.get("container_url", kit.config.container_url):
             text = f"the run {run}, which moved the backups to {container_url}"
@@ -68,8 +70,8 @@ def inventory_marks(
 
     Parameters:
         used: the paths of the inventories that the run reads.
-        consulted: those from which the plan took only the HSM's place and identity.
-        identity: the one with which the plan accesses the backups.
+        consulted: the paths of those from which the plan took only the HSM's place and identity.
+        identity: the identity with which the plan accesses the backups.
     """
     for path in dict.fromkeys((*used, *consulted)):
         inventory, sha256 = _read_inventory(path)
@@ -84,7 +86,7 @@ def inventory_marks(
 
 
 def _read_inventory(path: str) -> tuple[Inventory, str]:
-    """Return an inventory and its digest; nothing if the file can't be read here."""
+    """Return an inventory and its digest; both are empty if the file can't be read here."""
     try:
         file = Path(path).expanduser()
         if not file.is_file():  # a pipe can be read only once, and the plan needs it
@@ -97,14 +99,17 @@ def _read_inventory(path: str) -> tuple[Inventory, str]:
 
 
 def _place_marks(kit: Kit, inventory: Inventory, identity: str) -> Iterator[Mark]:
-    hsm, content = inventory["hsm"], kit.content
+    """Yield a mark for a subscription, resource group, identity or region that isn't signed."""
+    hsm = inventory["hsm"]
+    content = kit.content
     for name, part in _PLACE.items():
         recorded = part_of_id(str(hsm.get("id") or ""), part)
         if part == "resourceGroups":
             recorded = recorded or str(hsm.get("resource_group") or "")
         if recorded and recorded.lower() != part_of_id(content.config.hsm, part).lower():
             yield Mark(MarkKind.NEW, name, recorded)
-    is_recorded = identity.lower() in (str(each).lower() for each in hsm.get("identities") or ())
+    recorded_identities = [str(recorded_id).lower() for recorded_id in hsm.get("identities") or ()]
+    is_recorded = identity.lower() in recorded_identities
     is_signed = identity.lower() in (*content.known, content.config.storage_identity.lower())
     if is_recorded and not is_signed:
         yield Mark(MarkKind.NEW, "identity", identity)
@@ -120,29 +125,33 @@ def _firewall_marks(kit: Kit, inventory: Inventory) -> Iterator[Mark]:
 
 
 def _new_settings(kit: Kit, settings: Sequence[Setting]) -> Iterator[Mark]:
-    known = set(kit.content.known)
+    signed = set(kit.content.known)
     for setting in settings:
-        if setting.known_as not in known:
+        if setting.known_as not in signed:
             yield Mark(MarkKind.NEW, setting.name, setting.value)
 
 
 def _role_marks(kit: Kit, inventory: Inventory) -> Iterator[Mark]:
-    known, assignments = set(kit.content.known), role_assignments_in(inventory)
-    if has_signed_settings(known):
-        new = [each for each in assignments if each.known_as not in known]
+    """Yield a mark for each role assignment in an inventory that no owner has signed."""
+    signed = set(kit.content.known)
+    assignments = role_assignments_in(inventory)
+    if has_signed_settings(signed):
+        unsigned = [assignment for assignment in assignments if assignment.known_as not in signed]
     else:  # such a kit knows the principals, but not their roles
-        known |= {principal.lower() for principal in kit.content.config.consumers.values()}
-        new = [each for each in assignments if each.principal.lower() not in known]
-        if len(new) < len(assignments):
-            what = "roles of known principals"
-            yield Mark(MarkKind.ROLES_NOT_COMPARED, what, _why_not_compared(kit))
-    for assignment in new[:_MAX_ROLE_MARKS]:
+        signed |= {principal.lower() for principal in kit.content.config.consumers.values()}
+        unsigned = [
+            assignment for assignment in assignments if assignment.principal.lower() not in signed
+        ]
+        if len(unsigned) < len(assignments):
+            subject = "roles of known principals"
+            yield Mark(MarkKind.ROLES_NOT_COMPARED, subject, _why_not_compared(kit))
+    for assignment in unsigned[:_MAX_ROLE_MARKS]:
         built_in = BUILT_IN.get(assignment.role.lower())
         role = built_in[0] if built_in else assignment.role
         text = f"{role} on {assignment.scope} for {assignment.principal}"
         yield Mark(MarkKind.NEW_ROLE, "role assignment", text)
-    if len(new) > _MAX_ROLE_MARKS:
-        text = f"beyond those that are named: {len(new) - _MAX_ROLE_MARKS}"
+    if len(unsigned) > _MAX_ROLE_MARKS:
+        text = f"beyond those that are named: {len(unsigned) - _MAX_ROLE_MARKS}"
         yield Mark(MarkKind.NEW_ROLE, "role assignments", text)
 
 

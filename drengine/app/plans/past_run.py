@@ -1,4 +1,4 @@
-"""Read earlier runs of this home, for a plan that depends on their results."""
+"""Read earlier runs in the state directory, for a plan that depends on their results."""
 
 from __future__ import annotations
 
@@ -31,15 +31,16 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
     """
     records = list(store.read(run))
     state = fold(records)
-    if (runbook := runbook_of(store, state)) is None:
+    runbook = runbook_of(store, state)
+    if runbook is None:
         raise InputError(
             f"the plan of run {state.run} can't be read; nothing was sent",
             hint="This version may not know its runbook. Plan without that run.",
         )
     plan = Plan.from_json(store.get_document(root_of(state.run), "plan"))
-    found = plan.part(tuple(state.first_record["path"])).discovery
+    discovery = plan.part(tuple(state.first_record["path"])).discovery
     incident_at = _find_incident_time(records, plan)
-    return PastRun(state, by_action(runbook, state), KnownValues(found), incident_at)
+    return PastRun(state, by_action(runbook, state), KnownValues(discovery), incident_at)
 
 
 def _find_incident_time(records: Sequence[Record], plan: Plan) -> str:
@@ -52,19 +53,22 @@ def _find_incident_time(records: Sequence[Record], plan: Plan) -> str:
 
 
 def past_lineage(store: JournalStore, hsm: str) -> Lineage:
-    """Return the predecessors and restore points of an HSM, from the journals of this home."""
+    """Return the predecessors and restore points of an HSM, from the journals in a store."""
     by_target: dict[str, list[RunId]] = {}
-    for run, inputs in _with_inputs(store):
+    for run, inputs in _runs_with_inputs(store):
         by_target.setdefault(str(inputs.get("target_hsm")).lower(), []).append(run)
-    found = Lineage()
-    while runs := [run for name in found.names(hsm) for run in by_target.pop(name, ())]:
+    lineage = Lineage()
+    # A run can reveal a predecessor, whose runs are read in the next round.
+    while True:
+        runs = [run for name in lineage.names(hsm) for run in by_target.pop(name, ())]
+        if not runs:
+            return lineage
         for run in runs:
             with suppress(DrError):  # a damaged journal must not block a recovery
-                found |= _lineage_of(store, run)
-    return found
+                lineage |= _lineage_of(store, run)
 
 
-def _with_inputs(store: JournalStore) -> Iterator[tuple[RunId, Mapping[str, Any]]]:
+def _runs_with_inputs(store: JournalStore) -> Iterator[tuple[RunId, Mapping[str, Any]]]:
     """Yield the runs that can restore or take over: a run for one group or consumer can't."""
     with_target = set(store.runs_beginning_with(b'"target_hsm":'))
     for row in store.runs():
@@ -79,10 +83,11 @@ def _with_inputs(store: JournalStore) -> Iterator[tuple[RunId, Mapping[str, Any]
 def _lineage_of(store: JournalStore, run: RunId) -> Lineage:
     records = list(store.read(run))
     state = fold(records)
-    if (runbook := runbook_of(store, state)) is None:
+    runbook = runbook_of(store, state)
+    if runbook is None:
         return Lineage()
     # A step that was repeated has taken several backups, and its state has only the last one.
     outputs: list[Any] = [record.body.get("outputs") or {} for record in records]
-    taken = {str(one["folder"]) for one in outputs if one.get("folder")}
+    backup_folders = {str(output["folder"]) for output in outputs if output.get("folder")}
     inputs = state.first_record["inputs"]
-    return lineage_of_run(inputs, by_action(runbook, state), taken)
+    return lineage_of_run(inputs, by_action(runbook, state), backup_folders)

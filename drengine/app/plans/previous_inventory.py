@@ -44,8 +44,12 @@ def without_accepted(home: Home, inventory: Inventory) -> Inventory:
 def with_previous_inventory(
     home: Home, store: JournalStore, runbook: Runbook, inputs: JsonObject
 ) -> JsonObject:
-    """Return the inputs with the last check's inventory, unless the kit or a person gave one."""
-    name, hsm = runbook.name_of("previous_inventory"), inputs.get(runbook.name_of("source_hsm"))
+    """Return the inputs with the last check's inventory, unless the kit or a person gave one.
+
+    A new inventory keeps from the previous one the values that can't be read.
+    """
+    name = runbook.name_of("previous_inventory")
+    hsm = inputs.get(runbook.name_of("source_hsm"))
     if not name or name in inputs or not isinstance(hsm, str):
         return inputs
     path = find_checked_inventory(store, hsm_name(hsm), is_lab=home.lab is not None)
@@ -54,6 +58,7 @@ def with_previous_inventory(
     with suppress(DrError):  # a damaged inventory is passed on as it is
         data = read_file(path, "the inventory", max_bytes=MAX_INPUT_BYTES)
         recorded = parse_inventory(data, str(path))
-        if (remaining := without_accepted(home, recorded)) != recorded:
+        remaining = without_accepted(home, recorded)
+        if remaining != recorded:
             path = store.object_path(store.put_object(inventory_bytes(remaining)))
     return {**inputs, name: str(path)}

@@ -16,14 +16,19 @@ from drengine.model.runbook import Runbook
 def with_recorded_retention(
     store: JournalStore, runbook: Runbook, inputs: JsonObject
 ) -> JsonObject:
-    """Return the inputs with the source's retention, if the runbook shows it to an approver.
+    """Return the inputs with the inventory's soft-delete retention, unless one is given.
 
-    The retention can't be changed later, and Terraform replaces an imported HSM if it differs.
+    It is added only if the runbook shows it to an approver. The retention can't be changed later,
+    and Terraform replaces an imported HSM if it differs.
     """
-    name, path = runbook.name_of("soft_delete_days"), inputs.get(runbook.name_of("inventory"))
+    name = runbook.name_of("soft_delete_days")
+    if not name or name in inputs or name in runbook.defaults:
+        return inputs
     is_shown = any(step.gate and "like-source" in step.gate.rules for step in runbook.steps)
-    if is_shown and name and name not in {*inputs, *runbook.defaults} and isinstance(path, str):
-        with suppress(InputFileError):  # the planner reports it, with the input's name
-            if days := retention_in(read_inventory(store, keep_file(store, path))):
-                return {**inputs, name: days}
+    path = inputs.get(runbook.name_of("inventory"))
+    if not is_shown or not isinstance(path, str):
+        return inputs
+    with suppress(InputFileError):  # the planner reports it, with the input's name
+        if days := retention_in(read_inventory(store, keep_file(store, path))):
+            return {**inputs, name: days}
     return inputs

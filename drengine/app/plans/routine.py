@@ -36,10 +36,7 @@ def check_class(run_class: RunClass, runbook: Runbook, load: Callable[[str], Run
     actions = [step.action for step in runbook.steps]
     if purpose_by(actions, inputs) not in SCHEDULED and actions != ["readiness.backup"]:
         why = "it is neither a daily check nor a standby refresh"
-    elif step := next(
-        (one for each in with_children(runbook, load) for one in each.steps if _does_more(one)),
-        None,
-    ):
+    elif step := _first_other_change(runbook, load):
         why = f"its step '{step.id}' changes more than a daily check or a standby refresh does"
     else:
         return
@@ -60,7 +57,16 @@ def is_scheduled_plan(plan: Plan) -> bool:
     return purpose_by([step.action for step in steps], plan.root.inputs) in SCHEDULED
 
 
-def _does_more(step: Step) -> bool:
+def _first_other_change(runbook: Runbook, load: Callable[[str], Runbook]) -> Step | None:
+    """Return the first step, in child runbooks too, that changes more than a routine run may."""
+    for included in with_children(runbook, load):
+        for step in included.steps:
+            if _exceeds_routine(step):
+                return step
+    return None
+
+
+def _exceeds_routine(step: Step) -> bool:
     if not step.action or step.action in _ROUTINE_CHANGES:
         return False
     if step.action in ("command", "command.checked", *CATALOGUE.others):

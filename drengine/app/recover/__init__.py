@@ -1,1 +1,1 @@
-"""Find out which HSM is lost, the ways to recover it, and their inputs."""
+"""Plan the recovery of a lost HSM. The main path is in `find_options`."""

@@ -8,7 +8,7 @@ from typing import Final
 
 _LONGEST_BACKUP_MS: Final = 3_600_000
 _PAUSE_MS: Final = 300_000
-_COMPARED: Final = 4
+_MAX_COMPARED: Final = 4
 """How many backups are compared by size; see `actions/discovery`."""
 
 
@@ -17,10 +17,11 @@ class Backup:
     """A backup folder.
 
     Attributes:
-        began_ms: from its name.
+        began_ms: when the backup began, from the folder's name.
         written_ms: when its last blob was written; 0 if that is not known.
-        size: in bytes; 0 if it is empty or could not be listed.
-        is_listed: False if only an inventory or a journal records it; it was finished by then.
+        size: in bytes; 0 if the folder is empty or could not be listed.
+        is_listed: False if the backup is known only from an inventory or a journal. It had
+            finished when it was recorded there.
     """
 
     folder: str
@@ -31,7 +32,7 @@ class Backup:
 
     @property
     def ended_ms(self) -> int:
-        """The latest time at which it can have finished.
+        """The latest time at which the backup can have finished.
 
         The blobs of a copy in another container are newer than the backup. In that case the
         maximum duration of a backup is assumed.
@@ -41,12 +42,13 @@ class Backup:
 
 
 @dataclass(frozen=True, slots=True)
-class Choice:
-    """The chosen backup, and the rejected ones, the newest first.
+class BackupChoice:
+    """The chosen backup, and the rejected backups, the newest first.
 
     Attributes:
-        later: not finished when the loss began.
-        truncated: less than half the size of the largest backup that was compared.
+        backup: None if no backup is usable.
+        later: backups that were not finished when the loss began.
+        truncated: backups that are empty, or less than half the size of the largest one compared.
     """
 
     backup: Backup | None
@@ -58,29 +60,30 @@ def may_be_incomplete(backup: Backup, began_ms: int | None, inventories_ms: Sequ
     """Return whether the loss may have interrupted a backup. Azure does not mark finished ones.
 
     Parameters:
+        began_ms: when the loss began; None if unknown.
         inventories_ms: when inventories were taken. Operators take one after each backup.
     """
-    if (
-        began_ms is None
-        or not backup.is_listed
-        or any(backup.ended_ms <= at <= began_ms for at in inventories_ms)
-    ):
+    if began_ms is None or not backup.is_listed:
         return False
+    if any(backup.ended_ms <= taken_ms <= began_ms for taken_ms in inventories_ms):
+        return False  # an inventory was taken between the backup and the loss
     return 0 <= began_ms - backup.ended_ms <= _PAUSE_MS
 
 
-def choose_backup(backups: Sequence[Backup], began_ms: int | None) -> Choice:
-    """Choose the newest backup that was finished before the loss began.
+def choose_backup(backups: Sequence[Backup], began_ms: int | None) -> BackupChoice:
+    """Choose the newest backup that was finished before the loss began, and isn't truncated.
 
     Parameters:
         backups: the newest first.
-        began_ms: None if unknown; then no backup is too late.
+        began_ms: when the loss began. If None, it is unknown, and no backup is too late.
     """
-    earlier = [one for one in backups if began_ms is None or one.ended_ms <= began_ms]
-    later = [one for one in backups if one not in earlier]
+    earlier = [backup for backup in backups if began_ms is None or backup.ended_ms <= began_ms]
+    later = [backup for backup in backups if backup not in earlier]
     if earlier and not earlier[0].is_listed:  # there are no sizes to compare
-        return Choice(earlier[0], later, [])
-    near = earlier[:_COMPARED]
-    largest = max((one.size for one in near), default=0)
-    at = next((at for at, one in enumerate(near) if one.size and 2 * one.size >= largest), None)
-    return Choice(None, later, near) if at is None else Choice(near[at], later, near[:at])
+        return BackupChoice(earlier[0], later, truncated=[])
+    compared = earlier[:_MAX_COMPARED]
+    largest_size = max((backup.size for backup in compared), default=0)
+    for index, backup in enumerate(compared):
+        if backup.size and 2 * backup.size >= largest_size:
+            return BackupChoice(backup, later, truncated=compared[:index])
+    return BackupChoice(None, later, truncated=compared)

@@ -23,39 +23,40 @@ _NEWEST: Final = "latest"
 
 
 def check_values(
-    given: Mapping[str, Json], now_ms: int, runbooks: Runbooks | None = None
+    inputs: Mapping[str, Json], now_ms: int, runbooks: Runbooks | None = None
 ) -> Mapping[str, Any]:
     """Check the names and types of inputs, and return their parsed values.
 
     Files are left to `Documents.add_named`.
 
     Parameters:
-        runbooks: the company's, which may have more inputs.
+        runbooks: the company's own runbooks, which may declare more inputs.
 
     Raises:
-        InputError: no way's runbook has such an input, or the value is invalid.
+        InputError: no runbook of a recovery option has such an input, or the value is invalid.
     """
     runbooks = runbooks or Runbooks()
     own = [runbooks.usable(name).runbook for name in (*runbooks.signed, *runbooks.given)]
-    ways = [runbooks.library.shipped(way) for way in (UNDELETE, TRIAGE, FAIL_OVER, REBUILD)]
-    known = {name: spec for way in (*own, *ways) for name, spec in way.inputs.items()}
-    known[ACCEPT_MISSING] = runbooks.library.shipped(PROTECT).inputs[ACCEPT_MISSING]
+    shipped = [runbooks.library.shipped(name) for name in (UNDELETE, TRIAGE, FAIL_OVER, REBUILD)]
+    specs = {name: spec for runbook in (*own, *shipped) for name, spec in runbook.inputs.items()}
+    specs[ACCEPT_MISSING] = runbooks.library.shipped(PROTECT).inputs[ACCEPT_MISSING]
+    file_inputs = {name for name, spec in specs.items() if spec.type in FILES}
     values = {
         name: value
-        for name, value in given.items()
-        if value is not None and not (name in known and known[name].type in FILES)
+        for name, value in inputs.items()
+        if value is not None and name not in file_inputs
     }
-    merged = replace(ways[-1], inputs=known)
-    return typed_inputs(merged, values, now=utc_text(now_ms), allow_lab_names=True)
+    with_all_inputs = replace(shipped[-1], inputs=specs)
+    return typed_inputs(with_all_inputs, values, now=utc_text(now_ms), allow_lab_names=True)
 
 
-def check_region(given: Mapping[str, Json], azure: AzureState) -> None:
+def check_region(inputs: Mapping[str, Json], azure: AzureState) -> None:
     """Check that HSMs can be created in the region that is named as `location`.
 
     Raises:
-        InputError: Azure does not offer them there.
+        InputError: Azure does not offer Managed HSMs in that region.
     """
-    region = region_key(str(given.get("location") or ""))
+    region = region_key(str(inputs.get("location") or ""))
     if region and azure.regions and region not in azure.regions:
         raise InputError(
             f"Managed HSMs are not offered in {region}{did_you_mean(region, azure.regions)}",
@@ -64,14 +65,14 @@ def check_region(given: Mapping[str, Json], azure: AzureState) -> None:
 
 
 def check_backup(
-    given: Mapping[str, Json], hsm: str, lineage: Lineage, relatives: Sequence[Relative] = ()
+    inputs: Mapping[str, Json], hsm: str, lineage: Lineage, relatives: Sequence[Relative] = ()
 ) -> None:
     """Check that a named backup folder belongs to the lost HSM, a predecessor or a relative.
 
     Raises:
-        InputError: its name shows that it belongs to another HSM.
+        InputError: the folder's name shows that it belongs to another HSM.
     """
-    folder = backup_folder(str(given.get("backup") or _NEWEST))
+    folder = backup_folder(str(inputs.get("backup") or _NEWEST))
     if folder == _NEWEST or relative_of(folder, relatives, lineage.names(hsm)):
         return
     if not is_restorable(hsm, folder, lineage):

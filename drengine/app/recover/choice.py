@@ -11,10 +11,10 @@ from drengine.errors import InputError
 
 
 def rank_options(outcomes: Sequence[Outcome]) -> list[Outcome]:
-    """Return the possible options: first by the consumers that they strand, then by time.
+    """Return the possible options, the best first: by the consumers they strand, then by time.
 
-    A consumer that only may refuse a new address decides between the old name and a new one. It is
-    no reason to take a slower runbook.
+    A consumer that might refuse a new address only decides between the old name and a new name.
+    It is no reason to take a slower runbook.
     """
     possible = [outcome for outcome in outcomes if not outcome.way.why_not]
 
@@ -35,20 +35,27 @@ def rank_options(outcomes: Sequence[Outcome]) -> list[Outcome]:
     return sorted(possible, key=rank)
 
 
-def named_option(proposal: Proposal, ways: Sequence[Way], runbook: str, *, keeps_name: bool) -> Way:
-    """Return the option that the user named. A runbook alone means a new name, if there is one.
+def named_option(
+    proposal: Proposal, options: Sequence[Way], runbook: str, *, keeps_name: bool
+) -> Way:
+    """Return the option with the runbook that the user named.
+
+    If the runbook is offered with both the old name and a new name, `keeps_name` decides.
 
     Raises:
-        InputError: it is not possible.
+        InputError: no option with that runbook is possible.
     """
-    possible = [way for way in ways if not way.why_not]
-    matching = [way for way in possible if way.runbook == runbook]
+    possible = [option for option in options if not option.why_not]
+    matching = [option for option in possible if option.runbook == runbook]
+    for option in matching:
+        if option.keeps_name == keeps_name:
+            return option
     if matching:
-        return next((way for way in matching if way.keeps_name == keeps_name), matching[0])
-    why = "".join(f" ({way.why_not})" for way in ways if way.runbook == runbook)
+        return matching[0]
+    reasons = "".join(f" ({option.why_not})" for option in options if option.runbook == runbook)
     raise InputError(
-        f"--way {runbook} is not open for {proposal.lost.name}{why}; nothing was changed",
-        hint=f"Open: {', '.join(dict.fromkeys(way.runbook for way in possible))}",
+        f"--way {runbook} is not open for {proposal.lost.name}{reasons}; nothing was changed",
+        hint=f"Open: {', '.join(dict.fromkeys(option.runbook for option in possible))}",
     )
 
 
@@ -64,12 +71,17 @@ def propose_option(
         is_attended: a person sees the options before anything is started.
         may_use_old_name: false if only the user may choose the old name.
     """
-    fitting = fitting_ways(
-        [outcome.way for outcome in outcomes if not outcome.way.why_not], proposal
-    )
-    usual = best_way([way for way in fitting if not way.is_alternative] or fitting)
-    allowed = [way for way in fitting if may_use_old_name or way == usual or not way.keeps_name]
+    possible = [outcome.way for outcome in outcomes if not outcome.way.why_not]
+    fitting = fitting_ways(possible, proposal)
+    usual = best_way([option for option in fitting if not option.is_alternative] or fitting)
+    allowed = [
+        option for option in fitting if may_use_old_name or option == usual or not option.keeps_name
+    ]
     ranked = [outcome for outcome in rank_options(outcomes) if outcome.way in allowed]
-    stranded = {outcome.way: len(outcome.at_risk.stranded) for outcome in ranked}
     best = ranked[0].way
-    return best if is_attended or stranded[best] < stranded[usual] else usual
+    if is_attended:
+        return best
+    stranded_counts = {outcome.way: len(outcome.at_risk.stranded) for outcome in ranked}
+    if stranded_counts[best] < stranded_counts[usual]:
+        return best
+    return usual

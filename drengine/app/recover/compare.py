@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from drengine.actions.key_use.instances import is_among
 from drengine.actions.key_use.key_users import find_users
@@ -56,10 +57,10 @@ from drengine.shell import command
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """What is known before the ways are compared.
+    """What is known about the loss before the recovery options are compared.
 
     Attributes:
-        inventory: the newest one; empty if there is none.
+        inventory: the HSM's newest inventory; empty if there is none.
         written_off: the names of the instances that are lost, too.
     """
 
@@ -75,23 +76,25 @@ class Loss:
     def consumers(self) -> list[Consumer]:
         """The resources that are encrypted under a key of the HSM, except managed instances."""
         users = self.azure.users
-        return [user for user in users.consumers if is_on_host(user.key_uri, users.host)]
+        return [
+            consumer for consumer in users.consumers if is_on_host(consumer.key_uri, users.host)
+        ]
 
     @property
     def stranded(self) -> list[Stranded]:
-        """Who is on a lost predecessor, unless the user rebuilds the HSM under that name."""
+        """The consumers on each lost predecessor, except one whose name the new HSM will have."""
         target = self.proposal.text("target_hsm").lower()
         return [stranded for stranded in self.azure.stranded if stranded.hsm != target]
 
-    def at_risk(self, way: Way) -> ConsumersAtRisk:
-        """Return the consumers that a way leaves without a key, or may leave so."""
+    def at_risk(self, option: Way) -> ConsumersAtRisk:
+        """Return the consumers that a recovery option leaves, or may leave, without a key."""
         recorded = self.inventory.get("hsm") or {}
-        regions = regions_of(way, self.proposal.lost, recorded, self.proposal.text("location"))
+        regions = regions_of(option, self.proposal.lost, recorded, self.proposal.text("location"))
         if self.proposal.lost.local_instances and not self.written_off:
             regions = replace(regions, lost="")  # the user says that only the HSM is lost
         lost = NamedHsm(self.proposal.lost.name, self.azure.where.hsm_suffix)
         applications = self.azure.users.applications
-        at_risk = consumers_at_risk(way, lost, regions, self.consumers, applications)
+        at_risk = consumers_at_risk(option, lost, regions, self.consumers, applications)
         left_earlier = [label for stranded in self.stranded for label in stranded.labels]
         stopped = [stopped.instance for stopped in self.azure.users.protected_by_hsm().stopped]
         stopped += [instance for stranded in self.stranded for instance in stranded.stopped]
@@ -109,8 +112,9 @@ class UserSearch:
     """The extent and result of the search for resources that use the HSM's keys.
 
     Attributes:
-        instances: how many of those found are SQL managed instances.
-        gaps: why there may be more.
+        found: how many resources were found.
+        instances: how many of these are SQL managed instances.
+        gaps: the unchecked scopes, in which there may be more.
     """
 
     found: int
@@ -122,10 +126,10 @@ class UserSearch:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """The ways with the keys that each one lacks, and the keys that they were compared with.
+    """The recovery options with the keys that each one lacks, and the keys that are in use.
 
     Attributes:
-        is_quick: only the subscriptions in an inventory were searched for users.
+        is_quick: only the subscriptions in an inventory were searched for consumers.
         failovers: what must still be done after a takeover, one sentence for each region.
     """
 
@@ -137,10 +141,10 @@ class Comparison:
 
     @property
     def user_search(self) -> UserSearch:
-        """How many users were found, and where they were searched for."""
+        """How many consumers were found, and where they were searched for."""
         return UserSearch(
             found=len(self.keys),
-            instances=len({one for one in self.keys if one.is_protector}),
+            instances=len({key for key in self.keys if key.is_protector}),
             subscriptions=len(self.users.subscriptions),
             whole_tenant=not self.is_quick,
             gaps=tuple(self.users.gaps),
@@ -149,7 +153,7 @@ class Comparison:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What to expect from one way.
+    """What to expect from one recovery option.
 
     Attributes:
         key_back_after_ms: the estimated time until databases have their key again.
@@ -171,65 +175,100 @@ class Outcome:
 
     @property
     def range_text(self) -> str:
-        """The range in whole minutes, rounded outward."""
+        """The range of the estimated time in whole minutes, rounded outward."""
         return f"{self.shortest_ms // MINUTE_MS} to {math.ceil(self.longest_ms / MINUTE_MS)} min"
+
+
+class _StandbyReading(NamedTuple):
+    """What was read about a standby.
+
+    Attributes:
+        coverage: the keys in use that the standby lacks, or may lack.
+        consumers: the resources that already use the standby's keys. They are searched for only if
+            a backup might be restored into it.
+        failovers: as in `Comparison`.
+    """
+
+    coverage: Coverage
+    consumers: Sequence[str] = ()
+    failovers: Sequence[str] = ()
+    is_reachable: bool = True
 
 
 def compare_ways(
     reader: AzureReader,
     loss: Loss,
-    ways: Sequence[Way],
-    named_way: str,
+    options: Sequence[Way],
+    named_runbook: str,
     cache: dict[str, RestoreOptions],
 ) -> Comparison:
-    """Find which of the keys in use each way restores.
+    """Find which of the keys in use each recovery option restores.
 
     Backups are searched only if the choice or the plan depends on them: that can take a minute.
+
+    Parameters:
+        named_runbook: the runbook that the user named with `--way`; empty if none.
+        cache: receives the result of the search for backups, by container URL.
     """
-    proposal, lost, users = loss.proposal, loss.proposal.lost, loss.azure.users
-    keys = keys_in_use(users, loss.inventory, loss.written_off)
+    proposal = loss.proposal
+    lost = proposal.lost
+    keys = keys_in_use(loss.azure.users, loss.inventory, loss.written_off)
     history = KeyHistory.of(loss.inventory)
-    possible = [one for one in ways if not one.why_not]
-    standby = lost.standby if any(one.runbook == TAKE_OVER for one in possible) else None
-    spare, used_by, failovers = Coverage(unconfirmed=tuple(keys)), list[str](), list[str]()
-    is_reachable = True
-    if standby is not None:
-        spare, used_by, failovers, is_reachable = reader.read(
-            lost.name, lambda one: _read_standby(one, loss, standby, keys, history, named_way)
+    possible = [option for option in options if not option.why_not]
+
+    standby = _StandbyReading(Coverage(unconfirmed=tuple(keys)), failovers=[])
+    standby_hsm = lost.standby
+    if standby_hsm is not None and any(option.runbook == TAKE_OVER for option in possible):
+        standby = reader.read(
+            lost.name,
+            lambda session: _read_standby(session, loss, standby_hsm, keys, history, named_runbook),
         )
-    wanted = named_way or fitting_ways(possible, proposal)[0].runbook
+
+    wanted = named_runbook or fitting_ways(possible, proposal)[0].runbook
+    needs_fallback = not standby.is_reachable and not named_runbook and wanted not in KEEPING_HSM
     backup = None
-    needs_other_way = not is_reachable and not named_way and wanted not in KEEPING_HSM
-    if needs_other_way or _needs_backup(loss, possible, wanted, spare):
-        read_options = reader.restore_options(loss.azure, proposal, loss.documents, cache)
-        backup = backup_to_restore(proposal, loss.documents, read_options)
+    if needs_fallback or _needs_backup(loss, possible, wanted, standby.coverage):
+        read_restore = reader.restore_options(loss.azure, proposal, loss.documents, cache)
+        backup = backup_to_restore(proposal, loss.documents, read_restore)
+
     compared = with_coverage(
-        *(ways, lost, spare, backup, in_backup(keys, backup, history)),
-        standby_users=used_by,
+        options,
+        lost,
+        standby.coverage,
+        backup,
+        in_backup(keys, backup, history),
+        standby_users=standby.consumers,
         wants_catch_up=wanted == CATCH_UP,
     )
     # A takeover that has begun stays first: a second new HSM would split the consumers.
-    if not is_reachable and not lost.is_taken_over:
+    if not standby.is_reachable and not lost.is_taken_over:
         compared = with_unreachable_standby(compared)
-    return Comparison(compared, users, keys, bool(loss.inventory), failovers)
+    return Comparison(compared, loss.azure.users, keys, bool(loss.inventory), standby.failovers)
 
 
 def _needs_backup(loss: Loss, possible: Sequence[Way], wanted: str, on_standby: Coverage) -> bool:
-    """Return whether the first way needs a backup, or a way that needs one may be better."""
-    if wanted in KEEPING_HSM or all(way.keeps_hsm for way in possible):
+    """Return whether the wanted runbook needs a backup, or an option with one may be better."""
+    if wanted in KEEPING_HSM or all(option.keeps_hsm for option in possible):
         return False
-    if wanted != TAKE_OVER or on_standby.missing or loss.proposal.lost.has_inherited_standby:
+    if wanted != TAKE_OVER:
         return True
-    stranded = {way: len(loss.at_risk(way).stranded) for way in possible}
-    by_takeover = max((stranded[way] for way in possible if way.uses_standby), default=0)
-    return any(count < by_takeover for count in stranded.values())
+    if on_standby.missing or loss.proposal.lost.has_inherited_standby:
+        return True  # a backup may be newer than the standby
+    # The takeover needs no backup, but another option may strand fewer consumers.
+    stranded_counts = {option: len(loss.at_risk(option).stranded) for option in possible}
+    by_takeover = [stranded_counts[option] for option in possible if option.uses_standby]
+    stranded_by_takeover = max(by_takeover, default=0)
+    return any(count < stranded_by_takeover for count in stranded_counts.values())
 
 
 def fitting_ways(possible: Sequence[Way], proposal: Proposal) -> Sequence[Way]:
-    """Return the ways without the standby if an input names the HSM to create or to reuse."""
+    """Return the options that fit the user's inputs; all of them if none fits.
+
+    If an input names the HSM to create or to reuse, the options that use the standby don't fit.
+    """
     if not proposal.names_target:
         return possible
-    return [one for one in possible if not one.uses_standby] or possible
+    return [option for option in possible if not option.uses_standby] or possible
 
 
 async def _read_standby(
@@ -238,62 +277,71 @@ async def _read_standby(
     standby: HsmResource,
     keys: Sequence[KeyInUse],
     history: KeyHistory,
-    named_way: str,
-) -> tuple[Coverage, list[str], list[str], bool]:
-    """Return a standby's missing keys, its users, the failovers that follow, and if it responds."""
-    cloud, lost, unread = session.cloud, loss.proposal.lost, list[str]()
-    versions, is_reachable = await gather(
-        read_versions(cloud, standby, {one.key for one in keys} - {""}, unread),
+    named_runbook: str,
+) -> _StandbyReading:
+    """Compare a standby with the keys in use. A read that fails adds a warning to the proposal."""
+    cloud = session.cloud
+    lost = loss.proposal.lost
+    unread: list[str] = []
+    versions, has_responded = await gather(
+        read_versions(cloud, standby, {used.key for used in keys} - {""}, unread),
         can_reach(cloud, standby),
     )
     coverage = refine_by_age(on_standby(keys, versions, loss.now_ms), history, lost.refreshed_ms)
-    used_by, failovers = [], []
-    if coverage.missing or named_way == CATCH_UP:
-        its_users = await find_users(
-            *(cloud, session.where, standby.name),
+    consumers = []
+    if coverage.missing or named_runbook == CATCH_UP:
+        standby_users = await find_users(
+            cloud,
+            session.where,
+            standby.name,
             inventory={**loss.inventory, "consumers": []} if loss.inventory else None,
             quick=True,
             skipped=loss.written_off,
         )
-        used_by = [one.user for one in keys_in_use(its_users, {})]
+        consumers = [used.user for used in keys_in_use(standby_users, {})]
+    failovers = []
     if loss.written_off:
-        instances = [one.instance for one in loss.azure.users.instances]
+        instances = [with_keys.instance for with_keys in loss.azure.users.instances]
         groups = await read_orphaned_groups(cloud, instances, loss.written_off, unread)
         region = lost.live.location if lost.live else ""
         failovers = failovers_after(groups, region, standby, loss.run_class)
     loss.proposal.note_unread(unread)
-    return coverage, used_by, failovers, is_reachable or bool(versions)
+    return _StandbyReading(coverage, consumers, failovers, has_responded or bool(versions))
 
 
 def failovers_after(
     groups: Sequence[FailoverGroup] | None, region: str, standby: HsmResource, run_class: RunClass
 ) -> list[str]:
-    """Return which failover groups have no writable primary after a takeover, with the command.
+    """Return a sentence for each lost region whose groups must fail over after a takeover.
 
     Parameters:
-        groups: those whose primary is written off; None if they could not be read.
+        groups: the failover groups whose primary is written off; None if they could not be read.
         region: the region of the lost HSM, for a group that doesn't say where its primary is.
     """
-    by_region: dict[str, list[str]] = {region: []} if groups is None else {}
+    names_by_region: dict[str, list[str]] = {}
+    if groups is None:
+        names_by_region[region] = []
     for group in groups or ():
-        by_region.setdefault(group.partner_location or region, []).append(group.name)
-    return [
-        'The run will not end as "recovered" until '
-        + (
-            f"{counted(len(names), 'failover group has', 'failover groups have')} failed over"
-            f" ({named(sorted(names))})"
-            if names
-            else "each failover group with a lost primary has failed over"
-        )
-        + ": nothing can be written there before that. After the switch: "
-        + command(
+        names_by_region.setdefault(group.partner_location or region, []).append(group.name)
+
+    sentences = []
+    for lost_region, names in sorted(names_by_region.items()):
+        if names:
+            count = counted(len(names), "failover group has", "failover groups have")
+            condition = f"{count} failed over ({named(sorted(names))})"
+        else:
+            condition = "each failover group with a lost primary has failed over"
+        plan_command = command(
             "drengine plan {} --class {} --input region={} --input source_hsm={}"
             " --input target_hsm={} --input resource_group={} --out failover.json",
-            *(FAIL_OVER, run_class, lost or "REGION"),
+            *(FAIL_OVER, run_class, lost_region or "REGION"),
             *(standby.name, standby.name, standby.resource_group),
         )
-        for lost, names in sorted(by_region.items())
-    ]
+        sentences.append(
+            f'The run will not end as "recovered" until {condition}: nothing can be written there'
+            f" before that. After the switch: {plan_command}"
+        )
+    return sentences
 
 
 def outcomes(
@@ -302,29 +350,30 @@ def outcomes(
     conditions: Conditions = USUAL,
     runbooks: Runbooks | None = None,
 ) -> list[Outcome]:
-    """Return what to expect from each way if it is started now."""
-    proposal, lost, now_ms = loss.proposal, loss.proposal.lost, loss.now_ms
-    protectors = {one for one in compared.keys if one.is_protector}
+    """Return what to expect from each recovery option if it is started now."""
+    lost = loss.proposal.lost
+    protectors = {key for key in compared.keys if key.is_protector}
     outage = loss.azure.outages.get(lost.name.lower(), Outage())
     logged_ms = instant_ms(first_loss(outage.databases))
     began_ms = window_start_ms(
-        logged_ms, proposal.began_ms, is_partly_logged=outage.is_partly_logged
+        logged_ms, loss.proposal.began_ms, is_partly_logged=outage.is_partly_logged
     )
     # Once a database is inaccessible, a cached key no longer postpones the deadline.
     has_cached_key = lost.is_unresponsive and not outage.databases
 
-    def outcome(way: Way) -> Outcome:
-        time = time_to_key(way.runbook, replace(conditions, keeps_name=way.keeps_name), runbooks)
-        heals = time.heals(began_ms, now_ms, is_unresponsive=has_cached_key)
+    def predict(option: Way) -> Outcome:
+        option_conditions = replace(conditions, keeps_name=option.keeps_name)
+        estimate = time_to_key(option.runbook, option_conditions, runbooks)
+        heals = estimate.heals(began_ms, loss.now_ms, is_unresponsive=has_cached_key)
         return Outcome(
-            way=way,
-            key_back_after_ms=time.takes_ms,
-            heals="yes" if way.only_fails_over else heals,  # its HSM has served all the time
-            protectors_missing=len(protectors.intersection(way.coverage.missing)),
-            at_risk=loss.at_risk(way),
-            failovers=compared.failovers if way.uses_standby else (),
-            shortest_ms=time.quick_ms,
-            longest_ms=time.slow_ms,
+            way=option,
+            key_back_after_ms=estimate.takes_ms,
+            heals="yes" if option.only_fails_over else heals,  # the HSM was never down
+            protectors_missing=len(protectors.intersection(option.coverage.missing)),
+            at_risk=loss.at_risk(option),
+            failovers=compared.failovers if option.uses_standby else (),
+            shortest_ms=estimate.quick_ms,
+            longest_ms=estimate.slow_ms,
         )
 
-    return [outcome(way) for way in compared.ways]
+    return [predict(option) for option in compared.ways]

@@ -18,31 +18,38 @@ from drengine.model.ids import group_of
 from drengine.model.tags import choose_tags
 
 
-def find_conditions(reader: AzureReader, loss: Loss, ways: Sequence[Way]) -> Conditions:
-    """Return the conditions of this loss. Policies are read only if a rebuild is possible."""
-    proposal = loss.proposal
-    may_rebuild = any(one.rebuilds and not one.why_not for one in ways)
-    given, live = proposal.given, proposal.lost.live
+def find_conditions(reader: AzureReader, loss: Loss, options: Sequence[Way]) -> Conditions:
+    """Return the facts that decide which steps each option has, so that estimates match the plan.
+
+    Azure policies are read only if a rebuild is possible.
+    """
+    may_rebuild = any(option.rebuilds and not option.why_not for option in options)
+    inputs = loss.proposal.given
+    live = loss.proposal.lost.live
     hsm = loss.inventory.get("hsm") or (hsm_entry(live) if live else {})
-    endpoints = len(loss.inventory.get("endpoints") or hsm.get("private_endpoints") or ())
-    is_private = is_private_hsm(hsm) and not _is(given.get("allow_all_networks"), "true")
-    is_private = is_private or _is(given.get("public_access"), "false")
+    endpoint_count = len(loss.inventory.get("endpoints") or hsm.get("private_endpoints") or ())
+    stays_private = is_private_hsm(hsm) and not _equals_boolean(
+        inputs.get("allow_all_networks"), "true"
+    )
+    is_private = stays_private or _equals_boolean(inputs.get("public_access"), "false")
     return Conditions(
         run_class=loss.run_class,
         requires_protection=may_rebuild and _requires_protection(reader, loss),
-        endpoints=endpoints,
-        needs_endpoint=endpoints > 0 and is_private and not given.get("operator_addresses"),
+        endpoints=endpoint_count,
+        needs_endpoint=endpoint_count > 0 and is_private and not inputs.get("operator_addresses"),
     )
 
 
-def _is(value: object, word: str) -> bool:
+def _equals_boolean(value: object, word: str) -> bool:
     """Compare a boolean input, which is still text if it comes from the command line."""
     return str(value).lower() == word
 
 
 def _requires_protection(reader: AzureReader, loss: Loss) -> bool:
     """Return whether a policy requires purge protection where the new HSM is likely to be."""
-    proposal, lost, hsm = loss.proposal, loss.proposal.lost, loss.inventory.get("hsm") or {}
+    proposal = loss.proposal
+    lost = proposal.lost
+    hsm = loss.inventory.get("hsm") or {}
     group = proposal.text("resource_group") or (proposal.hsm_id and group_of(proposal.hsm_id))
     # Such a policy rarely depends on the region, so any will do until the user names one.
     regions = (proposal.text("location"), lost.next_region, hsm.get("location"))
@@ -50,8 +57,8 @@ def _requires_protection(reader: AzureReader, loss: Loss) -> bool:
     if not (group and location) or lost.why_unknown:
         return False
 
-    async def read(session: SignedIn) -> list[str]:
-        new = NewHsm(
+    async def read_policies(session: SignedIn) -> list[str]:
+        new_hsm = NewHsm(
             resource_group=group,
             name=proposal.text("target_hsm") or lost.name,
             location=location,
@@ -63,6 +70,6 @@ def _requires_protection(reader: AzureReader, loss: Loss) -> bool:
             public_access=False,
             network=firewall(None, public_access=False, trusted_services=True),
         )
-        return await requiring(session.cloud, new, replace(new, purge_protection=True))
+        return await requiring(session.cloud, new_hsm, replace(new_hsm, purge_protection=True))
 
-    return bool(reader.read(lost.name, read))
+    return bool(reader.read(lost.name, read_policies))

@@ -23,25 +23,29 @@ async def read_key_states(
 ) -> list[tuple[Consumer, KeyState]]:
     """Return whether each consumer of a working HSM has its key, for the kinds that runs switch.
 
-    The inventory adds those that the search has missed, or that are back on a lost predecessor.
-    Managed instances are judged by their key version and role. Their inaccessible databases are
-    read separately, with the dates that tell a new outage from an earlier one.
+    The inventory adds the consumers that the search has missed, or that use a lost predecessor
+    again. Managed instances are judged by their key version and role. Their inaccessible databases
+    are read separately, with the dates that distinguish a new outage from an earlier one.
     """
     suffix = azure.where.hsm_suffix
     predecessors = lineage_of(inventory).names(name)[1:]
-    lost = [NamedHsm(hsm, suffix) for hsm in predecessors if not find_named(azure.live, hsm)]
-    homes = KeyHomes(NamedHsm(name, suffix), tuple(lost))
+    lost_predecessors = [
+        NamedHsm(hsm, suffix) for hsm in predecessors if not find_named(azure.live, hsm)
+    ]
+    homes = KeyHomes(NamedHsm(name, suffix), tuple(lost_predecessors))
     recorded = map(as_consumer, inventory.get("consumers") or ())
     by_id = {consumer.id.lower(): consumer for consumer in (*recorded, *azure.users.consumers)}
     consumers = [consumer for consumer in by_id.values() if consumer.type in SWITCHED]
-    no_groups = azure.users.principals | {azure.where.principal.lower()}
-    reader = KeyStateReader(cloud, homes, now_ms, no_groups, BeforeLoss.of(inventory))
+    known_not_groups = azure.users.principals | {azure.where.principal.lower()}
+    reader = KeyStateReader(cloud, homes, now_ms, known_not_groups, BeforeLoss.of(inventory))
 
-    async def read_instance(seen: InstanceWithKeys) -> tuple[Consumer, KeyState]:
-        state = await reader.read_instance(seen.instance, seen.protector.uri, lambda _: True)
-        return instance_as_consumer(seen.instance.id, seen.protector.uri), state
+    async def read_instance(with_keys: InstanceWithKeys) -> tuple[Consumer, KeyState]:
+        state = await reader.read_instance(
+            with_keys.instance, with_keys.protector.uri, lambda _: True
+        )
+        return instance_as_consumer(with_keys.instance.id, with_keys.protector.uri), state
 
-    states = await each(reader.read_consumer, consumers, at_once=_AT_ONCE)
+    consumer_states = await each(reader.read_consumer, consumers, at_once=_AT_ONCE)
     instances = azure.users.protected_by_hsm().instances
-    of_instances = await each(read_instance, instances, at_once=_AT_ONCE)
-    return [*zip(consumers, states, strict=True), *of_instances]
+    instance_states = await each(read_instance, instances, at_once=_AT_ONCE)
+    return [*zip(consumers, consumer_states, strict=True), *instance_states]

@@ -17,7 +17,7 @@ from drengine.model.key_state import ConsumerReading, KeyHomes, decide_key_state
 
 @dataclass(frozen=True, slots=True)
 class Regions:
-    """Where the HSM of an option will be.
+    """The regions that the HSM will have after a recovery option.
 
     Attributes:
         first: the region that it has during the recovery; empty if that isn't known yet.
@@ -30,7 +30,7 @@ class Regions:
     lost: str = ""
 
     def excludes(self, consumer: Consumer) -> bool:
-        """Return whether a consumer needs an HSM in a region that this one will never have."""
+        """Return whether a consumer needs its key in a region that the HSM will never have."""
         return bool(self.first) and is_left_behind(consumer, [self.first, self.later])
 
     def delays(self, consumer: Consumer) -> bool:
@@ -59,58 +59,60 @@ class ConsumersAtRisk:
 
     @property
     def stranded(self) -> list[str]:
-        """Those that are expected to stay without a key permanently."""
+        """The consumers that are expected to stay without a key permanently."""
         return [*self.certain, *self.probable]
 
     @property
     def uncertain(self) -> list[str]:
-        """Those that may stay without a key."""
+        """The consumers that may stay without a key."""
         return [*self.probable, *self.unconfirmed]
 
 
-def regions_of(way: Way, lost: LostHsm, recorded: HsmEntry, location: str) -> Regions:
-    """Return where the HSM of an option will be.
+def regions_of(option: Way, lost: LostHsm, recorded: HsmEntry, location: str) -> Regions:
+    """Return the regions that the HSM will have after a recovery option.
 
     Parameters:
         recorded: the lost HSM, as its inventory has it.
         location: the region that the user has named for a new HSM, if any.
     """
     primary = region_key(str(recorded.get("location") or ""))
-    if way.uses_standby and lost.standby:
+    if option.uses_standby and lost.standby:
         first = region_key(lost.standby.location)
     elif location:
         first = region_key(location)
+    elif lost.live:
+        first = lost.next_region
     else:
-        first = lost.next_region if lost.live else primary
+        first = primary
     extended = [region_key(str(region)) for region in recorded.get("regions") or ()]
     lost_region = region_key(lost.live.location) if lost.live else ""
     if not extended:
         return Regions(first, lost=lost_region)
-    returning = (region for region in (*extended, primary) if region not in (first, lost_region))
-    return Regions(first, next(returning, ""), lost_region)
+    remaining = (region for region in (*extended, primary) if region not in (first, lost_region))
+    return Regions(first, later=next(remaining, ""), lost=lost_region)
 
 
 def label_of(consumer: Consumer) -> str:
-    """Return a consumer as `ConsumersAtRisk` names it."""
+    """Return a consumer's name with its kind, as the lists of `ConsumersAtRisk` have it."""
     return f"{consumer.name} ({kind_of(consumer.type).title})"
 
 
 def consumers_at_risk(
-    way: Way,
+    option: Way,
     lost: NamedHsm,
     regions: Regions,
     consumers: Iterable[Consumer],
     applications: Sequence[str] = (),
 ) -> ConsumersAtRisk:
-    """Return who is left without a key by an option.
+    """Return the consumers that a recovery option leaves, or may leave, without a key.
 
     Parameters:
-        consumers: those that use the lost HSM, except managed instances, which accept any address.
-        applications: those that `drengine.yaml` names.
+        consumers: the lost HSM's consumers, except managed instances, which accept any address.
+        applications: the applications that `drengine.yaml` names.
     """
-    if way.keeps_hsm:
+    if option.keeps_hsm:
         return ConsumersAtRisk()
-    production = lost if way.keeps_name else replace(lost, name=f"successor-of-{lost.name}")
+    production = lost if option.keeps_name else replace(lost, name=f"successor-of-{lost.name}")
     homes = KeyHomes(production, (lost,))
 
     def has_key(consumer: Consumer, *, is_switched: bool) -> bool:
@@ -120,8 +122,8 @@ def consumers_at_risk(
         assumed = ConsumerReading(uri, key_problem=problem, has_role=True)
         return decide_key_state(assumed, homes).has_key
 
-    certain = [str(key) for key in way.coverage.missing]
-    lacking_version = {key.user for key in way.coverage.missing}
+    certain = [str(key) for key in option.coverage.missing]
+    lacking_version = {key.user for key in option.coverage.missing}
     probable, unconfirmed, delayed = [], [], []
     for consumer in sorted(consumers, key=lambda consumer: consumer.name):
         kind = kind_of(consumer.type)
@@ -131,16 +133,16 @@ def consumers_at_risk(
         if regions.lost and consumer.location == regions.lost:
             certain.append(label)  # no request reaches it
             continue
-        at_best = has_key(consumer, is_switched=kind.switch is not Switch.NO)
-        at_worst = has_key(consumer, is_switched=kind.switch is Switch.YES)
-        if not at_best:
+        has_key_at_best = has_key(consumer, is_switched=kind.switch is not Switch.NO)
+        has_key_at_worst = has_key(consumer, is_switched=kind.switch is Switch.YES)
+        if not has_key_at_best:
             certain.append(label)
-        elif not at_worst and kind.was_refused:
+        elif not has_key_at_worst and kind.was_refused:
             probable.append(label)
-        elif not at_worst:
+        elif not has_key_at_worst:
             unconfirmed.append(label)
-        if at_best and regions.delays(consumer):
+        if has_key_at_best and regions.delays(consumer):
             delayed.append(label)
-    if not way.keeps_name:
+    if not option.keeps_name:
         unconfirmed += applications
     return ConsumersAtRisk(certain, probable, unconfirmed, delayed)

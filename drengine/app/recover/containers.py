@@ -25,33 +25,34 @@ _AT_ONCE: Final = 64
 async def read_either_endpoint(
     cloud: Cloud, url: str, read: Callable[[str], Awaitable[T]], lost_region: str = ""
 ) -> tuple[str, T | None]:
-    """Read a container or account; at its secondary endpoint if the primary doesn't respond.
+    """Read a container or account, at its secondary endpoint if the primary doesn't respond.
 
     Returns:
-        The URL that was used, and the result; None if only an HSM can reach that URL.
+        The URL that was used, and the result. The result is None if only an HSM can reach the URL.
 
     Raises:
-        AzureError: the primary's error, if neither can be used.
+        AzureError: the primary's error, if neither endpoint can be used.
     """
 
-    async def attempt(place: str) -> tuple[str, T | None]:
+    async def read_at(endpoint_url: str) -> tuple[str, T | None]:
         try:
-            return place, await _in_time(place, read(place))
+            return endpoint_url, await _with_timeout(endpoint_url, read(endpoint_url))
         except AzureError as error:
-            if await is_shut_out(cloud, place, error, lost_region):
-                return place, None
+            if await is_shut_out(cloud, endpoint_url, error, lost_region):
+                return endpoint_url, None
             raise
 
     try:
-        return await attempt(url)
+        return await read_at(url)
     except AzureError as error:
         if error.transient and not is_secondary(url) and await _may_have_secondary(cloud, url):
             with suppress(AzureError):
-                return await attempt(secondary_url(url))
+                return await read_at(secondary_url(url))
         raise
 
 
-async def _in_time(url: str, read: Awaitable[T]) -> T:
+async def _with_timeout(url: str, read: Awaitable[T]) -> T:
+    """Return the result of a read, or raise a transient `AzureError` if it takes too long."""
     try:
         async with asyncio.timeout(_TIMEOUT_SECONDS):
             return await read
@@ -61,8 +62,9 @@ async def _in_time(url: str, read: Awaitable[T]) -> T:
 
 
 async def _may_have_secondary(cloud: Cloud, url: str) -> bool:
+    """Return whether an account may have a readable secondary endpoint; true if unknown."""
     with suppress(AzureError):
-        account = await _in_time(url, cloud.subscription.storage_account(account_of(url)))
+        account = await _with_timeout(url, cloud.subscription.storage_account(account_of(url)))
         if account is not None:
             return survival_of(account, account.location) in (Survival.READ_ONLY, Survival.UNKNOWN)
     return True
@@ -74,20 +76,31 @@ async def namesakes(cloud: Cloud, url: str) -> list[str]:
     Only the name shows that a container is meant for an HSM's backups: no other is proposed.
     """
 
-    async def exists(place: str) -> bool:
+    async def exists(container_url: str) -> bool:
         with suppress(AzureError):
-            await _in_time(place, cloud.storage.list_folders(StorageTarget(place), FOLDER_START))
+            await _with_timeout(
+                container_url,
+                cloud.storage.list_folders(StorageTarget(container_url), FOLDER_START),
+            )
             return True
         return False
 
     with suppress(AzureError):
         # The other account is often kept with the first, in whatever subscription that is.
-        if own := await _in_time(url, cloud.subscription.storage_account(account_of(url))):
-            await _in_time(url, cloud.hsms.locate([], [own.id]))
+        if own_account := await _with_timeout(
+            url, cloud.subscription.storage_account(account_of(url))
+        ):
+            await _with_timeout(url, cloud.hsms.locate([], [own_account.id]))
     try:
-        addresses = (await _in_time(url, cloud.subscription.blob_addresses())).entries
+        addresses = (await _with_timeout(url, cloud.subscription.blob_addresses())).entries
     except AzureError:
         return []
-    others = [one + urlsplit(url).path for one in addresses if account_of(one) != account_of(url)]
-    found = await each(exists, others, at_once=_AT_ONCE)
-    return [one for one, does in zip(others, found, strict=True) if does]
+    candidates = [
+        address + urlsplit(url).path
+        for address in addresses
+        if account_of(address) != account_of(url)
+    ]
+    checks = await each(exists, candidates, at_once=_AT_ONCE)
+    return [
+        container for container, does_exist in zip(candidates, checks, strict=True) if does_exist
+    ]

@@ -18,9 +18,10 @@ class KeyInUse:
     """The key version that one resource is encrypted under.
 
     Attributes:
-        key: its name in lower case; empty if Azure shows only the address of the HSM.
-        version: in lower case; empty if Azure does not show which one is used.
-        is_protector: whether it is the TDE protector of a managed instance.
+        user: the resource, with its kind.
+        key: the key's name in lower case; empty if Azure shows only the address of the HSM.
+        version: in lower case; empty if Azure does not show which version is used.
+        is_protector: whether the key is the TDE protector of a managed instance.
     """
 
     user: str
@@ -41,7 +42,7 @@ class KeyInUse:
 
 @dataclass(frozen=True, slots=True)
 class Coverage:
-    """Which of the keys in use one way does not restore.
+    """Which of the keys in use a recovery option does not restore.
 
     Attributes:
         missing: the keys that it is known to lack.
@@ -55,8 +56,8 @@ class Coverage:
 
     @property
     def rank(self) -> tuple[bool, int, int]:
-        """Lower is better. A key that is only unconfirmed is no reason to take a slower way."""
-        protectors = sum(one.is_protector for one in self.missing)
+        """The sort key, lower is better. An unconfirmed key is no reason for a slower option."""
+        protectors = sum(key.is_protector for key in self.missing)
         return not self.has_source, protectors, len(self.missing)
 
 
@@ -82,42 +83,52 @@ class KeyHistory:
             created.setdefault(used.key, {})[used.version] = None
         for key in inventory.get("keys") or ():
             seconds = key.get("created")
-            at_ms = 1000 * seconds if isinstance(seconds, int) else None
-            created.setdefault(key["name"].lower(), {})[key["version"].lower()] = at_ms
+            created_ms = 1000 * seconds if isinstance(seconds, int) else None
+            created.setdefault(key["name"].lower(), {})[key["version"].lower()] = created_ms
         return KeyHistory(instant_ms(inventory.get("taken_at")) or 0, created)
 
     def had(self, used: KeyInUse, began_ms: int, ended_ms: int) -> bool | None:
         """Return whether a backup written in that period has a key version; None if unknown."""
         versions = self.created_ms.get(used.key, {})
-        times = [at for version, at in versions.items() if used.version in ("", version)]
-        if not times:  # it was created after the inventory
+        times_ms = [
+            created_ms for version, created_ms in versions.items() if used.version in ("", version)
+        ]
+        if not times_ms:  # the version was created after the inventory
             return False if self.taken_ms >= began_ms else None
-        known = [at for at in times if at is not None]
-        if len(known) < len(times):
+        known_times_ms = [created_ms for created_ms in times_ms if created_ms is not None]
+        if len(known_times_ms) < len(times_ms):
             return None
-        if max(known) <= began_ms:
+        if max(known_times_ms) <= began_ms:
             return True
-        return False if min(known) > ended_ms else None
+        if min(known_times_ms) > ended_ms:
+            return False
+        return None
 
 
 def on_standby(
     keys: Iterable[KeyInUse], versions: Mapping[str, Sequence[KeyVersion]], now_ms: int
 ) -> Coverage:
-    """Compare with the key versions that were read from a standby.
+    """Return which keys in use are missing from the key versions that were read from a standby.
 
     Parameters:
         versions: by key name in lower case; a key that could not be read is not in it.
     """
 
-    def has(used: KeyInUse) -> bool | None:
+    def has_key(used: KeyInUse) -> bool | None:
         if used.key not in versions:
             return None
-        found = [one for one in versions[used.key] if used.version in ("", one.version.lower())]
-        if not found:
+        matching = [
+            version
+            for version in versions[used.key]
+            if used.version in ("", version.version.lower())
+        ]
+        if not matching:
             return False
-        return True if any(not why_unusable(one, now_ms) for one in found) else None
+        if all(why_unusable(version, now_ms) for version in matching):
+            return None  # present, but unusable: that counts as unconfirmed
+        return True
 
-    return _coverage(keys, has)
+    return _classify_keys(keys, has_key)
 
 
 def refine_by_age(coverage: Coverage, history: KeyHistory, refreshed_ms: int | None) -> Coverage:
@@ -126,15 +137,15 @@ def refine_by_age(coverage: Coverage, history: KeyHistory, refreshed_ms: int | N
         return coverage
     backup = Backup("", refreshed_ms, 0, 0)
     newer = in_backup(coverage.unconfirmed, backup, history).missing
-    unconfirmed = tuple(one for one in coverage.unconfirmed if one not in newer)
+    unconfirmed = tuple(key for key in coverage.unconfirmed if key not in newer)
     return Coverage((*coverage.missing, *newer), unconfirmed)
 
 
 def in_backup(keys: Iterable[KeyInUse], backup: Backup | None, history: KeyHistory) -> Coverage:
-    """Compare with a backup. Its content is encrypted, so only the age of a version decides."""
+    """Return which keys in use a backup lacks. It is encrypted, so only their age can decide."""
     if backup is None:
         return Coverage(unconfirmed=tuple(keys), has_source=False)
-    return _coverage(keys, lambda used: history.had(used, backup.began_ms, backup.ended_ms))
+    return _classify_keys(keys, lambda used: history.had(used, backup.began_ms, backup.ended_ms))
 
 
 def refine_by_standby(
@@ -145,20 +156,26 @@ def refine_by_standby(
     The standby was restored from a backup. Later backups have all its keys, and earlier backups
     have no key that it lacks.
     """
-    missing = [one for one in backup.unconfirmed if one in standby.missing]
-    missing = missing if backup_ms <= refreshed_ms else []
-    uncertain = {*standby.missing, *standby.unconfirmed}
-    unconfirmed = (
-        one
-        for one in backup.unconfirmed
-        if one not in missing and (one in uncertain or backup_ms < refreshed_ms)
-    )
+    missing = []
+    if backup_ms <= refreshed_ms:
+        missing = [key for key in backup.unconfirmed if key in standby.missing]
+    unconfirmed = [key for key in backup.unconfirmed if key not in missing]
+    if backup_ms >= refreshed_ms:
+        not_on_standby = {*standby.missing, *standby.unconfirmed}
+        unconfirmed = [key for key in unconfirmed if key in not_on_standby]
     return Coverage((*backup.missing, *missing), tuple(unconfirmed))
 
 
-def _coverage(keys: Iterable[KeyInUse], has: Callable[[KeyInUse], bool | None]) -> Coverage:
-    found = [(used, has(used) if used.key else None) for used in keys]
-    return Coverage(
-        missing=tuple(used for used, is_there in found if is_there is False),
-        unconfirmed=tuple(used for used, is_there in found if is_there is None),
-    )
+def _classify_keys(
+    keys: Iterable[KeyInUse], has_key: Callable[[KeyInUse], bool | None]
+) -> Coverage:
+    """Sort keys into missing and unconfirmed. `has_key` returns None if it can't tell."""
+    missing = []
+    unconfirmed = []
+    for used in keys:
+        is_present = has_key(used) if used.key else None
+        if is_present is None:
+            unconfirmed.append(used)
+        elif not is_present:
+            missing.append(used)
+    return Coverage(tuple(missing), tuple(unconfirmed))

@@ -36,7 +36,7 @@ from drengine.model.inventory import SecurityDomainEntry
 from drengine.model.lineage import Lineage, backups_for, lineage_of
 from drengine.model.run import NEW_INVENTORY
 
-_DEPTH: Final = 3
+_MAX_DEPTH: Final = 3
 _MAX_FILES: Final = 10_000
 _MAX_RUNS: Final = 200
 _HEAD_BYTES: Final = 64
@@ -48,7 +48,7 @@ _ARCHIVES: Final = (".zip", ".7z", ".gz", ".tgz", ".rar")
 _SHARES: Final = "SharedKeys"
 """A member that every security domain has."""
 
-_OF_DOMAIN: Final = (_SHARES, DESCRIPTION_SCHEMA)
+_DOMAIN_MARKERS: Final = (_SHARES, DESCRIPTION_SCHEMA)
 
 _FIRST_MEMBERS: Final = ('"canaries"', '"EncData"')
 """Members near the beginning of an inventory and of a security domain."""
@@ -59,7 +59,7 @@ class Domain:
     """A security domain in a file.
 
     Attributes:
-        hsm: its HSM in lower case, which only Terraform's state and the kit record.
+        hsm: the HSM's name in lower case. Only Terraform's state and the kit record it.
         is_description: the file has only the public description.
     """
 
@@ -77,11 +77,11 @@ class Documents:
 
     Attributes:
         container_url: the backup container of the kit or of earlier runs; empty if unknown.
-        identities: the identities with which they accessed it, the newest first.
+        identities: the identities with which they accessed that container, the newest first.
         attempts: the runs that recover the HSM, or were meant to.
         unusable: damaged inventories and security domains, each with the reason.
         archives: archive files, which are not searched.
-        lineage: its predecessors and restore points, from all inventories and earlier runs.
+        lineage: the HSM's predecessors and restore points, from all inventories and earlier runs.
         reported: container and folder of each backup that a recovery took, and when it had ended.
         unsigned: the inventories of earlier runs that were set aside, because there is a kit.
         in_kit: yields the kit's inventories, the newest first.
@@ -103,112 +103,127 @@ class Documents:
 
     def recorded_backups(self, container_url: str) -> list[Backup]:
         """Return the backups that inventories and runs record in a container, the newest first."""
-        known = [
-            (url, folder, one.taken_ms)
-            for one in self.inventories
-            for url in one.containers[-1:]
-            for folder in one.folders
-        ]
-        place = primary_url(container_url).rstrip("/").lower()
-        latest_first = sorted((*known, *self.reported), key=lambda one: -one[2])
-        ended = {folder: at_ms for url, folder, at_ms in latest_first if url.lower() == place}
+        records = []
+        for inventory in self.inventories:
+            if inventory.containers:
+                url = inventory.containers[-1]
+                records += [(url, folder, inventory.taken_ms) for folder in inventory.folders]
+        records += self.reported
+        container = primary_url(container_url).rstrip("/").lower()
+        # If a folder is recorded several times, the earliest time comes last and is kept.
+        records.sort(key=lambda record: -record[2])
+        ended_ms = {folder: at_ms for url, folder, at_ms in records if url.lower() == container}
         return [
-            Backup(folder, folder_time_ms(folder) or 0, ended[folder], 0, is_listed=False)
-            for folder in backups_for(self.name, ended, self.lineage).usable
+            Backup(folder, folder_time_ms(folder) or 0, ended_ms[folder], 0, is_listed=False)
+            for folder in backups_for(self.name, ended_ms, self.lineage).usable
         ]
 
     def cancelled_inputs(self, run: str) -> Mapping[str, Any]:
-        """Return the inputs of a cancelled recovery, whose HSM can be reused; else nothing."""
-        cancelled = {known.run: known.inputs for known in self.attempts if known.is_cancelled}
+        """Return the inputs of a cancelled recovery, whose HSM can be reused; else empty."""
+        cancelled = {
+            attempt.run: attempt.inputs for attempt in self.attempts if attempt.is_cancelled
+        }
         return cancelled.get(RunId(run), {})
 
     def add_from_kit(self, *times_ms: int | None) -> None:
         """Add the kit's inventories, back to the first that was taken before all these times."""
-        for found in read_back_to(self.in_kit(), self.name, times_ms, self._note_unusable):
-            if found not in self.inventories:
-                self._read(Path(found.path))
+        for inventory in read_back_to(self.in_kit(), self.name, times_ms, self._note_unusable):
+            if inventory not in self.inventories:
+                self._read_and_add(Path(inventory.path))
 
     def _note_unusable(self, why: str) -> None:
         if why not in self.unusable:
             self.unusable.append(why)
 
-    def add_folders(self, places: Iterable[Path]) -> None:
+    def add_folders(self, paths: Iterable[Path]) -> None:
         """Add the inventories and security domains in files and folders."""
-        for path in _files(places, self.unusable):
+        for path in _walk_files(paths, self.unusable):
             if path.suffix.lower() in _ARCHIVES:
                 self.archives.append(str(path))
                 continue
             with suppress(DrError):
-                self._read(path)
+                self._read_and_add(path)
 
-    def add_named(self, given: Mapping[str, Json]) -> None:
+    def add_named(self, inputs: Mapping[str, Json]) -> None:
         """Add the files that the user named as inputs.
 
         Raises:
-            InputFileError: one cannot be read, or is not the expected document.
-            DomainError: a file of Terraform has no security domain for this HSM.
+            InputFileError: a file cannot be read, or is not the expected document.
+            DomainError: a Terraform file has no security domain for this HSM.
         """
         expected = {
             "sd_file": "a security-domain file",
             "inventory": f"an inventory of {self.name}",
         }
-        if isinstance(path := given.get("sd_file"), str):
-            domain_reference(path, self.name)  # explains what is wrong with a file of Terraform
-        for name, what in expected.items():
-            if isinstance(path := given.get(name), str) and not self.add_file(Path(path), name):
-                why = f" ({self.unusable.pop()})" if self.unusable else ""
+        domain_path = inputs.get("sd_file")
+        if isinstance(domain_path, str):
+            domain_reference(domain_path, self.name)  # explains what is wrong with a Terraform file
+        for name, description in expected.items():
+            path = inputs.get(name)
+            if isinstance(path, str) and not self.add_file(Path(path), name):
+                reason = f" ({self.unusable.pop()})" if self.unusable else ""
                 raise InputFileError(
-                    f"input '{name}': {path} is not {what}{why}; nothing was changed"
+                    f"input '{name}': {path} is not {description}{reason}; nothing was changed"
                 )
 
     def add_file(self, path: Path, name: str) -> bool:
-        """Add a file, and return whether it can be an input of this name.
+        """Add a file, and return whether it is the kind of document that the input `name` takes.
 
         Raises:
-            InputFileError: it cannot be read.
+            InputFileError: the file cannot be read.
         """
-        self._read(path)
-        found = self.domains if name == "sd_file" else self.inventories
-        return any(one.path == str(path.absolute()) for one in found)
+        self._read_and_add(path)
+        documents = self.domains if name == "sd_file" else self.inventories
+        return any(document.path == str(path.absolute()) for document in documents)
 
-    def add_domain_files(self, places: Iterable[Path], sha256: str) -> None:
-        """Add only the copies of one security domain from folders; any, without a digest."""
+    def add_domain_files(self, paths: Iterable[Path], sha256: str) -> None:
+        """Add only the security domains with this digest from folders; all if it is empty."""
         nearby = Documents(self.name)
-        nearby.add_folders(places)
+        nearby.add_folders(paths)
         self.domains += [domain for domain in nearby.domains if sha256 in ("", domain.sha256)]
 
     def add_runs(self, store: JournalStore, *, with_inventories: bool = True) -> None:
         """Add the documents and inputs of the HSM's earlier runs.
 
         If a recovery created this HSM, its security domain, container and identity apply, too.
+
+        Parameters:
+            with_inventories: if false, the runs' inventories are set aside in `unsigned`.
         """
-        named, name = len(self.inventories), self.name.lower()
+        earlier_count = len(self.inventories)
+        name = self.name.lower()
         self.lineage |= past_lineage(store, self.name)
         self.attempts = attempts_to_recover(store, self.name)
         rows = store.runs()
         roots = [row for row in rows if root_of(row.run) == row.run]
-        for row in roots[:_MAX_RUNS]:
+        for root in roots[:_MAX_RUNS]:
             with suppress(DrError):  # `drengine journal verify` names a damaged run
-                given = as_first_record(next(store.read(row.run)))["inputs"]
-                hsms = ("source_hsm", "target_hsm", "hsm")
-                if name in {str(given.get(one)).lower() for one in hsms}:
-                    self._add_run(store, row.run, given)
-                if name == str(given.get("target_hsm")).lower():
-                    runs = (one.run for one in rows if root_of(one.run) == row.run)
+                inputs = as_first_record(next(store.read(root.run)))["inputs"]
+                hsm_inputs = ("source_hsm", "target_hsm", "hsm")
+                if name in {str(inputs.get(input_name)).lower() for input_name in hsm_inputs}:
+                    self._add_run(store, root.run, inputs)
+                if name == str(inputs.get("target_hsm")).lower():
+                    runs = (row.run for row in rows if root_of(row.run) == root.run)
                     self._add_closing_inventory(store, runs)
         if not with_inventories:
-            self.inventories, self.unsigned = self.inventories[:named], self.inventories[named:]
+            self.unsigned = self.inventories[earlier_count:]
+            self.inventories = self.inventories[:earlier_count]
 
-    def _add_run(self, store: JournalStore, run: RunId, given: Mapping[str, Any]) -> None:
-        taken = read_check(store.read(run)).inventory if is_check(store.read(run)) else ""
-        for file in ({"sha256": taken}, given.get("inventory"), given.get("sd_file")):
+    def _add_run(self, store: JournalStore, run: RunId, inputs: Mapping[str, Any]) -> None:
+        """Add a run's inventory, security domain, backup container and storage identity."""
+        checked_inventory = (
+            read_check(store.read(run)).inventory if is_check(store.read(run)) else ""
+        )
+        for file in ({"sha256": checked_inventory}, inputs.get("inventory"), inputs.get("sd_file")):
             sha256 = str((file or {}).get("sha256"))
             if store.has_object(sha256):
-                self._add(store.get_object(sha256), _path_of(store, file or {}, sha256))
-        is_target = str(given.get("target_hsm")).lower() == self.name.lower()
-        url = _written_container(given) if is_target else str(given.get("container_url") or "")
+                self._add_document(
+                    store.get_object(sha256), _original_or_stored_path(store, file or {}, sha256)
+                )
+        is_target = str(inputs.get("target_hsm")).lower() == self.name.lower()
+        url = _written_container(inputs) if is_target else str(inputs.get("container_url") or "")
         self.container_url = self.container_url or primary_url(url)
-        if identity := given.get("storage_identity"):
+        if identity := inputs.get("storage_identity"):
             self.identities.append(str(identity))
 
     def _add_closing_inventory(self, store: JournalStore, runs: Iterable[RunId]) -> None:
@@ -218,40 +233,57 @@ class Documents:
             if not inputs.keys().isdisjoint(("group", "consumer")):
                 continue  # there can be hundreds of these, and none takes an inventory
             for step in fold(store.read(run)).steps.values():
-                if isinstance(taken_ms := step.outputs.get("taken_ms"), int) and taken_ms:
+                taken_ms = step.outputs.get("taken_ms")
+                if isinstance(taken_ms, int) and taken_ms:
                     folder = str(step.outputs.get("folder"))
                     self.reported.append((_written_container(inputs), folder, taken_ms))
                 sha256 = str(step.outputs.get("sha256"))
                 if step.outputs.get(NEW_INVENTORY) and store.has_object(sha256):
-                    self._add(store.get_object(sha256), store.object_path(sha256))
+                    self._add_document(store.get_object(sha256), store.object_path(sha256))
 
-    def _read(self, path: Path) -> None:
-        self._add(read_input_file(path, "the file", max_bytes=MAX_INPUT_BYTES), path.absolute())
+    def _read_and_add(self, path: Path) -> None:
+        self._add_document(
+            read_input_file(path, "the file", max_bytes=MAX_INPUT_BYTES), path.absolute()
+        )
 
     def _add_domain(self, data: bytes, path: str, hsm: str = "") -> None:
-        found = describe_domain(data)
-        facts = (found["sha256"], found["required"], tuple(found["custodians"]))
-        self.domains.append(Domain(path, *facts, hsm, found["sha256"] != sha256_hex(data)))
+        description = describe_domain(data)
+        domain = Domain(
+            path=path,
+            sha256=description["sha256"],
+            required=description["required"],
+            custodians=tuple(description["custodians"]),
+            hsm=hsm,
+            is_description=description["sha256"] != sha256_hex(data),
+        )
+        self.domains.append(domain)
 
     def _add_terraform(self, data: bytes, path: Path) -> None:
-        """Add each domain; the path alone stands for the one that a plan would choose."""
-        found = embedded_domains(data)
-        usual = preferred(found, self.name)
-        for one in sorted(found, key=lambda one: one is not usual):
-            self._add_domain(one.data, str(path) if one is usual else f"{path}#{one.name}", one.hsm)
+        """Add each security domain in a Terraform file.
 
-    def _add(self, data: bytes, path: Path) -> None:
-        """Add a document if it is a complete inventory or security domain."""
+        The domain that a plan would choose comes first, under the plain path. The others have the
+        path `FILE#NAME`.
+        """
+        domains = embedded_domains(data)
+        default = preferred(domains, self.name)
+        for domain in sorted(domains, key=lambda domain: domain is not default):
+            reference = str(path) if domain is default else f"{path}#{domain.name}"
+            self._add_domain(domain.data, reference, domain.hsm)
+
+    def _add_document(self, data: bytes, path: Path) -> None:
+        """Add a file if it is a complete inventory or security domain. Note it if it is damaged."""
         try:
             if _contains(data, f'"{INVENTORY_SCHEMA}"'):  # advice in reports has it without quotes
                 doc = parse_inventory(data, str(path))
-                found = as_inventory(doc, str(path))
-                if str(found.hsm.get("name")).lower() == self.name.lower():
-                    self.inventories.append(found)
+                inventory = as_inventory(doc, str(path))
+                if str(inventory.hsm.get("name")).lower() == self.name.lower():
+                    self.inventories.append(inventory)
                     self.lineage |= lineage_of(doc)
             elif _contains(data, _SHARES) and is_terraform(data):
                 self._add_terraform(data, path)
-            elif len(data) <= MAX_DOMAIN_BYTES and any(_contains(data, one) for one in _OF_DOMAIN):
+            elif len(data) <= MAX_DOMAIN_BYTES and any(
+                _contains(data, text) for text in _DOMAIN_MARKERS
+            ):
                 self._add_domain(data, str(path))
             elif any(_contains(data, text) for text in _FIRST_MEMBERS) and not _is_complete(data):
                 self.unusable.append(f"{path}: it was cut off")
@@ -264,36 +296,39 @@ def _written_container(inputs: Mapping[str, Any]) -> str:
     return str(inputs.get("target_container_url") or inputs.get("container_url") or "").rstrip("/")
 
 
-def _files(places: Iterable[Path], unusable: list[str]) -> Iterator[Path]:
+def _walk_files(roots: Iterable[Path], unusable: list[str]) -> Iterator[Path]:
     """Yield files that may hold JSON, no deeper than three folders; hidden folders are left out.
 
     Parameters:
-        unusable: notes where the search ended early, because there are too many files.
+        unusable: receives a note if the search ends early, because there are too many files.
     """
-    left = _MAX_FILES
-    for place in places:
-        if split_reference(place)[0].is_file():
-            yield place
-        for folder, below, names in os.walk(place):
-            depth = len(Path(folder).relative_to(place).parts)
-            below[:] = sorted(one for one in below if one[0] != "." and depth < _DEPTH)
+    files_left = _MAX_FILES
+    for root in roots:
+        if split_reference(root)[0].is_file():
+            yield root
+        for folder, subfolders, names in os.walk(root):
+            depth = len(Path(folder).relative_to(root).parts)
+            subfolders[:] = sorted(
+                name for name in subfolders if name[0] != "." and depth < _MAX_DEPTH
+            )
             for path in (Path(folder) / name for name in sorted(names)):
-                if not left:
-                    more = f"{path} and what follows: only {_MAX_FILES:,} files are looked at"
-                    unusable.append(more)
+                if not files_left:
+                    note = f"{path} and what follows: only {_MAX_FILES:,} files are looked at"
+                    unusable.append(note)
                     return
-                left -= 1
+                files_left -= 1
                 if path.suffix.lower() in _ARCHIVES or _may_be_json(path):
                     yield path
 
 
 def _may_be_json(path: Path) -> bool:
     with suppress(OSError):
-        found = path.stat()
-        if stat.S_ISREG(found.st_mode) and found.st_size <= MAX_INPUT_BYTES and not is_litter(path):
-            with path.open("rb") as stream:
-                head = stream.read(_HEAD_BYTES).lstrip(_BEFORE_JSON).replace(b"\0", b"")
-            return head.startswith((b"{", b'"{'))  # `terraform output -json NAME` writes a string
+        status = path.stat()
+        if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_INPUT_BYTES or is_litter(path):
+            return False
+        with path.open("rb") as stream:
+            head = stream.read(_HEAD_BYTES).lstrip(_BEFORE_JSON).replace(b"\0", b"")
+        return head.startswith((b"{", b'"{'))  # `terraform output -json NAME` writes a string
     return False
 
 
@@ -306,7 +341,7 @@ def _is_complete(data: bytes) -> bool:
     return data.rstrip(_BEFORE_JSON).endswith(b"}")
 
 
-def _path_of(store: JournalStore, file: Mapping[str, Any], sha256: str) -> Path:
+def _original_or_stored_path(store: JournalStore, file: Mapping[str, Any], sha256: str) -> Path:
     """Return the file that a run was given if it is unchanged, else the stored copy."""
     with suppress(DrError):
         path = Path(str(file.get("path") or ""))
@@ -316,7 +351,7 @@ def _path_of(store: JournalStore, file: Mapping[str, Any], sha256: str) -> Path:
 
 
 def choose_domain(
-    found: Sequence[Domain], inventory: ChosenInventory | None, name: str
+    domains: Sequence[Domain], inventory: ChosenInventory | None, name: str
 ) -> Domain | None:
     """Return the security domain of an HSM; None if it cannot be distinguished from others.
 
@@ -324,17 +359,30 @@ def choose_domain(
     custodians are not enough: they may hold the security domains of several HSMs.
     """
     recorded: SecurityDomainEntry = inventory.domain if inventory else {}
-    found = sorted(found, key=lambda one: one.is_description)
+    # A complete file comes before a public description of the same domain.
+    candidates = sorted(domains, key=lambda domain: domain.is_description)
+
+    # 1. The inventory records the digest. If no file has it, at least the quorum must match.
     if recorded:
-        if same := [one for one in found if one.sha256 == recorded.get("sha256")]:
-            return same[0]
-        custodians = (recorded.get("required"), recorded.get("custodians"))
-        found = [one for one in found if (one.required, list(one.custodians)) == custodians]
-    own = [one for one in found if one.hsm == name.lower()]
-    foreign = {one.sha256 for one in found if one.hsm}
-    found = own or [one for one in found if one.sha256 not in foreign]
-    known = {one.sha256: one for one in reversed(found)}
+        for domain in candidates:
+            if domain.sha256 == recorded.get("sha256"):
+                return domain
+        quorum = (recorded.get("required"), recorded.get("custodians"))
+        candidates = [
+            domain for domain in candidates if (domain.required, list(domain.custodians)) == quorum
+        ]
+
+    # 2. Terraform's state or the kit names the HSM. A domain of another HSM is ruled out.
+    of_this_hsm = [domain for domain in candidates if domain.hsm == name.lower()]
+    if of_this_hsm:
+        candidates = of_this_hsm
+    else:
+        foreign_digests = {domain.sha256 for domain in candidates if domain.hsm}
+        candidates = [domain for domain in candidates if domain.sha256 not in foreign_digests]
+
+    # 3. The file name contains the HSM's name. Of several copies, only the first counts.
+    distinct = list({domain.sha256: domain for domain in reversed(candidates)}.values())
     pattern = re.compile(rf"(?<![a-z0-9]){re.escape(name)}(?![a-z0-9])", re.IGNORECASE)
-    named = {key: one for key, one in known.items() if pattern.search(Path(one.path).name)}
-    only = list((named or known).values())
-    return only[0] if len(only) == 1 else None
+    named_after_hsm = [domain for domain in distinct if pattern.search(Path(domain.path).name)]
+    remaining = named_after_hsm or distinct
+    return remaining[0] if len(remaining) == 1 else None

@@ -1,4 +1,7 @@
-"""Estimate how long databases wait for their key with each way, before anything is planned."""
+"""Estimate how long databases wait for their key with each recovery option.
+
+Nothing is read from Azure: each runbook is planned with placeholders for its inputs and discovery.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +31,9 @@ _NOTICED_MS: Final = 600_000
 _CACHED_MS: Final = 86_400_000
 """How long a cached key lasts if the HSM does not respond. A deleted HSM denies access at once."""
 
-_NAME: Final = "any"
-_FILE: Final[JsonObject] = {"path": _NAME, "sha256": "0" * 64, "size": 1}
-_VALUES: Final[dict[InputType, Json]] = {
+_PLACEHOLDER: Final = "any"
+_SAMPLE_FILE: Final[JsonObject] = {"path": _PLACEHOLDER, "sha256": "0" * 64, "size": 1}
+_SAMPLE_VALUES: Final[dict[InputType, Json]] = {
     InputType.URL: "https://any.blob.core.windows.net/any",
     InputType.LOCATION: "westeurope",
     InputType.SECRET: "env:ANY",
@@ -38,26 +41,29 @@ _VALUES: Final[dict[InputType, Json]] = {
     InputType.INT: 1,
     InputType.BOOL: True,
 }
-_GROUP: Final[JsonObject] = {
-    "name": _NAME,
-    "id": _NAME,
+_SAMPLE_GROUP: Final[JsonObject] = {
+    "name": _PLACEHOLDER,
+    "id": _PLACEHOLDER,
     "failover_group": None,
     "members": [
         {
-            "id": _NAME,
-            "name": _NAME,
+            "id": _PLACEHOLDER,
+            "name": _PLACEHOLDER,
             "role": "Standalone",
             "protector": {"uri": "", "auto_rotation": False, "moves": True},
         }
     ],
 }
 
-_FAILOVER_GROUP: Final[JsonObject] = {**_GROUP, "failover_group": {"id": _NAME, "name": _NAME}}
-_LOST_REGION: Final[JsonObject] = {
-    "uri": _NAME,
+_SAMPLE_FAILOVER_GROUP: Final[JsonObject] = {
+    **_SAMPLE_GROUP,
+    "failover_group": {"id": _PLACEHOLDER, "name": _PLACEHOLDER},
+}
+_SAMPLE_LOST_REGION: Final[JsonObject] = {
+    "uri": _PLACEHOLDER,
     "hit": True,
-    "failovers": [{**_FAILOVER_GROUP, "to": _NAME, "data_loss": True}],
-    "forced": [_NAME],
+    "failovers": [{**_SAMPLE_FAILOVER_GROUP, "to": _PLACEHOLDER, "data_loss": True}],
+    "forced": [_PLACEHOLDER],
     "living": [],
     "instances": [],
     "alone": [],
@@ -95,15 +101,20 @@ class TimeToKey:
         Parameters:
             is_unresponsive: the HSM still exists, but does not respond.
         """
-        since_ms = 0 if began_ms is None else now_ms - began_ms
-        late_ms = since_ms + self.takes_ms - self.window_ms - (_CACHED_MS if is_unresponsive else 0)
-        may_heal = late_ms <= _NOTICED_MS or self.needs_quick_azure(began_ms, now_ms)
-        return "yes" if late_ms <= 0 else "perhaps" if may_heal else "no"
+        elapsed_ms = 0 if began_ms is None else now_ms - began_ms
+        late_ms = elapsed_ms + self.takes_ms - self.window_ms
+        if is_unresponsive:
+            late_ms -= _CACHED_MS
+        if late_ms <= 0:
+            return "yes"
+        if late_ms <= _NOTICED_MS or self.needs_quick_azure(began_ms, now_ms):
+            return "perhaps"
+        return "no"
 
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """What decides which steps a way has.
+    """The facts that decide which steps the plan of a recovery option has.
 
     Attributes:
         keeps_name: the new HSM gets the name of the lost one.
@@ -125,7 +136,7 @@ USUAL: Final = Conditions()
 def time_to_key(
     runbook: str, conditions: Conditions = USUAL, runbooks: Runbooks | None = None
 ) -> TimeToKey:
-    """Return the estimate of a way's plans, and its range."""
+    """Return how long databases wait for their key with a runbook: the estimate and its range."""
     if runbooks:
         # The company's runbook may need real values. Its plan then has the better estimate.
         with suppress(DrError, KeyError):
@@ -184,31 +195,37 @@ def _with_durations(used: InUse, duration_of: Callable[[ActionSpec], int | None]
 
 
 def _sample_network(conditions: Conditions, *, is_worst_case: bool) -> dict[str, Any]:
-    endpoints = [_NAME] * conditions.endpoints
+    endpoints = [_PLACEHOLDER] * conditions.endpoints
     if not conditions.needs_endpoint:
-        first = 0
+        first_count = 0
     elif is_worst_case:
-        first = conditions.endpoints
+        first_count = conditions.endpoints
     else:
-        first = 1
+        first_count = 1
     return {
         "endpoints": endpoints,
         "endpoints_first": conditions.needs_endpoint,
-        "first_endpoints": endpoints[:first],
-        "later_endpoints": endpoints[first:],
+        "first_endpoints": endpoints[:first_count],
+        "later_endpoints": endpoints[first_count:],
     }
 
 
 def _sample_plan(used: InUse, conditions: Conditions, *, is_worst_case: bool = False) -> Plan:
-    loaded = used.runbook
-    needed = [spec for spec in loaded.inputs.values() if not (spec.optional or spec.has_default)]
-    given = {one.name: (*one.choices, _VALUES.get(one.type, _NAME))[0] for one in needed}
+    """Plan a runbook with placeholders for its required inputs and its discovery."""
+    runbook = used.runbook
+    inputs: dict[str, Json] = {}
+    for spec in runbook.inputs.values():
+        if spec.optional or spec.has_default:
+            continue
+        inputs[spec.name] = (
+            spec.choices[0] if spec.choices else _SAMPLE_VALUES.get(spec.type, _PLACEHOLDER)
+        )
     if used.name == REBUILD and not conditions.keeps_name:
-        given[loaded.name_of("target_hsm")] = "new"
-    found: dict[str, Any] = {
-        "sqlmi.groups": [_FAILOVER_GROUP if is_worst_case else _GROUP],
+        inputs[runbook.name_of("target_hsm")] = "new"
+    discoveries: dict[str, Any] = {
+        "sqlmi.groups": [_SAMPLE_FAILOVER_GROUP if is_worst_case else _SAMPLE_GROUP],
         "consumers.of": {"switched": []},
-        "region.lost": _LOST_REGION,
+        "region.lost": _SAMPLE_LOST_REGION,
         "sqlmi.stopped": [],
         "hsm.policies": {"purge_protection": conditions.requires_protection},
         "hsm.network": _sample_network(conditions, is_worst_case=is_worst_case),
@@ -216,19 +233,19 @@ def _sample_plan(used: InUse, conditions: Conditions, *, is_worst_case: bool = F
 
     async def discover(source: str, values: JsonObject) -> Any:
         del values
-        return found.get(source, {})
+        return discoveries.get(source, {})
 
     return asyncio.run(
         make_plan(
-            runbook=loaded,
-            given=given,
+            runbook=runbook,
+            given=inputs,
             run_class=conditions.run_class,
             cloud=CloudIdentity("", "", "", ""),
             created_at=utc_text(0),
             tool_version=__version__,
             load=used.children.__getitem__,
             discover=discover,
-            read_file=lambda _: _FILE,
+            read_file=lambda _: _SAMPLE_FILE,
             allow_lab_names=True,
             catalogue=catalogue(),
         )

@@ -20,18 +20,21 @@ from drengine.shell import command
 
 
 def unfinished_runs(
-    azure: AzureState, proposal: Proposal, documents: Documents, way: Way, run_class: RunClass
+    azure: AzureState, proposal: Proposal, documents: Documents, option: Way, run_class: RunClass
 ) -> Iterator[str]:
     """Yield a warning for each active run, and for each cancelled run whose HSM can be reused."""
-    for run in (known.run for known in documents.attempts if not known.is_over):
+    for run in (attempt.run for attempt in documents.attempts if not attempt.is_over):
         text = "A run for this HSM has not ended. Two at once get into each other's way: "
         yield text + command("drengine status {}", run)
-    if way.rebuilds and not proposal.names_target:
-        cancelled = (known for known in documents.attempts if known.is_cancelled)
-        runs = [known.run for known in cancelled if known.run_class == run_class]
+    if option.rebuilds and not proposal.names_target:
+        cancelled = (attempt for attempt in documents.attempts if attempt.is_cancelled)
+        runs = [attempt.run for attempt in cancelled if attempt.run_class == run_class]
         for created_by, hsm in hsms_created_by(azure, runs).items():
-            use = proposal.retry("--input", f"adopt={created_by}")
-            yield f"The cancelled run {created_by} left {hsm}. To use it and create no other: {use}"
+            reuse_command = proposal.retry("--input", f"adopt={created_by}")
+            yield (
+                f"The cancelled run {created_by} left {hsm}. To use it and create no other:"
+                f" {reuse_command}"
+            )
 
 
 def left_over_databases(azure: AzureState, hsm: str, run_class: RunClass) -> list[str]:
@@ -51,20 +54,22 @@ def left_over_databases(azure: AzureState, hsm: str, run_class: RunClass) -> lis
 def runs_elsewhere(kit: Kit, hsm: str) -> Iterator[str]:
     """Yield a warning for each recovery of an HSM that only the kit knows, open or finished."""
     work = OpenWork.read(kit)
-    ended = (one for one in work.outcomes if hsm.lower() in one.hsms and not one.open_ms)
-    found = [*work.incidents(hsm), *ended]
+    ended = (
+        outcome for outcome in work.outcomes if hsm.lower() in outcome.hsms and not outcome.open_ms
+    )
+    in_kit = [*work.incidents(hsm), *ended]
     with kit.home.open() as store:
-        found = [one for one in found if not store.exists(RunId(one.run))]
-    newest = next((one for one in found if not one.open_ms), None)
-    for one in found:
-        if one.open_ms:
-            take = command("drengine journal import {} --take-over REASON", one.run)
+        elsewhere = [outcome for outcome in in_kit if not store.exists(RunId(outcome.run))]
+    newest_ended = next((outcome for outcome in elsewhere if not outcome.open_ms), None)
+    for outcome in elsewhere:
+        if outcome.open_ms:
+            import_command = command("drengine journal import {} --take-over REASON", outcome.run)
             yield (
-                f"The recovery {one.run} is open on another machine. Don't start a second one. If"
-                f" that machine is lost: {take}"
+                f"The recovery {outcome.run} is open on another machine. Don't start a second one."
+                f" If that machine is lost: {import_command}"
             )
-        elif one.is_recovery and one.hsms[-1] != hsm.lower() and one is newest:
-            yield f"The run {one.run} on another machine has recovered it as {one.hsms[-1]}"
+        elif outcome.is_recovery and outcome.hsms[-1] != hsm.lower() and outcome is newest_ended:
+            yield f"The run {outcome.run} on another machine has recovered it as {outcome.hsms[-1]}"
 
 
 def earlier_recoveries(
@@ -89,7 +94,7 @@ def earlier_recoveries(
 
 
 def refuse_second_rebuild(
-    azure: AzureState, proposal: Proposal, documents: Documents, run_class: RunClass, way: Way
+    azure: AzureState, proposal: Proposal, documents: Documents, run_class: RunClass, option: Way
 ) -> None:
     """Refuse to create one more HSM, unless the user named the new HSM.
 
@@ -105,7 +110,7 @@ def refuse_second_rebuild(
                 f"the run {run} has already recovered {lost} as {successor}, which still exists;"
                 " nothing was changed",
                 hint=command("To see what still lacks its key: drengine status {}", run)
-                + f"\nTo create another HSM all the same: {proposal.retry_with(way)}",
+                + f"\nTo create another HSM all the same: {proposal.retry_with(option)}",
             )
 
 
@@ -113,7 +118,7 @@ def _successors(
     proposal: Proposal, documents: Documents, run_class: RunClass
 ) -> Iterator[tuple[RunId, str]]:
     """Yield each finished run that started after the loss, with the HSM that it recovered to."""
-    for known in documents.attempts:
-        is_later = proposal.began_ms is None or known.created_ms > proposal.began_ms
-        if known.recovered_as and known.run_class == run_class and is_later:
-            yield known.run, known.recovered_as
+    for attempt in documents.attempts:
+        is_later = proposal.began_ms is None or attempt.created_ms > proposal.began_ms
+        if attempt.recovered_as and attempt.run_class == run_class and is_later:
+            yield attempt.run, attempt.recovered_as

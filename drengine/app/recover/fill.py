@@ -23,7 +23,7 @@ from drengine.model.cloud import HsmResource
 from drengine.model.findings import named
 from drengine.model.ids import group_of, is_same_id, part_of_id
 from drengine.model.lineage import doubt_text
-from drengine.model.runbook import Runbook
+from drengine.model.runbook import InputSpec, Runbook
 from drengine.model.secret import USER_DELEGATION
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.text import one_line
@@ -44,7 +44,7 @@ _FILE_INPUTS: Final = ("sd_file", "inventory")
 
 @dataclass(slots=True)
 class Proposal:
-    """What is known of the plan so far.
+    """The lost HSM, and the inputs and warnings of its plan, as far as they are known.
 
     Attributes:
         given: the inputs that the user gave.
@@ -52,9 +52,9 @@ class Proposal:
         subscription: the subscription of the sign-in.
         known_id: the resource id of the lost HSM from the user or an inventory, if any.
         command_line: the arguments that the user typed, for hints that repeat them.
-        found: the other inputs.
-        sources: where each of these comes from.
-        unclear: why an input was not found, if the reason is known.
+        found: the inputs that were found, or that the user gave when asked.
+        sources: for each of these inputs, where it comes from.
+        unclear: for an input that was not found, the reason, if it is known.
         warnings: what the user should know about the inputs.
     """
 
@@ -93,25 +93,29 @@ class Proposal:
         """Return the `recover` command for this HSM, as in `retry_command`."""
         return retry_command(self.command_line, self.lost.name, *more, without=without)
 
-    def retry_with(self, way: Way) -> str:
-        """Return the `recover` command that plans a way."""
-        needs_name = way.keeps_name and not self.names_target
-        name = ["--input", f"target_hsm={self.lost.name}"] if needs_name else []
-        return self.retry("--way", way.runbook, *name)
+    def retry_with(self, option: Way) -> str:
+        """Return the `recover` command that plans a recovery option."""
+        arguments = ["--way", option.runbook]
+        if option.keeps_name and not self.names_target:
+            arguments += ["--input", f"target_hsm={self.lost.name}"]
+        return self.retry(*arguments)
 
     def add(self, name: str, value: Json, source: str) -> None:
         """Set an input, unless it is already known or the value is empty."""
         if value and not self.has(name):
-            self.found[name], self.sources[name] = value, source
+            self.found[name] = value
+            self.sources[name] = source
 
     def has(self, name: str) -> bool:
         """Whether an input is known."""
         return name in self.given or name in self.found
 
-    def note_unread(self, why: Sequence[str]) -> None:
+    def note_unread(self, reasons: Sequence[str]) -> None:
         """Warn about what could not be read in Azure."""
-        if why:
-            self.warnings.append(f"Not everything could be read: {named(list(dict.fromkeys(why)))}")
+        if reasons:
+            self.warnings.append(
+                f"Not everything could be read: {named(list(dict.fromkeys(reasons)))}"
+            )
 
     def text(self, name: str) -> str:
         """Return an input as text; empty if it is not known."""
@@ -120,8 +124,8 @@ class Proposal:
 
 def fill_existing_hsm(proposal: Proposal, documents: Documents) -> None:
     """Fill in the inputs for an HSM that Azure still has: its name is enough."""
-    how = "its databases miss their key" if proposal.lost.needs_triage else "the lost HSM"
-    proposal.add("hsm", proposal.lost.name, how)
+    source = "its databases miss their key" if proposal.lost.needs_triage else "the lost HSM"
+    proposal.add("hsm", proposal.lost.name, source)
     _add_inventory(proposal, documents, proposal.began_ms)
     if proposal.lost.deleted:  # for the backup at the end of the run
         proposal.add("container_url", documents.container_url, documents.container_source)
@@ -134,7 +138,7 @@ def fill_surviving_hsm(proposal: Proposal, documents: Documents, hsm: HsmResourc
     proposal.add("resource_group", hsm.resource_group, "that of the HSM")
     _add_inventory(proposal, documents, proposal.began_ms)
     # For the backups that the run takes.
-    proposal.add("container_url", *_known_container(proposal, documents))
+    proposal.add("container_url", *_find_known_container(proposal, documents))
     if proposal.has("container_url") and not hsm.identities:
         proposal.add("storage_sas", USER_DELEGATION, "the HSM has no managed identity")
 
@@ -151,7 +155,9 @@ def fill_takeover(
     _add_standby(proposal, standby)
     _add_inventory(proposal, documents, proposal.began_ms)
     # For the backup at the end of the run.
-    proposal.add("container_url", _known_container(proposal, documents)[0], "its backups are there")
+    proposal.add(
+        "container_url", _find_known_container(proposal, documents)[0], "its backups are there"
+    )
     if proposal.has("container_url") and not standby.identities:
         proposal.add("storage_sas", USER_DELEGATION, "the standby has no managed identity")
     if lost.live:  # a takeover is offered only after the user has written it off
@@ -165,19 +171,23 @@ def fill_catch_up(
     proposal: Proposal,
     documents: Documents,
     standby: HsmResource,
-    read_options: ReadRestoreOptions,
+    read_restore: ReadRestoreOptions,
 ) -> None:
     """Fill in the inputs of `mhsm-standby-catch-up`."""
     _add_standby(proposal, standby)
-    options = _add_container(proposal, documents, read_options)
+    restore = _add_container(proposal, documents, read_restore)
     if not proposal.has("storage_sas"):  # the standby can use only an identity that it has
-        shared = [one for one in standby.identities if is_same_id(one, options.storage_identity)]
-        proposal.add(
-            "storage_identity", [*shared, *standby.identities, ""][0], "the standby has it"
-        )
+        # Prefer the one that is known to have access to the container.
+        with_access = [
+            identity
+            for identity in standby.identities
+            if is_same_id(identity, restore.storage_identity)
+        ]
+        identity = next(iter(with_access or standby.identities), "")
+        proposal.add("storage_identity", identity, "the standby has it")
     if not proposal.has("storage_identity"):
         proposal.add("storage_sas", USER_DELEGATION, "the standby has no managed identity")
-    _add_backup_and_inventory(proposal, documents, options)
+    _add_backup_and_inventory(proposal, documents, restore)
     proposal.warnings.append(
         "This plan only restores the backup into the standby. If you start it with run, plan the"
         f" takeover afterwards: {proposal.retry(without=['--way'])}"
@@ -190,49 +200,55 @@ def _add_standby(proposal: Proposal, standby: HsmResource) -> None:
     proposal.add("resource_group", standby.resource_group, "that of the standby")
 
 
-def _known_container(proposal: Proposal, documents: Documents) -> tuple[str, str]:
+def _find_known_container(proposal: Proposal, documents: Documents) -> tuple[str, str]:
     """Return the backup container and how it is known; empty strings if it must be searched for."""
     newest = choose_inventory(documents.inventories, None, proposal.began_ms)
     if documents.container_url:
         return documents.container_url, documents.container_source
-    return (newest.containers[-1], "the inventory") if newest and newest.containers else ("", "")
+    if newest and newest.containers:
+        return newest.containers[-1], "the inventory"
+    return "", ""
 
 
-def _restore_options(
-    proposal: Proposal, documents: Documents, read_options: ReadRestoreOptions
+def _read_restore_options(
+    proposal: Proposal, documents: Documents, read_restore: ReadRestoreOptions
 ) -> RestoreOptions:
+    """Read the backups; if the container can't be listed, use those that are recorded."""
     newest = choose_inventory(documents.inventories, None, proposal.began_ms)
     recorded = (newest.hsm if newest else {}).get("identities") or ()
-    listed = (
-        one for hsm in (proposal.lost.live, proposal.lost.standby) if hsm for one in hsm.identities
-    )
-    container = proposal.text("container_url") or _known_container(proposal, documents)[0]
-    identities = dict.fromkeys([*documents.identities, *recorded, *listed])
-    options = read_options(container, tuple(identities))
-    if options.is_listed:
-        return options
-    return replace(options, backups=documents.recorded_backups(options.container_url))
+    assigned: list[str] = []
+    for hsm in (proposal.lost.live, proposal.lost.standby):
+        if hsm:
+            assigned += hsm.identities
+    container = proposal.text("container_url") or _find_known_container(proposal, documents)[0]
+    identities = dict.fromkeys([*documents.identities, *recorded, *assigned])
+    restore = read_restore(container, tuple(identities))
+    if restore.is_listed:
+        return restore
+    return replace(restore, backups=documents.recorded_backups(restore.container_url))
 
 
 def _add_container(
-    proposal: Proposal, documents: Documents, read_options: ReadRestoreOptions
+    proposal: Proposal, documents: Documents, read_restore: ReadRestoreOptions
 ) -> RestoreOptions:
-    options = _restore_options(proposal, documents, read_options)
-    proposal.note_unread(options.unread)
-    if is_secondary(options.container_url) and not proposal.has("container_url"):
-        proposal.add("container_url", options.container_url, "the primary endpoint doesn't respond")
+    """Add the backup container, and a writable one if it is read-only. Return what was read."""
+    restore = _read_restore_options(proposal, documents, read_restore)
+    proposal.note_unread(restore.unread)
+    if is_secondary(restore.container_url) and not proposal.has("container_url"):
+        proposal.add("container_url", restore.container_url, "the primary endpoint doesn't respond")
         proposal.warnings.append(
             "The backups are read from the storage account's secondary endpoint. Replication is"
             " asynchronous, so the newest backup may be missing or incomplete there"
         )
     if is_secondary(proposal.text("container_url")):
-        _add_writable(proposal, "target_container_url", options.writable)
-    proposal.add("container_url", *_known_container(proposal, documents))
-    proposal.add("container_url", options.container_url, "it has backups of the HSM")
-    return options
+        _add_writable_container(proposal, "target_container_url", restore.writable)
+    proposal.add("container_url", *_find_known_container(proposal, documents))
+    proposal.add("container_url", restore.container_url, "it has backups of the HSM")
+    return restore
 
 
-def _add_writable(proposal: Proposal, name: str, containers: Sequence[str]) -> None:
+def _add_writable_container(proposal: Proposal, name: str, containers: Sequence[str]) -> None:
+    """Set an input to the only writable container. If there are several, note them instead."""
     if len(containers) == 1:
         proposal.add(name, containers[0], "the only other container of that name that responds")
     elif containers:
@@ -242,79 +258,82 @@ def _add_writable(proposal: Proposal, name: str, containers: Sequence[str]) -> N
 
 
 def replace_lost_container(
-    proposal: Proposal, documents: Documents, read_options: ReadRestoreOptions
+    proposal: Proposal, documents: Documents, read_restore: ReadRestoreOptions
 ) -> None:
     """Send the closing backup of a takeover elsewhere, if the known container is now read-only."""
     if "container_url" not in proposal.found:
         return
-    options = _restore_options(proposal, documents, read_options)
-    if not is_secondary(options.container_url):
+    restore = _read_restore_options(proposal, documents, read_restore)
+    if not is_secondary(restore.container_url):
         return
-    lost = proposal.found.pop("container_url")
-    _add_writable(proposal, "container_url", options.writable)
+    lost_container = proposal.found.pop("container_url")
+    _add_writable_container(proposal, "container_url", restore.writable)
     if not proposal.has("container_url"):  # a takeover must not wait for an answer
-        proposal.found["container_url"] = lost
+        proposal.found["container_url"] = lost_container
         proposal.warnings.append(
-            f"{lost} doesn't respond, so the backup at the end of the run will fail. To avoid that,"
-            " add --input container_url=URL with a container in another region"
+            f"{lost_container} doesn't respond, so the backup at the end of the run will fail."
+            " To avoid that, add --input container_url=URL with a container in another region"
         )
 
 
 def backup_to_restore(
-    proposal: Proposal, documents: Documents, read_options: ReadRestoreOptions
+    proposal: Proposal, documents: Documents, read_restore: ReadRestoreOptions
 ) -> Backup | None:
     """Return the backup that a plan would restore; None if none was found."""
-    backups = _restore_options(proposal, documents, read_options).backups
+    backups = _read_restore_options(proposal, documents, read_restore).backups
     if named_folder := _named_folder(proposal):
         unlisted = Backup(named_folder, folder_time_ms(named_folder) or 0, 0, 0)
-        return next((one for one in backups if one.folder == named_folder), unlisted)
+        return next((backup for backup in backups if backup.folder == named_folder), unlisted)
     return choose_backup(backups, proposal.began_ms).backup
 
 
 def _named_folder(proposal: Proposal) -> str:
+    """Return the backup folder that the input `backup` names; empty for `latest` or no input."""
     folder = backup_folder(proposal.text("backup"))
     return folder if folder_time_ms(folder) else ""
 
 
 def _add_backup_and_inventory(
-    proposal: Proposal, documents: Documents, options: RestoreOptions
+    proposal: Proposal, documents: Documents, restore: RestoreOptions
 ) -> None:
-    name, backup = proposal.lost.name, _add_backup(proposal, options.backups)
-    if backup is not None and options.doubt and "backup" not in proposal.given:
-        proposal.warnings.append(". ".join(doubt_text(name, backup.folder, options.doubt)))
+    """Add the backup and the inventory nearest to it, and warn of each doubt about the backup."""
+    name = proposal.lost.name
+    backup = _add_backup(proposal, restore.backups)
+    if backup is None:
+        documents.add_from_kit(proposal.began_ms, None)
+        _add_inventory(proposal, documents, None)
+        return
+    if restore.doubt and "backup" not in proposal.given:
+        proposal.warnings.append(". ".join(doubt_text(name, backup.folder, restore.doubt)))
         if "backup" in proposal.sources:
             proposal.sources["backup"] = "MAY BE EMPTY, see the warning below"
-    documents.add_from_kit(proposal.began_ms, backup.began_ms if backup else None)
-    listed = [one.taken_ms for one in documents.inventories]
-    if backup is not None and may_be_incomplete(backup, proposal.began_ms, listed):
+    documents.add_from_kit(proposal.began_ms, backup.began_ms)
+    inventories_ms = [inventory.taken_ms for inventory in documents.inventories]
+    if may_be_incomplete(backup, proposal.began_ms, inventories_ms):
         proposal.warnings.append(
             f"{backup.folder} was written until the last minutes before the loss, which may have"
             " cut it off. Check that its job ended well; if not, add --input backup=OLDER_FOLDER"
         )
-    if (
-        backup is not None
-        and folder_time_ms(backup.folder)
-        and not is_folder_of(name, backup.folder)
-    ):
+    if folder_time_ms(backup.folder) and not is_folder_of(name, backup.folder):
         proposal.warnings.append(
             f"{backup.folder} is a backup of a predecessor of {name}. Keys and role assignments"
             f" that were created on {name} are not in it"
         )
-    _add_inventory(proposal, documents, backup.began_ms if backup else None)
+    _add_inventory(proposal, documents, backup.began_ms)
 
 
 def fill_rebuild(
     proposal: Proposal,
     documents: Documents,
     questions: Questions,
-    read_options: ReadRestoreOptions,
+    read_restore: ReadRestoreOptions,
     *,
     leaves_region: bool = False,
 ) -> None:
     """Fill in the inputs of `mhsm-full-recovery`, or of `mhsm-region-failover`.
 
     Parameters:
-        leaves_region: whether instances in its region are lost, too, and fail over.
+        leaves_region: whether the instances in the HSM's region are lost, too, and fail over.
 
     Raises:
         InputError: no backup was finished before the loss began.
@@ -323,39 +342,44 @@ def fill_rebuild(
     proposal.add("source_hsm", lost.name, "the lost HSM")
     adopted = documents.cancelled_inputs(proposal.text("adopt"))
     for name in _ADOPTED_INPUTS:
-        value = adopted.get(name)
-        proposal.add(name, value, "that of the run whose HSM is used")
+        proposal.add(name, adopted.get(name), "that of the run whose HSM is used")
     _add_domain(proposal, documents, questions)
     newest = choose_inventory(documents.inventories, None, proposal.began_ms)
-    hsm = newest.hsm if newest else {}
-    options = _add_container(proposal, documents, read_options)
-    proposal.add("target_hsm", options.target_hsm, "a free name")
+    recorded_hsm = newest.hsm if newest else {}
+    restore = _add_container(proposal, documents, read_restore)
+    proposal.add("target_hsm", restore.target_hsm, "a free name")
     if not proposal.has("storage_sas"):
-        proposal.add("storage_identity", options.storage_identity, "it may write to the container")
+        proposal.add("storage_identity", restore.storage_identity, "it may write to the container")
     if not proposal.has("storage_identity"):
         proposal.add("storage_sas", USER_DELEGATION, "no identity was found that may write there")
-    _add_backup_and_inventory(proposal, documents, options)
+    _add_backup_and_inventory(proposal, documents, restore)
+
+    # Where the new HSM is created.
     if not lost.why_unknown:  # no HSM can be created in a subscription that can't be read
-        is_here = is_same_id(proposal.hsm_subscription, proposal.subscription)
-        resource = proposal.hsm_id
-        group = part_of_id(resource, "resourceGroups") if is_here else group_of(resource)
-        group = group or str(hsm.get("resource_group") or "")
-        proposal.add("resource_group", group, "that of the lost HSM")
-    if lost.live is not None:  # its region is lost, so the user names another
-        proposal.add("location", lost.next_region, "instances that use the HSM are there")
-        if leaves_region:
-            proposal.add("region", lost.live.location, "your word")
+        if is_same_id(proposal.hsm_subscription, proposal.subscription):
+            group = part_of_id(proposal.hsm_id, "resourceGroups")
         else:
-            proposal.add("written_off", lost.name, "your word")
-            region, is_named = lost.live.location, proposal.has("written_off_instances")
-            must_ask = (
-                proposal.has("adopt") and lost.local_instances and not is_named
-            )  # else asked before
-            if must_ask and questions.are_lost_too(region, lost.local_instances):
-                proposal.add("written_off_instances", list(lost.local_instances), "your word")
-                proposal.add("write_off_reason", f"{region} is lost", "your word")
-    else:
-        proposal.add("location", str(hsm.get("location") or ""), "that of the lost HSM")
+            group = group_of(proposal.hsm_id)
+        group = group or str(recorded_hsm.get("resource_group") or "")
+        proposal.add("resource_group", group, "that of the lost HSM")
+    if lost.live is None:
+        proposal.add("location", str(recorded_hsm.get("location") or ""), "that of the lost HSM")
+        return
+
+    # Azure still lists the HSM, so its region is lost, and the new HSM needs another one.
+    lost_region = lost.live.location
+    proposal.add("location", lost.next_region, "instances that use the HSM are there")
+    if leaves_region:
+        proposal.add("region", lost_region, "your word")
+        return
+    proposal.add("written_off", lost.name, "your word")
+    # Without `adopt`, the user was asked before the recovery options were compared.
+    is_decided = not proposal.has("adopt") or proposal.has("written_off_instances")
+    if is_decided or not lost.local_instances:
+        return
+    if questions.are_lost_too(lost_region, lost.local_instances):
+        proposal.add("written_off_instances", list(lost.local_instances), "your word")
+        proposal.add("write_off_reason", f"{lost_region} is lost", "your word")
 
 
 def _add_domain(proposal: Proposal, documents: Documents, questions: Questions) -> None:
@@ -364,35 +388,38 @@ def _add_domain(proposal: Proposal, documents: Documents, questions: Questions) 
         newest = choose_inventory(documents.inventories, None, proposal.began_ms)
         domain = choose_domain(documents.domains, newest, proposal.lost.name)
         if domain is not None:
-            recorded = newest.domain.get("sha256") if newest else None
-            how = (
-                "the one that the inventory records"
-                if domain.sha256 == recorded
-                else f"nothing proves that it is that of {proposal.lost.name}"
-            )
+            recorded_digest = newest.domain.get("sha256") if newest else None
             if domain.is_description:
-                how = "its public description (the custodians bring the file)"
-            proposal.add("sd_file", domain.path, f"{how}; needs {domain.required} custodians")
+                source = "its public description (the custodians bring the file)"
+            elif domain.sha256 == recorded_digest:
+                source = "the one that the inventory records"
+            else:
+                source = f"nothing proves that it is that of {proposal.lost.name}"
+            proposal.add("sd_file", domain.path, f"{source}; needs {domain.required} custodians")
             return
-        others = sorted({one.path for one in documents.domains})
-        if others:
-            proposal.unclear["sd_file"] = f"found, but not known whose they are: {named(others)}"
+        candidates = sorted({candidate.path for candidate in documents.domains})
+        if candidates:
+            proposal.unclear["sd_file"] = (
+                f"found, but not known whose they are: {named(candidates)}"
+            )
         elif documents.archives:
-            packed = f"archives are not looked into, unpack them first: {named(documents.archives)}"
-            proposal.unclear["sd_file"] = packed
-            documents.unusable.append(packed)
+            advice = f"archives are not looked into, unpack them first: {named(documents.archives)}"
+            proposal.unclear["sd_file"] = advice
+            documents.unusable.append(advice)
             documents.archives.clear()
         if questions.can_ask:
             report_unusable(documents, questions)
-        place = questions.documents_path(proposal.lost.name, others)
-        if place is None:
+        answer = questions.documents_path(proposal.lost.name, candidates)
+        if answer is None:
             return
-        documents.add_folders([place])
-        path = str(place.absolute())
-        if any(one.path == path for one in documents.domains):
+        documents.add_folders([answer])
+        path = str(answer.absolute())
+        if any(candidate.path == path for candidate in documents.domains):
             proposal.add("sd_file", path, "your answer")
-        elif place.is_file() and all(one.path != path for one in documents.inventories):
-            questions.reject_domain_file(place)
+        elif answer.is_file() and all(
+            inventory.path != path for inventory in documents.inventories
+        ):
+            questions.reject_domain_file(answer)
 
 
 def report_unusable(documents: Documents, questions: Questions) -> None:
@@ -403,55 +430,65 @@ def report_unusable(documents: Documents, questions: Questions) -> None:
 
 def _add_inventory(proposal: Proposal, documents: Documents, near_ms: int | None) -> None:
     """Add the inventory that was taken nearest to the backup."""
-    found = choose_inventory(documents.inventories, near_ms, proposal.began_ms)
-    if found is not None:
-        when = utc_seconds(found.taken_ms) if found.taken_ms else "at a time that it does not say"
-        older = ", with some older values" if found.has_kept_values else ""
-        proposal.add("inventory", found.path, f"taken {when}{older}")
+    inventory = choose_inventory(documents.inventories, near_ms, proposal.began_ms)
+    if inventory is None:
+        return
+    when = (
+        utc_seconds(inventory.taken_ms) if inventory.taken_ms else "at a time that it does not say"
+    )
+    remark = ", with some older values" if inventory.has_kept_values else ""
+    proposal.add("inventory", inventory.path, f"taken {when}{remark}")
 
 
 def _add_backup(proposal: Proposal, backups: Sequence[Backup]) -> Backup | None:
-    """Add the newest backup from before the loss, and warn of later ones.
+    """Add the newest backup from before the loss, unless one is named. Warn of rejected backups.
+
+    Returns:
+        The backup; None if there are no backups, or the named one isn't among them.
 
     Raises:
-        InputError: there are only later ones, or truncated ones.
+        InputError: every backup is too late or truncated.
     """
     if proposal.has("backup"):
-        given = backup_folder(proposal.text("backup"))
-        return next((one for one in backups if one.folder == given), None)
+        folder = backup_folder(proposal.text("backup"))
+        return next((backup for backup in backups if backup.folder == folder), None)
     choice = choose_backup(backups, proposal.began_ms)
-    later, broken = ([one.folder for one in some] for some in (choice.later, choice.truncated))
-    if choice.backup is None and backups:
+    chosen = choice.backup
+    later = [backup.folder for backup in choice.later]
+    truncated = [backup.folder for backup in choice.truncated]
+    if chosen is None and backups:
         raise InputError(
             f"no whole backup of {proposal.lost.name} was finished before the loss began"
-            f" ({proposal.began or 'unknown'}): {named([*later, *broken])}",
+            f" ({proposal.began or 'unknown'}): {named([*later, *truncated])}",
             hint="If one of them is to be taken: "
             + proposal.retry("--input", f"backup={backups[0].folder}"),
         )
+    if chosen is None:
+        return None
     if later:
         proposal.warnings.append(
             "Later backups are not taken. They were not finished when the loss began, and may lack"
             f" keys or hold changed ones: {named(later)}"
         )
-    if broken:
-        proposal.warnings.append(f"Not taken, as much smaller than those before: {named(broken)}")
-    if choice.backup is not None and not choice.backup.is_listed:
-        proposal.add(
-            "backup", choice.backup.folder, "the newest that an inventory or a run records"
+    if truncated:
+        proposal.warnings.append(
+            f"Not taken, as much smaller than those before: {named(truncated)}"
         )
+    if not chosen.is_listed:
+        proposal.add("backup", chosen.folder, "the newest that an inventory or a run records")
         proposal.warnings.append(
             "The container was not listed: the storage account's firewall refuses this machine."
-            f" It may have a newer backup than {choice.backup.folder}"
+            f" It may have a newer backup than {chosen.folder}"
         )
-    if choice.backup is not None and proposal.began:
-        how = f"the newest before the loss; last written {utc_seconds(choice.backup.ended_ms)}"
-        proposal.add("backup", choice.backup.folder, how)
-    elif choice.backup is not None:
+    if proposal.began:
+        source = f"the newest before the loss; last written {utc_seconds(chosen.ended_ms)}"
+        proposal.add("backup", chosen.folder, source)
+    else:
         proposal.warnings.append(
             "No one knows when the loss began: the newest backup is taken, even if keys were"
             " deleted or changed before it"
         )
-    return choice.backup
+    return chosen
 
 
 def ask_for_missing(
@@ -469,16 +506,18 @@ def ask_for_missing(
         leaves_region: as in `fill_rebuild`.
 
     Raises:
-        InputError: some are missing; the message lists all of them.
+        InputError: inputs are still missing; the message lists all of them.
     """
-    needed = [
-        spec
-        for spec in runbook.inputs.values()
-        if not (spec.optional or spec.has_default or proposal.has(spec.means))
-        # In a region failover they are optional only if the HSM survives in a second region.
-        or (leaves_region and spec.name in _REBUILD_INPUTS)
-        or (spec.name == "target_container_url" and is_secondary(proposal.text("container_url")))
-    ]
+
+    def is_needed(spec: InputSpec) -> bool:
+        if not (spec.optional or spec.has_default or proposal.has(spec.means)):
+            return True
+        if leaves_region and spec.name in _REBUILD_INPUTS:
+            return True  # they are optional only if the HSM survives in a second region
+        # The run can't write its own backups to a secondary endpoint.
+        return spec.name == "target_container_url" and is_secondary(proposal.text("container_url"))
+
+    needed = [spec for spec in runbook.inputs.values() if is_needed(spec)]
     for spec in needed:
         # A user who did not know where the files are is not asked for them again.
         if not proposal.has(spec.name) and spec.name not in _FILE_INPUTS:
@@ -491,18 +530,24 @@ def ask_for_missing(
             " 20 minutes. If it is unknown, give now: the auto-heal deadline is then an upper bound"
         )
     if missing:
-        missing |= {
-            name: f"{missing[name]} ({why})"
-            for name, why in proposal.unclear.items()
-            if name in missing
-        }
-        listed = "".join(f"\n  {name}: {what}" for name, what in missing.items())
-        words = ["--files", "FOLDER"] if missing.keys() & set(_FILE_INPUTS) else []
-        for name in missing:
-            words += [] if name in _FILE_INPUTS else ["--input", f"{name}=VALUE"]
-        listed += "".join(f"\n⚠ {one_line(warning)}" for warning in proposal.warnings)
-        raise InputError(
-            f"planning the recovery of {proposal.lost.name}: nothing was changed; these inputs were"
-            f" found nowhere:{listed}",
-            hint=proposal.retry(*words),
-        )
+        raise _missing_inputs_error(proposal, missing)
+
+
+def _missing_inputs_error(proposal: Proposal, descriptions: Mapping[str, str]) -> InputError:
+    """Return the error that lists the missing inputs and the warnings, with a retry command."""
+    details = ""
+    arguments = []
+    if any(name in descriptions for name in _FILE_INPUTS):
+        arguments += ["--files", "FOLDER"]
+    for name, description in descriptions.items():
+        details += f"\n  {name}: {description}"
+        if name in proposal.unclear:
+            details += f" ({proposal.unclear[name]})"
+        if name not in _FILE_INPUTS:
+            arguments += ["--input", f"{name}=VALUE"]
+    details += "".join(f"\n⚠ {one_line(warning)}" for warning in proposal.warnings)
+    return InputError(
+        f"planning the recovery of {proposal.lost.name}: nothing was changed; these inputs were"
+        f" found nowhere:{details}",
+        hint=proposal.retry(*arguments),
+    )

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, TypedDict
+from typing import Any, Final
 
 from drengine.actions.consumers.remedy import failback_command, find_remedy
+from drengine.app.connect import SignedIn
 from drengine.app.home import Home
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.runbooks import Runbooks
@@ -92,14 +93,15 @@ class RecoverRequest:
     Attributes:
         hsm: a name, URL or resource id; if empty, the kit's HSM, or else all subscriptions are
             searched.
-        way: the runbook of the way to plan; if empty, the best one is chosen.
+        way: the value of `--way`, the runbook of the recovery option to plan; if empty, the best
+            option is chosen.
         files: files and folders to search for inventories and security domains.
         nearby: the folders to search if the user named none. With a kit, only its security domain
             is taken from them.
         inputs: these replace the inputs that would be found.
-        kit: it must stay open until `plan_request` has returned.
+        kit: the kit, which must stay open until `plan_request` has returned.
         use_shipped: ignore the kit's own runbooks.
-        way_file: a way, and the file that the user gave for it.
+        way_file: the name of a shipped runbook -> the file that the user gave in its place.
         keeps_name: the user chose the rebuild under the old name from the numbered options.
         is_attended: a person sees the options first, so the best one is planned even if a script
             might not expect it.
@@ -126,16 +128,16 @@ class RecoverRequest:
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """The lost HSM and the ways to recover it. `plan_request` turns it into inputs.
+    """The lost HSM and its recovery options. `plan_request` completes the chosen option's inputs.
 
     Attributes:
         proposal: the HSM, when the loss began, and the inputs and warnings so far.
-        outcomes: every way, possible or not, the quickest first.
+        outcomes: what to expect from every option, possible or not, the quickest first.
         earlier: warnings that the HSM was already recovered.
         is_region_lost: the user confirmed that the instances in the HSM's region are lost, too.
         restore_options: by container URL, as far as the comparison read them.
-        kit: that of the request, if it protects this HSM.
-        consumers: the resources that use its keys, except managed instances.
+        kit: the request's kit, if it protects this HSM.
+        consumers: the resources that use the HSM's keys, except managed instances.
         switches_consumers: as in the request.
     """
 
@@ -157,27 +159,18 @@ class Situation:
 
     @property
     def possible(self) -> list[Outcome]:
-        """The outcomes of the ways that can be chosen, the best first."""
+        """The outcomes of the recovery options that can be chosen, the best first."""
         return rank_options(self.outcomes)
 
     @property
     def number(self) -> int:
-        """The position of the chosen way among them, from 1."""
+        """The position of the chosen option in `possible`, from 1."""
         return [outcome.way for outcome in self.possible].index(self.chosen) + 1
 
     @property
     def expected(self) -> Outcome:
-        """The outcome of the chosen way."""
+        """The outcome of the chosen option."""
         return self.possible[self.number - 1]
-
-
-class _KnownOfLoss(TypedDict, total=False):
-    """The keyword arguments of `read_loss`."""
-
-    resource_id: str
-    inventory: Inventory
-    written_off: Sequence[str]
-    lineage: Lineage
 
 
 def find_ways(
@@ -187,81 +180,112 @@ def find_ways(
     questions: Questions,
     reporter: Reporter = SILENT,
 ) -> Situation:
-    """Read the state of the lost HSM, compare the ways to recover it, and choose one.
+    """Assess what is lost, find the recovery options, and choose the one to plan.
 
-    Nothing is changed in Azure.
+    Nothing is changed in Azure. The caller shows the result, and passes it to `plan_request`.
 
     Raises:
-        InputError: the HSM is not known, an input is invalid, or the named way is not possible.
-        GuardError: there is nothing to recover, or no way is safe without the user's decision.
+        InputError: the HSM is not known, an input is invalid, or the named option is not possible.
+        GuardError: there is nothing to recover, or no option is safe without the user's decision.
     """
-    reader, now_ms = AzureReader(home, sign_in, reporter), home.clock().now_ms()
-    given, runbooks = request.inputs, request.runbooks()
-    written_off = _checked_inputs(request, runbooks, now_ms).get("written_off_instances") or []
-    name, resource_id = _which_hsm(reader, request, questions)
+    reader = AzureReader(home, sign_in, reporter)
+    now_ms = home.clock().now_ms()
+    inputs = request.inputs
+    run_class = request.run_class
+    runbooks = request.runbooks()
+    written_off = _check_inputs(request, runbooks, now_ms).get("written_off_instances") or []
+
+    # Step 1: assess what is lost. First, which HSM is it, and what is recorded about it?
+    name, resource_id = _identify_hsm(reader, request, questions)
     kit = kit_for_hsm(request.kit, name)
-    runbooks = runbooks if kit else replace(runbooks, kit=None)
+    if not kit:
+        runbooks = replace(runbooks, kit=None)
     documents = _find_documents(home, request, name, kit)
     report_unusable(documents, questions)
     newest = choose_inventory(documents.inventories, None, None)
     inventory = newest.read() if newest else {}
     resource_id = resource_id or _recorded_id(name, newest, kit)
-    known: _KnownOfLoss = {
-        "resource_id": resource_id,
-        "inventory": inventory,
-        "written_off": written_off,
-    }
-    azure = _read_loss(reader, name, now_ms, kit, {**known, "lineage": documents.lineage})
+
+    # What does Azure show, and do the user's inputs fit that?
+    azure = _read_loss(
+        reader, name, now_ms, kit, resource_id, inventory, written_off, documents.lineage
+    )
     lost = lost_hsm(azure, name)
     documents.lineage |= lineage_of_tags(name, lost.live.tags if lost.live else {})
-    check_region(given, azure)
-    check_backup(given, lost.name, documents.lineage, azure.relatives)
+    check_region(inputs, azure)
+    check_backup(inputs, lost.name, documents.lineage, azure.relatives)
     proposal = Proposal(
-        lost, given, "", azure.where.subscription, resource_id, reporter.command_line()
+        lost,
+        inputs,
+        subscription=azure.where.subscription,
+        known_id=resource_id,
+        command_line=reporter.command_line(),
     )
-    _refuse_mistyped_name(reader, azure, proposal, documents)
-    is_written_off = confirm_write_off(lost, given, questions)
-    is_region_lost = is_written_off and confirm_lost_instances(lost, given, questions)
-    written_off = lost.local_instances if is_region_lost else written_off
-    loss = Loss(azure, proposal, documents, inventory, written_off, request.run_class, now_ms)
+    refuse_mistyped_name(reader, azure, proposal, documents)
+
+    # Only a person can decide that an HSM or an instance that Azure still lists is lost.
+    is_written_off = confirm_write_off(lost, inputs, questions)
+    is_region_lost = is_written_off and confirm_lost_instances(lost, inputs, questions)
+    if is_region_lost:
+        written_off = lost.local_instances
+    loss = Loss(azure, proposal, documents, inventory, written_off, run_class, now_ms)
+
+    # Step 2: find the recovery options, and stop if none is safe.
     if is_written_off or not (lost.live or lost.deleted):
         proposal.lost = with_inherited_standby(reader, loss)
-    ways = ways_back(proposal.lost, is_written_off=is_written_off, is_region_lost=is_region_lost)
+    options = ways_back(proposal.lost, is_written_off=is_written_off, is_region_lost=is_region_lost)
     if not is_written_off:
-        ways = _ways_out_of_region(reader, loss, ways, questions)
-    _refuse_without_safe_way(loss, ways, request.way)
-    proposal.warnings += [f"This run doesn't help {text}" for text in _remedies(azure, lost.name)]
+        options = _options_if_region_is_lost(reader, loss, options, questions)
+    refuse_without_safe_option(loss, options, request.way)
+    proposal.warnings += [
+        f"This run doesn't help {text}" for text in describe_remedies(azure, lost.name)
+    ]
     proposal.note_unread(azure.unread)
-    _find_incident_time(proposal, questions, now_ms)
+
+    # The time of the loss decides which backup and which inventory fit.
+    _set_incident_time(proposal, questions, now_ms)
     documents.add_from_kit(proposal.began_ms)
+
+    # A rebuild under the old name is an option of its own.
     target = _preset_target(proposal, documents, runbooks)
     is_available = bool(azure.is_name_available) and not (proposal.names_target or lost.why_unknown)
-    ways = with_old_name(ways, lost, target, is_available=is_available)
-    cache: dict[str, RestoreOptions] = {}
-    compared = compare_ways(reader, loss, ways, request.way, cache)
-    expected = outcomes(loss, compared, find_conditions(reader, loss, ways), runbooks)
-    way = _choose(request, loss, expected, target)
-    proposal.warnings += _unchecked_old_name(loss, way)
-    proposal.warnings += _warn_of_stranded(loss, way)
+    options = with_old_name(options, lost, target, is_available=is_available)
+
+    # Step 3: compare the options by the keys that they restore and by their time, and choose one.
+    restore_cache: dict[str, RestoreOptions] = {}
+    comparison = compare_ways(reader, loss, options, request.way, restore_cache)
+    conditions = find_conditions(reader, loss, options)
+    predicted = outcomes(loss, comparison, conditions, runbooks)
+    chosen = _choose_option(request, loss, predicted, target)
+
+    # Warn of what the chosen option leaves open, and don't recover the same HSM twice.
+    proposal.warnings += old_name_warnings(loss, chosen)
+    proposal.warnings += stranded_warnings(loss, chosen)
     if kit:
-        proposal.warnings += _warn_of_unused(documents, newest, resource_id)
+        proposal.warnings += unsigned_source_warnings(documents, newest, resource_id)
     proposal.warnings += [f"Not usable: {file}" for file in documents.unusable]
-    proposal.warnings += unfinished_runs(azure, proposal, documents, way, request.run_class)
-    proposal.warnings += left_over_databases(azure, name, request.run_class)
-    if way.runbook == REBUILD and not request.way:
-        refuse_second_rebuild(azure, proposal, documents, request.run_class, way)
-    elsewhere = [*runs_elsewhere(kit, name), *unsigned_recovery_warnings(kit, name)] if kit else []
+    proposal.warnings += unfinished_runs(azure, proposal, documents, chosen, run_class)
+    proposal.warnings += left_over_databases(azure, name, run_class)
+    if chosen.runbook == REBUILD and not request.way:
+        refuse_second_rebuild(azure, proposal, documents, run_class, chosen)
+    already_recovered: list[str] = []
+    if kit:
+        already_recovered += runs_elsewhere(kit, name)
+        already_recovered += unsigned_recovery_warnings(kit, name)
+    already_recovered += earlier_recoveries(azure, proposal, documents, run_class)
+
+    # Step 4, the plan, is made from this result by `plan_request` and `make_plan`.
     return Situation(
         proposal=proposal,
-        outcomes=expected,
-        chosen=way,
-        users=compared.user_search,
-        earlier=[*elsewhere, *earlier_recoveries(azure, proposal, documents, request.run_class)],
-        run_class=request.run_class,
+        outcomes=predicted,
+        chosen=chosen,
+        users=comparison.user_search,
+        earlier=already_recovered,
+        run_class=run_class,
         is_region_lost=is_region_lost,
         azure=azure,
         documents=documents,
-        restore_options=cache,
+        restore_options=restore_cache,
         now_ms=now_ms,
         kit=kit,
         runbooks=runbooks,
@@ -270,35 +294,41 @@ def find_ways(
     )
 
 
-def _checked_inputs(request: RecoverRequest, runbooks: Runbooks, now_ms: int) -> Mapping[str, Any]:
-    given = request.inputs
+def _check_inputs(request: RecoverRequest, runbooks: Runbooks, now_ms: int) -> Mapping[str, Any]:
+    """Check the user's inputs, and return their parsed values."""
+    inputs = request.inputs
     # The inputs of a runbook that isn't loaded are unknown, and mustn't block the shipped one.
     if request.use_shipped or runbooks.errors():
-        given = {
-            name: value for name, value in given.items() if name in (*KNOWN_INPUTS, ACCEPT_MISSING)
-        }
-    return check_values(given, now_ms, runbooks)
+        standard = (*KNOWN_INPUTS, ACCEPT_MISSING)
+        inputs = {name: value for name, value in inputs.items() if name in standard}
+    return check_values(inputs, now_ms, runbooks)
 
 
 def named_hsm(request: RecoverRequest) -> tuple[str, str]:
     """Return the HSM that a request or its kit names, and its resource id; empty if unknown."""
-    given = request.inputs
-    if typed := unquoted(request.hsm or str(given.get("source_hsm") or given.get("hsm") or "")):
+    inputs = request.inputs
+    typed = unquoted(request.hsm or str(inputs.get("source_hsm") or inputs.get("hsm") or ""))
+    if typed:
         name = hsm_name(typed)
-        return name, typed.rstrip("/") if typed.startswith("/") and name != typed else ""
-    return serving_here(request.kit).hsm if request.kit else "", ""
+        is_resource_id = typed.startswith("/") and name != typed
+        return name, typed.rstrip("/") if is_resource_id else ""
+    if request.kit:
+        return serving_here(request.kit).hsm, ""
+    return "", ""
 
 
 def read_hsm(
     home: Home, request: RecoverRequest, sign_in: SignIn, reporter: Reporter
 ) -> AzureState:
     """Read the HSM with the name `request.hsm`, and the databases that use its keys."""
-    name, kit, reader = request.hsm, request.kit, AzureReader(home, sign_in, reporter)
+    name = request.hsm
+    kit = request.kit
+    reader = AzureReader(home, sign_in, reporter)
     documents = _find_documents(home, replace(request, inputs={}), name, kit)
     newest = choose_inventory(documents.inventories, None, None)
     inventory = newest.read() if newest else {}
-    known: _KnownOfLoss = {"resource_id": _recorded_id(name, newest, kit), "inventory": inventory}
-    return _read_loss(reader, name, home.clock().now_ms(), kit, known)
+    resource_id = _recorded_id(name, newest, kit)
+    return _read_loss(reader, name, home.clock().now_ms(), kit, resource_id, inventory)
 
 
 def _recorded_id(name: str, inventory: ChosenInventory | None, kit: Kit | None) -> str:
@@ -308,10 +338,13 @@ def _recorded_id(name: str, inventory: ChosenInventory | None, kit: Kit | None) 
     return str(inventory.hsm.get("id") or "") if inventory else ""
 
 
-def _warn_of_unused(
+def unsigned_source_warnings(
     documents: Documents, newest: ChosenInventory | None, resource_id: str
 ) -> list[str]:
-    """Return how to use what a signature has outranked: it may be right, and merely not signed."""
+    """Return a warning for each unsigned resource id or newer inventory that isn't used.
+
+    What the kit has signed comes first, but the other may be right, and merely not signed.
+    """
     warnings = []
     recorded = str(newest.hsm.get("id") or "") if newest else ""
     if recorded and resource_id and not is_same_id(recorded, resource_id):
@@ -330,13 +363,34 @@ def _warn_of_unused(
 
 
 def _read_loss(
-    reader: AzureReader, name: str, now_ms: int, kit: Kit | None, known: _KnownOfLoss
+    reader: AzureReader,
+    name: str,
+    now_ms: int,
+    kit: Kit | None,
+    resource_id: str,
+    inventory: Inventory,
+    written_off: Sequence[str] = (),
+    lineage: Lineage | None = None,
 ) -> AzureState:
-    azure = reader.read(name, lambda one: read_loss(one.cloud, one.where, name, now_ms, **known))
+    """Run `read_loss` in a session, and add the consumers that the kit names."""
+
+    async def read(session: SignedIn) -> AzureState:
+        return await read_loss(
+            session.cloud,
+            session.where,
+            name,
+            now_ms,
+            resource_id=resource_id,
+            inventory=inventory,
+            written_off=written_off,
+            lineage=lineage,
+        )
+
+    azure = reader.read(name, read)
     return replace(azure, users=azure.users.with_named(kit.config.consumers)) if kit else azure
 
 
-def _which_hsm(
+def _identify_hsm(
     reader: AzureReader, request: RecoverRequest, questions: Questions
 ) -> tuple[str, str]:
     """Return the name of the lost HSM, and its resource id if that is already known.
@@ -344,41 +398,46 @@ def _which_hsm(
     Raises:
         InputError: no HSM seems to be lost, or the user can't be asked which one is meant.
     """
-    if (known := named_hsm(request))[0]:
-        return known
+    name, resource_id = named_hsm(request)
+    if name:
+        return name, resource_id
     azure = reader.search()
-    if not (found := candidates(azure)):
-        raise _why_no_candidate(azure)
-    if not (name := questions.which_hsm(found)):
-        listed = "".join(f"\n  {hsm}: {why}" for hsm, why in found.items())
+    reasons_by_hsm = candidates(azure)
+    if not reasons_by_hsm:
+        raise _no_candidate_error(azure)
+    name = questions.which_hsm(reasons_by_hsm)
+    if not name:
+        listed = "".join(f"\n  {hsm}: {reason}" for hsm, reason in reasons_by_hsm.items())
         raise InputError(
             f"which HSM is meant? These are lost, or have inaccessible databases:{listed}",
-            hint=retry_command(reader.reporter.command_line(), next(iter(found))),
+            hint=retry_command(reader.reporter.command_line(), next(iter(reasons_by_hsm))),
         )
     lost = lost_hsm(azure, name)
     return lost.name, lost.resource_id
 
 
-def _why_no_candidate(azure: AzureState) -> InputError:
+def _no_candidate_error(azure: AzureState) -> InputError:
     """Return the error for a search that has found no lost HSM."""
-    name_it = "Or name the HSM: drengine recover --hsm NAME"
+    naming_hint = "Or name the HSM: drengine recover --hsm NAME"
     if unread := list(dict.fromkeys(azure.unread)):
         return InputError(
             f"no lost HSM was found, but the search is incomplete: {named(unread)}",
-            hint=f"The role Reader on a subscription shows its deleted HSMs, too. {name_it}",
+            hint=f"The role Reader on a subscription shows its deleted HSMs, too. {naming_hint}",
         )
     return InputError(
         "no HSM seems to be lost in the subscriptions that you can read: none is deleted,"
         " each one responds, no database is inaccessible, and no instance uses a key of"
         " an HSM elsewhere",
-        hint=f"Check the tenant: az account show. {name_it}",
+        hint=f"Check the tenant: az account show. {naming_hint}",
     )
 
 
 def _find_documents(home: Home, request: RecoverRequest, name: str, kit: Kit | None) -> Documents:
+    """Collect the HSM's documents from the inputs, earlier runs, folders and the kit."""
     documents = Documents(name)
     documents.add_named(request.inputs)
-    # The kit has no inventory of an HSM that an unsigned recovery created. Gates mark the run's.
+    # The kit has no inventory of an HSM that an unsigned recovery created, so that run's inventory
+    # is used. Gates mark it as unsigned.
     uses_runs = kit is None or name.lower() in unsigned_successors(kit)
     with home.open() as store:
         documents.add_runs(store, with_inventories=uses_runs)
@@ -393,13 +452,13 @@ def _find_documents(home: Home, request: RecoverRequest, name: str, kit: Kit | N
     return documents
 
 
-def _refuse_mistyped_name(
+def refuse_mistyped_name(
     reader: AzureReader, azure: AzureState, proposal: Proposal, documents: Documents
 ) -> None:
     """Refuse a name that appears nowhere if another HSM seems to be lost: it is probably a typo.
 
     Raises:
-        InputError: lists the other HSMs.
+        InputError: the message lists the other HSMs.
     """
     lost = proposal.lost
     traces = (lost.live, lost.deleted, lost.deletion, lost.why_unknown, azure.users.names)
@@ -413,50 +472,52 @@ def _refuse_mistyped_name(
         )
 
 
-def _ways_out_of_region(
+def _options_if_region_is_lost(
     reader: AzureReader, loss: Loss, usual: tuple[Way, ...], questions: Questions
 ) -> tuple[Way, ...]:
-    """Return the failover if one of an HSM's two regions is lost, else the usual ways.
+    """Return the failover if one of an HSM's two regions is lost, else the usual options.
 
     Raises:
-        GuardError: the region is lost, but no run can help what is in it.
+        GuardError: the region is lost, but no run can help the resources in it.
     """
-    proposal, lost = loss.proposal, loss.proposal.lost
+    proposal = loss.proposal
+    lost = proposal.lost
     if lost.live is None or lost.is_being_deleted:
         return usual
     region = confirm_lost_region(loss.azure, lost.live, proposal.text("region"), questions)
     if not region:
         return usual
     proposal.lost = replace(lost, lost_region=region)
-    down = read_region_loss(reader, loss.azure, lost.name, region, loss.inventory)
-    network = [advise_network(lost.live, region)] if lost.is_unresponsive else []
-    proposal.warnings += [*down.describe(), *network]
-    if down.ways:
-        return down.ways
+    region_loss = read_region_loss(reader, loss.azure, lost.name, region, loss.inventory)
+    network_advice = [advise_network(lost.live, region)] if lost.is_unresponsive else []
+    proposal.warnings += [*region_loss.describe(), *network_advice]
+    if region_loss.ways:
+        return region_loss.ways
     # A consumer in the other region may lack its key for another reason.
-    if set(lost.locked_out + lost.refused) - set(down.instances):
+    if set(lost.locked_out + lost.refused) - set(region_loss.instances):
         return usual
-    advice = [*down.describe()] or [f"No consumer of its keys was found in {region}"]
+    advice = [*region_loss.describe()] or [f"No consumer of its keys was found in {region}"]
     raise GuardError(
         f"{lost.name} {proposal.lost.state}. The HSM has a second region, so it isn't rebuilt. No"
         f" failover group has its primary in {region}; nothing was changed",
-        hint="\n".join((*advice, *network, *_remedies(loss.azure, lost.name))),
+        hint="\n".join((*advice, *network_advice, *describe_remedies(loss.azure, lost.name))),
     )
 
 
-def _refuse_without_safe_way(loss: Loss, ways: Sequence[Way], named_way: str) -> None:
-    """Stop if no way is possible, or if it is not known whether the HSM can be undeleted.
+def refuse_without_safe_option(loss: Loss, options: Sequence[Way], named_runbook: str) -> None:
+    """Stop if no option is possible, or if it is not known whether the HSM can be undeleted.
 
-    Its subscription may be lost as well, so a user who names another way is not stopped.
+    The HSM's subscription may be lost as well, so a user who names another option is not stopped.
 
     Raises:
         GuardError: the hint says what to do instead.
     """
-    proposal, lost = loss.proposal, loss.proposal.lost
-    possible = [one.runbook for one in ways if not one.why_not]
+    proposal = loss.proposal
+    lost = proposal.lost
+    possible = [option.runbook for option in options if not option.why_not]
     if not possible:
-        raise _why_no_way(loss)
-    if lost.why_unknown and named_way in ("", UNDELETE):
+        raise _no_option_error(loss)
+    if lost.why_unknown and named_runbook in ("", UNDELETE):
         others = "".join(f"\n  {proposal.retry('--way', runbook)}" for runbook in possible)
         raise GuardError(
             f"{lost.name} {lost.state}. Undeleting it would take only minutes, so no other way was"
@@ -466,9 +527,10 @@ def _refuse_without_safe_way(loss: Loss, ways: Sequence[Way], named_way: str) ->
         )
 
 
-def _remedies(azure: AzureState, hsm: str) -> list[str]:
+def describe_remedies(azure: AzureState, hsm: str) -> list[str]:
     """Return why each consumer of a working HSM lacks its key or may lack it, and the remedy."""
-    production, lines = NamedHsm(hsm, azure.where.hsm_suffix), []
+    production = NamedHsm(hsm, azure.where.hsm_suffix)
+    lines = []
     for consumer, state in (*azure.left_by_triage, *azure.without_proved_role):
         remedy = find_remedy(consumer, state, production, azure.where.subscription)
         name = f"{kind_of(consumer.type).singular} {consumer.name}"
@@ -477,6 +539,7 @@ def _remedies(azure: AzureState, hsm: str) -> list[str]:
 
 
 def _advise_stranded(loss: Loss, target: str, resource_group: str) -> list[str]:
+    """Return how to switch the consumers on lost predecessors to the target HSM."""
     return [
         advice
         for stranded in loss.stranded
@@ -503,24 +566,30 @@ def _advise_failback(loss: Loss) -> list[str]:
     ]
 
 
-def _warn_of_stranded(loss: Loss, way: Way) -> list[str]:
-    """Return how to switch, after the run, those that an earlier recovery left behind."""
+def stranded_warnings(loss: Loss, option: Way) -> list[str]:
+    """Return how to switch, after the run, the consumers that an earlier recovery left behind."""
     lost = loss.proposal.lost
-    target, resource_group = "NEW_HSM", "ITS_RESOURCE_GROUP"
-    if way.uses_standby and lost.standby:
-        target, resource_group = lost.standby.name, lost.standby.resource_group
-    elif way.keeps_hsm and lost.resource_id:
-        target, resource_group = lost.name, part_of_id(lost.resource_id, "resourceGroups")
+    if option.uses_standby and lost.standby:
+        target = lost.standby.name
+        resource_group = lost.standby.resource_group
+    elif option.keeps_hsm and lost.resource_id:
+        target = lost.name
+        resource_group = part_of_id(lost.resource_id, "resourceGroups")
+    else:
+        target = "NEW_HSM"
+        resource_group = "ITS_RESOURCE_GROUP"
     return [
         f"Switch these after this run, which doesn't help them: {advice}"
         for advice in _advise_stranded(loss, target, resource_group)
     ]
 
 
-def _why_no_way(loss: Loss) -> GuardError:
-    """Return the error that says why no way is possible, and what to do instead."""
-    azure, proposal = loss.azure, loss.proposal
-    lost, name = proposal.lost, proposal.lost.name
+def _no_option_error(loss: Loss) -> GuardError:
+    """Return the error that says why no recovery option is possible, and what to do instead."""
+    azure = loss.azure
+    proposal = loss.proposal
+    lost = proposal.lost
+    name = lost.name
     if lost.is_being_deleted:
         return GuardError(
             f"{name} is being deleted: it can be undeleted after that; nothing was changed",
@@ -533,8 +602,8 @@ def _why_no_way(loss: Loss) -> GuardError:
                 hint += f"\nIf {region} is lost: {proposal.retry('--input', f'region={region}')}"
             hint += "\nOnly if the HSM is permanently lost in both regions: "
         elif lost.local_instances and lost.live:
-            lost_too = proposal.retry("--input", f"region={lost.live.location}")
-            hint += f"If its region is lost, with {named(lost.local_instances)}: {lost_too}\n"
+            region_command = proposal.retry("--input", f"region={lost.live.location}")
+            hint += f"If its region is lost, with {named(lost.local_instances)}: {region_command}\n"
             hint += "If these instances still work, and only the HSM is permanently lost: "
         else:
             hint += "If its region is permanently lost: "
@@ -542,12 +611,12 @@ def _why_no_way(loss: Loss) -> GuardError:
             f"{name} {lost.state}: only a person can say whether it is lost; nothing was changed",
             hint=hint + proposal.retry("--input", f"written_off={name}"),
         )
-    remedies = _remedies(azure, name)
+    remedies = describe_remedies(azure, name)
     switches = _advise_stranded(loss, name, lost.live.resource_group) if lost.live else []
     if azure.left_by_triage or switches:
-        lacking = {consumer.id.lower() for consumer, _ in azure.without_key}
-        lacking |= {user_id for stranded in loss.stranded for user_id in stranded.ids}
-        count = counted(len(lacking), "consumer lacks its", "consumers lack their")
+        lacking_ids = {consumer.id.lower() for consumer, _ in azure.without_key}
+        lacking_ids |= {user_id for stranded in loss.stranded for user_id in stranded.ids}
+        count = counted(len(lacking_ids), "consumer lacks its", "consumers lack their")
         return GuardError(
             f"{name} {lost.state}, but {count} key; nothing was changed",
             hint="\n".join(
@@ -560,13 +629,15 @@ def _why_no_way(loss: Loss) -> GuardError:
                 )
             ),
         )
-    return _why_no_known_outage(loss, remedies)
+    return _no_known_outage_error(loss, remedies)
 
 
-def _why_no_known_outage(loss: Loss, remedies: Sequence[str]) -> GuardError:
+def _no_known_outage_error(loss: Loss, remedies: Sequence[str]) -> GuardError:
     """Return the error for an HSM that responds, while no consumer is known to lack its key."""
-    azure, proposal = loss.azure, loss.proposal
-    lost, name = proposal.lost, proposal.lost.name
+    azure = loss.azure
+    proposal = loss.proposal
+    lost = proposal.lost
+    name = lost.name
     if len(azure.silent_regions) == 1:
         region = azure.silent_regions[0]
         return GuardError(
@@ -574,9 +645,9 @@ def _why_no_known_outage(loss: Loss, remedies: Sequence[str]) -> GuardError:
             " is lost; nothing was changed",
             hint=f"If it is lost: {proposal.retry('--input', f'region={region}')}",
         )
-    otherwise = f"If something else is wrong, find its runbook: {command('drengine runbooks')}"
+    other_advice = f"If something else is wrong, find its runbook: {command('drengine runbooks')}"
     if lost.standby:
-        otherwise = command(
+        other_advice = command(
             "If its keys are wrong or others control it, its standby takes over: drengine plan {}"
             " --class incident --input source_hsm={} --input standby_hsm={} --input"
             " resource_group={}",
@@ -585,34 +656,36 @@ def _why_no_known_outage(loss: Loss, remedies: Sequence[str]) -> GuardError:
     unchecked = list(dict.fromkeys([*azure.unchecked, *azure.users.unread]))
     if azure.silent_regions:
         unchecked.insert(0, "whether both regions work (if one is lost, add --input region=REGION)")
-    if cached := [user.name for user, state in azure.key_states if state.may_use_cached_key]:
+    if cached := [
+        consumer.name for consumer, state in azure.key_states if state.may_use_cached_key
+    ]:
         unchecked.insert(0, f"the key access of {named(cached)}")
-        otherwise = f"{_CACHED_KEY} {otherwise}"
+        other_advice = f"{_CACHED_KEY} {other_advice}"
     if remedies:
         count = counted(len(remedies), "consumer may lack its", "consumers may lack their")
         return GuardError(
             f"{name} {lost.state}, but {count} key; nothing was changed. Not checked:"
             f" {named(unchecked)}",
-            hint="\n".join((_CHECK_FIRST, *remedies, f"Then: {proposal.retry()}", otherwise)),
+            hint="\n".join((_CHECK_FIRST, *remedies, f"Then: {proposal.retry()}", other_advice)),
         )
     if unchecked:
         return GuardError(
             f"{name} {lost.state}, and nothing that could be read lacks its key; nothing was"
             f" changed. Not checked: {named(unchecked)}",
-            hint=f"If an application is down, check these first. {otherwise}",
+            hint=f"If an application is down, check these first. {other_advice}",
         )
     if lost.standby:
         return GuardError(
-            f"{name} {lost.state}: it is not lost; nothing was changed", hint=otherwise
+            f"{name} {lost.state}: it is not lost; nothing was changed", hint=other_advice
         )
     return GuardError(
         f"{name} {lost.state}, and no instance that uses its keys has an inaccessible database:"
         " there is nothing to recover; nothing was changed",
-        hint=otherwise,
+        hint=other_advice,
     )
 
 
-def _find_incident_time(proposal: Proposal, questions: Questions, now_ms: int) -> None:
+def _set_incident_time(proposal: Proposal, questions: Questions, now_ms: int) -> None:
     """Set when the loss began: from the inputs, else from Azure, else by asking."""
     typed = str(proposal.given.get("incident_at") or "")
     if typed == _NOW:
@@ -621,55 +694,57 @@ def _find_incident_time(proposal: Proposal, questions: Questions, now_ms: int) -
             "assumed; if it began earlier, so did the auto-heal window"
         )
         return
-    began, how = proposal.lost.began
-    if not typed and (began_ms := instant_ms(began)):
-        proposal.began = utc_seconds(began_ms)
-        proposal.add("incident_at", proposal.began, how)
+    lost = proposal.lost
+    logged, source = lost.began
+    if typed:
+        proposal.began = typed_incident(typed, now_ms)
+        proposal.add("incident_at", proposal.began, "your answer")
+    elif logged_ms := instant_ms(logged):
+        proposal.began = utc_seconds(logged_ms)
+        proposal.add("incident_at", proposal.began, source)
     else:
-        lost = proposal.lost
-        if typed:
-            proposal.began = typed_incident(typed, now_ms)
-        else:
-            proposal.began = questions.incident_time(now_ms, lost.name, lost.state)
+        proposal.began = questions.incident_time(now_ms, lost.name, lost.state)
         proposal.add("incident_at", proposal.began, "your answer")
 
 
 def _preset_target(proposal: Proposal, documents: Documents, runbooks: Runbooks) -> str:
     """Return the name that the user, an adopted run or the company's runbook gives a new HSM."""
-    if given := proposal.text("target_hsm"):
-        return given
+    if typed := proposal.text("target_hsm"):
+        return typed
     if proposal.has("adopt"):
         adopted = documents.cancelled_inputs(proposal.text("adopt"))
         return str(adopted.get("target_hsm") or "")
     return str(runbooks.usable(REBUILD).defaults.get("target_hsm") or "")
 
 
-def _choose(request: RecoverRequest, loss: Loss, expected: Sequence[Outcome], target: str) -> Way:
-    """Return the way that the user named, or else the one to propose."""
+def _choose_option(
+    request: RecoverRequest, loss: Loss, predicted: Sequence[Outcome], target: str
+) -> Way:
+    """Return the option that the user named, or else the option to propose."""
     proposal = loss.proposal
     if request.way:
-        ways = [outcome.way for outcome in expected]
-        return named_option(proposal, ways, request.way, keeps_name=request.keeps_name)
+        options = [outcome.way for outcome in predicted]
+        return named_option(proposal, options, request.way, keeps_name=request.keeps_name)
     # A rebuild is no better than a takeover if it can't be planned, or if that has already begun.
     has_domain = bool(loss.documents.domains)
     prefers_standby = proposal.lost.is_taken_over or (proposal.lost.standby and not has_domain)
     return propose_option(
         proposal,
-        expected,
+        predicted,
         is_attended=request.is_attended,
         may_use_old_name=not (target or prefers_standby),
     )
 
 
-def _unchecked_old_name(loss: Loss, way: Way) -> list[str]:
+def old_name_warnings(loss: Loss, option: Way) -> list[str]:
     """Return a warning if the old name might help, but Azure didn't say whether it's available."""
     proposal, lost = loss.proposal, loss.proposal.lost
-    if lost.live or lost.deleted or proposal.names_target or way.keeps_name:
+    if lost.live or lost.deleted or proposal.names_target or option.keeps_name:
         return []
-    at_risk = loss.at_risk(way)
+    at_risk = loss.at_risk(option)
     if loss.azure.is_name_available is not None or not (at_risk.certain or at_risk.uncertain):
         return []
     return [
         "The old name needs no new addresses, but Azure didn't report whether it's available."
-        " To try it: " + proposal.retry_with(replace(way, runbook=REBUILD, keeps_name=True))
+        " To try it: " + proposal.retry_with(replace(option, runbook=REBUILD, keeps_name=True))
     ]

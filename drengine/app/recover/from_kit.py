@@ -17,22 +17,23 @@ from drengine.app.secrets import SecretResolver
 from drengine.errors import DrError
 from drengine.model.runbook import Runbook
 
-_KIT: Final = "the kit"
-_EDIT: Final = "an UNSIGNED edit of drengine.yaml"
+_FROM_KIT: Final = "the kit"
+_FROM_UNSIGNED_EDIT: Final = "an UNSIGNED edit of drengine.yaml"
 
 
 def add_documents(kit: Kit, documents: Documents) -> None:
-    """Add the newest inventory, the security domain, the container and the identity."""
-    config, name = config_for(kit, documents.name, is_lost=True), documents.name.lower()
+    """Add the kit's newest inventory, security domain, backup container and storage identity."""
+    config = config_for(kit, documents.name, is_lost=True)
+    name = documents.name.lower()
     documents.in_kit = partial(inventory_files, kit, name)
     documents.add_from_kit()
     if kit.content.domain and documents.add_file(domain_file(kit), "sd_file"):
         documents.domains = [
-            replace(one, hsm=name) if one.sha256 == kit.content.domain["sha256"] else one
-            for one in documents.domains
+            replace(domain, hsm=name) if domain.sha256 == kit.content.domain["sha256"] else domain
+            for domain in documents.domains
         ]
     documents.container_url = config.container_url
-    documents.container_source = _source_of(kit, "container_url")
+    documents.container_source = _describe_source(kit, "container_url")
     if config.storage_identity:
         documents.identities.insert(0, config.storage_identity)
 
@@ -40,14 +41,14 @@ def add_documents(kit: Kit, documents: Documents) -> None:
 def add_inputs(kit: Kit, proposal: Proposal, runbook: Runbook) -> None:
     """Add the inputs that only the kit has."""
     _add_storage(kit, proposal, runbook)
-    # These were chosen by the rules of `recover`; where it found none, none fits.
+    # `recover` has chosen these by its own rules. If it found no value, the kit's doesn't fit.
     decided = (*STORAGE_INPUTS, "inventory", "sd_file", *proposal.found, *proposal.given)
-    given = dict.fromkeys(map(runbook.name_of, decided), "")
-    for name, value in kit_inputs(kit, runbook, proposal.lost.name, given).items():
-        proposal.add(name, value, _source_of(kit, runbook.inputs[name].means or name))
+    placeholders = dict.fromkeys(map(runbook.name_of, decided), "")
+    for name, value in kit_inputs(kit, runbook, proposal.lost.name, placeholders).items():
+        proposal.add(name, value, _describe_source(kit, runbook.inputs[name].means or name))
     for name in ("container_url", *STORAGE_INPUTS):  # `recover` may have given another reason
         if name in proposal.found and proposal.found[name] == kit.effective_edits.get(name):
-            proposal.sources[name] = _EDIT
+            proposal.sources[name] = _FROM_UNSIGNED_EDIT
     standby = proposal.text("standby_hsm")
     if standby and standby.lower() != kit.config.standby.lower():
         proposal.warnings.append(
@@ -62,22 +63,23 @@ def consulted_inventories(proposal: Proposal, documents: Documents) -> list[str]
     return [inventory.path for inventory in newest if inventory]
 
 
-def _source_of(kit: Kit, name: str) -> str:
+def _describe_source(kit: Kit, name: str) -> str:
     """Return where the configuration's value for an input comes from."""
-    edits, signed = kit.effective_edits, kit.content.config
+    edits = kit.effective_edits
+    signed = kit.content.config
     if name == "rpo_ms":
         is_edited = kit.config.objectives.get("rpo") != signed.objectives.get("rpo")
     else:
         is_edited = name in edits or kit.config.check.get(name) != signed.check.get(name)
-    return _EDIT if is_edited else _KIT
+    return _FROM_UNSIGNED_EDIT if is_edited else _FROM_KIT
 
 
 def _add_storage(kit: Kit, proposal: Proposal, runbook: Runbook) -> None:
     """Use the kit's SAS if there is no identity, unless this machine lacks that secret."""
     if proposal.has("storage_identity") or "storage_sas" in proposal.given:
         return
-    found = storage_inputs(kit, proposal.lost.name, proposal.text("container_url"))
-    sas = str(found.get("storage_sas") or "")
+    storage = storage_inputs(kit, proposal.lost.name, proposal.text("container_url"))
+    sas = str(storage.get("storage_sas") or "")
     if not sas or not runbook.name_of("storage_sas") or proposal.has("target_container_url"):
         return
     try:
@@ -86,4 +88,5 @@ def _add_storage(kit: Kit, proposal: Proposal, runbook: Runbook) -> None:
     except DrError as error:
         proposal.warnings.append(f"The kit's storage_sas isn't used: {error.message}")
     else:
-        proposal.found["storage_sas"], proposal.sources["storage_sas"] = sas, _KIT
+        proposal.found["storage_sas"] = sas
+        proposal.sources["storage_sas"] = _FROM_KIT

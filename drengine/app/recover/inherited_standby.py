@@ -22,7 +22,11 @@ from drengine.model.standby import inherited_standbys
 
 
 def with_inherited_standby(reader: AzureReader, loss: Loss) -> LostHsm:
-    """Return the lost HSM, with a predecessor's standby if it has none of its own."""
+    """Return the lost HSM. If it has no standby, add a predecessor's that has every key in use.
+
+    A standby is attached to a rebuilt HSM only by `mhsm-protect-again`. If the new HSM is lost
+    before that, the standby still has the keys of the predecessor.
+    """
     lost = loss.proposal.lost
     if lost.standby is not None:
         return lost

@@ -21,7 +21,7 @@ from drengine.shell import command
 
 @dataclass(frozen=True, slots=True)
 class RegionLoss:
-    """What is in the lost region of an HSM that also runs in another one.
+    """The resources in the lost region of an HSM that also runs in another region.
 
     Attributes:
         instances: the managed instances there that use its keys.
@@ -36,14 +36,14 @@ class RegionLoss:
 
     @property
     def ways(self) -> tuple[Way, ...]:
-        """The failover, unless no group is known to have its primary there."""
+        """The failover as the only recovery option; empty if no group has its primary there."""
         if self.groups == ():
             return ()
         title = f"keep the HSM, and move the failover groups out of {self.region}"
         return (Way(FAIL_OVER, title, keeps_name=True),)
 
     def describe(self) -> Iterator[str]:
-        """Yield what is down with the region. Every name is listed: each needs its owner."""
+        """Yield sentences that name every resource in the region, because each needs its owner."""
         if self.instances:
             yield (
                 f"Managed instances in {self.region}: {', '.join(self.instances)}. The databases"
@@ -56,29 +56,28 @@ class RegionLoss:
             )
 
 
-def confirm_write_off(lost: LostHsm, given: JsonObject, questions: Questions) -> bool:
+def confirm_write_off(lost: LostHsm, inputs: JsonObject, questions: Questions) -> bool:
     """Return whether the user confirms that the HSM is lost, although Azure still lists it."""
     if lost.live is None or not lost.is_unresponsive or lost.is_being_deleted:
         return False
-    written_off = hsm_name(str(given.get("written_off") or ""))
+    written_off = hsm_name(str(inputs.get("written_off") or ""))
     if written_off.lower() == lost.name.lower():
         return True
     if lost.has_second_region:  # it outlives the loss of a region
         return False
-    region = region_key(str(given.get("region") or ""))
+    region = region_key(str(inputs.get("region") or ""))
     return region == region_key(lost.live.location) or questions.is_permanently_lost(lost.live)
 
 
-def confirm_lost_instances(lost: LostHsm, given: JsonObject, questions: Questions) -> bool:
+def confirm_lost_instances(lost: LostHsm, inputs: JsonObject, questions: Questions) -> bool:
     """Return whether the user confirms that the instances in the HSM's region are lost, too."""
-    if (
-        lost.live is None
-        or lost.has_second_region  # the failover refuses to rebuild such an HSM
-        or not lost.local_instances
-        or given.keys() & {"adopt", "written_off_instances"}
-    ):
+    if lost.live is None or not lost.local_instances:
         return False
-    if given.get("region"):
+    if lost.has_second_region:
+        return False  # the failover refuses to rebuild such an HSM
+    if "adopt" in inputs or "written_off_instances" in inputs:
+        return False  # `fill_rebuild` asks later, or the user has named the lost instances
+    if inputs.get("region"):
         return True
     return questions.are_lost_too(lost.live.location, lost.local_instances)
 
@@ -86,29 +85,29 @@ def confirm_lost_instances(lost: LostHsm, given: JsonObject, questions: Question
 def confirm_lost_region(
     azure: AzureState, hsm: HsmResource, named_region: str, questions: Questions
 ) -> str:
-    """Return the one of an HSM's two regions that the user confirms as lost; empty if none."""
+    """Return which of an HSM's two regions the user confirms as lost; empty if neither."""
     if len(hsm.all_regions) == 1:
         return ""
     if region_key(named_region) in hsm.all_regions:
         return region_key(named_region)
     if hsm.name.lower() in azure.unresponsive:
         # This machine's only path to the HSM may lead through the lost region.
-        confirmed = (
-            region for region in hsm.all_regions if questions.is_region_lost_unseen(hsm, region)
-        )
-        return next(confirmed, "")
+        for region in hsm.all_regions:
+            if questions.is_region_lost_unseen(hsm, region):
+                return region
+        return ""
     # Behind a private endpoint, no region responds at its own address.
-    is_known = len(azure.silent_regions) == 1
-    if not is_known and (azure.locked_out or azure.without_key):
+    is_known_silent = len(azure.silent_regions) == 1
+    if not is_known_silent and (azure.locked_out or azure.without_key):
         return ""  # something else explains the outage
     for region in azure.silent_regions:
-        if questions.is_one_region_lost(hsm, region, is_known_silent=is_known):
+        if questions.is_one_region_lost(hsm, region, is_known_silent=is_known_silent):
             return region
     return ""
 
 
 def advise_network(hsm: HsmResource, lost_region: str) -> str:
-    """Return how this machine can reach an HSM in the region that it has left."""
+    """Return advice on how this machine can reach an HSM in its surviving region."""
     surviving = next(region for region in hsm.all_regions if region != lost_region)
     problem = (
         f"This machine gets no response from {hsm.name}, so its keys in {surviving} can't be"
@@ -116,7 +115,7 @@ def advise_network(hsm: HsmResource, lost_region: str) -> str:
     )
     if not hsm.private_endpoints:
         return f"{problem} Check this machine's network and DNS, or use another machine"
-    create = command(
+    create_command = command(
         "az network private-endpoint create -g GROUP -n {} -l {} --subnet SUBNET_ID --group-id"
         " managedhsm --connection-name {} --private-connection-resource-id {}",
         *(f"pe-{hsm.name}-{surviving}", surviving, hsm.name, hsm.id),
@@ -124,7 +123,8 @@ def advise_network(hsm: HsmResource, lost_region: str) -> str:
     return (
         f"{problem} A private endpoint in {lost_region} is lost with that region, for consumers,"
         f" too. Connect this machine to a network with an endpoint in {surviving}, or use a machine"
-        f" there. The HSM's private DNS record must point to that endpoint. To create one: {create}"
+        f" there. The HSM's private DNS record must point to that endpoint. To create one:"
+        f" {create_command}"
     )
 
 
@@ -134,7 +134,7 @@ def read_region_loss(
     """Return the consumers of an HSM in a region, and the failover groups that must leave it."""
     users = azure.users
     instances = instances_by_hsm(users, inventory, azure.where.hsm_suffix).get(hsm.lower(), [])
-    local = sorted(
+    local_instances = sorted(
         instance.name for instance in instances if region_key(instance.location) == region
     )
     consumers = sorted(
@@ -142,10 +142,10 @@ def read_region_loss(
         for consumer in users.consumers
         if is_on_host(consumer.key_uri, users.host) and region_key(consumer.location) == region
     )
-    if not local:
+    if not local_instances:
         return RegionLoss(region, consumers=tuple(consumers))
     groups = reader.read(
-        hsm, lambda session: read_orphaned_groups(session.cloud, instances, local, [])
+        hsm, lambda session: read_orphaned_groups(session.cloud, instances, local_instances, [])
     )
-    names = None if groups is None else tuple(sorted(group.name for group in groups))
-    return RegionLoss(region, tuple(local), tuple(consumers), names)
+    group_names = None if groups is None else tuple(sorted(group.name for group in groups))
+    return RegionLoss(region, tuple(local_instances), tuple(consumers), group_names)

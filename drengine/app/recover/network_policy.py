@@ -22,16 +22,19 @@ def follow_network_policy(proposal: Proposal, documents: Documents, reader: Azur
 
     If the policies can't be read, nothing changes here: the plan warns about that.
     """
-    place = [proposal.text(name) for name in ("resource_group", "target_hsm", "location")]
-    if not all(place) or proposal.has("public_access") or proposal.has("operator_addresses"):
+    group = proposal.text("resource_group")
+    name = proposal.text("target_hsm")
+    location = proposal.text("location")
+    if not (group and name and location):
         return
-    group, name, location = place
+    if proposal.has("public_access") or proposal.has("operator_addresses"):
+        return
     inventory = choose_inventory(documents.inventories, None, proposal.began_ms)
     if inventory and is_private_hsm(inventory.hsm):
         return  # the plan gives the new HSM the same firewall
     tags = choose_tags(proposal.given.get("tags"), inventory.hsm.get("tags") if inventory else None)
 
-    async def read(session: SignedIn) -> list[str]:
+    async def read_policies(session: SignedIn) -> list[str]:
         public = NewHsm(
             resource_group=group,
             name=name,
@@ -47,19 +50,24 @@ def follow_network_policy(proposal: Proposal, documents: Documents, reader: Azur
         private = replace(public, public_access=False, network=rules)
         return await requiring(session.cloud, public, private)
 
-    if policies := reader.read(proposal.lost.name, read):
-        proposal.found["public_access"] = False
-        proposal.sources["public_access"] = "an Azure Policy denies a public HSM"
-        names = named([one.rpartition("/")[2] for one in policies])
-        path = (
+    policy_ids = reader.read(proposal.lost.name, read_policies)
+    if not policy_ids:
+        return
+    proposal.found["public_access"] = False
+    proposal.sources["public_access"] = "an Azure Policy denies a public HSM"
+    policy_names = named([policy_id.rpartition("/")[2] for policy_id in policy_ids])
+    if inventory and inventory.hsm.get("private_endpoints"):
+        consequence = (
             "The run creates private endpoints like the source's, and this machine must use one"
-            if inventory and inventory.hsm.get("private_endpoints")
-            else "The run will wait until your network team has created a private endpoint for"
+        )
+    else:
+        consequence = (
+            "The run will wait until your network team has created a private endpoint for"
             " this machine; none of the source is known"
         )
-        proposal.warnings.append(
-            f"An Azure Policy ({names}) denies a public HSM, so {name} is private. {path}."
-            " A firewall with default Deny, trusted services and this"
-            " machine's public address needs no endpoint, and the built-in policy allows it: "
-            + proposal.retry("--input", "operator_addresses=ADDRESS")
-        )
+    proposal.warnings.append(
+        f"An Azure Policy ({policy_names}) denies a public HSM, so {name} is private."
+        f" {consequence}. A firewall with default Deny, trusted services and this"
+        " machine's public address needs no endpoint, and the built-in policy allows it: "
+        + proposal.retry("--input", "operator_addresses=ADDRESS")
+    )

@@ -22,7 +22,7 @@ class Health(Enum):
 
 
 class Action(Enum):
-    """What to do next."""
+    """What `recover` does next."""
 
     COMPARE_WAYS = auto()
     READ_HEALTH = auto()
@@ -34,16 +34,21 @@ class Action(Enum):
 
 
 def current_runs(runs: Sequence[KnownRun], hsm: str) -> list[KnownRun]:
-    """Return the newest recovery from or to an HSM, and then the runs that follow it."""
-    ordered = sorted(runs, key=lambda one: one.created_ms)
-    ways = (one for one in reversed(ordered) if one.kind in (Kind.CATCH_UP, Kind.RECOVERY))
-    first = next((w for w in ways if hsm in (w.source, w.target) and not w.is_abandoned), None)
-    return runs_of_incident(ordered, first) if first else []
+    """Return the newest recovery from or to an HSM, and then the runs that follow it.
+
+    Abandoned recoveries don't count. The list is empty if there is no other.
+    """
+    oldest_first = sorted(runs, key=lambda run: run.created_ms)
+    for run in reversed(oldest_first):
+        is_recovery = run.kind in (Kind.CATCH_UP, Kind.RECOVERY)
+        if is_recovery and hsm in (run.source, run.target) and not run.is_abandoned:
+            return runs_of_incident(oldest_first, run)
+    return []
 
 
 def unswitched(runs: Sequence[KnownRun]) -> list[Mapping[str, str]]:
     """Return the inputs for the late instances that no run has tried to switch."""
-    tried = {one.source for one in runs if one.kind is Kind.LATE_SWITCH}
+    tried = {run.source for run in runs if run.kind is Kind.LATE_SWITCH}
     return [inputs for source, inputs in runs[0].late.items() if source not in tried]
 
 
@@ -59,35 +64,39 @@ def instances_to_switch(runs: Sequence[KnownRun]) -> set[str]:
 
 
 def next_action(runs: Sequence[KnownRun], hsm: str, health: Health | None, now_ms: int) -> Action:
-    """Return what follows the runs from `current_runs`. No follow-up is started twice.
+    """Return what to do after the runs from `current_runs`. No follow-up run is started twice.
 
     Parameters:
-        health: None until it has been read.
+        health: the state of the HSM that the recovery put into service; None until it is read.
     """
-    if not runs or _is_history(runs, hsm, health, now_ms):
+    if not runs or _is_past_incident(runs, hsm, health, now_ms):
         return Action.COMPARE_WAYS
     if runs[0].is_over and health is None:
         return Action.READ_HEALTH
-    if not all(one.is_here for one in runs):
+    if not all(run.is_here for run in runs):
         return Action.IMPORT
-    if not all(one.is_over for one in runs):
+    if not all(run.is_over for run in runs):
         return Action.RESUME
-    if any(one.kind is Kind.PROTECTION for one in runs):
+    if any(run.kind is Kind.PROTECTION for run in runs):
         return Action.REPORT
-    return Action.SWITCH_LATE if unswitched(runs) else Action.PROTECT
+    if unswitched(runs):
+        return Action.SWITCH_LATE
+    return Action.PROTECT
 
 
-def _is_history(runs: Sequence[KnownRun], hsm: str, health: Health | None, now_ms: int) -> bool:
-    """Return whether the runs are no answer to what is wrong now."""
+def _is_past_incident(
+    runs: Sequence[KnownRun], hsm: str, health: Health | None, now_ms: int
+) -> bool:
+    """Return whether the runs don't address the present problem, so a new recovery is needed."""
     first, last = runs[0], runs[-1]
-    if any(one.has_moved for one in runs):
+    if any(run.has_moved for run in runs):
         return True
     if not first.is_over:
         return False
     if first.kind is Kind.CATCH_UP:
         return True  # the takeover comes next
     if health in (Health.LOST, Health.NEW_OUTAGE):
-        return True  # its deadline is running, so it comes before whatever is still open
+        return True  # the auto-heal deadline is running, so this comes before any open run
     if first.is_unsigned:
         return False  # the kit still names the lost HSM, which must not be rebuilt again
     if last.is_over and last.is_old(now_ms):

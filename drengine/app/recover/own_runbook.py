@@ -16,8 +16,8 @@ from drengine.errors import DrError, InputError
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import region_key
 
-_STORAGE: Final = ("storage_identity", "storage_sas")
-_ASSUMED: Final = (
+_STORAGE_INPUTS: Final = ("storage_identity", "storage_sas")
+_ASSUMED_INPUTS: Final = (
     *("target_hsm", "resource_group", "location", "target_container_url"),
     *("public_access", "operator_addresses"),
 )
@@ -27,7 +27,7 @@ _ASSUMED: Final = (
 def with_way_file(
     request: RecoverRequest, questions: Questions, reporter: Reporter
 ) -> RecoverRequest:
-    """If the request's way is a file, return the request for the way that this file replaces.
+    """If `--way` names a file, return the request for the recovery option that the file replaces.
 
     Raises:
         DrError: the file can't be used, and the user doesn't want to continue without it.
@@ -35,8 +35,9 @@ def with_way_file(
     if request.way in WAYS or not is_path(request.way):
         return request
     try:
-        document, runbooks = find_document(request.way), Runbooks()
-        if not (way := stands_for(runbooks.library.load(document), WAYS)):
+        document = find_document(request.way)
+        replaced = stands_for(Runbooks().library.load(document), WAYS)
+        if not replaced:
             raise InputError(
                 f"{request.way} doesn't extend, copy or run one of the ways to recover an HSM",
                 hint=f"The ways: {', '.join(WAYS)}. 'drengine plan' takes any runbook.",
@@ -44,43 +45,48 @@ def with_way_file(
     except DrError as error:
         _offer_shipped(error, questions, reporter, request.hsm)
         return replace(request, way="", use_shipped=True)
-    return replace(request, way=way, way_file={way: document})
+    return replace(request, way=replaced, way_file={replaced: document})
 
 
 def choose_runbook(
     runbooks: Runbooks, name: str, hsm: str, questions: Questions, reporter: Reporter
 ) -> InUse:
-    """Return the runbook to plan.
+    """Return the runbook to plan: the company's own if there is one, else the shipped one.
 
     Raises:
-        DrError: the company's doesn't load, and the user hasn't accepted the shipped one.
+        DrError: the company's runbook doesn't load, and the user doesn't accept the shipped one.
     """
     try:
         return runbooks.choose(name, reporter)
     except DrError as error:
-        _offer_shipped(error, questions, reporter, hsm, *(["--way", name] if name in WAYS else []))
+        arguments = ["--way", name] if name in WAYS else []
+        _offer_shipped(error, questions, reporter, hsm, *arguments)
         return Runbooks().find(name)
 
 
 def _offer_shipped(
-    error: DrError, questions: Questions, reporter: Reporter, hsm: str, *way: str
+    error: DrError, questions: Questions, reporter: Reporter, hsm: str, *arguments: str
 ) -> None:
-    if not questions.accepts_shipped(error.message):
-        typed = reporter.command_line()
-        again = retry_command(typed, hsm, *way, "--shipped-runbook", without=["--way"])
-        error.hint = f"{error.hint}\nWithout your own steps, roles and defaults: {again}".strip()
-        raise error
+    """Ask whether to use the shipped runbook. If not, raise the error, with a hint on how to."""
+    if questions.accepts_shipped(error.message):
+        return
+    typed = reporter.command_line()
+    retry = retry_command(typed, hsm, *arguments, "--shipped-runbook", without=["--way"])
+    error.hint = f"{error.hint}\nWithout your own steps, roles and defaults: {retry}".strip()
+    raise error
 
 
 def prefer_defaults(proposal: Proposal, defaults: JsonObject, *, rebuilds: bool) -> None:
     """Set the company's defaults for the inputs that `recover` would otherwise only assume."""
-    names = {
-        *(_ASSUMED if rebuilds else ()),
-        *(() if any(map(proposal.has, _STORAGE)) else _STORAGE),
-    }
-    lost = proposal.lost.live
-    if lost and region_key(str(defaults.get("location"))) == region_key(lost.location):
+    names: set[str] = set()
+    if rebuilds:
+        names.update(_ASSUMED_INPUTS)
+    if not any(proposal.has(name) for name in _STORAGE_INPUTS):
+        names.update(_STORAGE_INPUTS)
+    live = proposal.lost.live
+    if live and region_key(str(defaults.get("location"))) == region_key(live.location):
         names.discard("location")  # that region is lost
     for name, value in defaults.items():
         if name in names and not (proposal.has(name) or proposal.has("adopt")):
-            proposal.found[name], proposal.sources[name] = value, "your runbook's default"
+            proposal.found[name] = value
+            proposal.sources[name] = "your runbook's default"

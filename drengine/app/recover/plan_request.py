@@ -71,42 +71,53 @@ def plan_request(
     questions: Questions,
     reporter: Reporter = SILENT,
 ) -> Recovery:
-    """Find the inputs of the chosen way, and ask for those that are not found.
+    """Step 4 of `recover`: return the request from which `make_plan` plans the chosen option.
+
+    The user is asked for inputs that are not found. The situation isn't changed, so this can be
+    called again for another recovery option.
 
     Raises:
         InputError: inputs are still missing, or there is no usable backup.
     """
-    proposal, documents = _copied(situation.proposal), _copied(situation.documents)
-    way, standby = situation.chosen, proposal.lost.standby
-    kit, runbooks = situation.kit, situation.runbooks
-    used = choose_runbook(runbooks, way.runbook, proposal.lost.name, questions, reporter)
+    proposal = _working_copy(situation.proposal)
+    documents = _working_copy(situation.documents)
+    option = situation.chosen
+    standby = proposal.lost.standby
+    kit = situation.kit
+    runbooks = situation.runbooks
+
+    # Choose the runbook. The company's defaults come before anything that is only assumed.
+    used = choose_runbook(runbooks, option.runbook, proposal.lost.name, questions, reporter)
     runbook = used.runbook
-    if way.keeps_name:
+    if option.keeps_name:
         proposal.add("target_hsm", proposal.lost.name, "the name of the lost HSM")
-    prefer_defaults(proposal, used.defaults, rebuilds=way.rebuilds)
+    prefer_defaults(proposal, used.defaults, rebuilds=option.rebuilds)
+
+    # Fill in the inputs from earlier runs, files and Azure.
     reader = AzureReader(home, sign_in, reporter)
-    read_options = reader.restore_options(
+    read_restore = reader.restore_options(
         situation.azure, proposal, documents, dict(situation.restore_options)
     )
-    leaves_region = way.runbook == FAIL_OVER and way.rebuilds
-    if way.only_fails_over and proposal.lost.live:
+    leaves_region = option.runbook == FAIL_OVER and option.rebuilds
+    if option.only_fails_over and proposal.lost.live:
         fill_surviving_hsm(proposal, documents, proposal.lost.live)
-        replace_lost_container(proposal, documents, read_options)
-    elif way.keeps_hsm:
+        replace_lost_container(proposal, documents, read_restore)
+    elif option.keeps_hsm:
         fill_existing_hsm(proposal, documents)
-    elif way.runbook == TAKE_OVER and standby:
+    elif option.runbook == TAKE_OVER and standby:
         fill_takeover(proposal, documents, standby, leaves_region=situation.is_region_lost)
         if situation.is_region_lost:
-            replace_lost_container(proposal, documents, read_options)
-    elif way.runbook == CATCH_UP and standby:
-        fill_catch_up(proposal, documents, standby, read_options)
+            replace_lost_container(proposal, documents, read_restore)
+    elif option.runbook == CATCH_UP and standby:
+        fill_catch_up(proposal, documents, standby, read_restore)
     else:
-        fill_rebuild(proposal, documents, questions, read_options, leaves_region=leaves_region)
+        fill_rebuild(proposal, documents, questions, read_restore, leaves_region=leaves_region)
 
     def check(answer: Mapping[str, Json]) -> None:
         check_values(answer, situation.now_ms, runbooks)
         check_region(answer, situation.azure)
 
+    # Add the kit's inputs, and ask for the rest.
     if kit:
         add_inputs(kit, proposal, runbook)
     ask_for_missing(proposal, runbook, questions, check, leaves_region=leaves_region)
@@ -114,6 +125,8 @@ def plan_request(
         follow_network_policy(proposal, documents, reader)
     _add_switch_consumers(proposal, used, situation)
     inputs = _declared_inputs(proposal, used, runbooks)
+
+    # Record the kit that signed the inputs, and which of them are unsigned.
     signed = None
     if kit:
         if "container_url" not in proposal.given:
@@ -121,7 +134,7 @@ def plan_request(
         consulted = consulted_inventories(proposal, documents)
         signed = from_kit(kit, runbook, inputs, consulted=consulted)
     request = PlanRequest(
-        used.source, situation.run_class, inputs, kit=signed, ways=_ways(situation)
+        used.source, situation.run_class, inputs, kit=signed, ways=_compared_options(situation)
     )
     warnings = [*proposal.warnings, *_earlier_standbys(situation)]
     return Recovery(request, proposal.sources, warnings)
@@ -138,7 +151,7 @@ def _add_switch_consumers(proposal: Proposal, used: InUse, situation: Situation)
         proposal.found[SWITCH_CONSUMERS] = True
         proposal.sources[SWITCH_CONSUMERS] = "you start the run at a terminal"
         return
-    waiting = sorted(user.name for user in situation.consumers if user.type in SWITCHED)
+    waiting = sorted(consumer.name for consumer in situation.consumers if consumer.type in SWITCHED)
     if not waiting or situation.chosen.uses_standby:  # a takeover always switches them
         return
     delay = f"This run doesn't switch or revalidate {named(waiting)}; {PROTECT} does that later."
@@ -155,38 +168,47 @@ def _add_switch_consumers(proposal: Proposal, used: InUse, situation: Situation)
 def _declared_inputs(proposal: Proposal, used: InUse, runbooks: Runbooks) -> JsonObject:
     """Return the inputs that the runbook declares, and warn of values that aren't used."""
     runbook = used.runbook
-    found, given = (with_own_names(runbook, one) for one in (proposal.found, proposal.given))
-    proposal.warnings += replaced_defaults(used.defaults, found)
-    inputs = used.defaults | found | given
-    for name in [one for one in inputs if one not in runbook.inputs]:
+    found_inputs = with_own_names(runbook, proposal.found)
+    user_inputs = with_own_names(runbook, proposal.given)
+    proposal.warnings += replaced_defaults(used.defaults, found_inputs)
+    inputs = used.defaults | found_inputs | user_inputs
+    undeclared = [name for name in inputs if name not in runbook.inputs]
+    for name in undeclared:
         del inputs[name]
-        # The user gave the inputs before the way was chosen, so those of other runs are no error.
-        others = (runbooks.usable(one).runbook for one in (*WAYS, PROTECT, *runbooks.signed))
         is_expected = proposal.sources.pop(name, "") or used.original.name_of(name)
-        if is_expected or not any(name in one.inputs for one in others):
-            value = found.get(name, "your value")  # a typed one might be a secret
-            proposal.warnings.append(f"{runbook.name} has no input '{name}', so {value} isn't used")
+        # The user gave the inputs before the option was chosen, so some may be for another run.
+        if not is_expected and _is_input_of_any_run(name, runbooks):
+            continue
+        value = found_inputs.get(name, "your value")  # a typed value might be a secret
+        proposal.warnings.append(f"{runbook.name} has no input '{name}', so {value} isn't used")
     return inputs
 
 
-def _ways(situation: Situation) -> tuple[ComparedOption, ...]:
-    """Return the possible ways for the plan. Without the time of the loss, none is "in time"."""
+def _is_input_of_any_run(name: str, runbooks: Runbooks) -> bool:
+    """Return whether a recovery option, the follow-up run or a signed runbook has an input."""
+    runbook_names = (*WAYS, PROTECT, *runbooks.signed)
+    return any(name in runbooks.usable(runbook).runbook.inputs for runbook in runbook_names)
+
+
+def _compared_options(situation: Situation) -> tuple[ComparedOption, ...]:
+    """Return the possible options as the plan records them for its approvers."""
+    # Without the time of the loss, no option is known to be in time.
     in_time = {"yes": True if situation.proposal.began else None, "no": False}
     return tuple(
         {
-            "runbook": one.way.runbook,
-            "title": _title_for_approvers(one),
-            "chosen": one.way == situation.chosen,
-            "keys_back_ms": one.key_back_after_ms,
-            # A way that leaves an instance without its key isn't in time for that instance.
-            "in_time": None if one.protectors_missing else in_time.get(one.heals),
+            "runbook": outcome.way.runbook,
+            "title": _title_for_approvers(outcome),
+            "chosen": outcome.way == situation.chosen,
+            "keys_back_ms": outcome.key_back_after_ms,
+            # An option that leaves an instance without its key isn't in time for that instance.
+            "in_time": None if outcome.protectors_missing else in_time.get(outcome.heals),
         }
-        for one in situation.possible
+        for outcome in situation.possible
     )
 
 
 def _title_for_approvers(outcome: Outcome) -> str:
-    """Return a way's title. A request may suggest a quicker way, so it must name the drawback."""
+    """Return an option's title with its drawback: a request may suggest a quicker option."""
     stranded = outcome.at_risk.stranded
     if not stranded:
         return outcome.way.title
@@ -194,7 +216,7 @@ def _title_for_approvers(outcome: Outcome) -> str:
 
 
 def _earlier_standbys(situation: Situation) -> Iterator[str]:
-    """Name each standby of a predecessor that isn't offered for a takeover."""
+    """Yield a warning for each standby of a predecessor that isn't offered for a takeover."""
     lost = situation.proposal.lost
     if not situation.chosen.rebuilds:
         return
@@ -209,6 +231,7 @@ def _earlier_standbys(situation: Situation) -> Iterator[str]:
             )
 
 
-def _copied(value: T) -> T:
+def _working_copy(original: T) -> T:
     """Return a copy with its own lists and dicts, so that the situation stays unchanged."""
-    return replace(value, **{one.name: copy(getattr(value, one.name)) for one in fields(value)})
+    copies = {field.name: copy(getattr(original, field.name)) for field in fields(original)}
+    return replace(original, **copies)

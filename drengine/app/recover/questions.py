@@ -21,7 +21,7 @@ class Questions(Protocol):
 
     @property
     def can_ask(self) -> bool:
-        """Whether a user can answer. If not, each question returns at once: empty, or no."""
+        """Whether a user can answer. If not, each question returns empty or false at once."""
 
     def which_hsm(self, candidates: Mapping[str, str]) -> str:
         """Ask which HSM to recover; `candidates` has the reason why each one seems to be lost."""
@@ -41,11 +41,11 @@ class Questions(Protocol):
     def incident_time(self, now_ms: int, hsm: str, state: str) -> str:
         """Show the HSM's state, and ask when the loss began; return UTC text, or empty."""
 
-    def documents_path(self, hsm: str, found: Sequence[str]) -> Path | None:
+    def documents_path(self, hsm: str, domain_files: Sequence[str]) -> Path | None:
         """Ask for the HSM's security-domain file or its folder; None if unknown.
 
         Parameters:
-            found: security-domain files that may belong to any HSM.
+            domain_files: security-domain files that may belong to any HSM.
         """
 
     def input_value(self, name: str, description: str, check: CheckInputs) -> str:
@@ -70,13 +70,17 @@ def retry_command(typed: Sequence[str], hsm: str, *more: str, without: Sequence[
     Parameters:
         without: options to leave out. A `--way` among the new arguments replaces the typed one.
     """
-    dropped = {"--hsm", *without, *({"--way"} & set(more))}
-    pairs = list(pairwise(["", *(typed or ["recover"])]))
-    words = [word for before, word in pairs if dropped.isdisjoint((before, word.partition("=")[0]))]
-    for before, word in pairs:  # keep a resource id: it also says where the HSM is
-        value = word if before == "--hsm" else word.partition("--hsm=")[2]
-        hsm = value if value.startswith("/") and hsm_name(value).lower() == hsm.lower() else hsm
-    at = words.index("recover") + 1
-    return command(
-        "drengine {}", [*words[:at], *(["--hsm", hsm] if hsm else []), *words[at:], *more]
-    )
+    dropped = {"--hsm", *without}
+    if "--way" in more:
+        dropped.add("--way")
+    words = []
+    for previous, word in pairwise(["", *(typed or ["recover"])]):
+        # An option is typed either as `--name value` or as `--name=value`.
+        if previous not in dropped and word.partition("=")[0] not in dropped:
+            words.append(word)
+        typed_hsm = word if previous == "--hsm" else word.partition("--hsm=")[2]
+        if typed_hsm.startswith("/") and hsm_name(typed_hsm).lower() == hsm.lower():
+            hsm = typed_hsm  # keep a resource id: it also says where the HSM is
+    position = words.index("recover") + 1
+    hsm_option = ["--hsm", hsm] if hsm else []
+    return command("drengine {}", [*words[:position], *hsm_option, *words[position:], *more])

@@ -78,18 +78,20 @@ async def search_losses(cloud: Cloud, where: CloudIdentity, now_ms: int) -> Azur
     )
     unread += map(gap_text, survey.gaps.values())
     azure = AzureState(where, survey.live, survey.deleted, deletions, unread=unread)
-    # The host of every HSM ends with the suffix, so one search for it finds the users of them all.
+    # Every HSM's host ends with the suffix, so one search for it finds the consumers of them all.
     label, _, domain = where.hsm_suffix.partition(".")
     unresponsive, users = await gather(
-        _unresponsive(cloud, azure.live),
+        _find_unresponsive(cloud, azure.live),
         find_users(cloud, replace(where, hsm_suffix=domain), label),
     )
     unread += users.unread
     # An instance that is stopped on a lost HSM is no outage, so it doesn't point to that HSM.
-    using = instances_by_hsm(replace(users, stopped=()), {}, where.hsm_suffix)
+    instances = instances_by_hsm(replace(users, stopped=()), {}, where.hsm_suffix)
     azure = replace(azure, unresponsive=unresponsive)
-    azure = await _with_old_deletions(cloud, azure, using.keys(), now_ms, unread, everywhere=True)
-    return await _with_instances(cloud, azure, using, {}, now_ms, unread)
+    azure = await _with_old_deletions(
+        cloud, azure, instances.keys(), now_ms, unread, everywhere=True
+    )
+    return await _with_outages(cloud, azure, instances, {}, now_ms, unread)
 
 
 async def read_loss(
@@ -106,52 +108,59 @@ async def read_loss(
     """Read what happened to one HSM, in whatever subscription, and who uses its keys.
 
     Parameters:
-        resource_id: its id, if the user, an inventory or an earlier search gave one.
-        inventory: with one, only the subscriptions that it names are searched for users.
+        resource_id: the HSM's id, if the user, an inventory or an earlier search gave one.
+        inventory: with one, only the subscriptions that it names are searched for consumers.
         written_off: instances that are not read, because they are lost.
-        lineage: what inventories and journals say of its predecessors.
+        lineage: what inventories and journals say of the HSM's predecessors.
 
     Raises:
         AzureError: the HSMs cannot be listed.
     """
     unread: list[str] = []
-    region = str(((inventory or {}).get("hsm") or {}).get("location") or "")
+    recorded = inventory or {}
+    region = str((recorded.get("hsm") or {}).get("location") or "")
     azure, users, regions = await gather(
-        _located(
-            cloud, AzureState(where, unread=unread), name, (resource_id, region), now_ms, unread
+        _locate_hsm(
+            cloud, AzureState(where, unread=unread), name, resource_id, region, now_ms, unread
         ),
         find_users(cloud, where, name, inventory=inventory, quick=True, skipped=written_off),
-        _regions(cloud),
+        _read_regions(cloud),
     )
-    users = with_recorded_roles(users, inventory or {}, where.principal)
-    unresponsive = await _unresponsive(
-        cloud, [one for one in azure.live if find_named([one], name)]
-    )
-    relatives = await _try_read(find_relatives(cloud, users, name, where.hsm_suffix), [], unread)
+    users = with_recorded_roles(users, recorded, where.principal)
+    with_this_name = [hsm for hsm in azure.live if find_named([hsm], name)]
+    unresponsive = await _find_unresponsive(cloud, with_this_name)
+    relatives = await try_read(find_relatives(cloud, users, name, where.hsm_suffix), [], unread)
     azure = replace(
         azure, unresponsive=unresponsive, users=users, regions=regions, relatives=relatives
     )
-    if (live := find_named(azure.live, name)) and not unresponsive:
-        reading = read_key_states(cloud, azure, name, inventory or {}, now_ms)
-        states, silent = await gather(_try_read(reading, [], unread), _silent_regions(cloud, live))
-        azure = replace(azure, key_states=states, silent_regions=silent)
-    using = instances_by_hsm(users, inventory or {}, where.hsm_suffix, written_off)
-    its = {hsm: instances for hsm, instances in using.items() if hsm == name.lower()}
-    azure = await _with_instances(cloud, azure, its, inventory or {}, now_ms, unread)
-    is_urgent = not find_named(azure.live, name) or unresponsive or azure.locked_out
+
+    # If the HSM responds, a consumer may still lack its key, or one of two regions may be down.
+    live = find_named(azure.live, name)
+    if live and not unresponsive:
+        key_states, silent_regions = await gather(
+            try_read(read_key_states(cloud, azure, name, recorded, now_ms), [], unread),
+            _find_silent_regions(cloud, live),
+        )
+        azure = replace(azure, key_states=key_states, silent_regions=silent_regions)
+    by_hsm = instances_by_hsm(users, recorded, where.hsm_suffix, written_off)
+    of_this_hsm = {hsm: instances for hsm, instances in by_hsm.items() if hsm == name.lower()}
+    azure = await _with_outages(cloud, azure, of_this_hsm, recorded, now_ms, unread)
+
+    # An earlier recovery may have left consumers on a lost predecessor.
+    is_urgent = not live or unresponsive or azure.locked_out
     stranded = []
     for predecessor in await _lost_predecessors(cloud, azure, name, lineage or Lineage()):
         if is_urgent:  # a recovery doesn't wait for a search of the whole tenant
-            search = find_stranded(cloud, where, predecessor, inventory or {}, written_off)
-            stranded.append(await _try_read(search, Stranded(predecessor), unread))
+            search = find_stranded(cloud, where, predecessor, recorded, written_off)
+            stranded.append(await try_read(search, Stranded(predecessor), unread))
         else:
             stranded.append(await find_stranded(cloud, where, predecessor, {}, written_off))
         unread += stranded[-1].unread
-    recorded_at = _taken_at(inventory or {}, name)
+    recorded_at = _inventory_time(recorded, name)
     return replace(azure, stranded=stranded, is_recorded=bool(inventory), recorded_at=recorded_at)
 
 
-def _taken_at(inventory: Inventory, name: str) -> str:
+def _inventory_time(inventory: Inventory, name: str) -> str:
     """Return when an inventory was taken; empty if it is that of another HSM."""
     recorded_name = str((inventory.get("hsm") or {}).get("name") or "")
     return str(inventory.get("taken_at") or "") if recorded_name.lower() == name.lower() else ""
@@ -170,29 +179,29 @@ async def _lost_predecessors(
     for predecessor in lineage.names(name)[1:]:
         if find_named(azure.live, predecessor):
             continue
-        # One that still has its name may be alive in a subscription that wasn't listed.
-        check = await _try_read(cloud.hsms.check_name(predecessor), None, [])
+        # An HSM whose name is still taken may exist in a subscription that wasn't listed.
+        check = await try_read(cloud.hsms.check_name(predecessor), None, [])
         if find_named(azure.deleted, predecessor) or check is None or check.available:
             lost.append(predecessor)
     return lost
 
 
-async def _located(
+async def _locate_hsm(
     cloud: Cloud,
     azure: AzureState,
     name: str,
-    place: tuple[str, str],
+    resource_id: str,
+    region: str,
     now_ms: int,
     unread: list[str],
 ) -> AzureState:
-    """Return the HSMs of the subscription that has or had this one, and whether it is gone.
+    """Add the HSMs of the subscription that has or had the named HSM, and whether that is gone.
 
     Parameters:
-        place: its resource id and region; each is empty if unknown.
+        resource_id, region: those of the named HSM; each is empty if unknown.
     """
-    resource_id, region = place
     refused = await cloud.hsms.locate([name], [resource_id] if resource_id else [])
-    azure = await _listed(cloud, azure, now_ms, unread)
+    azure = await _list_hsms(cloud, azure, now_ms, unread)
     if find_named(azure.live, name) or find_named(azure.deleted, name):
         return azure
     azure = await _with_old_deletions(cloud, azure, [name], now_ms, unread)
@@ -219,12 +228,13 @@ async def _located(
     )
 
 
-async def _listed(cloud: Cloud, azure: AzureState, now_ms: int, unread: list[str]) -> AzureState:
+async def _list_hsms(cloud: Cloud, azure: AzureState, now_ms: int, unread: list[str]) -> AzureState:
+    """Add the existing HSMs, the soft-deleted HSMs and the recent deletions."""
     since = utc_text(now_ms - _LOG_DAYS * DAY_MS)
     # The activity log is read last: the first list decides which subscriptions are covered.
     live = await cloud.hsms.all()
     deleted, deletions = await gather(
-        _try_read(cloud.hsms.deleted(), (), unread), _read_deletions(cloud, since, unread)
+        try_read(cloud.hsms.deleted(), (), unread), _read_deletions(cloud, since, unread)
     )
     return replace(azure, live=live, deleted=deleted, deletions=deletions)
 
@@ -234,7 +244,7 @@ async def _read_deletions(
 ) -> list[HsmDeletion]:
     """Return the deletions of HSMs that the activity log shows, the newest first."""
     reading = cloud.subscription.hsm_deletions(since, everywhere=everywhere)
-    deletions = await _read_entries(reading, unread)
+    deletions = await read_entries(reading, unread)
     return sorted(deletions, key=lambda deletion: deletion.at, reverse=True)
 
 
@@ -251,17 +261,19 @@ async def _with_old_deletions(
 
     Purge protection delays the purge for 7 to 90 days after the deletion.
     """
-    known = {one.name.lower() for one in azure.live} | {one.name.lower() for one in azure.deleted}
-    known |= {one.name.lower() for one in azure.deletions}
-    if not (missing := {name.lower() for name in names} - known):
+    listed = {hsm.name.lower() for hsm in azure.live}
+    listed |= {hsm.name.lower() for hsm in azure.deleted}
+    listed |= {deletion.name.lower() for deletion in azure.deletions}
+    missing = {name.lower() for name in names} - listed
+    if not missing:
         return azure
     since = utc_text(now_ms - _LOG_KEPT_DAYS * DAY_MS)
-    earlier = await _read_deletions(cloud, since, unread, everywhere=everywhere)
-    found = (one for one in earlier if one.name.lower() in missing)
-    return replace(azure, deletions=[*azure.deletions, *found])
+    deletions = await _read_deletions(cloud, since, unread, everywhere=everywhere)
+    of_missing = [deletion for deletion in deletions if deletion.name.lower() in missing]
+    return replace(azure, deletions=[*azure.deletions, *of_missing])
 
 
-async def _with_instances(
+async def _with_outages(
     cloud: Cloud,
     azure: AzureState,
     users: Mapping[str, list[Instance]],
@@ -274,35 +286,48 @@ async def _with_instances(
     Parameters:
         users: by HSM name in lower case, the instances whose protector is a key of it.
     """
-    alive = {one.name.lower() for one in azure.live} - azure.unresponsive
-    lost = {hsm: instances for hsm, instances in users.items() if hsm not in alive}
+    responding = {hsm.name.lower() for hsm in azure.live} - azure.unresponsive
+    lost = {hsm: instances for hsm, instances in users.items() if hsm not in responding}
     since = utc_text(now_ms - DAY_MS)
-    locked_out = await _locked_out(cloud, {hsm: users[hsm] for hsm in alive & users.keys()}, unread)
+    locked_out = await _find_locked_out(
+        cloud, {hsm: users[hsm] for hsm in responding & users.keys()}, unread
+    )
 
     async def date_databases(hsm: str) -> list[InaccessibleDatabase]:
-        log = await _key_losses(cloud, [instance for instance, _ in locked_out[hsm]], since, unread)
+        log = await _read_key_losses(
+            cloud, [instance for instance, _ in locked_out[hsm]], since, unread
+        )
         dated = []
         for instance, databases in locked_out[hsm]:
             dated += date_losses(instance.name, databases, log, inventory)
         return dated
 
     async def read_lost(hsm: str) -> tuple[str, Outage]:
-        log = await _key_losses(cloud, lost[hsm], since, unread)
-        first_entry = min((entry.at for entry in log), default="")
+        log = await _read_key_losses(cloud, lost[hsm], since, unread)
+        first_entry = min((key_loss.at for key_loss in log), default="")
         return first_entry, await _read_outage(cloud, lost[hsm], log, inventory)
 
     inaccessible = dict(zip(locked_out, await each(date_databases, locked_out), strict=True))
     outages = {hsm: Outage(newest_outage(dated)) for hsm, dated in inaccessible.items()}
-    began = {hsm: first_loss(outage.databases) for hsm, outage in outages.items()}
+    lost_at = {hsm: first_loss(outage.databases) for hsm, outage in outages.items()}
     for hsm, (first_entry, outage) in zip(lost, await each(read_lost, lost), strict=True):
-        began[hsm], outages[hsm] = first_entry, outage
+        lost_at[hsm] = first_entry
+        outages[hsm] = outage
+    used = {}
+    sites = {}
+    for hsm, instances in lost.items():
+        used[hsm] = [instance.name for instance in instances]
+        sites[hsm] = [region_key(instance.location) for instance in instances]
+    locked_out_names = {
+        hsm: [instance.name for instance, _ in pairs] for hsm, pairs in locked_out.items()
+    }
     return replace(
         azure,
-        used={hsm: [one.name for one in instances] for hsm, instances in lost.items()},
-        sites={hsm: [region_key(one.location) for one in its] for hsm, its in lost.items()},
-        locked_out={hsm: [instance.name for instance, _ in its] for hsm, its in locked_out.items()},
+        used=used,
+        sites=sites,
+        locked_out=locked_out_names,
         inaccessible=inaccessible,
-        key_lost={hsm: at for hsm, at in began.items() if at},
+        key_lost={hsm: at for hsm, at in lost_at.items() if at},
         outages=outages,
     )
 
@@ -318,68 +343,72 @@ async def _read_outage(
     unread: list[str] = []
 
     async def read(instance: Instance) -> None:
-        databases = await _try_read(cloud.sql.inaccessible(instance.id), (), unread)
+        databases = await try_read(cloud.sql.inaccessible(instance.id), (), unread)
         dated.extend(date_losses(instance.name, databases, log, inventory))
 
     running = [instance for instance in instances if not instance.is_stopped]
-    await _try_read(each(read, running, at_once=_AT_ONCE), [], unread, _FORECAST_SECONDS)
+    await try_read(each(read, running, at_once=_AT_ONCE), [], unread, _FORECAST_SECONDS)
     return Outage(newest_outage(dated), is_complete=not unread)
 
 
-async def _unresponsive(cloud: Cloud, hsms: Sequence[HsmResource]) -> frozenset[str]:
-    results = await each(lambda hsm: responds(cloud, hsm.uri), hsms, at_once=_AT_ONCE)
-    return frozenset(hsm.name.lower() for hsm, does in zip(hsms, results, strict=True) if not does)
+async def _find_unresponsive(cloud: Cloud, hsms: Sequence[HsmResource]) -> frozenset[str]:
+    """Return the lower-case names of the HSMs that don't respond."""
+    responses = await each(lambda hsm: responds(cloud, hsm.uri), hsms, at_once=_AT_ONCE)
+    return frozenset(
+        hsm.name.lower() for hsm, is_up in zip(hsms, responses, strict=True) if not is_up
+    )
 
 
-async def _silent_regions(cloud: Cloud, hsm: HsmResource) -> tuple[str, ...]:
+async def _find_silent_regions(cloud: Cloud, hsm: HsmResource) -> tuple[str, ...]:
     """Return the regions of an HSM with two regions that don't respond at their own address."""
-    regions, host = hsm.all_regions, urlsplit(hsm.uri).hostname
+    regions = hsm.all_regions
+    host = urlsplit(hsm.uri).hostname
     if len(regions) == 1:
         return ()
-    results = await each(lambda region: responds(cloud, f"https://{region}.{host}/"), regions)
-    return tuple(region for region, is_up in zip(regions, results, strict=True) if not is_up)
+    responses = await each(lambda region: responds(cloud, f"https://{region}.{host}/"), regions)
+    return tuple(region for region, is_up in zip(regions, responses, strict=True) if not is_up)
 
 
 async def read_versions(
     cloud: Cloud, hsm: HsmResource, keys: Iterable[str], unread: list[str]
 ) -> dict[str, Sequence[KeyVersion]]:
     """Return the versions of some keys of an HSM; a key that can't be read in time is left out."""
-    found: dict[str, Sequence[KeyVersion]] = {}
+    versions: dict[str, Sequence[KeyVersion]] = {}
 
     async def read(key: str) -> None:
-        found[key] = await cloud.hsm(hsm.uri).versions(key)
+        versions[key] = await cloud.hsm(hsm.uri).versions(key)
 
-    await _try_read(each(read, sorted(keys), at_once=_AT_ONCE), [], unread)
-    return found
+    await try_read(each(read, sorted(keys), at_once=_AT_ONCE), [], unread)
+    return versions
 
 
 async def read_orphaned_groups(
     cloud: Cloud, instances: Sequence[Instance], written_off: Sequence[str], unread: list[str]
 ) -> list[FailoverGroup] | None:
     """Return the failover groups whose primary is written off; None if they can't be read."""
-    left = [one for one in instances if not is_among(one.id, written_off)]
-    groups = await _try_read(cloud.sql.failover_groups(left), None, unread)
+    surviving = [instance for instance in instances if not is_among(instance.id, written_off)]
+    groups = await try_read(cloud.sql.failover_groups(surviving), None, unread)
     if groups is None:
         return None
-    places = {(one.id.lower(), region_key(one.location)) for one in left}
-    # Each region reports its own role, so only the view of the surviving member counts.
-    return [
-        group
-        for group in groups
-        if group.role.lower() == "secondary"
-        and any(is_among(one, written_off) for one in (group.primary, group.secondary))
-        and any(
-            (one.lower(), region_key(group.location)) in places
-            for one in (group.primary, group.secondary)
-        )
-    ]
+    survivors = {(instance.id.lower(), region_key(instance.location)) for instance in surviving}
+
+    def is_orphaned(group: FailoverGroup) -> bool:
+        if group.role.lower() != "secondary":
+            return False
+        members = (group.primary, group.secondary)
+        if not any(is_among(member, written_off) for member in members):
+            return False
+        # Each region reports its own role, so only the view of the surviving member counts.
+        return any((member.lower(), region_key(group.location)) in survivors for member in members)
+
+    return [group for group in groups if is_orphaned(group)]
 
 
-async def _regions(cloud: Cloud) -> dict[str, str]:
+async def _read_regions(cloud: Cloud) -> dict[str, str]:
     """Return where HSMs can be created, with the geography of each region."""
     offer, geographies = await gather(
-        _try_read(cloud.subscription.hsm_offer(), None, []),
-        _try_read(cloud.subscription.geographies(), {}, []),
+        try_read(cloud.subscription.hsm_offer(), None, []),
+        try_read(cloud.subscription.geographies(), {}, []),
     )
     return {region: geographies.get(region, "") for region in (offer.regions if offer else ())}
 
@@ -396,32 +425,32 @@ async def can_reach(cloud: Cloud, hsm: HsmResource) -> bool:
     return True
 
 
-async def _locked_out(
+async def _find_locked_out(
     cloud: Cloud, users: Mapping[str, Sequence[Instance]], unread: list[str]
 ) -> dict[str, list[tuple[Instance, Sequence[Database]]]]:
     """Return, for each HSM that has any, the instances with their inaccessible databases."""
     pairs = [(hsm, instance) for hsm, instances in users.items() for instance in instances]
     pairs = [(hsm, instance) for hsm, instance in pairs if not instance.is_stopped]
     databases = await each(
-        lambda pair: _try_read(cloud.sql.inaccessible(pair[1].id), (), unread),
+        lambda pair: try_read(cloud.sql.inaccessible(pair[1].id), (), unread),
         pairs,
         at_once=_AT_ONCE,
     )
-    found: dict[str, list[tuple[Instance, Sequence[Database]]]] = {}
+    locked_out: dict[str, list[tuple[Instance, Sequence[Database]]]] = {}
     for (hsm, instance), inaccessible in zip(pairs, databases, strict=True):
         if inaccessible:
-            found.setdefault(hsm, []).append((instance, inaccessible))
-    return found
+            locked_out.setdefault(hsm, []).append((instance, inaccessible))
+    return locked_out
 
 
-async def _key_losses(
+async def _read_key_losses(
     cloud: Cloud, instances: Sequence[Instance], since: str, unread: list[str]
 ) -> list[KeyLoss]:
     """Return the activity log's entries about databases of these instances that lost their key."""
     names = {instance.name.lower() for instance in instances}
     groups = sorted({group_of(instance.id) for instance in instances})
-    logs = await each(lambda group: _try_read(cloud.sql.losses(group, since), (), unread), groups)
-    return [entry for log in logs for entry in log if entry.instance in names]
+    logs = await each(lambda group: try_read(cloud.sql.losses(group, since), (), unread), groups)
+    return [key_loss for log in logs for key_loss in log if key_loss.instance in names]
 
 
 @dataclass(frozen=True, slots=True)
@@ -433,8 +462,8 @@ class RestoreOptions:
         storage_identity: an identity that may write there; empty if none was found.
         target_hsm: a free name.
         doubt: why the backup that would be chosen may be an empty restore point.
-        is_listed: False if the container is closed to this machine, but maybe not to an HSM.
-        writable: if the container is read-only, those that may take the backups of the run.
+        is_listed: False if the container refuses this machine. An HSM may still reach it.
+        writable: if the container is read-only, other containers that may take the run's backups.
     """
 
     container_url: str
@@ -471,99 +500,124 @@ async def read_restore_options(
         target_container_url: the container for the backups of the run, if the user has named one.
     """
     unread: list[str] = []
-    (place, listed), target = await gather(
-        _backups(cloud, name, lineage, (container_url, lost_region), began_ms, unread),
-        _free_name(cloud, name),
+    (container_url, listed), target_hsm = await gather(
+        _find_backups(cloud, name, lineage, container_url, lost_region, began_ms, unread),
+        _find_free_name(cloud, name),
     )
-    found, backups, writable = "", listed or [], list[str]()
-    if is_secondary(place) and not target_container_url:
-        writable = await namesakes(cloud, place)
-    if place and needs_identity:
-        written = target_container_url or (
-            writable[0] if len(writable) == 1 else primary_url(place)
-        )
-        found = await _writer(cloud, identities, written, unread)
-    chosen, doubt = choose_backup(backups, began_ms).backup, dict[str, str]()
-    if chosen and may_be_first(name, chosen.folder, (one.folder for one in backups), lineage):
-        comparing = doubt_about(cloud, StorageTarget(place), chosen.folder, relatives)
-        doubt = await _try_read(comparing, doubt, unread)
+    backups = listed or []
+    writable = []
+    if is_secondary(container_url) and not target_container_url:
+        writable = await namesakes(cloud, container_url)
+
+    identity = ""
+    if container_url and needs_identity:
+        if target_container_url:
+            written_url = target_container_url
+        elif len(writable) == 1:
+            written_url = writable[0]
+        else:
+            written_url = primary_url(container_url)
+        identity = await _find_writing_identity(cloud, identities, written_url, unread)
+
+    doubt: dict[str, str] = {}
+    chosen = choose_backup(backups, began_ms).backup
+    folders = (backup.folder for backup in backups)
+    if chosen and may_be_first(name, chosen.folder, folders, lineage):
+        comparing = doubt_about(cloud, StorageTarget(container_url), chosen.folder, relatives)
+        doubt = await try_read(comparing, doubt, unread)
     return RestoreOptions(
-        place, backups, found, target, unread, doubt, listed is not None, writable
+        container_url=container_url,
+        backups=backups,
+        storage_identity=identity,
+        target_hsm=target_hsm,
+        unread=unread,
+        doubt=doubt,
+        is_listed=listed is not None,
+        writable=writable,
     )
 
 
-async def _backups(
+async def _find_backups(
     cloud: Cloud,
     name: str,
     lineage: Lineage,
-    known: tuple[str, str],
+    container_url: str,
+    lost_region: str,
     began_ms: int | None,
     unread: list[str],
 ) -> tuple[str, list[Backup] | None]:
-    """Return the container with the newest backup, and its backups, the newest first, if listed.
+    """Return the container with the newest backup, and its backups, the newest first.
+
+    The backups are None if the given container refuses this machine.
 
     Parameters:
-        known: the container and the lost region; each is empty if there is none.
+        container_url: if empty, the storage accounts are searched.
+        lost_region: empty if no region is lost.
     """
-    container_url, lost_region = known
-    both_seconds = 2.5 * TIMEOUT_SECONDS  # a secondary is tried after its primary's timeout
-    found: dict[str, Sequence[str]] = {}
+    timeout_seconds = 2.5 * TIMEOUT_SECONDS  # a secondary is tried after its primary's timeout
+    folders_by_url: dict[str, Sequence[str]] = {}
     searched: set[str] = set()
 
-    async def folders(url: str) -> tuple[str, Backups | None]:
-        reading = read_either_endpoint(
-            cloud,
-            url,
-            lambda one: list_backups(cloud, StorageTarget(one), name, lineage),
-            lost_region,
-        )
-        place, listed = await _try_read(reading, (url, Backups((), ())), unread, both_seconds)
+    async def list_folders(url: str) -> Backups:
+        return await list_backups(cloud, StorageTarget(url), name, lineage)
+
+    async def search_container(url: str) -> tuple[str, Backups | None]:
+        reading = read_either_endpoint(cloud, url, list_folders, lost_region)
+        used_url, listed = await try_read(reading, (url, Backups((), ())), unread, timeout_seconds)
         if listed and (listed.usable or listed.set_aside):
-            found[place] = listed.usable
-        return place, listed
+            folders_by_url[used_url] = listed.usable
+        return used_url, listed
 
-    async def containers(address: str) -> None:
+    async def search_account(address: str) -> None:
         reading = read_either_endpoint(cloud, address, cloud.storage.containers, lost_region)
-        _, listed = await _try_read(reading, (address, ()), unread, both_seconds)
-        if listed is None:
+        _, containers = await try_read(reading, (address, ()), unread, timeout_seconds)
+        if containers is None:
             unread.append(f"{address}: the storage account's firewall refuses this machine")
-        for place, backups in await each(folders, listed or ()):
+        for url, backups in await each(search_container, containers or ()):
             if backups is None:
-                unread.append(f"{place}: the account is private, and can't be reached from here")
+                unread.append(f"{url}: the account is private, and can't be reached from here")
 
-    async def accounts(*, everywhere: bool) -> None:
+    async def search_accounts(*, everywhere: bool) -> None:
         listing = cloud.subscription.blob_addresses(everywhere=everywhere)
-        addresses = await _read_entries(listing, unread)
-        search = each(containers, sorted(set(addresses) - searched), at_once=_AT_ONCE)
+        addresses = await read_entries(listing, unread)
+        search = each(search_account, sorted(set(addresses) - searched), at_once=_AT_ONCE)
         searched.update(addresses)
-        await _try_read(search, [], unread, both_seconds)  # a partial result is used
+        await try_read(search, [], unread, timeout_seconds)  # a partial result is used
+
+    def backup_times_ms(url: str) -> list[int]:
+        return [folder_time_ms(folder) or 0 for folder in folders_by_url[url]]
 
     if container_url:
-        container_url, listed = await folders(container_url)
+        container_url, listed = await search_container(container_url)
         if listed is None:
             return container_url, None
     else:
-        await accounts(everywhere=False)
-        if not any(found.values()):
-            await accounts(everywhere=True)
-    if not found:
+        await search_accounts(everywhere=False)
+        if not any(folders_by_url.values()):
+            await search_accounts(everywhere=True)
+    if not folders_by_url:
         return container_url, []
-    place = max(found, key=lambda one: [folder_time_ms(folder) or 0 for folder in found[one]])
+    newest_url = max(folders_by_url, key=backup_times_ms)
+    return newest_url, await _read_backup_sizes(
+        cloud, newest_url, folders_by_url[newest_url], began_ms, unread
+    )
 
-    return place, await _sized(cloud, place, found[place], began_ms, unread)
 
-
-async def _sized(
-    cloud: Cloud, place: str, folders: Sequence[str], began_ms: int | None, unread: list[str]
+async def _read_backup_sizes(
+    cloud: Cloud,
+    container_url: str,
+    folders: Sequence[str],
+    began_ms: int | None,
+    unread: list[str],
 ) -> list[Backup]:
     """Return the newest of a container's backups, with the sizes of those before the loss."""
 
-    async def backup(folder: str) -> Backup:
+    async def read_backup(folder: str) -> Backup:
         at_ms = folder_time_ms(folder) or 0
         if began_ms is not None and at_ms > began_ms:
             return Backup(folder, at_ms, 0, 0)
-        blobs = await _try_read(
-            cloud.storage.list_blobs(StorageTarget(place), f"{folder}/"), (), unread
+        blobs = await try_read(
+            cloud.storage.list_blobs(StorageTarget(container_url), f"{folder}/"), (), unread
         )
         return Backup(
             folder,
@@ -572,60 +626,65 @@ async def _sized(
             size=sum(blob.size for blob in blobs),
         )
 
-    times = [folder_time_ms(one) or 0 for one in folders]
-    later = sum(began_ms is not None and at_ms > began_ms for at_ms in times)
-    return await each(backup, folders[: later + _MAX_BACKUPS], at_once=_AT_ONCE)
+    times_ms = [folder_time_ms(folder) or 0 for folder in folders]
+    later_count = sum(began_ms is not None and at_ms > began_ms for at_ms in times_ms)
+    return await each(read_backup, folders[: later_count + _MAX_BACKUPS], at_once=_AT_ONCE)
 
 
-async def _writer(cloud: Cloud, known: Sequence[str], container_url: str, unread: list[str]) -> str:
-    """Return an identity with a role that writes to a container, if possible a known one.
+async def _find_writing_identity(
+    cloud: Cloud, known: Sequence[str], container_url: str, unread: list[str]
+) -> str:
+    """Return an identity with a role that writes to a container, if possible one that is known.
 
-    If role assignments can't be read, the first known one is returned; empty if there is none.
+    If none is confirmed, the first known identity is returned; empty if there is none.
     """
 
-    async def writes(identity: str) -> bool:
-        principal = await _try_read(cloud.subscription.principal_of(identity), None, unread)
+    async def can_write(identity: str) -> bool:
+        principal = await try_read(cloud.subscription.principal_of(identity), None, unread)
         if principal is None:
             return False
         may_write = cloud.subscription.may_write_blobs(principal, container_url)
-        return await _try_read(may_write, otherwise=False, unread=unread)
+        return await try_read(may_write, otherwise=False, unread=unread)
 
-    async def first(identities: Sequence[str]) -> str:
-        found = await each(writes, identities, at_once=_AT_ONCE)
-        return next((one for one, does in zip(identities, found, strict=True) if does), "")
+    async def first_writer(identities: Sequence[str]) -> str:
+        checks = await each(can_write, identities, at_once=_AT_ONCE)
+        for identity, is_writer in zip(identities, checks, strict=True):
+            if is_writer:
+                return identity
+        return ""
 
-    if writer := await first(known):
+    if writer := await first_writer(known):
         return writer
-    account = (urlsplit(container_url).hostname or "").partition(".")[0]
-    if found := await _try_read(cloud.subscription.storage_account(account), None, unread):
+    account_name = (urlsplit(container_url).hostname or "").partition(".")[0]
+    if account := await try_read(cloud.subscription.storage_account(account_name), None, unread):
         # The identity is often kept with the account, in whatever subscription that is.
-        await _try_read(cloud.hsms.locate([], [found.id]), {}, unread)
-    others = await _read_entries(cloud.subscription.identities(), unread)
-    return await _try_read(first(others), "", unread) or next(iter(known), "")
+        await try_read(cloud.hsms.locate([], [account.id]), {}, unread)
+    others = await read_entries(cloud.subscription.identities(), unread)
+    return await try_read(first_writer(others), "", unread) or next(iter(known), "")
 
 
-async def _free_name(cloud: Cloud, name: str) -> str:
+async def _find_free_name(cloud: Cloud, name: str) -> str:
     """Return an available name similar to the lost HSM's; the last one tried if none is."""
     base = name.rstrip("0123456789") or name
-    first = int(name[len(base) :] or 1) + 1
-    tried = ""
-    for number in range(first, first + _NAMES_TRIED):
-        tried = f"{base[: _MAX_NAME_LENGTH - len(str(number))].rstrip('-')}{number}"
-        check = await _try_read(cloud.hsms.check_name(tried), None, [])
+    first_number = int(name[len(base) :] or 1) + 1
+    candidate = ""
+    for number in range(first_number, first_number + _NAMES_TRIED):
+        candidate = f"{base[: _MAX_NAME_LENGTH - len(str(number))].rstrip('-')}{number}"
+        check = await try_read(cloud.hsms.check_name(candidate), None, [])
         if check is None or check.available:
             break  # if the check is not permitted, the plan reports that
-    return tried
+    return candidate
 
 
-async def _read_entries(read: Awaitable[Listing[T]], unread: list[str]) -> list[T]:
-    """Return what some subscriptions contain, and note those that could not be read."""
-    listing = await _try_read(read, Listing(), unread)
+async def read_entries(read: Awaitable[Listing[T]], unread: list[str]) -> list[T]:
+    """Return the entries of a listing, and note in `unread` the subscriptions that failed."""
+    listing = await try_read(read, Listing(), unread)
     unread += map(gap_text, listing.gaps.values())
     return listing.entries
 
 
-async def _try_read(read: Awaitable[T], otherwise: T, unread: list[str], seconds: float = 0) -> T:
-    """Return the result of a read, or `otherwise` if it fails or takes too long."""
+async def try_read(read: Awaitable[T], otherwise: T, unread: list[str], seconds: float = 0) -> T:
+    """Return the result of a read. If it fails or times out, note why and return `otherwise`."""
     seconds = seconds or TIMEOUT_SECONDS
     try:
         async with asyncio.timeout(seconds):

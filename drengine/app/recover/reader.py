@@ -28,7 +28,7 @@ class AzureReader:
     reporter: Reporter
 
     def read(self, hsm: str, read: Callable[[SignedIn], Awaitable[T]]) -> T:
-        """Return the result of `read`; `hsm` is empty while the lost HSM is not known."""
+        """Sign in, and return the result of `read`. `hsm` is empty until the lost HSM is known."""
 
         async def reading() -> T:
             async with (
@@ -44,7 +44,7 @@ class AzureReader:
     def search(self) -> AzureState:
         """Search every readable subscription for HSMs that seem to be lost."""
         now_ms = self.home.clock().now_ms()
-        return self.read("", lambda one: search_losses(one.cloud, one.where, now_ms))
+        return self.read("", lambda session: search_losses(session.cloud, session.where, now_ms))
 
     def restore_options(
         self,
@@ -62,8 +62,10 @@ class AzureReader:
 
         def read(container_url: str, identities: Sequence[str]) -> RestoreOptions:
             async def reading(session: SignedIn) -> RestoreOptions:
-                ids = [proposal.hsm_id, lost.standby.id if lost.standby else ""]
-                await session.cloud.hsms.locate([], [one for one in ids if one])
+                resource_ids = [proposal.hsm_id, lost.standby.id if lost.standby else ""]
+                await session.cloud.hsms.locate(
+                    [], [resource_id for resource_id in resource_ids if resource_id]
+                )
                 return await read_restore_options(
                     session.cloud,
                     lost.name,

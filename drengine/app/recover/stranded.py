@@ -19,7 +19,7 @@ from drengine.shell import command
 
 @dataclass(frozen=True, slots=True)
 class Stranded:
-    """Who still uses the keys of a lost predecessor. No recovery of its successor switches them.
+    """The resources that still use a lost predecessor's keys. Recovering its successor won't help.
 
     Attributes:
         hsm: the name of the predecessor.
@@ -35,13 +35,13 @@ class Stranded:
 
     @property
     def ids(self) -> set[str]:
-        """Their resource ids, in lower case."""
+        """The resource ids of the instances and consumers, in lower case."""
         instances = {instance.id.lower() for instance in self.instances}
         return instances | {consumer.id.lower() for consumer in self.consumers}
 
     @property
     def labels(self) -> list[str]:
-        """Each one's name with its kind."""
+        """The name of each instance and consumer, with its kind."""
         users = [(instance.name, MANAGED_INSTANCE) for instance in self.instances]
         users += [(consumer.name, consumer.type) for consumer in self.consumers]
         return [f"{name} ({kind_of(kind).title})" for name, kind in sorted(users)]
@@ -54,25 +54,25 @@ async def find_stranded(
     inventory: Inventory,
     written_off: Sequence[str],
 ) -> Stranded:
-    """Search where the successor's inventory points; without one, search all subscriptions."""
+    """Find the resources that still use a predecessor's keys.
+
+    Only the subscriptions in the successor's inventory are searched; without one, all of them.
+    """
     hsm = NamedHsm(predecessor, where.hsm_suffix)
     users = await find_users(
         cloud, where, predecessor, inventory=inventory, quick=True, skipped=written_off
     )
     users = users.protected_by_hsm()
-    return Stranded(
-        predecessor,
-        [seen.instance for seen in users.instances],
-        [consumer for consumer in users.consumers if hsm.holds(consumer.key_uri)],
-        users.unread,
-        [stopped.instance for stopped in users.stopped],
-    )
+    instances = [with_keys.instance for with_keys in users.instances]
+    consumers = [consumer for consumer in users.consumers if hsm.holds(consumer.key_uri)]
+    stopped_instances = [stopped.instance for stopped in users.stopped]
+    return Stranded(predecessor, instances, consumers, users.unread, stopped_instances)
 
 
 def advise_switch(
     stranded: Stranded, target: str, resource_group: str, run_class: RunClass
 ) -> Iterator[str]:
-    """Yield who is stranded, with the command that plans their switch to the target."""
+    """Yield a sentence for the instances and one for the consumers, on how to switch them."""
     inputs = [
         *("--input", f"source_hsm={stranded.hsm}"),
         *("--input", f"target_hsm={target}"),
@@ -80,11 +80,12 @@ def advise_switch(
     ]
     instances = [instance.name for instance in stranded.instances]
     consumers = [consumer.name for consumer in stranded.consumers]
-    for users, text in (
+    for names, template in (
         (instances, "drengine plan sqlmi-repoint --class {} {} --out instances.json"),
         (consumers, "drengine plan consumers-repoint --class {} {} --out consumers.json"),
     ):
-        if not users:
-            continue
-        names, plan = named(sorted(users)), command(text, run_class, inputs)
-        yield f"{names}: still on the lost HSM {stranded.hsm}. To plan the switch: {plan}"
+        if names:
+            yield (
+                f"{named(sorted(names))}: still on the lost HSM {stranded.hsm}. To plan the switch:"
+                f" {command(template, run_class, inputs)}"
+            )

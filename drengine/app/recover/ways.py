@@ -1,6 +1,6 @@
-"""Decide which HSM is lost, and which ways can recover it. Pure.
+"""Decide which HSM is lost, and which recovery options it has. Pure.
 
-A way is a shipped runbook. This is the only module of `recover` that names them.
+A recovery option is a shipped runbook. This is the only module of `recover` that names them.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ PROTECT = "mhsm-protect-again"
 WAYS = (UNDELETE, TAKE_OVER, CATCH_UP, REBUILD, FAIL_OVER, TRIAGE)
 
 SWITCH_CONSUMERS = "switch_consumers"
-"""The input with which a way switches every consumer as soon as the keys are verified."""
+"""The input with which a run switches every consumer as soon as the keys are verified."""
 
 KEEPING_HSM = (UNDELETE, TRIAGE)
-"""The ways that keep the HSM and its address, and need no backup."""
+"""The runbooks that keep the HSM and its address, and need no backup."""
 
 
 @dataclass(frozen=True, slots=True)
 class AzureState:
-    """What was read from Azure about HSMs and the users of their keys.
+    """What was read from Azure about HSMs and their consumers.
 
     Attributes:
         deletions: from the activity log, the newest first.
@@ -59,13 +59,13 @@ class AzureState:
         regions: region that offers HSMs -> its geography; empty if unknown.
         unread: what could not be read, and why.
         why_unknown: why it is not known whether the named HSM is gone; empty if that is known.
-        users: the result of the search for the users of the named HSM.
+        users: the result of the search for the consumers of the named HSM.
         relatives: the HSMs that share key material with it.
         is_name_available: Azure's response for the named HSM's name; None if it gave none.
         key_states: if that HSM responds, whether its consumers have their key.
         is_recorded: an inventory shows that the named HSM has existed.
         recorded_at: when its own newest inventory was taken, as UTC text; empty if it has none.
-        stranded: who is still on each lost predecessor of the named HSM.
+        stranded: the resources that are still on each lost predecessor of the named HSM.
         silent_regions: if that HSM has two regions and responds, those whose own address doesn't.
     """
 
@@ -94,21 +94,23 @@ class AzureState:
 
     @property
     def without_key(self) -> list[tuple[Consumer, KeyState]]:
-        """The consumers that are known to lack their key. An unknown answer is no outage."""
-        return [(user, state) for user, state in self.key_states if state.answer is HasKey.NO]
+        """The consumers that are known to lack their key. An unknown state is no outage."""
+        return [
+            (consumer, state) for consumer, state in self.key_states if state.answer is HasKey.NO
+        ]
 
     @property
     def left_by_triage(self) -> list[tuple[Consumer, KeyState]]:
         """The consumers that still lack their key once the managed instances have theirs."""
         repaired_versions = {
             state.key_version
-            for user, state in self.without_key
-            if user.type == MANAGED_INSTANCE and state.key_problem
+            for consumer, state in self.without_key
+            if consumer.type == MANAGED_INSTANCE and state.key_problem
         }
         return [
-            (user, state)
-            for user, state in self.without_key
-            if user.type != MANAGED_INSTANCE
+            (consumer, state)
+            for consumer, state in self.without_key
+            if consumer.type != MANAGED_INSTANCE
             if state.has_inaccessible or state.key_version not in repaired_versions
         ]
 
@@ -116,18 +118,29 @@ class AzureState:
     def without_proved_role(self) -> list[tuple[Consumer, KeyState]]:
         """The consumers that may have lost their role: any unknown principal may be their group."""
         return [
-            (user, state) for user, state in self.key_states if state.cause is Cause.ROLE_NOT_PROVED
+            (consumer, state)
+            for consumer, state in self.key_states
+            if state.cause is Cause.ROLE_NOT_PROVED
         ]
 
     @property
     def unchecked(self) -> list[str]:
-        """What could not be read, and the running consumers for which the answer is unknown."""
+        """What could not be read, and the running consumers whose key state is unknown."""
         unknown = [
-            f"{user.name}: {state.reason}"
-            for user, state in self.key_states
+            f"{consumer.name}: {state.reason}"
+            for consumer, state in self.key_states
             if state.is_counted and state.answer is HasKey.UNKNOWN
         ]
         return [*self.unread, *unknown]
+
+    def regions_near(self, region: str) -> list[str]:
+        """Return the other regions that offer HSMs and are in the same geography."""
+        own_geography = self.regions.get(region)
+        return [
+            other
+            for other, geography in self.regions.items()
+            if geography == own_geography and other != region
+        ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,7 +185,8 @@ class LostHsm:
         """Its resource id, as Azure shows it; empty if Azure has no trace of it."""
         if self.live is not None:
             return self.live.id
-        return next((one.hsm_id for one in (self.deleted, self.deletion) if one), "")
+        trace = self.deleted or self.deletion
+        return trace.hsm_id if trace else ""
 
     @property
     def refreshed_ms(self) -> int | None:
@@ -189,12 +203,14 @@ class LostHsm:
             return self.deletion.at, f"deleted{by}, as the activity log says"
         if self.deleted is not None:
             return self.deleted.deletion_date, "its deletion date"
-        how = "databases lost their key then at the latest, as the activity log says"
-        return self.key_lost if self.live or is_log_current else "", how
+        source = "databases lost their key then at the latest, as the activity log says"
+        if self.live or is_log_current:
+            return self.key_lost, source
+        return "", source
 
     @property
     def _has_outlived_logged_deletion(self) -> bool:
-        """Whether the log's last deletion is an earlier loss; it shows a new one minutes late."""
+        """Whether the last logged deletion is an earlier loss. A new one is logged minutes late."""
         if self.deletion is None:
             return False
         logged_ms = instant_ms(self.deletion.at) or 0
@@ -256,16 +272,16 @@ class LostHsm:
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """A way to recover the HSM.
+    """A recovery option: one runbook that can recover the HSM, and what it would restore.
 
     Attributes:
-        why_not: why it is not possible; empty if it is.
-        is_checked: false if it is ruled out only because Azure could not be read.
-        coverage: the keys in use that it does not restore.
+        why_not: why the option is not possible; empty if it is.
+        is_checked: false if the option is ruled out only because Azure could not be read.
+        coverage: the keys in use that the option does not restore.
         keeps_name: a rebuild gives the new HSM the name of the lost one; a region failover keeps
             the HSM itself.
-        is_alternative: a script gets it only if the usual option would strand a consumer.
-        is_reachable: false if it needs the standby, and this machine gets no response from that.
+        is_alternative: a script gets this option only if the usual one would strand a consumer.
+        is_reachable: false if the option needs the standby, which doesn't respond to this machine.
     """
 
     runbook: str
@@ -300,48 +316,59 @@ class Way:
 
 def lost_hsm(azure: AzureState, name: str) -> LostHsm:
     """Return what was read about the HSM with this name."""
-    live, deleted = find_named(azure.live, name), find_named(azure.deleted, name)
+    live = find_named(azure.live, name)
+    deleted = find_named(azure.deleted, name)
     deletion = find_named(azure.deletions, name)
+    trace = live or deleted or deletion
+    responding_standbys = (
+        hsm for hsm in standbys_for(name, azure.live) if hsm.name.lower() not in azure.unresponsive
+    )
+    refused = [
+        consumer.name for consumer, _ in azure.without_key if consumer.type == MANAGED_INSTANCE
+    ]
     return LostHsm(
-        name=next((one.name for one in (live, deleted, deletion) if one), name),
+        name=trace.name if trace else name,
         live=live,
         deleted=deleted,
         deletion=deletion,
         is_unresponsive=name.lower() in azure.unresponsive,
         key_lost=azure.key_lost.get(name.lower(), ""),
-        local_instances=_local_instances(azure, live) if live else (),
-        next_region=_next_region(azure, live) if live else "",
+        local_instances=_local_instances(azure, live),
+        next_region=_next_region(azure, live),
         locked_out=tuple(azure.locked_out.get(name.lower(), ())),
-        standby=next(
-            (
-                one
-                for one in standbys_for(name, azure.live)
-                if one.name.lower() not in azure.unresponsive
-            ),
-            None,
-        ),
+        standby=next(responding_standbys, None),
         why_unknown=azure.why_unknown,
         is_recorded=azure.is_recorded,
         recorded_at=azure.recorded_at,
-        refused=tuple(user.name for user, _ in azure.without_key if user.type == MANAGED_INSTANCE),
+        refused=tuple(refused),
     )
 
 
-def _local_instances(azure: AzureState, hsm: HsmResource) -> tuple[str, ...]:
-    own, name = region_key(hsm.location), hsm.name.lower()
-    users = zip(azure.used.get(name, ()), azure.sites.get(name, ()), strict=True)
-    return tuple(instance for instance, region in users if region == own)
+def _local_instances(azure: AzureState, hsm: HsmResource | None) -> tuple[str, ...]:
+    """Return the instances that use an HSM's keys and are in its region."""
+    if hsm is None:
+        return ()
+    own_region = region_key(hsm.location)
+    name = hsm.name.lower()
+    instances = zip(azure.used.get(name, ()), azure.sites.get(name, ()), strict=True)
+    return tuple(instance for instance, region in instances if region == own_region)
 
 
-def _next_region(azure: AzureState, hsm: HsmResource) -> str:
-    own, sites = region_key(hsm.location), azure.sites.get(hsm.name.lower(), ())
-    near = [one for one, at in azure.regions.items() if at == azure.regions.get(own) and one != own]
-    return max((one for one in near if one in sites), key=sites.count, default="")
+def _next_region(azure: AzureState, hsm: HsmResource | None) -> str:
+    """Return the other region in an HSM's geography with most of its instances; empty if none."""
+    if hsm is None:
+        return ""
+    own_region = region_key(hsm.location)
+    instance_regions = azure.sites.get(hsm.name.lower(), ())
+    with_instances = [
+        region for region in azure.regions_near(own_region) if region in instance_regions
+    ]
+    return max(with_instances, key=instance_regions.count, default="")
 
 
 def hsms_created_by(azure: AzureState, runs: Collection[str]) -> dict[str, str]:
     """Return run -> the HSM that it created, for those HSMs that still exist."""
-    tagged = {one.tags.get(RUN_TAG, ""): one.name for one in azure.live}
+    tagged = {hsm.tags.get(RUN_TAG, ""): hsm.name for hsm in azure.live}
     return {run: name for run, name in tagged.items() if run in runs}
 
 
@@ -351,27 +378,31 @@ def candidates(azure: AzureState) -> dict[str, str]:
     A purged HSM that no instance uses is included only if no used or recoverable one is found,
     because drills leave such HSMs.
     """
-    found = dict(_candidates(azure))
-    used = [name for name in found if name.lower() in azure.used]
-    kept = {*(one.name.lower() for one in azure.live), *(one.name.lower() for one in azure.deleted)}
-    others = [name for name in found if name not in used]
-    left = [name for name in others if name.lower() in kept] or ([] if used else others)
-    return {name: found[name] for name in (*used, *left)}
+    reasons = dict(_each_candidate(azure))
+    used = [name for name in reasons if name.lower() in azure.used]
+    unused = [name for name in reasons if name not in used]
+    not_purged = {hsm.name.lower() for hsm in azure.live}
+    not_purged |= {hsm.name.lower() for hsm in azure.deleted}
+    recoverable = [name for name in unused if name.lower() in not_purged]
+    names = [*used, *recoverable] or unused
+    return {name: reasons[name] for name in names}
 
 
-def _candidates(azure: AzureState) -> Iterator[tuple[str, str]]:
-    live = {one.name.lower() for one in azure.live}
-    known = set(live)
-    for one in azure.deleted:
-        known.add(one.name.lower())
-        yield one.name, _with_user_count(azure, one.name, f"soft-deleted {one.deletion_date}")
-    for entry in azure.deletions:
-        if entry.name.lower() not in known:
-            known.add(entry.name.lower())
-            # What could not be read may be the list that has it.
+def _each_candidate(azure: AzureState) -> Iterator[tuple[str, str]]:
+    """Yield the name of each HSM that seems to be lost, with the reason."""
+    listed = {hsm.name.lower() for hsm in azure.live}
+    for deleted in azure.deleted:
+        listed.add(deleted.name.lower())
+        reason = f"soft-deleted {deleted.deletion_date}"
+        yield deleted.name, _with_user_count(azure, deleted.name, reason)
+    for deletion in azure.deletions:
+        if deletion.name.lower() not in listed:
+            listed.add(deletion.name.lower())
+            # The HSM may be in a list of soft-deleted HSMs that could not be read.
             fate = ", and perhaps purged" if azure.unread else " and purged"
-            yield entry.name, _with_user_count(azure, entry.name, f"deleted {entry.at}{fate}")
-    for name in sorted(azure.used.keys() - known):
+            reason = f"deleted {deletion.at}{fate}"
+            yield deletion.name, _with_user_count(azure, deletion.name, reason)
+    for name in sorted(azure.used.keys() - listed):
         yield name, _with_user_count(azure, name, "not found in any readable subscription")
     for hsm in azure.live:
         if hsm.name.lower() in azure.unresponsive:
@@ -388,36 +419,44 @@ def _with_user_count(azure: AzureState, name: str, why: str) -> str:
 def ways_back(
     lost: LostHsm, *, is_written_off: bool = False, is_region_lost: bool = False
 ) -> tuple[Way, ...]:
-    """Return every way that is worth showing, possible or not, the quickest first.
+    """Return every recovery option that is worth showing, possible or not, the quickest first.
 
     Parameters:
-        is_written_off: the user confirmed that it is lost, although Azure lists it.
+        is_written_off: the user confirmed that the HSM is lost, although Azure lists it.
         is_region_lost: the user confirmed that the instances in its region are lost, too.
     """
     if lost.needs_triage and not lost.is_being_deleted:
         return (Way(TRIAGE, "find out why its databases miss their key, and give it back"),)
-    rebuild = _rebuild(lost, is_written_off=is_written_off)
-    first = (_undelete(lost), *_take_over(lost, rebuild))
+    rebuild = _rebuild_option(lost, is_written_off=is_written_off)
+    quicker = (_undelete_option(lost), *_takeover_options(lost, rebuild))
     if not is_region_lost:
-        return (*first, rebuild)
+        return (*quicker, rebuild)
     fail_over = Way(
         FAIL_OVER, "rebuild it in another region, and move any failover groups", rebuild.why_not
     )
     why_not = rebuild.why_not or "instances were lost with it"
-    return (*first, fail_over, replace(rebuild, why_not=why_not))
+    return (*quicker, fail_over, replace(rebuild, why_not=why_not))
 
 
-def _undelete(lost: LostHsm) -> Way:
-    why_not = "" if lost.deleted is not None else "Azure has no soft-deleted HSM of this name"
-    if lost.live is not None:
+def _undelete_option(lost: LostHsm) -> Way:
+    if lost.why_unknown:
+        why_not = lost.why_unknown
+    elif lost.live is not None:
         why_not = "it is not deleted"
+    elif lost.deleted is None:
+        why_not = "Azure has no soft-deleted HSM of this name"
+    else:
+        why_not = ""
     title = "undelete it, with its name, keys and roles"
-    return Way(UNDELETE, title, lost.why_unknown or why_not, is_checked=not lost.why_unknown)
+    return Way(UNDELETE, title, why_not, is_checked=not lost.why_unknown)
 
 
-def _take_over(lost: LostHsm, rebuild: Way) -> tuple[Way, ...]:
+def _takeover_options(lost: LostHsm, rebuild: Way) -> tuple[Way, ...]:
     """Return the takeover, if there is a standby. It is possible for a soft-deleted HSM, too."""
-    if lost.standby is None or (standby := standby_of(lost.standby)) is None:
+    if lost.standby is None:
+        return ()
+    standby = standby_of(lost.standby)
+    if standby is None:
         return ()
     why_not = "" if lost.live is None else rebuild.why_not
     if lost.has_inherited_standby:
@@ -426,37 +465,37 @@ def _take_over(lost: LostHsm, rebuild: Way) -> tuple[Way, ...]:
             f" the keys of {standby.refreshed_at}"
         )
         return (Way(TAKE_OVER, title, why_not, is_alternative=True),)
-    what = "switch what is left" if lost.is_taken_over else "switch"
-    title = f"{what} to its standby {lost.standby.name}, with the keys of {standby.refreshed_at}"
+    verb = "switch what is left" if lost.is_taken_over else "switch"
+    title = f"{verb} to its standby {lost.standby.name}, with the keys of {standby.refreshed_at}"
     return (Way(TAKE_OVER, title, why_not),)
 
 
 def with_old_name(
-    ways: Sequence[Way], lost: LostHsm, target: str, *, is_available: bool
+    options: Sequence[Way], lost: LostHsm, target: str, *, is_available: bool
 ) -> tuple[Way, ...]:
-    """Return the ways, with a rebuild under the old name if that is possible.
+    """Return the recovery options, with a rebuild under the old name if that is possible.
 
     Parameters:
         target: the name that is already set for the new HSM, if any.
         is_available: the old name is available, and the user has named no other.
     """
     title = f"rebuild it from its backup, under its old name {lost.name}"
-    options = []
-    for way in ways:
-        old_name = replace(way, title=title, keeps_name=True)
-        if way.runbook != REBUILD:
-            options.append(way)
+    extended = []
+    for option in options:
+        old_name = replace(option, title=title, keeps_name=True)
+        if option.runbook != REBUILD:
+            extended.append(option)
         elif target.lower() == lost.name.lower():
-            options.append(old_name)
-        elif is_available and not way.why_not:
-            options += [way, replace(old_name, is_alternative=True)]
+            extended.append(old_name)
+        elif is_available and not option.why_not:
+            extended += [option, replace(old_name, is_alternative=True)]
         else:
-            options.append(way)
-    return tuple(options)
+            extended.append(option)
+    return tuple(extended)
 
 
 def with_coverage(
-    ways: Sequence[Way],
+    options: Sequence[Way],
     lost: LostHsm,
     on_standby: Coverage,
     backup: Backup | None,
@@ -465,58 +504,68 @@ def with_coverage(
     standby_users: Sequence[str] = (),
     wants_catch_up: bool = False,
 ) -> tuple[Way, ...]:
-    """Return the ways with the keys that each one lacks.
+    """Return the recovery options with the keys that each one lacks.
 
-    If the backup may have a key that the standby lacks, restoring it there is a way, too.
+    If the backup may have a key that the standby lacks, restoring it there is an option, too.
 
     Parameters:
         standby_users: resources that already use the standby's keys; they rule out a restore.
         wants_catch_up: the user asked for that restore, whether or not it is needed.
     """
-    catch_up: tuple[Way, ...] = ()
+    catch_up = None
     if backup is not None and lost.standby is not None and lost.refreshed_ms is not None:
         in_backup = refine_by_standby(in_backup, on_standby, backup.began_ms, lost.refreshed_ms)
-        helps = wants_catch_up or set(on_standby.missing) - set(in_backup.missing)
-        if helps and backup.began_ms >= lost.refreshed_ms and not lost.has_inherited_standby:
+        may_add_keys = bool(set(on_standby.missing) - set(in_backup.missing))
+        can_restore = backup.began_ms >= lost.refreshed_ms and not lost.has_inherited_standby
+        if can_restore and (wants_catch_up or may_add_keys):
             title = (
                 f"restore {backup.folder} into its standby {lost.standby.name} (no quorum is"
                 " needed), then switch to it"
             )
             why_not = f"the standby is in use by {named(standby_users)}" if standby_users else ""
-            catch_up = (Way(CATCH_UP, title, why_not, coverage=in_backup),)
-    by_runbook = {TAKE_OVER: on_standby, REBUILD: in_backup, FAIL_OVER: in_backup}
-    found: list[Way] = []
-    for way in ways:
-        coverage = way.coverage if way.keeps_hsm else by_runbook.get(way.runbook, way.coverage)
-        found.append(replace(way, coverage=coverage))
-        found += catch_up if way.runbook == TAKE_OVER and not way.why_not else ()
-    return tuple(found)
+            catch_up = Way(CATCH_UP, title, why_not, coverage=in_backup)
+    compared: list[Way] = []
+    for option in options:
+        if option.runbook == TAKE_OVER:
+            compared.append(replace(option, coverage=on_standby))
+            if catch_up and not option.why_not:
+                compared.append(catch_up)
+        elif option.rebuilds:
+            compared.append(replace(option, coverage=in_backup))
+        else:
+            compared.append(option)
+    return tuple(compared)
 
 
-def with_unreachable_standby(ways: Sequence[Way]) -> tuple[Way, ...]:
-    """Mark the ways that need the standby. They stay possible: people may repair the network."""
+def with_unreachable_standby(options: Sequence[Way]) -> tuple[Way, ...]:
+    """Mark the options that need the standby. They stay possible: the network may be repaired."""
     note = "the standby can't be reached from this machine"
     return tuple(
-        replace(way, title=f"{way.title}; {note}", is_reachable=False) if way.uses_standby else way
-        for way in ways
+        replace(option, title=f"{option.title}; {note}", is_reachable=False)
+        if option.uses_standby
+        else option
+        for option in options
     )
 
 
-def best_way(ways: Sequence[Way]) -> Way:
-    """Return the way that can start and restores the most keys in use; of equal ones, the first."""
-    return min(
-        ways, key=lambda way: (not way.coverage.has_source, not way.is_reachable, way.coverage.rank)
-    )
+def best_way(options: Sequence[Way]) -> Way:
+    """Return the option that can start and restores the most keys in use; the first if tied."""
+
+    def rank(option: Way) -> tuple[object, ...]:
+        return not option.coverage.has_source, not option.is_reachable, option.coverage.rank
+
+    return min(options, key=rank)
 
 
-def _rebuild(lost: LostHsm, *, is_written_off: bool) -> Way:
-    why_not = ""
+def _rebuild_option(lost: LostHsm, *, is_written_off: bool) -> Way:
     if lost.deleted is not None:
         why_not = "it can still be undeleted, which is quicker"
-    elif lost.live is not None and not (lost.is_unresponsive and is_written_off):
-        why_not = (
-            "no one has confirmed that it is permanently lost"
-            if lost.is_unresponsive
-            else "it is alive"
-        )
+    elif lost.live is None:
+        why_not = ""
+    elif not lost.is_unresponsive:
+        why_not = "it is alive"
+    elif not is_written_off:
+        why_not = "no one has confirmed that it is permanently lost"
+    else:
+        why_not = ""
     return Way(REBUILD, "rebuild it from its backup, under a new name", why_not)

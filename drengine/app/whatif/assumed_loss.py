@@ -47,8 +47,14 @@ class LostError(AzureError):
 
 
 @dataclass(frozen=True, slots=True)
-class _Port:
-    """Passes each read of a port through a method of the loss, if `changed` returns one for it."""
+class _ChangedPort:
+    """A proxy for a port that caches its reads, and lets the assumed loss change their results.
+
+    Attributes:
+        label: the port's name in the keys of `results`.
+        changed: for a method's name, returns the function that replaces it, or None. That function
+            gets the real read as its first argument.
+    """
 
     port: Any
     label: str
@@ -76,7 +82,7 @@ class AssumedLoss:
 
     Attributes:
         operator: whose Azure roles count; None for the signed-in principal, empty to skip them.
-        results: what was read, shared by all losses so that each resource is read once.
+        results: the cache of reads, shared by all losses so that each resource is read once.
     """
 
     loss: str
@@ -86,55 +92,61 @@ class AssumedLoss:
     results: dict[str, Any] = field(default_factory=dict)
 
     def __call__(self, cloud: Cloud) -> Cloud:
-        """Return the view."""
+        """Return a view of the cloud as it would be after the loss."""
         changes: dict[str, dict[str, Read]] = {"subscription": {}}
         # As in a tabletop, no SAS is created, and the sign-in itself lists the backups.
-        changes["storage"] = {"delegated_sas": _nothing}
+        changes["storage"] = {"delegated_sas": _return_none}
         if self.loss != DELETED:
             reads = ("list_blobs", "list_folders", "containers", "refusal_of_sas")
-            changes["storage"] |= dict.fromkeys(reads, partial(self._storage, cloud))
+            changes["storage"] |= dict.fromkeys(reads, partial(self._read_storage, cloud))
         if self.loss != REGION_LOST:
-            changes["hsms"] = {"all": self._all, "get": self._get}
-            changes["hsms"] |= {"deleted": self._deleted, "check_name": self._check_name}
+            changes["hsms"] = {"all": self._list_hsms, "get": self._get_hsm}
+            changes["hsms"] |= {"deleted": self._list_deleted, "check_name": self._check_name}
             changes["hsms"]["trace"] = partial(self._trace, cloud)
-            changes["subscription"]["locks"] = self._locks
+            changes["subscription"]["locks"] = self._list_locks
             changes["subscription"]["who_deleted"] = self._who_deleted
         if self.operator is not None:
-            changes["subscription"]["permissions"] = partial(self._permissions, cloud)
-            changes["identity"] = {"groups": _nothing}
+            changes["subscription"]["permissions"] = partial(self._list_permissions, cloud)
+            changes["identity"] = {"groups": _return_none}
         ports = {
-            name: _Port(getattr(cloud, name), name, self.results, changes.get(name, {}).get)
+            name: _ChangedPort(getattr(cloud, name), name, self.results, changes.get(name, {}).get)
             for name in PORTS
         }
 
-        def data_plane(uri: str) -> _Port:
-            answer = partial(self._data_plane, cloud, hsm_name(uri))
-            return _Port(cloud.hsm(uri), uri, self.results, lambda _: answer)
+        def data_plane(uri: str) -> _ChangedPort:
+            change = partial(self._read_data_plane, cloud, hsm_name(uri))
+            return _ChangedPort(cloud.hsm(uri), uri, self.results, lambda _: change)
 
         return cast("Cloud", SimpleNamespace(**ports, hsm=data_plane))
 
-    def _is_it(self, name: str) -> bool:
+    def _is_lost_hsm(self, name: str) -> bool:
         return name.lower() == self.hsm.name.lower()
 
     def _is_lost_region(self, location: str) -> bool:
         return self.loss == REGION_LOST and region_key(location) == region_key(self.hsm.location)
 
-    async def _all(self, read: Read) -> Sequence[HsmResource]:
-        return [one for one in await read() if not self._is_it(one.name)]
+    async def _list_hsms(self, read: Read) -> Sequence[HsmResource]:
+        return [hsm for hsm in await read() if not self._is_lost_hsm(hsm.name)]
 
-    async def _get(self, read: Read, group: str, name: str) -> Any:
-        return None if self._is_it(name) else await read(group, name)
+    async def _get_hsm(self, read: Read, group: str, name: str) -> Any:
+        return None if self._is_lost_hsm(name) else await read(group, name)
 
-    async def _deleted(self, read: Read) -> Sequence[DeletedHsm]:
-        return [*await read(), *([self._as_deleted()] if self.loss == DELETED else [])]
+    async def _list_deleted(self, read: Read) -> Sequence[DeletedHsm]:
+        deleted = [*await read()]
+        if self.loss == DELETED:
+            deleted.append(self._as_deleted())
+        return deleted
 
     def _as_deleted(self) -> DeletedHsm:
         hsm = self.hsm
-        dates = utc_seconds(self.at_ms), utc_seconds(self.at_ms + hsm.soft_delete_days * DAY_MS)
-        return DeletedHsm(hsm.name, hsm.location, *dates, hsm.purge_protection, hsm.id, hsm.tags)
+        deleted_at = utc_seconds(self.at_ms)
+        purged_at = utc_seconds(self.at_ms + hsm.soft_delete_days * DAY_MS)
+        return DeletedHsm(
+            hsm.name, hsm.location, deleted_at, purged_at, hsm.purge_protection, hsm.id, hsm.tags
+        )
 
     async def _trace(self, cloud: Cloud, read: Read, name: str, *place: str) -> Any:
-        if not self._is_it(name):
+        if not self._is_lost_hsm(name):
             return await read(name, *place)
         if self.loss == DELETED:
             return HsmTrace(deleted=self._as_deleted())
@@ -146,43 +158,49 @@ class AssumedLoss:
 
     async def _check_name(self, read: Read, name: str) -> Any:
         """A deleted HSM keeps its name until it is purged, with or without purge protection."""
-        if self.loss != PURGED or not self._is_it(name):
+        if self.loss != PURGED or not self._is_lost_hsm(name):
             return await read(name)
-        await read(name)  # whoever may not check a name today gets no answer after a loss either
+        await read(name)  # if the check is refused today, it is refused after a loss, too
         return NameCheck(available=True)
 
-    async def _locks(self, read: Read, subscription: str) -> Any:
-        return [one for one in await read(subscription) if not is_same_id(one.scope, self.hsm.id)]
+    async def _list_locks(self, read: Read, subscription: str) -> Any:
+        return [
+            lock for lock in await read(subscription) if not is_same_id(lock.scope, self.hsm.id)
+        ]
 
     async def _who_deleted(self, read: Read, resource: str, since: str) -> Any:
         """The activity log has no entry for an assumed deletion; a real one would have."""
-        who = await read(resource, since)  # whoever may not read it today can't after a loss either
+        who = await read(resource, since)  # if this is refused today, it is after a loss, too
         return "someone" if is_same_id(resource, self.hsm.id) else who
 
-    async def _permissions(self, cloud: Cloud, _: Read, scope: str) -> Any:
+    async def _list_permissions(self, cloud: Cloud, _: Read, scope: str) -> Any:
         if not self.operator:
             return [Permission(("*",))]  # the table says that no permissions were checked
-        return await self._shared(cloud).permissions_of(self.operator, scope)
+        return await self._cached_subscription(cloud).permissions_of(self.operator, scope)
 
-    def _shared(self, cloud: Cloud) -> _Port:
-        return _Port(cloud.subscription, "subscription", self.results, lambda _: None)
+    def _cached_subscription(self, cloud: Cloud) -> _ChangedPort:
+        return _ChangedPort(cloud.subscription, "subscription", self.results, lambda _: None)
 
-    async def _data_plane(self, cloud: Cloud, name: str, read: Read, *arguments: Any) -> Any:
-        is_lost, key = self._is_it(name), f"HSM {name}"
+    async def _read_data_plane(self, cloud: Cloud, name: str, read: Read, *arguments: Any) -> Any:
+        """Read from an HSM, or raise `LostError` if it or all its regions would be lost."""
+        is_lost = self._is_lost_hsm(name)
         if self.loss == REGION_LOST and not is_lost:
-            if key not in self.results:
-                self.results[key] = find_named(await cloud.hsms.all(), name)
-            other = self.results[key]
-            is_lost = other and all(map(self._is_lost_region, (other.location, *other.regions)))
+            cache_key = f"HSM {name}"
+            if cache_key not in self.results:
+                self.results[cache_key] = find_named(await cloud.hsms.all(), name)
+            other = self.results[cache_key]
+            if other:
+                is_lost = all(map(self._is_lost_region, (other.location, *other.regions)))
         if is_lost:
             raise LostError(f"{name} would be lost", transient=True)
         return await read(*arguments)
 
-    async def _storage(
+    async def _read_storage(
         self, cloud: Cloud, read: Read, place: StorageTarget | str, *more: Any, **options: Any
     ) -> Any:
+        """Read from a storage account, or raise `LostError` if the loss makes it unreadable."""
         url = place if isinstance(place, str) else place.container_url
-        account = await self._shared(cloud).storage_account(account_of(url))
+        account = await self._cached_subscription(cloud).storage_account(account_of(url))
         if account and is_on_host(account.key_vault, urlsplit(self.hsm.uri).netloc):
             raise LostError(
                 f"the storage account {account_of(url)} is encrypted with a key of the lost HSM",
@@ -199,5 +217,5 @@ class AssumedLoss:
         return await read(place, *more, **options)
 
 
-async def _nothing(*_: object) -> None:
+async def _return_none(*_: object) -> None:
     return None

@@ -75,7 +75,7 @@ class FailedReads:
 
     @property
     def storage_remedy(self) -> str:
-        """What would make the backups readable; empty if no read of a storage account failed."""
+        """The remedy that makes the backups readable; empty if no storage read has failed."""
         remedies = [read.remedy for read in self._reads if read.port == _STORAGE]
         return _BLOB_READER if _BLOB_READER in remedies else next(iter(remedies), "")
 
@@ -91,6 +91,8 @@ class FailedReads:
 
 @dataclass(frozen=True, slots=True)
 class _WatchedPort:
+    """A proxy for a port that notes each failed read, and each gap in a listing."""
+
     port: Any
     label: str
     note: Callable[[AzureError, str, str], None]
@@ -102,19 +104,19 @@ class _WatchedPort:
 
         async def read(*arguments: Any, **options: Any) -> Any:
             try:
-                result = await method(*arguments, **options)
+                response = await method(*arguments, **options)
             except AzureError as error:
                 self.note(error, self.label, name)
                 raise
-            for gap in _gaps_in(result).values():
+            for gap in _gaps_in(response).values():
                 self.note(gap, self.label, name)
-            return result
+            return response
 
         return read
 
 
-def _gaps_in(result: object) -> Mapping[str, AzureError]:
-    return result.gaps if isinstance(result, (Listing, HsmSurvey)) else {}
+def _gaps_in(response: object) -> Mapping[str, AzureError]:
+    return response.gaps if isinstance(response, (Listing, HsmSurvey)) else {}
 
 
 def _find_remedy(error: AzureError, port: str, method: str) -> str:

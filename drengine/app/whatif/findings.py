@@ -26,18 +26,22 @@ def last_readiness(home: Home, hsm: str, reporter: Reporter) -> HsmReadiness | N
 
 
 def with_findings(table: Forecast, findings: Sequence[Todo]) -> Forecast:
-    """Return the table with each finding as a risk of the ways that it concerns."""
+    """Return the table with each finding as a risk in the rows that it concerns.
+
+    The what-if judges neither people nor the standby itself, so it can't disagree with the check.
+    """
     rows = []
     for row in table.losses:
         concerning = [finding for finding in findings if row.way and _concerns(finding, row)]
         risks = dict.fromkeys((*row.risks, *(finding.message for finding in concerning)))
-        # The remedy for what blocks a way comes before any other.
+        # The remedy for what blocks a recovery comes before any other.
         change = concerning[0].advice if concerning and row.state == OPEN else row.best_change
         rows.append(replace(row, risks=tuple(risks), best_change=change))
     return replace(table, losses=tuple(rows))
 
 
 def _concerns(finding: Todo, row: LossForecast) -> bool:
+    """Return whether a finding of the daily check affects the recovery option of a row."""
     if row.state == SURVIVES:  # it needs neither custodians nor a standby
         return finding.rule == "roles"
     if finding.rule in ("custodians", "domain-file", "kit-domain"):

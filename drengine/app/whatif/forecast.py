@@ -48,11 +48,11 @@ from drengine.model.ids import region_key
 from drengine.runbook.durations import parse_duration
 from drengine.text import one_line
 
-_OF_THIS_MACHINE: Final = ("command", "sign-in")
+_LOCAL_RULE_PREFIXES: Final = ("command", "sign-in")
 """The prefixes of rules whose findings say nothing about the machine of a real recovery."""
 
-_DOMAIN: Final = "sd_file"
-_CONTAINER: Final = "container_url"
+_DOMAIN_INPUT: Final = "sd_file"
+_CONTAINER_INPUT: Final = "container_url"
 
 
 def forecast(
@@ -71,24 +71,26 @@ def forecast(
     Raises:
         InputError: no existing HSM is named.
     """
-    # First, because the HSM that the kit names may be the one that such a recovery has replaced.
+    # Warn first: an unsigned recovery may have replaced the HSM that the kit names.
     name = named_hsm(request)[0]
     if request.kit and is_of_estate(request.kit, name):
         for warning in unsigned_recovery_warnings(request.kit, name):
             reporter.warning(f"⚠ {warning}")
     hsm, principal = _find_hsm(AzureReader(home, sign_in, SILENT), request)
-    kit, now_ms = kit_for_hsm(request.kit, hsm.name), home.clock().now_ms()
+    kit = kit_for_hsm(request.kit, hsm.name)
+    now_ms = home.clock().now_ms()
     operator = kit.config.operator_id if kit and is_job else None
     rto = kit.config.objectives.get("rto") if kit else None
-    results: dict[str, Any] = {}
+    cached_reads: dict[str, Any] = {}
     durations = measured(kit, hsm.name) if kit else {}
-    rows, failed_reads = [], []
+    rows = []
+    failed_reads = []
     for loss in LOSSES:
         reporter.notice(f"Planning for {hsm.name}: {loss} …")
-        assumed = AssumedLoss(loss, hsm, now_ms, operator, results)
-        planner = _Planner(home, replace(sign_in, plans_for=operator or ""), assumed, durations)
+        assumed = AssumedLoss(loss, hsm, now_ms, operator, cached_reads)
+        planner = _LossPlanner(home, replace(sign_in, plans_for=operator or ""), assumed, durations)
         row = LossForecast(loss, objective_ms=parse_duration(rto) if rto else None)
-        rows.append(planner.row(row, request))
+        rows.append(planner.plan_row(row, request))
         failed_reads.append(planner.failed_reads)
     permissions_of = principal if operator is None else operator
     unread = FailedReads.summarize(failed_reads)
@@ -96,6 +98,7 @@ def forecast(
 
 
 def _find_hsm(reader: AzureReader, request: RecoverRequest) -> tuple[HsmResource, str]:
+    """Return the named HSM and the signed-in principal. Raise `InputError` if it isn't found."""
     name, resource_id = named_hsm(request)
     if not name:
         hint = "Run it in the folder with drengine.yaml, or add --hsm NAME."
@@ -117,7 +120,7 @@ def _find_hsm(reader: AzureReader, request: RecoverRequest) -> tuple[HsmResource
 
 
 @dataclass(frozen=True, slots=True)
-class _Answers:
+class _AssumedAnswers:
     """Stands in for `Questions`: it gives the assumed inputs, and no other answer."""
 
     assumed: Mapping[str, str] = field(default_factory=dict)
@@ -129,15 +132,15 @@ class _Answers:
         return self.assumed.get(name, "")
 
     def documents_path(self, *_: object) -> None:
-        self.asked.append(_DOMAIN)
+        self.asked.append(_DOMAIN_INPUT)
 
     def __getattr__(self, _: str) -> Any:
         return lambda *_: None
 
 
 @dataclass(frozen=True, slots=True)
-class _Planner:
-    """Plans the ways of one assumed loss."""
+class _LossPlanner:
+    """Plans the recovery options of one assumed loss."""
 
     home: Home
     real_sign_in: SignIn
@@ -153,30 +156,38 @@ class _Planner:
     def _view(self, cloud: Cloud) -> Cloud:
         return self.assumed(self.failed_reads.watch(cloud))
 
-    def row(self, row: LossForecast, request: RecoverRequest) -> LossForecast:
+    def plan_row(self, row: LossForecast, request: RecoverRequest) -> LossForecast:
+        """Fill in a row for the option that `recover` would propose.
+
+        If that option is blocked, the row also names the best other option that works.
+        """
         hsm = self.assumed.hsm
         inputs: dict[str, Json] = {**request.inputs, "incident_at": "now"}
         if row.loss == REGION_LOST:
             if len(hsm.all_regions) > 1:
-                return self._surviving(row, replace(request, hsm=hsm.name))
+                return self._row_for_surviving_hsm(row, replace(request, hsm=hsm.name))
             inputs["region"] = hsm.location
         request = replace(
             request, hsm=hsm.id, inputs=inputs, is_attended=True, switches_consumers=True
         )
         try:
-            situation = find_ways(self.home, request, self.sign_in, cast("Questions", _Answers()))
+            situation = find_ways(
+                self.home, request, self.sign_in, cast("Questions", _AssumedAnswers())
+            )
         except DrError as error:
-            return self._after_error(row, error)
+            return self._row_for_error(row, error)
         for gap in situation.azure.users.errors.values():
             self.failed_reads.note(gap)
         row = replace(
             row,
-            options=tuple(_as_option(option, situation.consumers) for option in situation.possible),
+            options=tuple(
+                _as_option(outcome, situation.consumers) for outcome in situation.possible
+            ),
             gaps=_list_gaps(situation),
             subscriptions=situation.users.subscriptions,
             is_whole_tenant=situation.users.whole_tenant,
         )
-        proposed = self._planned(row, situation)
+        proposed = self._plan_option(row, situation)
         if row.loss == PURGED and hsm.purge_protection:
             reserved = (
                 f"With purge protection, {hsm.name} is purged only {hsm.soft_delete_days} days"
@@ -187,49 +198,51 @@ class _Planner:
             for number, outcome in enumerate(situation.possible, 1):
                 if outcome.way == situation.chosen:
                     continue
-                if self._planned(row, replace(situation, chosen=outcome.way)).state == OPEN:
+                if self._plan_option(row, replace(situation, chosen=outcome.way)).state == OPEN:
                     return replace(proposed, other_way=outcome.way.runbook, other_option=number)
         return proposed
 
-    def _surviving(self, row: LossForecast, request: RecoverRequest) -> LossForecast:
+    def _row_for_surviving_hsm(self, row: LossForecast, request: RecoverRequest) -> LossForecast:
         """Return what `recover` offers and names if the HSM's other region still serves."""
-        hsm, reader = self.assumed.hsm, AzureReader(self.home, self.sign_in, SILENT)
-        primary, *others = hsm.all_regions
+        hsm = self.assumed.hsm
+        reader = AzureReader(self.home, self.sign_in, SILENT)
+        primary, *other_regions = hsm.all_regions
         try:
             azure = read_hsm(self.home, request, self.sign_in, SILENT)
             loss = read_region_loss(reader, azure, hsm.name, primary, {})
         except DrError as error:
-            return self._after_error(row, error)
+            return self._row_for_error(row, error)
         return replace(
             row,
             state=SURVIVES,
-            title=f"the HSM also runs in {named(others)}",
-            way=next((way.runbook for way in loss.ways), ""),
+            title=f"the HSM also runs in {named(other_regions)}",
+            way=next((option.runbook for option in loss.ways), ""),
             risks=tuple(loss.describe()),
         )
 
-    def _planned(self, row: LossForecast, situation: Situation) -> LossForecast:
-        way, option = situation.chosen, _as_option(situation.expected, situation.consumers)
+    def _plan_option(self, row: LossForecast, situation: Situation) -> LossForecast:
+        """Plan the situation's chosen option, and return the row with the result."""
+        option = situation.chosen
+        option_forecast = _as_option(situation.expected, situation.consumers)
         row = replace(
             row,
-            way=way.runbook,
-            title=way.title,
-            people=tuple(people_for(situation, way)),
-            left_behind=option.left_behind,
-            may_be_left=(*option.probably_left, *option.possibly_left),
+            way=option.runbook,
+            title=option.title,
+            people=tuple(people_for(situation, option)),
+            left_behind=option_forecast.left_behind,
+            may_be_left=(*option_forecast.probably_left, *option_forecast.possibly_left),
             option=situation.number,
         )
-        regions, own = situation.azure.regions, region_key(self.assumed.hsm.location)
-        near = (one for one, at in regions.items() if at == regions.get(own) and one != own)
-        answers = _Answers({"location": next(near, "")})
+        near_regions = situation.azure.regions_near(region_key(self.assumed.hsm.location))
+        answers = _AssumedAnswers({"location": next(iter(near_regions), "")})
         try:
             recovery = plan_request(self.home, situation, self.sign_in, cast("Questions", answers))
             planned = make_plan(self.home, recovery.request, self.sign_in)
         except DrError as error:
             if missing := [name for name in answers.asked if not answers.assumed.get(name)]:
-                return self._without_inputs(row, missing)
-            return self._after_error(row, error)
-        row = replace(row, people=tuple(people_for(situation, way, planned.plan)))
+                return self._row_for_missing_inputs(row, missing)
+            return self._row_for_error(row, error)
+        row = replace(row, people=tuple(people_for(situation, option, planned.plan)))
         risks = [
             f"you would be asked for {name}; {value} is assumed"
             for name, value in answers.assumed.items()
@@ -240,7 +253,7 @@ class _Planner:
             risks.append(f"these instances need a failover or a geo-restore: {lost}")
         obstacles = self._obstacles(planned)
         if obstacles and recovery.request.inputs.get(SWITCH_CONSUMERS):
-            blocking = self._without_switch(recovery.request, obstacles)
+            blocking = self._obstacles_without_switch(recovery.request, obstacles)
             risks += [finding.message for finding in obstacles if finding not in blocking]
             obstacles = blocking
         row = replace(row, risks=tuple(risks), warnings=tuple(situation.proposal.warnings))
@@ -249,31 +262,33 @@ class _Planner:
             return replace(row, state=UNKNOWN)
         return row
 
-    def _without_inputs(self, row: LossForecast, missing: list[str]) -> LossForecast:
-        """Return the row of a way that can't be planned until a person gives these inputs."""
-        causes, fixes = [], []
+    def _row_for_missing_inputs(self, row: LossForecast, missing: list[str]) -> LossForecast:
+        """Return the row of an option that can't be planned until a person gives these inputs."""
+        causes = []
+        fixes = []
         storage_remedy = self.failed_reads.storage_remedy
-        if _CONTAINER in missing and storage_remedy:
-            missing = [name for name in missing if name != _CONTAINER]
+        if _CONTAINER_INPUT in missing and storage_remedy:
+            missing = [name for name in missing if name != _CONTAINER_INPUT]
             causes.append("the backups can't be searched for, so it is unknown whether one exists")
             fixes.append(storage_remedy)
-        if _DOMAIN in missing:
-            missing = [name for name in missing if name != _DOMAIN]
+        if _DOMAIN_INPUT in missing:
+            missing = [name for name in missing if name != _DOMAIN_INPUT]
             causes.append("a rebuild can't be planned without the security domain file")
-            fixes.append(f"Name the security domain file: --input {_DOMAIN}=FILE")
+            fixes.append(f"Name the security domain file: --input {_DOMAIN_INPUT}=FILE")
         if missing:
             causes.append(f"recover would ask for {', '.join(missing)}")
             fixes.insert(0, "Have the value ready, or set it under defaults in your own runbook.")
         return replace(row, obstacles=tuple(causes), best_change=" ".join(fixes))
 
-    def _after_error(self, row: LossForecast, error: DrError) -> LossForecast:
+    def _row_for_error(self, row: LossForecast, error: DrError) -> LossForecast:
+        """Return the row after planning has failed: blocked, or unknown if a read failed."""
         cause = error.message.partition("\n⚠")[0]
         storage_remedy = self.failed_reads.storage_remedy
         if isinstance(error, LostError) and error.transient and storage_remedy:
             # The planner has tried the secondary endpoint, and reports only the primary's error.
             cause = f"{one_line(cause)}, and no other copy of the backups can be read today"
             return replace(row, state=UNKNOWN, obstacles=(cause,), best_change=storage_remedy)
-        # A read that fails today says nothing about the way, unless the assumed loss is its cause.
+        # A read that fails today says nothing about the option, unless the assumed loss caused it.
         is_unread = isinstance(error, AzureError) and not isinstance(error, LostError)
         return replace(
             row,
@@ -283,11 +298,17 @@ class _Planner:
         )
 
     def _obstacles(self, planned: Planned) -> list[Finding]:
-        findings = (finding for some in planned.findings.values() for finding in some)
-        return [finding for finding in findings if self._is_obstacle(finding)]
+        return [
+            finding
+            for findings in planned.findings.values()
+            for finding in findings
+            if self._is_obstacle(finding)
+        ]
 
-    def _without_switch(self, request: PlanRequest, obstacles: list[Finding]) -> list[Finding]:
-        """Return what keeps the keys from coming back. A consumer's refused switch doesn't."""
+    def _obstacles_without_switch(
+        self, request: PlanRequest, obstacles: list[Finding]
+    ) -> list[Finding]:
+        """Return the obstacles to restoring the keys. A consumer's refused switch isn't one."""
         without_switch = replace(request, inputs={**request.inputs, SWITCH_CONSUMERS: False})
         try:
             remaining = self._obstacles(make_plan(self.home, without_switch, self.sign_in))
@@ -296,12 +317,13 @@ class _Planner:
         return [*remaining, *(finding for finding in obstacles if not finding.holds)]
 
     def _is_obstacle(self, finding: Finding) -> bool:
-        if self.assumed.operator is not None and finding.rule.startswith(_OF_THIS_MACHINE):
+        if self.assumed.operator is not None and finding.rule.startswith(_LOCAL_RULE_PREFIXES):
             return False
         return not finding.holds or finding.refusal is Refusal.CERTAIN
 
 
 def _list_gaps(situation: Situation) -> tuple[str, ...]:
+    """Return the unchecked scopes of the search for consumers."""
     if situation.documents.inventories:
         return tuple(situation.users.gaps)
     no_roles = (
@@ -312,12 +334,13 @@ def _list_gaps(situation: Situation) -> tuple[str, ...]:
 
 
 def _as_option(outcome: Outcome, consumers: Sequence[Consumer]) -> OptionForecast:
-    way, at_risk = outcome.way, outcome.at_risk
+    option = outcome.way
+    at_risk = outcome.at_risk
     return OptionForecast(
-        way=way.runbook,
-        title=way.title,
-        keeps_name=way.keeps_name,
-        is_compared=way.coverage.has_source,
+        way=option.runbook,
+        title=option.title,
+        keeps_name=option.keeps_name,
+        is_compared=option.coverage.has_source,
         left_behind=tuple(at_risk.certain),
         probably_left=tuple(at_risk.probable),
         possibly_left=(*at_risk.unconfirmed, *_unconfirmed_keys(outcome, consumers)),
@@ -327,7 +350,7 @@ def _as_option(outcome: Outcome, consumers: Sequence[Consumer]) -> OptionForecas
 
 
 def _unconfirmed_keys(outcome: Outcome, consumers: Sequence[Consumer]) -> Iterator[str]:
-    """Yield the users whose key the way may lack, unless they are named for another reason."""
+    """Yield the consumers whose key the option may lack, unless they are named elsewhere."""
     at_risk = outcome.at_risk
     labels = {*at_risk.certain, *at_risk.uncertain}
     named_users = {
