@@ -20,7 +20,7 @@ DEFINE_THE_NAMES = ("drengine/actions/", "drengine/rules/", "drengine/lab/")
 
 EXCEPTIONS = {
     "runbook": {
-        "app/recover/ways.py": "its job is to choose one of the shipped runbooks",
+        "app/recover/options.py": "its job is to choose one of the shipped runbooks",
         "app/init/roles.py": "lists the runbooks that each custom role must allow",
         "app/decisions/standing.py": "the default of `approval standing --runbook`",
         "app/check/run.py": "the runbook of `drengine check`",

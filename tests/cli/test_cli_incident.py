@@ -11,7 +11,7 @@ import pytest
 
 from drengine.app.library import find_document
 from drengine.app.plans.incident import check_incident, passed_ms
-from drengine.app.plans.make_plan import checked_about
+from drengine.app.plans.make_plan import check_about
 from drengine.cli.runs.write_plan import ask_incident
 from drengine.errors import InputError
 from drengine.model.canonical import canonical, sha256_hex
@@ -214,4 +214,4 @@ def test_a_sealed_run_takes_no_other_time(story, command):
 )
 def test_a_purpose_that_cannot_stand_on_one_line_is_refused_with_the_reason(purpose, told):
     with pytest.raises(InputError, match=f"--purpose {told}".replace("+", r"\+")):
-        checked_about({"purpose": purpose})
+        check_about({"purpose": purpose})

@@ -12,8 +12,8 @@ import pytest
 
 from drengine.actions.lookup.inventory import INVENTORY_SCHEMA
 from drengine.app.home import Home
+from drengine.app.plans.choose_inventory import with_previous_inventory
 from drengine.app.plans.make_plan import load_runbook
-from drengine.app.plans.previous_inventory import with_previous_inventory
 from drengine.app.status.recoveries import replaced_warning
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import canonical

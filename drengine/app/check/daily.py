@@ -37,8 +37,12 @@ from drengine.app.runs.taken_over import notice_take_overs
 from drengine.app.schedule.notify import notify_findings, notify_without_kit
 from drengine.app.schedule.standing import standing_findings
 from drengine.app.sign_in import SignIn
-from drengine.app.whatif.daily import daily_forecast, forecast_findings, forecast_remarks
-from drengine.app.whatif.findings import with_findings
+from drengine.app.whatif.daily import (
+    daily_forecast,
+    forecast_findings,
+    forecast_remarks,
+    with_findings,
+)
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import DrError, KitRefused, KitUnavailable
 from drengine.evidence.report.readiness import Check, HsmReadiness, Todo, compared

@@ -16,8 +16,12 @@ from drengine.actions.inventory.take_inventory import inventory_bytes, take_inve
 from drengine.actions.lookup.storage import is_shut_out, try_read
 from drengine.app.connect import SignedIn, signed_in
 from drengine.app.home import Home
-from drengine.app.plans.choose_inventory import choose_inventory, read_back_to
-from drengine.app.plans.previous_inventory import find_checked_inventory, without_accepted
+from drengine.app.plans.choose_inventory import (
+    choose_inventory,
+    find_checked_inventory,
+    read_back_to,
+    without_accepted,
+)
 from drengine.app.recover.documents import Documents
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn

@@ -18,7 +18,7 @@ from drengine.app.kit.open_work import OpenWork
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.plans.from_kit import is_of_estate, with_kit
 from drengine.app.plans.make_plan import Planned, PlanRequest, load_runbook, make_plan
-from drengine.app.recover.find_ways import RecoverRequest, read_hsm
+from drengine.app.recover.find_options import RecoverRequest, read_hsm
 from drengine.app.recover.next_action import (
     Action,
     Health,
@@ -27,9 +27,9 @@ from drengine.app.recover.next_action import (
     next_action,
     unswitched,
 )
-from drengine.app.recover.own_runbook import choose_runbook
+from drengine.app.recover.options import CATCH_UP, PROTECT, REPOINT, TAKE_OVER, WAYS, lost_hsm
+from drengine.app.recover.plan_request import choose_runbook
 from drengine.app.recover.questions import Questions
-from drengine.app.recover.ways import CATCH_UP, PROTECT, REPOINT, TAKE_OVER, WAYS, lost_hsm
 from drengine.app.reporter import Reporter
 from drengine.app.runs.drive import Result
 from drengine.app.runs.kit_transfer import import_from_kit

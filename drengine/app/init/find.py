@@ -11,7 +11,7 @@ from typing import TypeVar, cast
 from drengine.app.connect import SignedIn, signed_in
 from drengine.app.evidence.inventory import InventoryRequest, write_inventory
 from drengine.app.init.request import Setup
-from drengine.app.recover.read_azure import read_restore_options
+from drengine.app.recover.restore_options import read_restore_options
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import AzureError, InputError
 from drengine.kit.config import Config

@@ -19,7 +19,7 @@ from drengine.app.init.request import Setup
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.library import catalogue
-from drengine.app.recover import ways
+from drengine.app.recover import options
 from drengine.errors import AzureError, NotAuthorized
 from drengine.kit.config import Config
 from drengine.model.azure_actions import lacking
@@ -34,15 +34,15 @@ from drengine.model.inventory import Inventory
 from drengine.shell import command
 
 _RECOVERY_OPTIONS: Final = (
-    ways.UNDELETE,
-    ways.TAKE_OVER,
-    ways.CATCH_UP,
-    ways.REBUILD,
-    ways.FAIL_OVER,
+    options.UNDELETE,
+    options.TAKE_OVER,
+    options.CATCH_UP,
+    options.REBUILD,
+    options.FAIL_OVER,
 )
 _OPERATOR_RUNBOOKS: Final = (
     *_RECOVERY_OPTIONS,
-    ways.TRIAGE,
+    options.TRIAGE,
     "consumers-repoint",
     "mhsm-protect-again",
 )

@@ -21,15 +21,19 @@ from drengine.app.kit.unpack import absolute_reference, domain_file, register_fo
 from drengine.app.kit.unsigned_recoveries import serving_here, unsigned_successors
 from drengine.app.library import shipped
 from drengine.app.plans.choose_inventory import ChosenInventory, choose_inventory, read_back_to
-from drengine.app.plans.earlier_inventory import inventory_before_loss
 from drengine.app.plans.follow_up import (
     follows_recovery,
     inventories_of_recovery,
+    loss_of,
     with_inputs_of_recovery,
 )
 from drengine.app.plans.make_plan import FromKit, PlanRequest, load_runbook
-from drengine.app.plans.marks import edit_marks, inventory_marks, recovery_marks
-from drengine.app.plans.newer_hsm import unsigned_recovery_warnings
+from drengine.app.plans.marks import (
+    edit_marks,
+    inventory_marks,
+    recovery_marks,
+    unsigned_recovery_warnings,
+)
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import DrError, InputError
@@ -423,3 +427,19 @@ def _choose_kit_inventory(
     skip = partial(kit.skip, f"an inventory of {hsm}")
     inventories = read_back_to(inventory_files(kit, hsm), hsm, (began_ms, backup_ms), skip)
     return choose_inventory([*inventories], backup_ms, began_ms)
+
+
+def inventory_before_loss(kit: Kit, store: JournalStore, recovery: RunId) -> str:
+    """Return the path of the kit's newest signed inventory from before a recovery's loss.
+
+    This is for the follow-up of a recovery that had no inventory, as when the kit was down. The
+    path is empty if there is none, or if the follow-up inherits an inventory from a recovery.
+    """
+    if inventories_of_recovery(store, recovery):
+        return ""
+    hsm, lost_ms = loss_of(store, recovery)
+    skip = partial(kit.skip, f"an inventory of {hsm}")
+    for inventory in read_back_to(inventory_files(kit, hsm), hsm, (lost_ms - 1,), skip):
+        if 0 < inventory.taken_ms < lost_ms:  # a later one can't show what the loss took away
+            return inventory.path
+    return ""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -12,17 +12,17 @@ from typing import Final, cast
 from drengine import __version__
 from drengine.actions.action import StepContext
 from drengine.actions.cached_reads import CachedReads
+from drengine.actions.hsm.create import retention_in
+from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.registry import REGISTRY
 from drengine.app.command_needs import command_findings
 from drengine.app.connect import keep_file, signed_in
 from drengine.app.home import Home
 from drengine.app.library import Document, Library, catalogue, find_document
-from drengine.app.plans.domain_input import with_domain_reference
+from drengine.app.plans.choose_inventory import with_previous_inventory
 from drengine.app.plans.follow_up import with_inputs_of_recovery
 from drengine.app.plans.incident import check_incident
 from drengine.app.plans.past_run import past_lineage, past_run
-from drengine.app.plans.previous_inventory import with_previous_inventory
-from drengine.app.plans.retention_input import with_recorded_retention
 from drengine.app.plans.routine import check_class
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.secrets import SecretResolver
@@ -31,9 +31,10 @@ from drengine.app.status.auto_heal import outage_summary
 from drengine.app.status.recoveries import replaced_warning
 from drengine.app.store import find_run
 from drengine.azure.blocking_calls import run_in_loop
+from drengine.ceremony.domain_file import domain_reference
 from drengine.engine.create_run import targets_of
 from drengine.engine.rule_checks import check_permissions, evaluate_planned_guards
-from drengine.errors import InputError
+from drengine.errors import InputError, InputFileError
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json, JsonObject, canonical, plain
 from drengine.model.catalogue import Repeat
@@ -162,81 +163,6 @@ def make_plan(
         )
 
 
-def load_runbook(source: str | Document) -> tuple[Runbook, Library]:
-    """Return a runbook, and the library that finds its child runbooks."""
-    document = find_document(source) if isinstance(source, str) else source
-    library = Library(catalogue(), Path(document.file).parent, document.children)
-    return library.load(document), library
-
-
-def lacks_incident_time(runbook: Runbook, inputs: JsonObject) -> bool:
-    """Return whether the runbook takes the time of the incident, and the inputs don't give one."""
-    name = runbook.name_of("incident_at")
-    return bool(name) and with_own_names(runbook, inputs).get(name, "now") == "now"
-
-
-def checked_about(about: Mapping[str, str]) -> dict[str, str]:
-    """Return the free texts of a run that are not empty.
-
-    Raises:
-        InputError: a text is longer than a line, or has an invisible character.
-    """
-    for name, text in about.items():
-        option = name.replace("_", "-")
-        if len(text) > _LONGEST_ABOUT or len(text.splitlines()) > 1:
-            raise InputError(f"--{option} takes one line of at most {_LONGEST_ABOUT} characters")
-        if hidden := [char for char in text if not char.isprintable()]:
-            raise InputError(
-                f"--{option} has the invisible character U+{ord(hidden[0]):04X}",
-                hint="Type the text again: the character was copied with it.",
-            )
-    return {name: text for name, text in about.items() if text}
-
-
-@contextmanager
-def _hinting_at_storage_inputs(runbook: Runbook, inputs: JsonObject) -> Iterator[None]:
-    """Add to an input error how to find the two storage inputs, which users often don't have."""
-    try:
-        yield
-    except InputError as error:
-        storage = [runbook.name_of(name) for name in _STORAGE_INPUTS]
-        is_filled_in = runbook.name_of("recovery")
-        if all(storage) and not is_filled_in and not any(inputs.get(name) for name in storage):
-            error.message += _STORAGE_HINT
-        raise
-
-
-def _summarize_request(request: PlanRequest, home: Home) -> RequestSummary:
-    summary = cast("RequestSummary", checked_about(request.about))  # keyed by the options of `plan`
-    if request.kit:
-        summary[KIT] = request.kit.signed.to_json()
-    if request.kit and request.kit.marks:
-        summary[UNSIGNED] = [mark.to_json() for mark in request.kit.marks]
-    if request.ways:
-        summary["ways"] = [*request.ways]
-    summary["planned_by"] = home.user
-    return summary
-
-
-def _prepend_findings(
-    by_step: dict[str, Findings], additions: list[tuple[str, Findings]]
-) -> dict[str, Findings]:
-    """Return the findings by step, with each addition before the step's other findings."""
-    for step, findings in additions:
-        if findings:
-            by_step = {**by_step, step: (*findings, *by_step.get(step, ()))}
-    return by_step
-
-
-def _first_change(runbook: Runbook) -> str:
-    """Return the first step that always sends a change; the first step if there is none."""
-    for step in runbook.steps:
-        action = REGISTRY.actions.get(step.action)
-        if action and action.spec.repeat is not Repeat.READ and step.when is None:
-            return step.id
-    return runbook.steps[0].id
-
-
 async def _discover_and_check(
     home: Home,
     store: JournalStore,
@@ -323,7 +249,128 @@ async def _discover_and_check(
     return Planned(plan, runbook, _prepend_findings(findings, additions), begins_now, targets)
 
 
+def load_runbook(source: str | Document) -> tuple[Runbook, Library]:
+    """Return a runbook, and the library that finds its child runbooks."""
+    document = find_document(source) if isinstance(source, str) else source
+    library = Library(catalogue(), Path(document.file).parent, document.children)
+    return library.load(document), library
+
+
+def with_recorded_retention(
+    store: JournalStore, runbook: Runbook, inputs: JsonObject
+) -> JsonObject:
+    """Return the inputs with the inventory's soft-delete retention, unless one is given.
+
+    It is added only if the runbook shows it to an approver. The retention can't be changed later,
+    and Terraform replaces an imported HSM if it differs.
+    """
+    name = runbook.name_of("soft_delete_days")
+    if not name or name in inputs or name in runbook.defaults:
+        return inputs
+    is_shown = any(step.gate and "like-source" in step.gate.rules for step in runbook.steps)
+    path = inputs.get(runbook.name_of("inventory"))
+    if not is_shown or not isinstance(path, str):
+        return inputs
+    with suppress(InputFileError):  # the planner reports it, with the input's name
+        if days := retention_in(read_inventory(store, keep_file(store, path))):
+            return {**inputs, name: days}
+    return inputs
+
+
+def with_domain_reference(runbook: Runbook, inputs: Mapping[str, Json]) -> Mapping[str, Json]:
+    """Return the inputs with `sd_file` as `FILE#NAME` if it is a Terraform state or output.
+
+    Only that security domain is then stored with the run, not the whole file.
+
+    Raises:
+        DomainError: the file has no domain, or several and none of the source HSM.
+    """
+
+    def value_of(standard_name: str) -> Json:
+        name = runbook.name_of(standard_name)
+        if not name:
+            return None
+        return inputs.get(name) or runbook.inputs[name].default
+
+    path = value_of("sd_file")
+    hsm = str(value_of("source_hsm") or "")
+    if not isinstance(path, str):
+        return inputs
+    reference = domain_reference(path, hsm)
+    if reference == path:
+        return inputs
+    return {**inputs, runbook.name_of("sd_file"): reference}
+
+
+@contextmanager
+def _hinting_at_storage_inputs(runbook: Runbook, inputs: JsonObject) -> Iterator[None]:
+    """Add to an input error how to find the two storage inputs, which users often don't have."""
+    try:
+        yield
+    except InputError as error:
+        storage = [runbook.name_of(name) for name in _STORAGE_INPUTS]
+        is_filled_in = runbook.name_of("recovery")
+        if all(storage) and not is_filled_in and not any(inputs.get(name) for name in storage):
+            error.message += _STORAGE_HINT
+        raise
+
+
+def _summarize_request(request: PlanRequest, home: Home) -> RequestSummary:
+    summary = cast("RequestSummary", check_about(request.about))  # keyed by the options of `plan`
+    if request.kit:
+        summary[KIT] = request.kit.signed.to_json()
+    if request.kit and request.kit.marks:
+        summary[UNSIGNED] = [mark.to_json() for mark in request.kit.marks]
+    if request.ways:
+        summary["ways"] = [*request.ways]
+    summary["planned_by"] = home.user
+    return summary
+
+
+def check_about(about: Mapping[str, str]) -> dict[str, str]:
+    """Return the free texts of a run that are not empty.
+
+    Raises:
+        InputError: a text is longer than a line, or has an invisible character.
+    """
+    for name, text in about.items():
+        option = name.replace("_", "-")
+        if len(text) > _LONGEST_ABOUT or len(text.splitlines()) > 1:
+            raise InputError(f"--{option} takes one line of at most {_LONGEST_ABOUT} characters")
+        if hidden := [char for char in text if not char.isprintable()]:
+            raise InputError(
+                f"--{option} has the invisible character U+{ord(hidden[0]):04X}",
+                hint="Type the text again: the character was copied with it.",
+            )
+    return {name: text for name, text in about.items() if text}
+
+
+def _first_change(runbook: Runbook) -> str:
+    """Return the first step that always sends a change; the first step if there is none."""
+    for step in runbook.steps:
+        action = REGISTRY.actions.get(step.action)
+        if action and action.spec.repeat is not Repeat.READ and step.when is None:
+            return step.id
+    return runbook.steps[0].id
+
+
+def _prepend_findings(
+    by_step: dict[str, Findings], additions: list[tuple[str, Findings]]
+) -> dict[str, Findings]:
+    """Return the findings by step, with each addition before the step's other findings."""
+    for step, findings in additions:
+        if findings:
+            by_step = {**by_step, step: (*findings, *by_step.get(step, ()))}
+    return by_step
+
+
 def _clock_begins_now(plan: Plan, runbook: Runbook, request: PlanRequest) -> bool:
     """Return whether the RTO counts from the plan's creation, because no time was given."""
     has_time = plan.root.inputs.get("incident_at") is not None
     return has_time and lacks_incident_time(runbook, request.inputs)
+
+
+def lacks_incident_time(runbook: Runbook, inputs: JsonObject) -> bool:
+    """Return whether the runbook takes the time of the incident, and the inputs don't give one."""
+    name = runbook.name_of("incident_at")
+    return bool(name) and with_own_names(runbook, inputs).get(name, "now") == "now"

@@ -1,4 +1,7 @@
-"""Find what a plan takes from outside the owners' signatures: edits, files and new settings."""
+"""Find what the owners haven't signed in and around a plan: edits, files, settings, recoveries.
+
+Marks are stored in the plan for its approvers. Warnings are for the person who plans.
+"""
 
 from __future__ import annotations
 
@@ -12,10 +15,18 @@ from drengine.app.connect import MAX_INPUT_BYTES
 from drengine.app.kit.inventories import is_signed_inventory
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.results import serving
-from drengine.app.kit.unsigned_recoveries import own_successions, unsigned_successors
+from drengine.app.kit.unsigned_recoveries import (
+    describe_unsigned,
+    newer_hsms,
+    own_successions,
+    recoveries_elsewhere,
+    reported_calls,
+    unsigned_successors,
+)
 from drengine.app.notify.addresses import name_of
 from drengine.errors import DrError
 from drengine.files import read_file
+from drengine.kit.call import Stage
 from drengine.model.addresses import hsm_name
 from drengine.model.canonical import sha256_hex
 from drengine.model.hsm_roles import BUILT_IN
@@ -29,6 +40,7 @@ from drengine.model.known import (
     role_assignments_in,
 )
 from drengine.model.marks import Mark, MarkKind
+from drengine.shell import command
 
 _MAX_ROLE_MARKS: Final = 40
 """A request must fit into one message of the kit."""
@@ -157,3 +169,34 @@ def _role_marks(kit: Kit, inventory: Inventory) -> Iterator[Mark]:
 
 def _why_not_compared(kit: Kit) -> str:
     return f"version {kit.version.number} of the kit doesn't record them"
+
+
+def unsigned_recovery_warnings(kit: Kit, hsm: str) -> Iterator[str]:
+    """Yield a warning for each unsigned recovery that may be open, or may concern an HSM.
+
+    A recovery concerns the HSM if it may have replaced or created it.
+    """
+    newer = newer_hsms(kit, hsm)
+    for run, succession in own_successions(kit).items():
+        if succession.target in newer:
+            advice = _advise_newer_hsm(succession.target)
+            yield f"The run {run} has put {succession.target} into service. {advice}"
+    reported = {call.run for call in reported_calls(kit)}
+    for call in recoveries_elsewhere(kit):
+        target = call.unverified.target if call.unverified else ""
+        text = f"{describe_unsigned(call)}. Talk to them before you start another recovery"
+        # Neither time nor an acceptance makes the old backup the right one.
+        if call.stage == Stage.RECOVERED and target in newer:
+            yield f"{text}. {_advise_newer_hsm(target)}"
+        elif call.stage == Stage.RECOVERED and target == hsm.lower():
+            export = command("drengine journal export {} --out FILE", call.run)
+            yield f"{text}. Only its journal has the newest inventory; they send it with: {export}"
+        elif call.run in reported:
+            yield f"{text}. {_advise_newer_hsm(target)}" if target in newer else text
+
+
+def _advise_newer_hsm(hsm: str) -> str:
+    return (
+        "A newer HSM and backup may exist, with keys that this plan would miss. If that HSM is"
+        f" lost, too: {command('drengine recover --hsm {}', hsm)}"
+    )

@@ -1,12 +1,16 @@
-"""Compare the ways to recover an HSM: how long each takes, and which keys it restores."""
+"""Compare the recovery options by the keys that they restore and by their time, and choose one."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import NamedTuple
 
+from drengine.actions.hsm.create import firewall
+from drengine.actions.hsm.network import is_private_hsm
+from drengine.actions.hsm.policies import requiring
 from drengine.actions.key_use.instances import is_among
 from drengine.actions.key_use.key_users import find_users
 from drengine.app.connect import SignedIn
@@ -17,39 +21,42 @@ from drengine.app.recover.coverage import (
     KeyHistory,
     KeyInUse,
     in_backup,
+    keys_in_use,
     on_standby,
     refine_by_age,
 )
 from drengine.app.recover.documents import Documents
 from drengine.app.recover.duration import USUAL, Conditions, time_to_key
 from drengine.app.recover.fill import Proposal, backup_to_restore
-from drengine.app.recover.read_azure import (
-    RestoreOptions,
-    can_reach,
-    read_orphaned_groups,
-    read_versions,
-)
-from drengine.app.recover.reader import AzureReader
-from drengine.app.recover.stranded import Stranded
-from drengine.app.recover.users import keys_in_use
-from drengine.app.recover.ways import (
+from drengine.app.recover.options import (
     CATCH_UP,
     FAIL_OVER,
     KEEPING_HSM,
     TAKE_OVER,
     AzureState,
+    LostHsm,
     Way,
+    best_way,
     with_coverage,
     with_unreachable_standby,
 )
+from drengine.app.recover.read_azure import can_reach, read_orphaned_groups, read_versions
+from drengine.app.recover.reader import AzureReader
+from drengine.app.recover.restore_options import RestoreOptions
+from drengine.app.recover.stranded import Stranded
+from drengine.errors import InputError
 from drengine.model.addresses import NamedHsm, is_on_host
-from drengine.model.cloud import Consumer, FailoverGroup, HsmResource
+from drengine.model.cloud import Consumer, FailoverGroup, HsmResource, NewHsm, hsm_entry
 from drengine.model.findings import counted, named
 from drengine.model.gather import gather
+from drengine.model.ids import group_of
 from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
+from drengine.model.lineage import lineage_of
 from drengine.model.outage import Outage, first_loss
 from drengine.model.runbook import RunClass
+from drengine.model.standby import inherited_standbys
+from drengine.model.tags import choose_tags
 from drengine.model.times import MINUTE_MS, instant_ms
 from drengine.rules.sql import window_start_ms
 from drengine.shell import command
@@ -125,7 +132,7 @@ class UserSearch:
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class OptionComparison:
     """The recovery options with the keys that each one lacks, and the keys that are in use.
 
     Attributes:
@@ -160,7 +167,7 @@ class Outcome:
         heals: whether that is within the auto-heal window: `yes`, `perhaps` or `no`.
         protectors_missing: how many instances don't get their key.
         at_risk: the consumers that don't, or may not, get their key.
-        failovers: as in `Comparison`.
+        failovers: as in `OptionComparison`.
         shortest_ms, longest_ms: the range of the time, by durations that were recorded in Azure.
     """
 
@@ -186,7 +193,7 @@ class _StandbyReading(NamedTuple):
         coverage: the keys in use that the standby lacks, or may lack.
         consumers: the resources that already use the standby's keys. They are searched for only if
             a backup might be restored into it.
-        failovers: as in `Comparison`.
+        failovers: as in `OptionComparison`.
     """
 
     coverage: Coverage
@@ -195,13 +202,40 @@ class _StandbyReading(NamedTuple):
     is_reachable: bool = True
 
 
+def with_inherited_standby(reader: AzureReader, loss: Loss) -> LostHsm:
+    """Return the lost HSM. If it has no standby, add a predecessor's that has every key in use.
+
+    A standby is attached to a rebuilt HSM only by `mhsm-protect-again`. If the new HSM is lost
+    before that, the standby still has the keys of the predecessor.
+    """
+    lost = loss.proposal.lost
+    if lost.standby is not None:
+        return lost
+    # The takeover checks the same record, so other sources of the lineage don't count here.
+    predecessors = lineage_of(loss.inventory).names(lost.name)[1:]
+    for standby in inherited_standbys(predecessors, loss.azure.live):
+        if reader.read(lost.name, partial(_has_every_key, loss, standby)):
+            return replace(lost, standby=standby)
+    return lost
+
+
+async def _has_every_key(loss: Loss, standby: HsmResource, session: SignedIn) -> bool:
+    """Return whether each key version in use was read from the standby."""
+    keys = keys_in_use(loss.azure.users, loss.inventory, loss.written_off)
+    if not keys or not all(key.version for key in keys):
+        return False
+    versions = await read_versions(session.cloud, standby, {key.key for key in keys}, [])
+    coverage = on_standby(keys, versions, loss.now_ms)
+    return not (coverage.missing or coverage.unconfirmed)
+
+
 def compare_ways(
     reader: AzureReader,
     loss: Loss,
     options: Sequence[Way],
     named_runbook: str,
     cache: dict[str, RestoreOptions],
-) -> Comparison:
+) -> OptionComparison:
     """Find which of the keys in use each recovery option restores.
 
     Backups are searched only if the choice or the plan depends on them: that can take a minute.
@@ -224,7 +258,7 @@ def compare_ways(
             lambda session: _read_standby(session, loss, standby_hsm, keys, history, named_runbook),
         )
 
-    wanted = named_runbook or fitting_ways(possible, proposal)[0].runbook
+    wanted = named_runbook or _fitting_options(possible, proposal)[0].runbook
     needs_fallback = not standby.is_reachable and not named_runbook and wanted not in KEEPING_HSM
     backup = None
     if needs_fallback or _needs_backup(loss, possible, wanted, standby.coverage):
@@ -243,7 +277,9 @@ def compare_ways(
     # A takeover that has begun stays first: a second new HSM would split the consumers.
     if not standby.is_reachable and not lost.is_taken_over:
         compared = with_unreachable_standby(compared)
-    return Comparison(compared, loss.azure.users, keys, bool(loss.inventory), standby.failovers)
+    return OptionComparison(
+        compared, loss.azure.users, keys, bool(loss.inventory), standby.failovers
+    )
 
 
 def _needs_backup(loss: Loss, possible: Sequence[Way], wanted: str, on_standby: Coverage) -> bool:
@@ -261,7 +297,7 @@ def _needs_backup(loss: Loss, possible: Sequence[Way], wanted: str, on_standby: 
     return any(count < stranded_by_takeover for count in stranded_counts.values())
 
 
-def fitting_ways(possible: Sequence[Way], proposal: Proposal) -> Sequence[Way]:
+def _fitting_options(possible: Sequence[Way], proposal: Proposal) -> Sequence[Way]:
     """Return the options that fit the user's inputs; all of them if none fits.
 
     If an input names the HSM to create or to reuse, the options that use the standby don't fit.
@@ -344,9 +380,66 @@ def failovers_after(
     return sentences
 
 
+def find_conditions(reader: AzureReader, loss: Loss, options: Sequence[Way]) -> Conditions:
+    """Return the facts that decide which steps each option has, so that estimates match the plan.
+
+    Azure policies are read only if a rebuild is possible.
+    """
+    may_rebuild = any(option.rebuilds and not option.why_not for option in options)
+    inputs = loss.proposal.given
+    live = loss.proposal.lost.live
+    hsm = loss.inventory.get("hsm") or (hsm_entry(live) if live else {})
+    endpoint_count = len(loss.inventory.get("endpoints") or hsm.get("private_endpoints") or ())
+    stays_private = is_private_hsm(hsm) and not _equals_boolean(
+        inputs.get("allow_all_networks"), "true"
+    )
+    is_private = stays_private or _equals_boolean(inputs.get("public_access"), "false")
+    return Conditions(
+        run_class=loss.run_class,
+        requires_protection=may_rebuild and _requires_protection(reader, loss),
+        endpoints=endpoint_count,
+        needs_endpoint=endpoint_count > 0 and is_private and not inputs.get("operator_addresses"),
+    )
+
+
+def _equals_boolean(value: object, word: str) -> bool:
+    """Compare a boolean input, which is still text if it comes from the command line."""
+    return str(value).lower() == word
+
+
+def _requires_protection(reader: AzureReader, loss: Loss) -> bool:
+    """Return whether a policy requires purge protection where the new HSM is likely to be."""
+    proposal = loss.proposal
+    lost = proposal.lost
+    hsm = loss.inventory.get("hsm") or {}
+    group = proposal.text("resource_group") or (proposal.hsm_id and group_of(proposal.hsm_id))
+    # Such a policy rarely depends on the region, so any will do until the user names one.
+    regions = (proposal.text("location"), lost.next_region, hsm.get("location"))
+    location = next(filter(None, (*regions, *loss.azure.regions)), "")
+    if not (group and location) or lost.why_unknown:
+        return False
+
+    async def read_policies(session: SignedIn) -> list[str]:
+        new_hsm = NewHsm(
+            resource_group=group,
+            name=proposal.text("target_hsm") or lost.name,
+            location=location,
+            tenant=session.where.tenant,
+            admins=(session.where.principal,),
+            purge_protection=False,
+            soft_delete_days=90,
+            tags=choose_tags(proposal.given.get("tags"), hsm.get("tags")).tags,
+            public_access=False,
+            network=firewall(None, public_access=False, trusted_services=True),
+        )
+        return await requiring(session.cloud, new_hsm, replace(new_hsm, purge_protection=True))
+
+    return bool(reader.read(lost.name, read_policies))
+
+
 def outcomes(
     loss: Loss,
-    compared: Comparison,
+    compared: OptionComparison,
     conditions: Conditions = USUAL,
     runbooks: Runbooks | None = None,
 ) -> list[Outcome]:
@@ -377,3 +470,80 @@ def outcomes(
         )
 
     return [predict(option) for option in compared.ways]
+
+
+def rank_options(outcomes: Sequence[Outcome]) -> list[Outcome]:
+    """Return the possible options, the best first: by the consumers they strand, then by time.
+
+    A consumer that might refuse a new address only decides between the old name and a new name.
+    It is no reason to take a slower runbook.
+    """
+    possible = [outcome for outcome in outcomes if not outcome.way.why_not]
+
+    def quickest_ms(runbook: str) -> int:
+        return min(other.key_back_after_ms for other in possible if other.way.runbook == runbook)
+
+    def rank(outcome: Outcome) -> tuple[int, ...]:
+        return (
+            not outcome.way.coverage.has_source,
+            not outcome.way.is_reachable,
+            len(outcome.at_risk.stranded),
+            outcome.protectors_missing,
+            quickest_ms(outcome.way.runbook),
+            len(outcome.at_risk.unconfirmed),
+            outcome.key_back_after_ms,
+        )
+
+    return sorted(possible, key=rank)
+
+
+def named_option(
+    proposal: Proposal, options: Sequence[Way], runbook: str, *, keeps_name: bool
+) -> Way:
+    """Return the option with the runbook that the user named.
+
+    If the runbook is offered with both the old name and a new name, `keeps_name` decides.
+
+    Raises:
+        InputError: no option with that runbook is possible.
+    """
+    possible = [option for option in options if not option.why_not]
+    matching = [option for option in possible if option.runbook == runbook]
+    for option in matching:
+        if option.keeps_name == keeps_name:
+            return option
+    if matching:
+        return matching[0]
+    reasons = "".join(f" ({option.why_not})" for option in options if option.runbook == runbook)
+    raise InputError(
+        f"--way {runbook} is not open for {proposal.lost.name}{reasons}; nothing was changed",
+        hint=f"Open: {', '.join(dict.fromkeys(option.runbook for option in possible))}",
+    )
+
+
+def propose_option(
+    proposal: Proposal, outcomes: Sequence[Outcome], *, is_attended: bool, may_use_old_name: bool
+) -> Way:
+    """Return the option to plan if the user has named none.
+
+    Scripts answer gates by name, and may rely on the name of the new HSM. So they get the old name
+    or a predecessor's standby only if that strands fewer consumers than the usual option.
+
+    Parameters:
+        is_attended: a person sees the options before anything is started.
+        may_use_old_name: false if only the user may choose the old name.
+    """
+    possible = [outcome.way for outcome in outcomes if not outcome.way.why_not]
+    fitting = _fitting_options(possible, proposal)
+    usual = best_way([option for option in fitting if not option.is_alternative] or fitting)
+    allowed = [
+        option for option in fitting if may_use_old_name or option == usual or not option.keeps_name
+    ]
+    ranked = [outcome for outcome in rank_options(outcomes) if outcome.way in allowed]
+    best = ranked[0].way
+    if is_attended:
+        return best
+    stranded_counts = {outcome.way: len(outcome.at_risk.stranded) for outcome in ranked}
+    if stranded_counts[best] < stranded_counts[usual]:
+        return best
+    return usual

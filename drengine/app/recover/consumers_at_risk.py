@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from drengine.actions.consumers.find import key_on
-from drengine.app.recover.ways import LostHsm, Way
+from drengine.app.recover.options import LostHsm, Way
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import Switch, is_left_behind, kind_of

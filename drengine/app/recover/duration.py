@@ -14,7 +14,7 @@ from typing import Any, Final, Literal
 from drengine import __version__
 from drengine.app.kit.runbooks import InUse, Runbooks
 from drengine.app.library import catalogue
-from drengine.app.recover.ways import CATCH_UP, FAIL_OVER, REBUILD, TAKE_OVER
+from drengine.app.recover.options import CATCH_UP, FAIL_OVER, REBUILD, TAKE_OVER
 from drengine.errors import DrError
 from drengine.model.canonical import Json, JsonObject
 from drengine.model.catalogue import ActionSpec

@@ -12,9 +12,9 @@ from typing import Final
 from drengine.app.plans.choose_inventory import choose_inventory
 from drengine.app.recover.backups import Backup, choose_backup, may_be_incomplete
 from drengine.app.recover.documents import Documents, choose_domain
+from drengine.app.recover.options import LostHsm, Way
 from drengine.app.recover.questions import CheckInputs, Questions, retry_command
-from drengine.app.recover.read_azure import RestoreOptions
-from drengine.app.recover.ways import LostHsm, Way
+from drengine.app.recover.restore_options import RestoreOptions
 from drengine.errors import InputError
 from drengine.model.addresses import backup_folder
 from drengine.model.backup_folders import folder_time_ms, is_folder_of, is_secondary

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from drengine.app.recover.consumers_at_risk import label_of
+from drengine.app.recover.coverage import instances_by_hsm
+from drengine.app.recover.options import FAIL_OVER, AzureState, LostHsm, Way
 from drengine.app.recover.questions import Questions
 from drengine.app.recover.read_azure import read_orphaned_groups
 from drengine.app.recover.reader import AzureReader
-from drengine.app.recover.users import instances_by_hsm
-from drengine.app.recover.ways import FAIL_OVER, AzureState, LostHsm, Way
 from drengine.model.addresses import hsm_name, is_on_host
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import HsmResource

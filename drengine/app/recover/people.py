@@ -9,8 +9,8 @@ from typing import Final
 from drengine.app.kit.identity import read_identity
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.runbooks import InUse
-from drengine.app.recover.find_ways import Situation
-from drengine.app.recover.ways import CATCH_UP, SWITCH_CONSUMERS, TAKE_OVER, Way
+from drengine.app.recover.find_options import Situation
+from drengine.app.recover.options import CATCH_UP, SWITCH_CONSUMERS, TAKE_OVER, Way
 from drengine.errors import DrError
 from drengine.kit.people import custodians
 from drengine.kit.version import OPERATOR

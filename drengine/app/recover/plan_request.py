@@ -1,17 +1,25 @@
-"""Complete the inputs of the chosen way: the second half of `recover`."""
+"""Turn the chosen recovery option into a request for a plan: its runbook and its inputs.
+
+This is the last step of `recover` before the planner. The steps before it are in `find_options`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, fields, replace
-from typing import TypeVar
+from typing import Final, TypeVar
 
+from drengine.actions.hsm.create import firewall
+from drengine.actions.hsm.network import is_private_hsm
+from drengine.actions.hsm.policies import requiring
+from drengine.app.connect import SignedIn
 from drengine.app.home import Home
-from drengine.app.kit.runbooks import InUse, Runbooks
+from drengine.app.kit.runbooks import InUse, Runbooks, stands_for
+from drengine.app.library import find_document, is_path
+from drengine.app.plans.choose_inventory import choose_inventory
 from drengine.app.plans.from_kit import from_kit, refuse_sas_for_edited_container, replaced_defaults
 from drengine.app.plans.make_plan import PlanRequest
-from drengine.app.recover.check_inputs import check_region, check_values
 from drengine.app.recover.compare import Outcome
 from drengine.app.recover.documents import Documents
 from drengine.app.recover.fill import (
@@ -24,13 +32,9 @@ from drengine.app.recover.fill import (
     fill_takeover,
     replace_lost_container,
 )
-from drengine.app.recover.find_ways import Situation
+from drengine.app.recover.find_options import RecoverRequest, Situation
 from drengine.app.recover.from_kit import add_inputs, consulted_inventories
-from drengine.app.recover.network_policy import follow_network_policy
-from drengine.app.recover.own_runbook import choose_runbook, prefer_defaults
-from drengine.app.recover.questions import Questions
-from drengine.app.recover.reader import AzureReader
-from drengine.app.recover.ways import (
+from drengine.app.recover.options import (
     CATCH_UP,
     FAIL_OVER,
     PROTECT,
@@ -38,16 +42,29 @@ from drengine.app.recover.ways import (
     TAKE_OVER,
     WAYS,
 )
+from drengine.app.recover.questions import Questions, check_region, check_values, retry_command
+from drengine.app.recover.reader import AzureReader
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
+from drengine.errors import DrError, InputError
 from drengine.model.canonical import Json, JsonObject
+from drengine.model.cloud import NewHsm
 from drengine.model.consumers import SWITCHED
 from drengine.model.findings import named
+from drengine.model.ids import region_key
 from drengine.model.plan_summary import ComparedOption
 from drengine.model.standby import inherited_standbys, standby_of
+from drengine.model.tags import choose_tags
 from drengine.runbook.inputs import with_own_names
 
 T = TypeVar("T", Proposal, Documents)
+
+_STORAGE_INPUTS: Final = ("storage_identity", "storage_sas")
+_ASSUMED_INPUTS: Final = (
+    *("target_hsm", "resource_group", "location", "target_container_url"),
+    *("public_access", "operator_addresses"),
+)
+"""The inputs of a rebuild that are choices, and not facts of the loss."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +143,7 @@ def plan_request(
     _add_switch_consumers(proposal, used, situation)
     inputs = _declared_inputs(proposal, used, runbooks)
 
-    # Record the kit that signed the inputs, and which of them are unsigned.
+    # Record the kit's version in the plan, and mark what no owner has signed.
     signed = None
     if kit:
         if "container_url" not in proposal.given:
@@ -138,6 +155,130 @@ def plan_request(
     )
     warnings = [*proposal.warnings, *_earlier_standbys(situation)]
     return Recovery(request, proposal.sources, warnings)
+
+
+def choose_runbook(
+    runbooks: Runbooks, name: str, hsm: str, questions: Questions, reporter: Reporter
+) -> InUse:
+    """Return the runbook to plan: the company's own if there is one, else the shipped one.
+
+    Raises:
+        DrError: the company's runbook doesn't load, and the user doesn't accept the shipped one.
+    """
+    try:
+        return runbooks.choose(name, reporter)
+    except DrError as error:
+        arguments = ["--way", name] if name in WAYS else []
+        _offer_shipped(error, questions, reporter, hsm, *arguments)
+        return Runbooks().find(name)
+
+
+def with_way_file(
+    request: RecoverRequest, questions: Questions, reporter: Reporter
+) -> RecoverRequest:
+    """If `--way` names a file, return the request for the recovery option that the file replaces.
+
+    Raises:
+        DrError: the file can't be used, and the user doesn't want to continue without it.
+    """
+    if request.way in WAYS or not is_path(request.way):
+        return request
+    try:
+        document = find_document(request.way)
+        replaced = stands_for(Runbooks().library.load(document), WAYS)
+        if not replaced:
+            raise InputError(
+                f"{request.way} doesn't extend, copy or run one of the ways to recover an HSM",
+                hint=f"The ways: {', '.join(WAYS)}. 'drengine plan' takes any runbook.",
+            )
+    except DrError as error:
+        _offer_shipped(error, questions, reporter, request.hsm)
+        return replace(request, way="", use_shipped=True)
+    return replace(request, way=replaced, way_file={replaced: document})
+
+
+def _offer_shipped(
+    error: DrError, questions: Questions, reporter: Reporter, hsm: str, *arguments: str
+) -> None:
+    """Ask whether to use the shipped runbook. If not, raise the error, with a hint on how to."""
+    if questions.accepts_shipped(error.message):
+        return
+    typed = reporter.command_line()
+    retry = retry_command(typed, hsm, *arguments, "--shipped-runbook", without=["--way"])
+    error.hint = f"{error.hint}\nWithout your own steps, roles and defaults: {retry}".strip()
+    raise error
+
+
+def prefer_defaults(proposal: Proposal, defaults: JsonObject, *, rebuilds: bool) -> None:
+    """Set the company's defaults for the inputs that `recover` would otherwise only assume."""
+    names: set[str] = set()
+    if rebuilds:
+        names.update(_ASSUMED_INPUTS)
+    if not any(proposal.has(name) for name in _STORAGE_INPUTS):
+        names.update(_STORAGE_INPUTS)
+    live = proposal.lost.live
+    if live and region_key(str(defaults.get("location"))) == region_key(live.location):
+        names.discard("location")  # that region is lost
+    for name, value in defaults.items():
+        if name in names and not (proposal.has(name) or proposal.has("adopt")):
+            proposal.found[name] = value
+            proposal.sources[name] = "your runbook's default"
+
+
+def follow_network_policy(proposal: Proposal, documents: Documents, reader: AzureReader) -> None:
+    """Set `public_access` to false if that satisfies a policy, and the user chose no network.
+
+    If the policies can't be read, nothing changes here: the plan warns about that.
+    """
+    group = proposal.text("resource_group")
+    name = proposal.text("target_hsm")
+    location = proposal.text("location")
+    if not (group and name and location):
+        return
+    if proposal.has("public_access") or proposal.has("operator_addresses"):
+        return
+    inventory = choose_inventory(documents.inventories, None, proposal.began_ms)
+    if inventory and is_private_hsm(inventory.hsm):
+        return  # the plan gives the new HSM the same firewall
+    tags = choose_tags(proposal.given.get("tags"), inventory.hsm.get("tags") if inventory else None)
+
+    async def read_policies(session: SignedIn) -> list[str]:
+        public = NewHsm(
+            resource_group=group,
+            name=name,
+            location=location,
+            tenant=session.where.tenant,
+            admins=(session.where.principal,),
+            purge_protection=True,
+            soft_delete_days=90,
+            tags=tags.tags,
+            network=firewall(None, public_access=True, trusted_services=True),
+        )
+        rules = firewall(None, public_access=False, trusted_services=True)
+        private = replace(public, public_access=False, network=rules)
+        return await requiring(session.cloud, public, private)
+
+    policy_ids = reader.read(proposal.lost.name, read_policies)
+    if not policy_ids:
+        return
+    proposal.found["public_access"] = False
+    proposal.sources["public_access"] = "an Azure Policy denies a public HSM"
+    policy_names = named([policy_id.rpartition("/")[2] for policy_id in policy_ids])
+    if inventory and inventory.hsm.get("private_endpoints"):
+        consequence = (
+            "The run creates private endpoints like the source's, and this machine must use one"
+        )
+    else:
+        consequence = (
+            "The run will wait until your network team has created a private endpoint for"
+            " this machine; none of the source is known"
+        )
+    proposal.warnings.append(
+        f"An Azure Policy ({policy_names}) denies a public HSM, so {name} is private."
+        f" {consequence}. A firewall with default Deny, trusted services and this"
+        " machine's public address needs no endpoint, and the built-in policy allows it: "
+        + proposal.retry("--input", "operator_addresses=ADDRESS")
+    )
 
 
 def _add_switch_consumers(proposal: Proposal, used: InUse, situation: Situation) -> None:

@@ -1,27 +1,27 @@
-"""Read the state of lost HSMs, and find what their recovery needs. Nothing is changed."""
+"""Read the state of lost HSMs, their standbys and their consumers. Nothing is changed."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
+from drengine.actions.consumers.has_key import BeforeLoss, KeyStateReader
 from drengine.actions.key_use.instances import is_among
 from drengine.actions.key_use.key_users import find_users
+from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS, responds
-from drengine.actions.lookup.lineage import doubt_about, find_relatives, list_backups, may_be_first
-from drengine.app.recover.backups import Backup, choose_backup
-from drengine.app.recover.consumer_outage import read_key_states
-from drengine.app.recover.containers import namesakes, read_either_endpoint
+from drengine.actions.lookup.lineage import find_relatives
+from drengine.app.recover.coverage import instances_by_hsm, with_recorded_roles
+from drengine.app.recover.options import AzureState
 from drengine.app.recover.stranded import Stranded, find_stranded
-from drengine.app.recover.users import instances_by_hsm, with_recorded_roles
-from drengine.app.recover.ways import AzureState
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
-from drengine.model.backup_folders import folder_time_ms, is_secondary, primary_url
+from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import (
+    Consumer,
     Database,
     FailoverGroup,
     HsmDeletion,
@@ -29,14 +29,15 @@ from drengine.model.cloud import (
     Instance,
     KeyLoss,
     KeyVersion,
-    StorageTarget,
     find_named,
 )
+from drengine.model.consumers import SWITCHED, as_consumer
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, region_key
 from drengine.model.inventory import Inventory
-from drengine.model.key_users import gap_text
-from drengine.model.lineage import Backups, Lineage, Relative, lineage_of_tags
+from drengine.model.key_state import KeyHomes, KeyState
+from drengine.model.key_users import InstanceWithKeys, gap_text
+from drengine.model.lineage import Lineage, lineage_of, lineage_of_tags
 from drengine.model.listing import Listing
 from drengine.model.outage import (
     InaccessibleDatabase,
@@ -61,12 +62,6 @@ _AT_ONCE: Final = 16
 
 _FORECAST_SECONDS: Final = 5.0
 """Instances in a lost region may never respond, and a forecast must not delay the recovery."""
-
-_MAX_BACKUPS: Final = 8
-"""How many backups from before the loss are listed, the newest first."""
-
-_NAMES_TRIED: Final = 8
-_MAX_NAME_LENGTH: Final = 24
 
 
 async def search_losses(cloud: Cloud, where: CloudIdentity, now_ms: int) -> AzureState:
@@ -273,6 +268,66 @@ async def _with_old_deletions(
     return replace(azure, deletions=[*azure.deletions, *of_missing])
 
 
+async def _read_regions(cloud: Cloud) -> dict[str, str]:
+    """Return where HSMs can be created, with the geography of each region."""
+    offer, geographies = await gather(
+        try_read(cloud.subscription.hsm_offer(), None, []),
+        try_read(cloud.subscription.geographies(), {}, []),
+    )
+    return {region: geographies.get(region, "") for region in (offer.regions if offer else ())}
+
+
+async def _find_unresponsive(cloud: Cloud, hsms: Sequence[HsmResource]) -> frozenset[str]:
+    """Return the lower-case names of the HSMs that don't respond."""
+    responses = await each(lambda hsm: responds(cloud, hsm.uri), hsms, at_once=_AT_ONCE)
+    return frozenset(
+        hsm.name.lower() for hsm, is_up in zip(hsms, responses, strict=True) if not is_up
+    )
+
+
+async def _find_silent_regions(cloud: Cloud, hsm: HsmResource) -> tuple[str, ...]:
+    """Return the regions of an HSM with two regions that don't respond at their own address."""
+    regions = hsm.all_regions
+    host = urlsplit(hsm.uri).hostname
+    if len(regions) == 1:
+        return ()
+    responses = await each(lambda region: responds(cloud, f"https://{region}.{host}/"), regions)
+    return tuple(region for region, is_up in zip(regions, responses, strict=True) if not is_up)
+
+
+async def read_key_states(
+    cloud: Cloud, azure: AzureState, name: str, inventory: Inventory, now_ms: int
+) -> list[tuple[Consumer, KeyState]]:
+    """Return whether each consumer of a working HSM has its key, for the kinds that runs switch.
+
+    The inventory adds the consumers that the search has missed, or that use a lost predecessor
+    again. Managed instances are judged by their key version and role. Their inaccessible databases
+    are read separately, with the dates that distinguish a new outage from an earlier one.
+    """
+    suffix = azure.where.hsm_suffix
+    predecessors = lineage_of(inventory).names(name)[1:]
+    lost_predecessors = [
+        NamedHsm(hsm, suffix) for hsm in predecessors if not find_named(azure.live, hsm)
+    ]
+    homes = KeyHomes(NamedHsm(name, suffix), tuple(lost_predecessors))
+    recorded = map(as_consumer, inventory.get("consumers") or ())
+    by_id = {consumer.id.lower(): consumer for consumer in (*recorded, *azure.users.consumers)}
+    consumers = [consumer for consumer in by_id.values() if consumer.type in SWITCHED]
+    known_not_groups = azure.users.principals | {azure.where.principal.lower()}
+    reader = KeyStateReader(cloud, homes, now_ms, known_not_groups, BeforeLoss.of(inventory))
+
+    async def read_instance(with_keys: InstanceWithKeys) -> tuple[Consumer, KeyState]:
+        state = await reader.read_instance(
+            with_keys.instance, with_keys.protector.uri, lambda _: True
+        )
+        return instance_as_consumer(with_keys.instance.id, with_keys.protector.uri), state
+
+    consumer_states = await each(reader.read_consumer, consumers, at_once=_AT_ONCE)
+    instances = azure.users.protected_by_hsm().instances
+    instance_states = await each(read_instance, instances, at_once=_AT_ONCE)
+    return [*zip(consumers, consumer_states, strict=True), *instance_states]
+
+
 async def _with_outages(
     cloud: Cloud,
     azure: AzureState,
@@ -332,99 +387,6 @@ async def _with_outages(
     )
 
 
-async def _read_outage(
-    cloud: Cloud,
-    instances: Sequence[Instance],
-    log: Sequence[KeyLoss],
-    inventory: Inventory,
-) -> Outage:
-    """Return the outage on the instances of a lost HSM. Only the forecast depends on it."""
-    dated: list[InaccessibleDatabase] = []
-    unread: list[str] = []
-
-    async def read(instance: Instance) -> None:
-        databases = await try_read(cloud.sql.inaccessible(instance.id), (), unread)
-        dated.extend(date_losses(instance.name, databases, log, inventory))
-
-    running = [instance for instance in instances if not instance.is_stopped]
-    await try_read(each(read, running, at_once=_AT_ONCE), [], unread, _FORECAST_SECONDS)
-    return Outage(newest_outage(dated), is_complete=not unread)
-
-
-async def _find_unresponsive(cloud: Cloud, hsms: Sequence[HsmResource]) -> frozenset[str]:
-    """Return the lower-case names of the HSMs that don't respond."""
-    responses = await each(lambda hsm: responds(cloud, hsm.uri), hsms, at_once=_AT_ONCE)
-    return frozenset(
-        hsm.name.lower() for hsm, is_up in zip(hsms, responses, strict=True) if not is_up
-    )
-
-
-async def _find_silent_regions(cloud: Cloud, hsm: HsmResource) -> tuple[str, ...]:
-    """Return the regions of an HSM with two regions that don't respond at their own address."""
-    regions = hsm.all_regions
-    host = urlsplit(hsm.uri).hostname
-    if len(regions) == 1:
-        return ()
-    responses = await each(lambda region: responds(cloud, f"https://{region}.{host}/"), regions)
-    return tuple(region for region, is_up in zip(regions, responses, strict=True) if not is_up)
-
-
-async def read_versions(
-    cloud: Cloud, hsm: HsmResource, keys: Iterable[str], unread: list[str]
-) -> dict[str, Sequence[KeyVersion]]:
-    """Return the versions of some keys of an HSM; a key that can't be read in time is left out."""
-    versions: dict[str, Sequence[KeyVersion]] = {}
-
-    async def read(key: str) -> None:
-        versions[key] = await cloud.hsm(hsm.uri).versions(key)
-
-    await try_read(each(read, sorted(keys), at_once=_AT_ONCE), [], unread)
-    return versions
-
-
-async def read_orphaned_groups(
-    cloud: Cloud, instances: Sequence[Instance], written_off: Sequence[str], unread: list[str]
-) -> list[FailoverGroup] | None:
-    """Return the failover groups whose primary is written off; None if they can't be read."""
-    surviving = [instance for instance in instances if not is_among(instance.id, written_off)]
-    groups = await try_read(cloud.sql.failover_groups(surviving), None, unread)
-    if groups is None:
-        return None
-    survivors = {(instance.id.lower(), region_key(instance.location)) for instance in surviving}
-
-    def is_orphaned(group: FailoverGroup) -> bool:
-        if group.role.lower() != "secondary":
-            return False
-        members = (group.primary, group.secondary)
-        if not any(is_among(member, written_off) for member in members):
-            return False
-        # Each region reports its own role, so only the view of the surviving member counts.
-        return any((member.lower(), region_key(group.location)) in survivors for member in members)
-
-    return [group for group in groups if is_orphaned(group)]
-
-
-async def _read_regions(cloud: Cloud) -> dict[str, str]:
-    """Return where HSMs can be created, with the geography of each region."""
-    offer, geographies = await gather(
-        try_read(cloud.subscription.hsm_offer(), None, []),
-        try_read(cloud.subscription.geographies(), {}, []),
-    )
-    return {region: geographies.get(region, "") for region in (offer.regions if offer else ())}
-
-
-async def can_reach(cloud: Cloud, hsm: HsmResource) -> bool:
-    """Return whether any response arrives. An HSM that is busy with a restore sends one, too."""
-    try:
-        async with asyncio.timeout(TIMEOUT_SECONDS):
-            await cloud.hsm(hsm.uri).ask()
-    except AzureError as error:
-        return bool(error.status) or not error.transient
-    except TimeoutError:
-        return False
-    return True
-
-
 async def _find_locked_out(
     cloud: Cloud, users: Mapping[str, Sequence[Instance]], unread: list[str]
 ) -> dict[str, list[tuple[Instance, Sequence[Database]]]]:
@@ -453,227 +415,70 @@ async def _read_key_losses(
     return [key_loss for log in logs for key_loss in log if key_loss.instance in names]
 
 
-@dataclass(frozen=True, slots=True)
-class RestoreOptions:
-    """The backups, identity and name that a restore can use.
-
-    Attributes:
-        container_url: where the backups are; empty if none was found.
-        storage_identity: an identity that may write there; empty if none was found.
-        target_hsm: a free name.
-        doubt: why the backup that would be chosen may be an empty restore point.
-        is_listed: False if the container refuses this machine. An HSM may still reach it.
-        writable: if the container is read-only, other containers that may take the run's backups.
-    """
-
-    container_url: str
-    backups: Sequence[Backup]
-    storage_identity: str
-    target_hsm: str
-    unread: Sequence[str]
-    doubt: Mapping[str, str] = field(default_factory=dict)
-    is_listed: bool = True
-    writable: Sequence[str] = ()
-
-
-async def read_restore_options(
+async def _read_outage(
     cloud: Cloud,
-    name: str,
-    *,
-    lineage: Lineage,
-    began_ms: int | None,
-    container_url: str,
-    identities: Sequence[str],
-    needs_identity: bool,
-    relatives: Sequence[Relative] = (),
-    lost_region: str = "",
-    target_container_url: str = "",
-) -> RestoreOptions:
-    """Find backups of a lost HSM, an identity that can access them, and a free name.
-
-    Parameters:
-        lineage: its predecessors, whose backups may be used, and its restore points, which may not.
-        began_ms: when the loss began, None if unknown. Later backups are listed only by name.
-        container_url: where the backups are; empty to search for them.
-        identities: identities that accessed the container before; they are tried first.
-        needs_identity: whether to search for an identity.
-        target_container_url: the container for the backups of the run, if the user has named one.
-    """
+    instances: Sequence[Instance],
+    log: Sequence[KeyLoss],
+    inventory: Inventory,
+) -> Outage:
+    """Return the outage on the instances of a lost HSM. Only the forecast depends on it."""
+    dated: list[InaccessibleDatabase] = []
     unread: list[str] = []
-    (container_url, listed), target_hsm = await gather(
-        _find_backups(cloud, name, lineage, container_url, lost_region, began_ms, unread),
-        _find_free_name(cloud, name),
-    )
-    backups = listed or []
-    writable = []
-    if is_secondary(container_url) and not target_container_url:
-        writable = await namesakes(cloud, container_url)
 
-    identity = ""
-    if container_url and needs_identity:
-        if target_container_url:
-            written_url = target_container_url
-        elif len(writable) == 1:
-            written_url = writable[0]
-        else:
-            written_url = primary_url(container_url)
-        identity = await _find_writing_identity(cloud, identities, written_url, unread)
+    async def read(instance: Instance) -> None:
+        databases = await try_read(cloud.sql.inaccessible(instance.id), (), unread)
+        dated.extend(date_losses(instance.name, databases, log, inventory))
 
-    doubt: dict[str, str] = {}
-    chosen = choose_backup(backups, began_ms).backup
-    folders = (backup.folder for backup in backups)
-    if chosen and may_be_first(name, chosen.folder, folders, lineage):
-        comparing = doubt_about(cloud, StorageTarget(container_url), chosen.folder, relatives)
-        doubt = await try_read(comparing, doubt, unread)
-    return RestoreOptions(
-        container_url=container_url,
-        backups=backups,
-        storage_identity=identity,
-        target_hsm=target_hsm,
-        unread=unread,
-        doubt=doubt,
-        is_listed=listed is not None,
-        writable=writable,
-    )
+    running = [instance for instance in instances if not instance.is_stopped]
+    await try_read(each(read, running, at_once=_AT_ONCE), [], unread, _FORECAST_SECONDS)
+    return Outage(newest_outage(dated), is_complete=not unread)
 
 
-async def _find_backups(
-    cloud: Cloud,
-    name: str,
-    lineage: Lineage,
-    container_url: str,
-    lost_region: str,
-    began_ms: int | None,
-    unread: list[str],
-) -> tuple[str, list[Backup] | None]:
-    """Return the container with the newest backup, and its backups, the newest first.
+async def read_versions(
+    cloud: Cloud, hsm: HsmResource, keys: Iterable[str], unread: list[str]
+) -> dict[str, Sequence[KeyVersion]]:
+    """Return the versions of some keys of an HSM; a key that can't be read in time is left out."""
+    versions: dict[str, Sequence[KeyVersion]] = {}
 
-    The backups are None if the given container refuses this machine.
+    async def read(key: str) -> None:
+        versions[key] = await cloud.hsm(hsm.uri).versions(key)
 
-    Parameters:
-        container_url: if empty, the storage accounts are searched.
-        lost_region: empty if no region is lost.
-    """
-    timeout_seconds = 2.5 * TIMEOUT_SECONDS  # a secondary is tried after its primary's timeout
-    folders_by_url: dict[str, Sequence[str]] = {}
-    searched: set[str] = set()
-
-    async def list_folders(url: str) -> Backups:
-        return await list_backups(cloud, StorageTarget(url), name, lineage)
-
-    async def search_container(url: str) -> tuple[str, Backups | None]:
-        reading = read_either_endpoint(cloud, url, list_folders, lost_region)
-        used_url, listed = await try_read(reading, (url, Backups((), ())), unread, timeout_seconds)
-        if listed and (listed.usable or listed.set_aside):
-            folders_by_url[used_url] = listed.usable
-        return used_url, listed
-
-    async def search_account(address: str) -> None:
-        reading = read_either_endpoint(cloud, address, cloud.storage.containers, lost_region)
-        _, containers = await try_read(reading, (address, ()), unread, timeout_seconds)
-        if containers is None:
-            unread.append(f"{address}: the storage account's firewall refuses this machine")
-        for url, backups in await each(search_container, containers or ()):
-            if backups is None:
-                unread.append(f"{url}: the account is private, and can't be reached from here")
-
-    async def search_accounts(*, everywhere: bool) -> None:
-        listing = cloud.subscription.blob_addresses(everywhere=everywhere)
-        addresses = await read_entries(listing, unread)
-        search = each(search_account, sorted(set(addresses) - searched), at_once=_AT_ONCE)
-        searched.update(addresses)
-        await try_read(search, [], unread, timeout_seconds)  # a partial result is used
-
-    def backup_times_ms(url: str) -> list[int]:
-        return [folder_time_ms(folder) or 0 for folder in folders_by_url[url]]
-
-    if container_url:
-        container_url, listed = await search_container(container_url)
-        if listed is None:
-            return container_url, None
-    else:
-        await search_accounts(everywhere=False)
-        if not any(folders_by_url.values()):
-            await search_accounts(everywhere=True)
-    if not folders_by_url:
-        return container_url, []
-    newest_url = max(folders_by_url, key=backup_times_ms)
-    return newest_url, await _read_backup_sizes(
-        cloud, newest_url, folders_by_url[newest_url], began_ms, unread
-    )
+    await try_read(each(read, sorted(keys), at_once=_AT_ONCE), [], unread)
+    return versions
 
 
-async def _read_backup_sizes(
-    cloud: Cloud,
-    container_url: str,
-    folders: Sequence[str],
-    began_ms: int | None,
-    unread: list[str],
-) -> list[Backup]:
-    """Return the newest of a container's backups, with the sizes of those before the loss."""
-
-    async def read_backup(folder: str) -> Backup:
-        at_ms = folder_time_ms(folder) or 0
-        if began_ms is not None and at_ms > began_ms:
-            return Backup(folder, at_ms, 0, 0)
-        blobs = await try_read(
-            cloud.storage.list_blobs(StorageTarget(container_url), f"{folder}/"), (), unread
-        )
-        return Backup(
-            folder,
-            began_ms=at_ms,
-            written_ms=max((blob.modified_ms for blob in blobs), default=0),
-            size=sum(blob.size for blob in blobs),
-        )
-
-    times_ms = [folder_time_ms(folder) or 0 for folder in folders]
-    later_count = sum(began_ms is not None and at_ms > began_ms for at_ms in times_ms)
-    return await each(read_backup, folders[: later_count + _MAX_BACKUPS], at_once=_AT_ONCE)
+async def can_reach(cloud: Cloud, hsm: HsmResource) -> bool:
+    """Return whether any response arrives. An HSM that is busy with a restore sends one, too."""
+    try:
+        async with asyncio.timeout(TIMEOUT_SECONDS):
+            await cloud.hsm(hsm.uri).ask()
+    except AzureError as error:
+        return bool(error.status) or not error.transient
+    except TimeoutError:
+        return False
+    return True
 
 
-async def _find_writing_identity(
-    cloud: Cloud, known: Sequence[str], container_url: str, unread: list[str]
-) -> str:
-    """Return an identity with a role that writes to a container, if possible one that is known.
+async def read_orphaned_groups(
+    cloud: Cloud, instances: Sequence[Instance], written_off: Sequence[str], unread: list[str]
+) -> list[FailoverGroup] | None:
+    """Return the failover groups whose primary is written off; None if they can't be read."""
+    surviving = [instance for instance in instances if not is_among(instance.id, written_off)]
+    groups = await try_read(cloud.sql.failover_groups(surviving), None, unread)
+    if groups is None:
+        return None
+    survivors = {(instance.id.lower(), region_key(instance.location)) for instance in surviving}
 
-    If none is confirmed, the first known identity is returned; empty if there is none.
-    """
-
-    async def can_write(identity: str) -> bool:
-        principal = await try_read(cloud.subscription.principal_of(identity), None, unread)
-        if principal is None:
+    def is_orphaned(group: FailoverGroup) -> bool:
+        if group.role.lower() != "secondary":
             return False
-        may_write = cloud.subscription.may_write_blobs(principal, container_url)
-        return await try_read(may_write, otherwise=False, unread=unread)
+        members = (group.primary, group.secondary)
+        if not any(is_among(member, written_off) for member in members):
+            return False
+        # Each region reports its own role, so only the view of the surviving member counts.
+        return any((member.lower(), region_key(group.location)) in survivors for member in members)
 
-    async def first_writer(identities: Sequence[str]) -> str:
-        checks = await each(can_write, identities, at_once=_AT_ONCE)
-        for identity, is_writer in zip(identities, checks, strict=True):
-            if is_writer:
-                return identity
-        return ""
-
-    if writer := await first_writer(known):
-        return writer
-    account_name = (urlsplit(container_url).hostname or "").partition(".")[0]
-    if account := await try_read(cloud.subscription.storage_account(account_name), None, unread):
-        # The identity is often kept with the account, in whatever subscription that is.
-        await try_read(cloud.hsms.locate([], [account.id]), {}, unread)
-    others = await read_entries(cloud.subscription.identities(), unread)
-    return await try_read(first_writer(others), "", unread) or next(iter(known), "")
-
-
-async def _find_free_name(cloud: Cloud, name: str) -> str:
-    """Return an available name similar to the lost HSM's; the last one tried if none is."""
-    base = name.rstrip("0123456789") or name
-    first_number = int(name[len(base) :] or 1) + 1
-    candidate = ""
-    for number in range(first_number, first_number + _NAMES_TRIED):
-        candidate = f"{base[: _MAX_NAME_LENGTH - len(str(number))].rstrip('-')}{number}"
-        check = await try_read(cloud.hsms.check_name(candidate), None, [])
-        if check is None or check.available:
-            break  # if the check is not permitted, the plan reports that
-    return candidate
+    return [group for group in groups if is_orphaned(group)]
 
 
 async def read_entries(read: Awaitable[Listing[T]], unread: list[str]) -> list[T]:

@@ -10,8 +10,9 @@ from drengine.app.connect import SignedIn, signed_in
 from drengine.app.home import Home
 from drengine.app.recover.documents import Documents
 from drengine.app.recover.fill import Proposal, ReadRestoreOptions
-from drengine.app.recover.read_azure import RestoreOptions, read_restore_options, search_losses
-from drengine.app.recover.ways import AzureState
+from drengine.app.recover.options import AzureState
+from drengine.app.recover.read_azure import search_losses
+from drengine.app.recover.restore_options import RestoreOptions, read_restore_options
 from drengine.app.reporter import Reporter
 from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import run_in_loop

@@ -13,12 +13,11 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.people import members
 from drengine.app.kit.runbooks import InUse, Runbooks
 from drengine.app.plans.from_kit import config_for, objectives_for
-from drengine.app.recover.ways import FAIL_OVER, PROTECT, REBUILD, TAKE_OVER, UNDELETE
+from drengine.app.recover.options import FAIL_OVER, PROTECT, REBUILD, TAKE_OVER, UNDELETE
 from drengine.app.recovery_plan.approval import HTML, Approval, last_approval
 from drengine.app.recovery_plan.card import join_command, possible_combiners
 from drengine.app.runbooks.show import described
-from drengine.app.whatif.daily import last_forecast
-from drengine.app.whatif.findings import with_findings
+from drengine.app.whatif.daily import last_forecast, with_findings
 from drengine.errors import InputError
 from drengine.evidence.report.key_register import NOTE, KeyRow, key_register, register_csv
 from drengine.evidence.report.pdf import pdf_of, why_no_pdf

@@ -128,9 +128,9 @@ def recover_command(
     # These modules load Azure's libraries, which --help does not need.
     from drengine.app.incident.session import Session  # noqa: PLC0415
     from drengine.app.plans.from_kit import is_of_estate, kit_for_planning  # noqa: PLC0415
-    from drengine.app.recover.find_ways import RecoverRequest, named_hsm  # noqa: PLC0415
-    from drengine.app.recover.own_runbook import with_way_file  # noqa: PLC0415
-    from drengine.app.whatif.findings import last_readiness, with_findings  # noqa: PLC0415
+    from drengine.app.recover.find_options import RecoverRequest, named_hsm  # noqa: PLC0415
+    from drengine.app.recover.plan_request import with_way_file  # noqa: PLC0415
+    from drengine.app.whatif.daily import last_readiness, with_findings  # noqa: PLC0415
     from drengine.app.whatif.forecast import forecast  # noqa: PLC0415
     from drengine.cli.runs.write_plan import given_inputs  # noqa: PLC0415
 

@@ -19,7 +19,7 @@ from drengine.app.incident.wrap_up import final_report
 from drengine.app.kit.journals import CopyHead
 from drengine.app.kit.kit import Kit
 from drengine.app.plans.make_plan import Planned, make_plan
-from drengine.app.recover.find_ways import RecoverRequest, Situation, find_ways
+from drengine.app.recover.find_options import RecoverRequest, Situation, find_ways
 from drengine.app.recover.plan_request import Recovery, plan_request
 from drengine.app.recover.questions import CheckInputs
 from drengine.app.runs.drive import Result, drive

@@ -15,15 +15,14 @@ from typing import Any, Final
 from drengine.app.home import bundle_folder
 from drengine.app.incident.session import Session
 from drengine.app.incident.tasks import describe_open_tasks
-from drengine.app.plans.earlier_inventory import inventory_before_loss
+from drengine.app.plans.from_kit import inventory_before_loss
 from drengine.app.plans.make_plan import Planned
-from drengine.app.recover.choice import rank_options
-from drengine.app.recover.compare import Outcome, UserSearch
-from drengine.app.recover.find_ways import Situation
+from drengine.app.recover.compare import Outcome, UserSearch, rank_options
+from drengine.app.recover.find_options import Situation
 from drengine.app.recover.lost_region import RegionLoss
+from drengine.app.recover.options import PROTECT, TAKE_OVER
 from drengine.app.recover.people import needs_second_person, people_for
 from drengine.app.recover.plan_request import Recovery
-from drengine.app.recover.ways import PROTECT, TAKE_OVER
 from drengine.app.runs.drive import Result
 from drengine.app.status.auto_heal import deadline_line
 from drengine.app.status.brief import some_of

@@ -13,7 +13,7 @@ from support.checked_estate import checked_estate
 from support.operator_site import WAITS, Site
 
 from drengine.app.kit.inventories import inventory_files
-from drengine.app.recover.earlier_runs import runs_elsewhere
+from drengine.app.recover.safeguards import runs_elsewhere
 from drengine.drills.processes import Engine
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec

@@ -17,7 +17,7 @@ from drengine.app.home import Home
 from drengine.app.init.roles import job_role
 from drengine.app.kit.identity import create_job_key, identity_with_key, save_identity
 from drengine.app.kit.inventories import newest_inventory
-from drengine.app.recover.users import with_recorded_roles
+from drengine.app.recover.coverage import with_recorded_roles
 from drengine.app.schedule.estate import READING_ROLES, REFRESH_ROLES
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.kit.config import Config

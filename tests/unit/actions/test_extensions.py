@@ -16,8 +16,7 @@ from drengine.actions.hsm.create import CREATE, new_hsm
 from drengine.actions.inventory.read_settings import read_backup_account, read_extensions
 from drengine.actions.people_work import PEOPLE_WORK
 from drengine.actions.registry import REGISTRY
-from drengine.app.plans.make_plan import load_runbook
-from drengine.app.plans.retention_input import with_recorded_retention
+from drengine.app.plans.make_plan import load_runbook, with_recorded_retention
 from drengine.azure.subscription import parse_storage_account
 from drengine.engine.rule_checks import check_rules
 from drengine.errors import AzureError

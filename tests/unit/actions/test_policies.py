@@ -14,7 +14,7 @@ from drengine.actions.hsm.policies import discover_policies, observe_policies, r
 from drengine.actions.registry import REGISTRY
 from drengine.app.library import Library, catalogue
 from drengine.app.recover.fill import Proposal
-from drengine.app.recover.network_policy import follow_network_policy
+from drengine.app.recover.plan_request import follow_network_policy
 from drengine.errors import AzureError
 from drengine.model.cloud import NewHsm
 from drengine.model.findings import Severity

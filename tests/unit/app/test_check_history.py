@@ -23,13 +23,13 @@ from drengine.app.kit.open import Use
 from drengine.app.kit.open_work import previous_inventory
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import OUTCOMES, Outcome, serving
-from drengine.app.recover.earlier_runs import runs_elsewhere
-from drengine.app.recover.ways import REBUILD, UNDELETE
+from drengine.app.recover.options import REBUILD, UNDELETE
+from drengine.app.recover.safeguards import runs_elsewhere
 from drengine.app.recovery_plan.document import read_plan
 from drengine.app.reporter import SILENT
 from drengine.app.status.checklist import CLOSED, Task
 from drengine.app.status.copy_left import CopyLeft
-from drengine.app.whatif.findings import last_readiness, with_findings
+from drengine.app.whatif.daily import last_readiness, with_findings
 from drengine.cli.main import run
 from drengine.cli.recover.what_if import show_forecast
 from drengine.errors import InputError, KitUnavailable

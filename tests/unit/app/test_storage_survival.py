@@ -10,7 +10,7 @@ import pytest
 
 from drengine.actions.backups.survival import storage_findings
 from drengine.app.kit.survival import why_lost_with_hsm
-from drengine.app.recover.containers import read_either_endpoint
+from drengine.app.recover.restore_options import read_either_endpoint
 from drengine.app.whatif.assumed_loss import PORTS, AssumedLoss, LostError
 from drengine.model.cloud import StorageAccount
 from drengine.model.forecast import REGION_LOST

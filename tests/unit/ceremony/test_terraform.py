@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from drengine.app.connect import check_files, keep_file
 from drengine.app.decisions.request import _terraform_domain
 from drengine.app.library import Library, catalogue
-from drengine.app.plans.domain_input import with_domain_reference
+from drengine.app.plans.make_plan import with_domain_reference
 from drengine.app.recover.documents import Documents, choose_domain
 from drengine.ceremony.domain_file import domain_reference, read_domain_file
 from drengine.cli.ceremony import ceremony

@@ -17,7 +17,7 @@ from drengine.app.kit.unpack import trust_folder
 from drengine.app.library import find_shipped, shipped
 from drengine.app.plans.from_kit import kit_inputs
 from drengine.app.plans.make_plan import load_runbook
-from drengine.app.recover.ways import REBUILD
+from drengine.app.recover.options import REBUILD
 from drengine.errors import GuardError
 from drengine.kit.people import change_roles
 from drengine.trust.register import read_trust

@@ -25,7 +25,7 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.kit.unpack import notify_addresses, trust_folder
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest
-from drengine.app.recover.ways import REBUILD
+from drengine.app.recover.options import REBUILD
 from drengine.app.sign_in import SignIn
 from drengine.errors import KitRefused, KitUnavailable
 from drengine.kit.people import remove

@@ -18,9 +18,8 @@ from drengine.app.kit.results import serving, serving_hsm
 from drengine.app.kit.run_link import KitLink, link_to_kit
 from drengine.app.kit.unsigned_recoveries import open_recovery_times, unsigned_incidents
 from drengine.app.plans.from_kit import config_for, is_of_estate, kit_for_planning
-from drengine.app.plans.marks import recovery_marks
-from drengine.app.plans.newer_hsm import unsigned_recovery_warnings
-from drengine.app.recover.find_ways import RecoverRequest, named_hsm
+from drengine.app.plans.marks import recovery_marks, unsigned_recovery_warnings
+from drengine.app.recover.find_options import RecoverRequest, named_hsm
 from drengine.app.reporter import SILENT
 from drengine.app.runs.kit_transfer import copy_to_kit
 from drengine.app.runs.options import KitAccess

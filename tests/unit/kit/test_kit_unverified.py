@@ -19,8 +19,8 @@ from drengine.app.kit.people import waiting
 from drengine.app.kit.run_link import CALL_FILE, KitLink, exchange_folder, link_to_kit
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unsigned_recoveries import unsigned_incidents, unverified_calls
+from drengine.app.recover.options import REBUILD, Way
 from drengine.app.recover.people import needs_second_person
-from drengine.app.recover.ways import REBUILD, Way
 from drengine.app.reporter import SILENT
 from drengine.app.runs.calls import call_of
 from drengine.app.runs.kit_transfer import copy_to_kit

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine.app.plans.make_plan import load_runbook
-from drengine.app.recover.ways import WAYS
+from drengine.app.recover.options import WAYS
 from drengine.model.findings import Severity
 from drengine.model.keep_known import summarize_kept
 from drengine.rules.catalogue import RULES

@@ -14,10 +14,10 @@ from drengine.app.kit.open import Use
 from drengine.app.library import find_shipped
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest
-from drengine.app.recover.find_ways import RecoverRequest, find_ways
+from drengine.app.recover.find_options import RecoverRequest, find_ways
+from drengine.app.recover.options import REBUILD, TAKE_OVER, UNDELETE, AzureState
 from drengine.app.recover.plan_request import plan_request
 from drengine.app.recover.reader import AzureReader
-from drengine.app.recover.ways import REBUILD, TAKE_OVER, UNDELETE, AzureState
 from drengine.app.sign_in import SignIn
 from drengine.cli.recover.operator import TerminalQuestions
 from drengine.errors import DrError

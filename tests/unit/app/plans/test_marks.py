@@ -16,10 +16,10 @@ from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.people import advice
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest
-from drengine.app.recover.find_ways import RecoverRequest, find_ways
+from drengine.app.recover.find_options import RecoverRequest, find_ways
+from drengine.app.recover.options import REBUILD, AzureState
 from drengine.app.recover.plan_request import plan_request
 from drengine.app.recover.reader import AzureReader
-from drengine.app.recover.ways import REBUILD, AzureState
 from drengine.app.sign_in import SignIn
 from drengine.cli.recover.operator import TerminalQuestions
 from drengine.errors import InputError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.app.recover.check_inputs import check_backup, check_values
+from drengine.app.recover.questions import check_backup, check_values
 from drengine.errors import InputError
 from drengine.model.lineage import Lineage, succession
 from drengine.model.times import utc_ms

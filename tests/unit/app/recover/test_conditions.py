@@ -7,12 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.app.recover.compare import Loss
-from drengine.app.recover.conditions import find_conditions
+from drengine.app.recover.compare import Loss, find_conditions
 from drengine.app.recover.documents import Documents
 from drengine.app.recover.duration import Conditions, time_to_key
 from drengine.app.recover.fill import Proposal
-from drengine.app.recover.ways import (
+from drengine.app.recover.options import (
     CATCH_UP,
     REBUILD,
     TAKE_OVER,

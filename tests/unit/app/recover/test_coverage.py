@@ -8,12 +8,19 @@ from types import SimpleNamespace
 import pytest
 
 from drengine.app.recover.backups import Backup
-from drengine.app.recover.compare import Comparison, Loss, failovers_after, outcomes
-from drengine.app.recover.coverage import KeyHistory, KeyInUse, in_backup, on_standby, refine_by_age
+from drengine.app.recover.compare import Loss, OptionComparison, failovers_after, outcomes
+from drengine.app.recover.coverage import (
+    KeyHistory,
+    KeyInUse,
+    in_backup,
+    keys_in_use,
+    on_standby,
+    refine_by_age,
+    with_recorded_roles,
+)
 from drengine.app.recover.documents import Documents
 from drengine.app.recover.fill import Proposal
-from drengine.app.recover.users import keys_in_use, with_recorded_roles
-from drengine.app.recover.ways import (
+from drengine.app.recover.options import (
     CATCH_UP,
     REBUILD,
     TAKE_OVER,
@@ -165,7 +172,7 @@ def test_what_a_way_leaves_behind_and_what_was_not_searched_is_reported(capsys):
     role = {"scope": "/keys/tde", "role": CRYPTO_SERVICE_USER, "principal": "stranger"}
     users = with_recorded_roles(KeyUsers((), ("s",), host=HOST), {"roles": [role]}, "me")
     ways, proposal = compared([NEW], backup=30, inventory=31), Proposal(LOST, {})
-    comparison = Comparison(ways, users, [NEW], is_quick=True)
+    comparison = OptionComparison(ways, users, [NEW], is_quick=True)
     azure = AzureState(CloudIdentity("AzureCloud", "t", "s", "p"), users=users)
     loss = Loss(azure, proposal, Documents("prod"), {}, (), RunClass.INCIDENT, 0)
     found, searched = outcomes(loss, comparison), comparison.user_search

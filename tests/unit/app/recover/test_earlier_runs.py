@@ -8,11 +8,11 @@ from types import SimpleNamespace
 import pytest
 
 from drengine.app.recover.documents import Documents
-from drengine.app.recover.earlier_runs import earlier_recoveries, refuse_second_rebuild
 from drengine.app.recover.fill import (
     Proposal,
 )
-from drengine.app.recover.ways import REBUILD, LostHsm, Way
+from drengine.app.recover.options import REBUILD, LostHsm, Way
+from drengine.app.recover.safeguards import earlier_recoveries, refuse_second_rebuild
 from drengine.app.status.recoveries import Kind, KnownRun
 from drengine.errors import GuardError
 from drengine.model.cloud import HsmDeletion

@@ -18,8 +18,8 @@ from drengine.app.recover.fill import (
     fill_catch_up,
     fill_rebuild,
 )
-from drengine.app.recover.read_azure import RestoreOptions
-from drengine.app.recover.ways import LostHsm
+from drengine.app.recover.options import LostHsm
+from drengine.app.recover.restore_options import RestoreOptions
 from drengine.app.status.recoveries import Kind, KnownRun
 from drengine.cli.recover.operator import TerminalQuestions
 from drengine.errors import InputError

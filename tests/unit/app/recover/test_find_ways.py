@@ -10,10 +10,10 @@ from support.fake_reads import target
 
 from drengine.app.home import Home
 from drengine.app.plans.make_plan import PlanRequest
-from drengine.app.recover.find_ways import RecoverRequest, find_ways
+from drengine.app.recover.find_options import RecoverRequest, find_ways
+from drengine.app.recover.options import REBUILD, TAKE_OVER, UNDELETE, AzureState
 from drengine.app.recover.plan_request import plan_request
 from drengine.app.recover.reader import AzureReader
-from drengine.app.recover.ways import REBUILD, TAKE_OVER, UNDELETE, AzureState
 from drengine.app.sign_in import SignIn
 from drengine.errors import GuardError, InputError
 from drengine.model.addresses import NamedHsm

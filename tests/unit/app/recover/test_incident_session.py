@@ -8,10 +8,10 @@ from support.fake_reads import target
 
 from drengine.app.home import bundle_folder
 from drengine.app.incident import session as module
-from drengine.app.recover.check_inputs import check_values
-from drengine.app.recover.find_ways import RecoverRequest
+from drengine.app.recover.find_options import RecoverRequest
 from drengine.app.recover.next_action import Health
-from drengine.app.recover.ways import AzureState
+from drengine.app.recover.options import AzureState
+from drengine.app.recover.questions import check_values
 from drengine.app.reporter import SILENT
 from drengine.app.status.recoveries import Kind, KnownRun
 from drengine.cli.recover.show import show_bundles

@@ -15,7 +15,7 @@ from drengine.app.recover.lost_region import (
     confirm_lost_region,
     confirm_write_off,
 )
-from drengine.app.recover.ways import FAIL_OVER, REBUILD, TAKE_OVER, AzureState, LostHsm, Way
+from drengine.app.recover.options import FAIL_OVER, REBUILD, TAKE_OVER, AzureState, LostHsm, Way
 from drengine.model.addresses import NamedHsm
 from drengine.model.consumers import SQL_SERVER
 from drengine.model.plan import CloudIdentity

@@ -11,19 +11,19 @@ from support.fake_reads import target
 
 from drengine.app.home import Home
 from drengine.app.kit.runbooks import Runbooks
-from drengine.app.recover import compare, inherited_standby
-from drengine.app.recover import find_ways as finding
+from drengine.app.recover import compare
+from drengine.app.recover import find_options as finding
 from drengine.app.recover import plan_request as planning
 from drengine.app.recover.backups import Backup
 from drengine.app.recover.consumers_at_risk import Regions, consumers_at_risk, regions_of
 from drengine.app.recover.coverage import Coverage, KeyInUse
 from drengine.app.recover.documents import Documents, Domain
 from drengine.app.recover.duration import USUAL, time_to_key
-from drengine.app.recover.find_ways import RecoverRequest, find_ways
+from drengine.app.recover.find_options import RecoverRequest, find_ways
+from drengine.app.recover.options import REBUILD, TAKE_OVER, AzureState, LostHsm, Way
 from drengine.app.recover.people import people_for, steps_of
 from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.stranded import Stranded
-from drengine.app.recover.ways import REBUILD, TAKE_OVER, AzureState, LostHsm, Way
 from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.cli.recover.operator import TerminalQuestions
@@ -97,8 +97,7 @@ def purged(tmp_path, monkeypatch):
         monkeypatch.setattr("drengine.app.recover.compare.can_reach", AsyncMock(return_value=True))
         monkeypatch.setattr(compare, "backup_to_restore", lambda *_: Backup("folder", 1, 2, 9))
         monkeypatch.setattr("drengine.app.recover.coverage.why_unusable", lambda *_: "")
-        for module in (compare, inherited_standby):
-            monkeypatch.setattr(module, "read_versions", read_versions)
+        monkeypatch.setattr(compare, "read_versions", read_versions)
         return find_ways(Home(tmp_path), RecoverRequest("prod", **request), SignIn(), NO_ONE)
 
     return compare_options

@@ -16,12 +16,8 @@ from drengine.app.kit.unpack import local_path
 from drengine.app.plans.make_plan import load_runbook
 from drengine.app.recover.duration import USUAL, _sample_plan, time_to_key
 from drengine.app.recover.fill import Proposal
-from drengine.app.recover.find_ways import RecoverRequest, find_ways
-from drengine.app.recover.own_runbook import prefer_defaults, with_way_file
-from drengine.app.recover.people import people_for
-from drengine.app.recover.plan_request import plan_request
-from drengine.app.recover.reader import AzureReader
-from drengine.app.recover.ways import (
+from drengine.app.recover.find_options import RecoverRequest, find_ways
+from drengine.app.recover.options import (
     FAIL_OVER,
     REBUILD,
     REPOINT,
@@ -30,6 +26,9 @@ from drengine.app.recover.ways import (
     Way,
     lost_hsm,
 )
+from drengine.app.recover.people import people_for
+from drengine.app.recover.plan_request import plan_request, prefer_defaults, with_way_file
+from drengine.app.recover.reader import AzureReader
 from drengine.app.reporter import SILENT
 from drengine.app.sign_in import SignIn
 from drengine.cli.recover.operator import TerminalQuestions

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from support.fake_reads import target
 
+from drengine.app.recover.options import AzureState
 from drengine.app.recover.read_azure import _lost_predecessors
-from drengine.app.recover.ways import AzureState
 from drengine.model.lineage import predecessor_tag, succession
 
 REBUILT = target(name="new", tags=predecessor_tag("old", 2000))

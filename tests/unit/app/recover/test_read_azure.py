@@ -8,8 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from drengine.app.recover import read_azure
-from drengine.app.recover.read_azure import read_loss, read_orphaned_groups, read_restore_options
-from drengine.app.recover.ways import lost_hsm, ways_back
+from drengine.app.recover.options import lost_hsm, ways_back
+from drengine.app.recover.read_azure import read_loss, read_orphaned_groups
+from drengine.app.recover.restore_options import read_restore_options
 from drengine.errors import NotAuthorized
 from drengine.model.cloud import (
     BlobItem,

@@ -11,8 +11,7 @@ from drengine.app.plans.choose_inventory import ChosenInventory, choose_inventor
 from drengine.app.recover.backups import Backup, choose_backup, may_be_incomplete
 from drengine.app.recover.documents import Domain, choose_domain
 from drengine.app.recover.duration import TimeToKey, time_to_key
-from drengine.app.recover.earlier_runs import left_over_databases
-from drengine.app.recover.ways import (
+from drengine.app.recover.options import (
     FAIL_OVER,
     REBUILD,
     TAKE_OVER,
@@ -24,6 +23,7 @@ from drengine.app.recover.ways import (
     lost_hsm,
     ways_back,
 )
+from drengine.app.recover.safeguards import left_over_databases
 from drengine.model.cloud import DeletedHsm, HsmDeletion, HsmResource
 from drengine.model.consumers import DISK_SET
 from drengine.model.key_state import Cause, KeyState

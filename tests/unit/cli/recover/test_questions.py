@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from drengine.app.recover.check_inputs import check_region
-from drengine.app.recover.ways import AzureState
+from drengine.app.recover.options import AzureState
+from drengine.app.recover.questions import check_region
 from drengine.cli.recover.operator import TerminalQuestions
 from drengine.model.plan import CloudIdentity
 

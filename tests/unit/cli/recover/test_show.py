@@ -8,7 +8,7 @@ import pytest
 
 from drengine.app.recover.compare import Outcome, UserSearch
 from drengine.app.recover.fill import Proposal
-from drengine.app.recover.ways import CATCH_UP, TAKE_OVER, LostHsm, Way
+from drengine.app.recover.options import CATCH_UP, TAKE_OVER, LostHsm, Way
 from drengine.cli.recover.show import proposal_json, show_situation
 from drengine.model.cloud import HsmDeletion
 

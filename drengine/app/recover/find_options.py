@@ -1,4 +1,7 @@
-"""Find out what happened to an HSM, and choose how to recover it: the first half of `recover`."""
+"""The main path of `recover`: assess what is lost, find the recovery options, and choose one.
+
+The command then shows the result, and `plan_request` prepares the plan of the chosen option.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.actions.consumers.remedy import failback_command, find_remedy
 from drengine.app.connect import SignedIn
 from drengine.app.home import Home
 from drengine.app.kit.kit import Kit
@@ -17,28 +19,22 @@ from drengine.app.library import Document
 from drengine.app.plans.choose_inventory import ChosenInventory, choose_inventory
 from drengine.app.plans.from_kit import kit_for_hsm
 from drengine.app.plans.incident import typed_incident
-from drengine.app.plans.newer_hsm import unsigned_recovery_warnings
-from drengine.app.recover.check_inputs import check_backup, check_region, check_values
-from drengine.app.recover.choice import named_option, propose_option, rank_options
+from drengine.app.plans.marks import unsigned_recovery_warnings
 from drengine.app.recover.compare import (
     Loss,
     Outcome,
     UserSearch,
     compare_ways,
+    find_conditions,
+    named_option,
     outcomes,
+    propose_option,
+    rank_options,
+    with_inherited_standby,
 )
-from drengine.app.recover.conditions import find_conditions
 from drengine.app.recover.documents import Documents
-from drengine.app.recover.earlier_runs import (
-    earlier_recoveries,
-    left_over_databases,
-    refuse_second_rebuild,
-    runs_elsewhere,
-    unfinished_runs,
-)
 from drengine.app.recover.fill import Proposal, report_unusable
 from drengine.app.recover.from_kit import add_documents
-from drengine.app.recover.inherited_standby import with_inherited_standby
 from drengine.app.recover.lost_region import (
     advise_network,
     confirm_lost_instances,
@@ -46,14 +42,8 @@ from drengine.app.recover.lost_region import (
     confirm_write_off,
     read_region_loss,
 )
-from drengine.app.recover.questions import Questions, retry_command
-from drengine.app.recover.read_azure import RestoreOptions, read_loss
-from drengine.app.recover.reader import AzureReader
-from drengine.app.recover.stranded import advise_switch
-from drengine.app.recover.ways import (
+from drengine.app.recover.options import (
     REBUILD,
-    TAKE_OVER,
-    UNDELETE,
     AzureState,
     Way,
     candidates,
@@ -61,29 +51,45 @@ from drengine.app.recover.ways import (
     ways_back,
     with_old_name,
 )
+from drengine.app.recover.questions import (
+    Questions,
+    check_backup,
+    check_region,
+    check_values,
+    retry_command,
+)
+from drengine.app.recover.read_azure import read_loss
+from drengine.app.recover.reader import AzureReader
+from drengine.app.recover.restore_options import RestoreOptions
+from drengine.app.recover.safeguards import (
+    describe_remedies,
+    earlier_recoveries,
+    left_over_databases,
+    old_name_warnings,
+    refuse_mistyped_name,
+    refuse_second_rebuild,
+    refuse_without_safe_option,
+    runs_elsewhere,
+    stranded_warnings,
+    unfinished_runs,
+    unsigned_source_warnings,
+)
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import GuardError, InputError
-from drengine.model.addresses import NamedHsm, hsm_name
+from drengine.model.addresses import hsm_name
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Consumer
-from drengine.model.consumers import kind_of
-from drengine.model.findings import counted, named
+from drengine.model.findings import named
 from drengine.model.follow_up import ACCEPT_MISSING
-from drengine.model.ids import is_same_id, part_of_id, region_key
 from drengine.model.inventory import Inventory
 from drengine.model.known_inputs import KNOWN_INPUTS
 from drengine.model.lineage import Lineage, lineage_of_tags
 from drengine.model.runbook import RunClass
 from drengine.model.times import instant_ms, utc_seconds
-from drengine.shell import command
 from drengine.text import unquoted
 
 _NOW: Final = "now"
-_CHECK_FIRST: Final = "Check first that nobody has revoked the access on purpose."
-_CACHED_KEY: Final = (
-    "Databases stay online for up to 10 minutes without their key, so run this again after that."
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,92 +310,6 @@ def _check_inputs(request: RecoverRequest, runbooks: Runbooks, now_ms: int) -> M
     return check_values(inputs, now_ms, runbooks)
 
 
-def named_hsm(request: RecoverRequest) -> tuple[str, str]:
-    """Return the HSM that a request or its kit names, and its resource id; empty if unknown."""
-    inputs = request.inputs
-    typed = unquoted(request.hsm or str(inputs.get("source_hsm") or inputs.get("hsm") or ""))
-    if typed:
-        name = hsm_name(typed)
-        is_resource_id = typed.startswith("/") and name != typed
-        return name, typed.rstrip("/") if is_resource_id else ""
-    if request.kit:
-        return serving_here(request.kit).hsm, ""
-    return "", ""
-
-
-def read_hsm(
-    home: Home, request: RecoverRequest, sign_in: SignIn, reporter: Reporter
-) -> AzureState:
-    """Read the HSM with the name `request.hsm`, and the databases that use its keys."""
-    name = request.hsm
-    kit = request.kit
-    reader = AzureReader(home, sign_in, reporter)
-    documents = _find_documents(home, replace(request, inputs={}), name, kit)
-    newest = choose_inventory(documents.inventories, None, None)
-    inventory = newest.read() if newest else {}
-    resource_id = _recorded_id(name, newest, kit)
-    return _read_loss(reader, name, home.clock().now_ms(), kit, resource_id, inventory)
-
-
-def _recorded_id(name: str, inventory: ChosenInventory | None, kit: Kit | None) -> str:
-    """Return the HSM's resource id: the one that an owner signed, else the inventory's."""
-    if kit and kit.config.hsm_name.lower() == name.lower():
-        return kit.config.hsm
-    return str(inventory.hsm.get("id") or "") if inventory else ""
-
-
-def unsigned_source_warnings(
-    documents: Documents, newest: ChosenInventory | None, resource_id: str
-) -> list[str]:
-    """Return a warning for each unsigned resource id or newer inventory that isn't used.
-
-    What the kit has signed comes first, but the other may be right, and merely not signed.
-    """
-    warnings = []
-    recorded = str(newest.hsm.get("id") or "") if newest else ""
-    if recorded and resource_id and not is_same_id(recorded, resource_id):
-        warnings.append(
-            f"The inventory has the HSM at {recorded}, but {resource_id} is used. If a rebuild has"
-            " moved the HSM there, give that resource id with --hsm"
-        )
-    unsigned = choose_inventory(documents.unsigned, None, None)
-    if unsigned and (newest is None or unsigned.taken_ms > newest.taken_ms):
-        warnings.append(
-            f"An earlier run has an inventory of {utc_seconds(unsigned.taken_ms)} that isn't used,"
-            " because the kit has no signature for it. To use it, add "
-            + command("--input inventory={}", unsigned.path)
-        )
-    return warnings
-
-
-def _read_loss(
-    reader: AzureReader,
-    name: str,
-    now_ms: int,
-    kit: Kit | None,
-    resource_id: str,
-    inventory: Inventory,
-    written_off: Sequence[str] = (),
-    lineage: Lineage | None = None,
-) -> AzureState:
-    """Run `read_loss` in a session, and add the consumers that the kit names."""
-
-    async def read(session: SignedIn) -> AzureState:
-        return await read_loss(
-            session.cloud,
-            session.where,
-            name,
-            now_ms,
-            resource_id=resource_id,
-            inventory=inventory,
-            written_off=written_off,
-            lineage=lineage,
-        )
-
-    azure = reader.read(name, read)
-    return replace(azure, users=azure.users.with_named(kit.config.consumers)) if kit else azure
-
-
 def _identify_hsm(
     reader: AzureReader, request: RecoverRequest, questions: Questions
 ) -> tuple[str, str]:
@@ -414,6 +334,19 @@ def _identify_hsm(
         )
     lost = lost_hsm(azure, name)
     return lost.name, lost.resource_id
+
+
+def named_hsm(request: RecoverRequest) -> tuple[str, str]:
+    """Return the HSM that a request or its kit names, and its resource id; empty if unknown."""
+    inputs = request.inputs
+    typed = unquoted(request.hsm or str(inputs.get("source_hsm") or inputs.get("hsm") or ""))
+    if typed:
+        name = hsm_name(typed)
+        is_resource_id = typed.startswith("/") and name != typed
+        return name, typed.rstrip("/") if is_resource_id else ""
+    if request.kit:
+        return serving_here(request.kit).hsm, ""
+    return "", ""
 
 
 def _no_candidate_error(azure: AzureState) -> InputError:
@@ -452,24 +385,39 @@ def _find_documents(home: Home, request: RecoverRequest, name: str, kit: Kit | N
     return documents
 
 
-def refuse_mistyped_name(
-    reader: AzureReader, azure: AzureState, proposal: Proposal, documents: Documents
-) -> None:
-    """Refuse a name that appears nowhere if another HSM seems to be lost: it is probably a typo.
+def _recorded_id(name: str, inventory: ChosenInventory | None, kit: Kit | None) -> str:
+    """Return the HSM's resource id: the one that an owner signed, else the inventory's."""
+    if kit and kit.config.hsm_name.lower() == name.lower():
+        return kit.config.hsm
+    return str(inventory.hsm.get("id") or "") if inventory else ""
 
-    Raises:
-        InputError: the message lists the other HSMs.
-    """
-    lost = proposal.lost
-    traces = (lost.live, lost.deleted, lost.deletion, lost.why_unknown, azure.users.names)
-    if any(traces) or documents.inventories or documents.container_url or proposal.given:
-        return
-    if others := candidates(reader.search()):
-        raise InputError(
-            f"{lost.name} is neither listed nor deleted, no instance uses it, and no earlier"
-            f" run or inventory names it. These seem to be lost: {', '.join(others)}",
-            hint=retry_command(proposal.command_line, next(iter(others))),
+
+def _read_loss(
+    reader: AzureReader,
+    name: str,
+    now_ms: int,
+    kit: Kit | None,
+    resource_id: str,
+    inventory: Inventory,
+    written_off: Sequence[str] = (),
+    lineage: Lineage | None = None,
+) -> AzureState:
+    """Run `read_loss` in a session, and add the consumers that the kit names."""
+
+    async def read(session: SignedIn) -> AzureState:
+        return await read_loss(
+            session.cloud,
+            session.where,
+            name,
+            now_ms,
+            resource_id=resource_id,
+            inventory=inventory,
+            written_off=written_off,
+            lineage=lineage,
         )
+
+    azure = reader.read(name, read)
+    return replace(azure, users=azure.users.with_named(kit.config.consumers)) if kit else azure
 
 
 def _options_if_region_is_lost(
@@ -501,187 +449,6 @@ def _options_if_region_is_lost(
         f"{lost.name} {proposal.lost.state}. The HSM has a second region, so it isn't rebuilt. No"
         f" failover group has its primary in {region}; nothing was changed",
         hint="\n".join((*advice, *network_advice, *describe_remedies(loss.azure, lost.name))),
-    )
-
-
-def refuse_without_safe_option(loss: Loss, options: Sequence[Way], named_runbook: str) -> None:
-    """Stop if no option is possible, or if it is not known whether the HSM can be undeleted.
-
-    The HSM's subscription may be lost as well, so a user who names another option is not stopped.
-
-    Raises:
-        GuardError: the hint says what to do instead.
-    """
-    proposal = loss.proposal
-    lost = proposal.lost
-    possible = [option.runbook for option in options if not option.why_not]
-    if not possible:
-        raise _no_option_error(loss)
-    if lost.why_unknown and named_runbook in ("", UNDELETE):
-        others = "".join(f"\n  {proposal.retry('--way', runbook)}" for runbook in possible)
-        raise GuardError(
-            f"{lost.name} {lost.state}. Undeleting it would take only minutes, so no other way was"
-            " planned; nothing was changed",
-            hint="Get that role, or sign in with an account that has it, and run the command"
-            f" again. If you know that the HSM is permanently lost, choose a way:{others}",
-        )
-
-
-def describe_remedies(azure: AzureState, hsm: str) -> list[str]:
-    """Return why each consumer of a working HSM lacks its key or may lack it, and the remedy."""
-    production = NamedHsm(hsm, azure.where.hsm_suffix)
-    lines = []
-    for consumer, state in (*azure.left_by_triage, *azure.without_proved_role):
-        remedy = find_remedy(consumer, state, production, azure.where.subscription)
-        name = f"{kind_of(consumer.type).singular} {consumer.name}"
-        lines.append(f"{name}: {state.reason}; {remedy.advice}: {remedy.command}")
-    return lines
-
-
-def _advise_stranded(loss: Loss, target: str, resource_group: str) -> list[str]:
-    """Return how to switch the consumers on lost predecessors to the target HSM."""
-    return [
-        advice
-        for stranded in loss.stranded
-        for advice in advise_switch(stranded, target, resource_group, loss.run_class)
-    ]
-
-
-def _advise_failback(loss: Loss) -> list[str]:
-    """Return how consumers get their old address back if Azure refuses to switch them."""
-    hsm = loss.proposal.lost.live
-    old_names = [stranded.hsm for stranded in loss.stranded if stranded.consumers]
-    if hsm is None:
-        return []
-    return [
-        f"If Azure refuses that, move the keys to a new HSM named {old_name}: "
-        + failback_command(
-            hsm.name,
-            old_name,
-            resource_group=hsm.resource_group,
-            location=region_key(hsm.location),
-            run_class=loss.run_class,
-        )
-        for old_name in old_names
-    ]
-
-
-def stranded_warnings(loss: Loss, option: Way) -> list[str]:
-    """Return how to switch, after the run, the consumers that an earlier recovery left behind."""
-    lost = loss.proposal.lost
-    if option.uses_standby and lost.standby:
-        target = lost.standby.name
-        resource_group = lost.standby.resource_group
-    elif option.keeps_hsm and lost.resource_id:
-        target = lost.name
-        resource_group = part_of_id(lost.resource_id, "resourceGroups")
-    else:
-        target = "NEW_HSM"
-        resource_group = "ITS_RESOURCE_GROUP"
-    return [
-        f"Switch these after this run, which doesn't help them: {advice}"
-        for advice in _advise_stranded(loss, target, resource_group)
-    ]
-
-
-def _no_option_error(loss: Loss) -> GuardError:
-    """Return the error that says why no recovery option is possible, and what to do instead."""
-    azure = loss.azure
-    proposal = loss.proposal
-    lost = proposal.lost
-    name = lost.name
-    if lost.is_being_deleted:
-        return GuardError(
-            f"{name} is being deleted: it can be undeleted after that; nothing was changed",
-            hint=f"{proposal.retry()}   # again in some minutes",
-        )
-    if lost.is_unresponsive:
-        hint = "Check the network of this machine first. "
-        if lost.has_second_region and lost.live:
-            for region in lost.live.all_regions:
-                hint += f"\nIf {region} is lost: {proposal.retry('--input', f'region={region}')}"
-            hint += "\nOnly if the HSM is permanently lost in both regions: "
-        elif lost.local_instances and lost.live:
-            region_command = proposal.retry("--input", f"region={lost.live.location}")
-            hint += f"If its region is lost, with {named(lost.local_instances)}: {region_command}\n"
-            hint += "If these instances still work, and only the HSM is permanently lost: "
-        else:
-            hint += "If its region is permanently lost: "
-        return GuardError(
-            f"{name} {lost.state}: only a person can say whether it is lost; nothing was changed",
-            hint=hint + proposal.retry("--input", f"written_off={name}"),
-        )
-    remedies = describe_remedies(azure, name)
-    switches = _advise_stranded(loss, name, lost.live.resource_group) if lost.live else []
-    if azure.left_by_triage or switches:
-        lacking_ids = {consumer.id.lower() for consumer, _ in azure.without_key}
-        lacking_ids |= {user_id for stranded in loss.stranded for user_id in stranded.ids}
-        count = counted(len(lacking_ids), "consumer lacks its", "consumers lack their")
-        return GuardError(
-            f"{name} {lost.state}, but {count} key; nothing was changed",
-            hint="\n".join(
-                (
-                    _CHECK_FIRST,
-                    *remedies,
-                    *switches,
-                    *_advise_failback(loss),
-                    f"Then: {proposal.retry()}",
-                )
-            ),
-        )
-    return _no_known_outage_error(loss, remedies)
-
-
-def _no_known_outage_error(loss: Loss, remedies: Sequence[str]) -> GuardError:
-    """Return the error for an HSM that responds, while no consumer is known to lack its key."""
-    azure = loss.azure
-    proposal = loss.proposal
-    lost = proposal.lost
-    name = lost.name
-    if len(azure.silent_regions) == 1:
-        region = azure.silent_regions[0]
-        return GuardError(
-            f"{name} {lost.state}, but not in {region}: only a person can say whether that region"
-            " is lost; nothing was changed",
-            hint=f"If it is lost: {proposal.retry('--input', f'region={region}')}",
-        )
-    other_advice = f"If something else is wrong, find its runbook: {command('drengine runbooks')}"
-    if lost.standby:
-        other_advice = command(
-            "If its keys are wrong or others control it, its standby takes over: drengine plan {}"
-            " --class incident --input source_hsm={} --input standby_hsm={} --input"
-            " resource_group={}",
-            *(TAKE_OVER, name, lost.standby.name, lost.standby.resource_group),
-        )
-    unchecked = list(dict.fromkeys([*azure.unchecked, *azure.users.unread]))
-    if azure.silent_regions:
-        unchecked.insert(0, "whether both regions work (if one is lost, add --input region=REGION)")
-    if cached := [
-        consumer.name for consumer, state in azure.key_states if state.may_use_cached_key
-    ]:
-        unchecked.insert(0, f"the key access of {named(cached)}")
-        other_advice = f"{_CACHED_KEY} {other_advice}"
-    if remedies:
-        count = counted(len(remedies), "consumer may lack its", "consumers may lack their")
-        return GuardError(
-            f"{name} {lost.state}, but {count} key; nothing was changed. Not checked:"
-            f" {named(unchecked)}",
-            hint="\n".join((_CHECK_FIRST, *remedies, f"Then: {proposal.retry()}", other_advice)),
-        )
-    if unchecked:
-        return GuardError(
-            f"{name} {lost.state}, and nothing that could be read lacks its key; nothing was"
-            f" changed. Not checked: {named(unchecked)}",
-            hint=f"If an application is down, check these first. {other_advice}",
-        )
-    if lost.standby:
-        return GuardError(
-            f"{name} {lost.state}: it is not lost; nothing was changed", hint=other_advice
-        )
-    return GuardError(
-        f"{name} {lost.state}, and no instance that uses its keys has an inaccessible database:"
-        " there is nothing to recover; nothing was changed",
-        hint=other_advice,
     )
 
 
@@ -736,15 +503,15 @@ def _choose_option(
     )
 
 
-def old_name_warnings(loss: Loss, option: Way) -> list[str]:
-    """Return a warning if the old name might help, but Azure didn't say whether it's available."""
-    proposal, lost = loss.proposal, loss.proposal.lost
-    if lost.live or lost.deleted or proposal.names_target or option.keeps_name:
-        return []
-    at_risk = loss.at_risk(option)
-    if loss.azure.is_name_available is not None or not (at_risk.certain or at_risk.uncertain):
-        return []
-    return [
-        "The old name needs no new addresses, but Azure didn't report whether it's available."
-        " To try it: " + proposal.retry_with(replace(option, runbook=REBUILD, keeps_name=True))
-    ]
+def read_hsm(
+    home: Home, request: RecoverRequest, sign_in: SignIn, reporter: Reporter
+) -> AzureState:
+    """Read the HSM with the name `request.hsm`, and the databases that use its keys."""
+    name = request.hsm
+    kit = request.kit
+    reader = AzureReader(home, sign_in, reporter)
+    documents = _find_documents(home, replace(request, inputs={}), name, kit)
+    newest = choose_inventory(documents.inventories, None, None)
+    inventory = newest.read() if newest else {}
+    resource_id = _recorded_id(name, newest, kit)
+    return _read_loss(reader, name, home.clock().now_ms(), kit, resource_id, inventory)

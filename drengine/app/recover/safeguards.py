@@ -1,0 +1,390 @@
+"""Refuse a recovery that is unsafe or not needed, and warn of what a recovery leaves open.
+
+The refusals come first, then the warnings. Each tells the user what to do instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from drengine.actions.consumers.remedy import failback_command, find_remedy
+from drengine.app.kit.kit import Kit
+from drengine.app.kit.open_work import OpenWork
+from drengine.app.plans.choose_inventory import ChosenInventory, choose_inventory
+from drengine.app.recover.compare import Loss
+from drengine.app.recover.documents import Documents
+from drengine.app.recover.fill import Proposal
+from drengine.app.recover.options import (
+    REBUILD,
+    TAKE_OVER,
+    UNDELETE,
+    AzureState,
+    Way,
+    candidates,
+    hsms_created_by,
+)
+from drengine.app.recover.questions import retry_command
+from drengine.app.recover.reader import AzureReader
+from drengine.app.recover.stranded import advise_switch
+from drengine.app.store import LATEST
+from drengine.errors import GuardError, InputError
+from drengine.model.addresses import NamedHsm
+from drengine.model.cloud import find_named
+from drengine.model.consumers import kind_of
+from drengine.model.findings import counted, named
+from drengine.model.follow_up import protect_command
+from drengine.model.ids import RunId, is_same_id, part_of_id, region_key
+from drengine.model.runbook import RunClass
+from drengine.model.times import utc_seconds
+from drengine.shell import command
+
+_CHECK_FIRST: Final = "Check first that nobody has revoked the access on purpose."
+_CACHED_KEY: Final = (
+    "Databases stay online for up to 10 minutes without their key, so run this again after that."
+)
+
+
+def refuse_mistyped_name(
+    reader: AzureReader, azure: AzureState, proposal: Proposal, documents: Documents
+) -> None:
+    """Refuse a name that appears nowhere if another HSM seems to be lost: it is probably a typo.
+
+    Raises:
+        InputError: the message lists the other HSMs.
+    """
+    lost = proposal.lost
+    traces = (lost.live, lost.deleted, lost.deletion, lost.why_unknown, azure.users.names)
+    if any(traces) or documents.inventories or documents.container_url or proposal.given:
+        return
+    if others := candidates(reader.search()):
+        raise InputError(
+            f"{lost.name} is neither listed nor deleted, no instance uses it, and no earlier"
+            f" run or inventory names it. These seem to be lost: {', '.join(others)}",
+            hint=retry_command(proposal.command_line, next(iter(others))),
+        )
+
+
+def refuse_without_safe_option(loss: Loss, options: Sequence[Way], named_runbook: str) -> None:
+    """Stop if no option is possible, or if it is not known whether the HSM can be undeleted.
+
+    The HSM's subscription may be lost as well, so a user who names another option is not stopped.
+
+    Raises:
+        GuardError: the hint says what to do instead.
+    """
+    proposal = loss.proposal
+    lost = proposal.lost
+    possible = [option.runbook for option in options if not option.why_not]
+    if not possible:
+        raise _no_option_error(loss)
+    if lost.why_unknown and named_runbook in ("", UNDELETE):
+        others = "".join(f"\n  {proposal.retry('--way', runbook)}" for runbook in possible)
+        raise GuardError(
+            f"{lost.name} {lost.state}. Undeleting it would take only minutes, so no other way was"
+            " planned; nothing was changed",
+            hint="Get that role, or sign in with an account that has it, and run the command"
+            f" again. If you know that the HSM is permanently lost, choose a way:{others}",
+        )
+
+
+def _no_option_error(loss: Loss) -> GuardError:
+    """Return the error that says why no recovery option is possible, and what to do instead."""
+    azure = loss.azure
+    proposal = loss.proposal
+    lost = proposal.lost
+    name = lost.name
+    if lost.is_being_deleted:
+        return GuardError(
+            f"{name} is being deleted: it can be undeleted after that; nothing was changed",
+            hint=f"{proposal.retry()}   # again in some minutes",
+        )
+    if lost.is_unresponsive:
+        hint = "Check the network of this machine first. "
+        if lost.has_second_region and lost.live:
+            for region in lost.live.all_regions:
+                hint += f"\nIf {region} is lost: {proposal.retry('--input', f'region={region}')}"
+            hint += "\nOnly if the HSM is permanently lost in both regions: "
+        elif lost.local_instances and lost.live:
+            region_command = proposal.retry("--input", f"region={lost.live.location}")
+            hint += f"If its region is lost, with {named(lost.local_instances)}: {region_command}\n"
+            hint += "If these instances still work, and only the HSM is permanently lost: "
+        else:
+            hint += "If its region is permanently lost: "
+        return GuardError(
+            f"{name} {lost.state}: only a person can say whether it is lost; nothing was changed",
+            hint=hint + proposal.retry("--input", f"written_off={name}"),
+        )
+    remedies = describe_remedies(azure, name)
+    switches = _advise_stranded(loss, name, lost.live.resource_group) if lost.live else []
+    if azure.left_by_triage or switches:
+        lacking_ids = {consumer.id.lower() for consumer, _ in azure.without_key}
+        lacking_ids |= {user_id for stranded in loss.stranded for user_id in stranded.ids}
+        count = counted(len(lacking_ids), "consumer lacks its", "consumers lack their")
+        return GuardError(
+            f"{name} {lost.state}, but {count} key; nothing was changed",
+            hint="\n".join(
+                (
+                    _CHECK_FIRST,
+                    *remedies,
+                    *switches,
+                    *_advise_failback(loss),
+                    f"Then: {proposal.retry()}",
+                )
+            ),
+        )
+    return _no_known_outage_error(loss, remedies)
+
+
+def _no_known_outage_error(loss: Loss, remedies: Sequence[str]) -> GuardError:
+    """Return the error for an HSM that responds, while no consumer is known to lack its key."""
+    azure = loss.azure
+    proposal = loss.proposal
+    lost = proposal.lost
+    name = lost.name
+    if len(azure.silent_regions) == 1:
+        region = azure.silent_regions[0]
+        return GuardError(
+            f"{name} {lost.state}, but not in {region}: only a person can say whether that region"
+            " is lost; nothing was changed",
+            hint=f"If it is lost: {proposal.retry('--input', f'region={region}')}",
+        )
+    other_advice = f"If something else is wrong, find its runbook: {command('drengine runbooks')}"
+    if lost.standby:
+        other_advice = command(
+            "If its keys are wrong or others control it, its standby takes over: drengine plan {}"
+            " --class incident --input source_hsm={} --input standby_hsm={} --input"
+            " resource_group={}",
+            *(TAKE_OVER, name, lost.standby.name, lost.standby.resource_group),
+        )
+    unchecked = list(dict.fromkeys([*azure.unchecked, *azure.users.unread]))
+    if azure.silent_regions:
+        unchecked.insert(0, "whether both regions work (if one is lost, add --input region=REGION)")
+    if cached := [
+        consumer.name for consumer, state in azure.key_states if state.may_use_cached_key
+    ]:
+        unchecked.insert(0, f"the key access of {named(cached)}")
+        other_advice = f"{_CACHED_KEY} {other_advice}"
+    if remedies:
+        count = counted(len(remedies), "consumer may lack its", "consumers may lack their")
+        return GuardError(
+            f"{name} {lost.state}, but {count} key; nothing was changed. Not checked:"
+            f" {named(unchecked)}",
+            hint="\n".join((_CHECK_FIRST, *remedies, f"Then: {proposal.retry()}", other_advice)),
+        )
+    if unchecked:
+        return GuardError(
+            f"{name} {lost.state}, and nothing that could be read lacks its key; nothing was"
+            f" changed. Not checked: {named(unchecked)}",
+            hint=f"If an application is down, check these first. {other_advice}",
+        )
+    if lost.standby:
+        return GuardError(
+            f"{name} {lost.state}: it is not lost; nothing was changed", hint=other_advice
+        )
+    return GuardError(
+        f"{name} {lost.state}, and no instance that uses its keys has an inaccessible database:"
+        " there is nothing to recover; nothing was changed",
+        hint=other_advice,
+    )
+
+
+def describe_remedies(azure: AzureState, hsm: str) -> list[str]:
+    """Return why each consumer of a working HSM lacks its key or may lack it, and the remedy."""
+    production = NamedHsm(hsm, azure.where.hsm_suffix)
+    lines = []
+    for consumer, state in (*azure.left_by_triage, *azure.without_proved_role):
+        remedy = find_remedy(consumer, state, production, azure.where.subscription)
+        name = f"{kind_of(consumer.type).singular} {consumer.name}"
+        lines.append(f"{name}: {state.reason}; {remedy.advice}: {remedy.command}")
+    return lines
+
+
+def _advise_stranded(loss: Loss, target: str, resource_group: str) -> list[str]:
+    """Return how to switch the consumers on lost predecessors to the target HSM."""
+    return [
+        advice
+        for stranded in loss.stranded
+        for advice in advise_switch(stranded, target, resource_group, loss.run_class)
+    ]
+
+
+def _advise_failback(loss: Loss) -> list[str]:
+    """Return how consumers get their old address back if Azure refuses to switch them."""
+    hsm = loss.proposal.lost.live
+    old_names = [stranded.hsm for stranded in loss.stranded if stranded.consumers]
+    if hsm is None:
+        return []
+    return [
+        f"If Azure refuses that, move the keys to a new HSM named {old_name}: "
+        + failback_command(
+            hsm.name,
+            old_name,
+            resource_group=hsm.resource_group,
+            location=region_key(hsm.location),
+            run_class=loss.run_class,
+        )
+        for old_name in old_names
+    ]
+
+
+def refuse_second_rebuild(
+    azure: AzureState, proposal: Proposal, documents: Documents, run_class: RunClass, option: Way
+) -> None:
+    """Refuse to create one more HSM, unless the user named the new HSM.
+
+    Raises:
+        GuardError: an earlier run rebuilt the HSM, and the new one still exists.
+    """
+    if proposal.names_target:
+        return
+    lost = proposal.lost.name
+    for run, successor in _successors(proposal, documents, run_class):
+        if successor.lower() != lost.lower() and find_named(azure.live, successor):
+            raise GuardError(
+                f"the run {run} has already recovered {lost} as {successor}, which still exists;"
+                " nothing was changed",
+                hint=command("To see what still lacks its key: drengine status {}", run)
+                + f"\nTo create another HSM all the same: {proposal.retry_with(option)}",
+            )
+
+
+def _successors(
+    proposal: Proposal, documents: Documents, run_class: RunClass
+) -> Iterator[tuple[RunId, str]]:
+    """Yield each finished run that started after the loss, with the HSM that it recovered to."""
+    for attempt in documents.attempts:
+        is_later = proposal.began_ms is None or attempt.created_ms > proposal.began_ms
+        if attempt.recovered_as and attempt.run_class == run_class and is_later:
+            yield attempt.run, attempt.recovered_as
+
+
+def old_name_warnings(loss: Loss, option: Way) -> list[str]:
+    """Return a warning if the old name might help, but Azure didn't say whether it's available."""
+    proposal, lost = loss.proposal, loss.proposal.lost
+    if lost.live or lost.deleted or proposal.names_target or option.keeps_name:
+        return []
+    at_risk = loss.at_risk(option)
+    if loss.azure.is_name_available is not None or not (at_risk.certain or at_risk.uncertain):
+        return []
+    return [
+        "The old name needs no new addresses, but Azure didn't report whether it's available."
+        " To try it: " + proposal.retry_with(replace(option, runbook=REBUILD, keeps_name=True))
+    ]
+
+
+def stranded_warnings(loss: Loss, option: Way) -> list[str]:
+    """Return how to switch, after the run, the consumers that an earlier recovery left behind."""
+    lost = loss.proposal.lost
+    if option.uses_standby and lost.standby:
+        target = lost.standby.name
+        resource_group = lost.standby.resource_group
+    elif option.keeps_hsm and lost.resource_id:
+        target = lost.name
+        resource_group = part_of_id(lost.resource_id, "resourceGroups")
+    else:
+        target = "NEW_HSM"
+        resource_group = "ITS_RESOURCE_GROUP"
+    return [
+        f"Switch these after this run, which doesn't help them: {advice}"
+        for advice in _advise_stranded(loss, target, resource_group)
+    ]
+
+
+def unsigned_source_warnings(
+    documents: Documents, newest: ChosenInventory | None, resource_id: str
+) -> list[str]:
+    """Return a warning for each unsigned resource id or newer inventory that isn't used.
+
+    What the kit has signed comes first, but the other may be right, and merely not signed.
+    """
+    warnings = []
+    recorded = str(newest.hsm.get("id") or "") if newest else ""
+    if recorded and resource_id and not is_same_id(recorded, resource_id):
+        warnings.append(
+            f"The inventory has the HSM at {recorded}, but {resource_id} is used. If a rebuild has"
+            " moved the HSM there, give that resource id with --hsm"
+        )
+    unsigned = choose_inventory(documents.unsigned, None, None)
+    if unsigned and (newest is None or unsigned.taken_ms > newest.taken_ms):
+        warnings.append(
+            f"An earlier run has an inventory of {utc_seconds(unsigned.taken_ms)} that isn't used,"
+            " because the kit has no signature for it. To use it, add "
+            + command("--input inventory={}", unsigned.path)
+        )
+    return warnings
+
+
+def unfinished_runs(
+    azure: AzureState, proposal: Proposal, documents: Documents, option: Way, run_class: RunClass
+) -> Iterator[str]:
+    """Yield a warning for each active run, and for each cancelled run whose HSM can be reused."""
+    for run in (attempt.run for attempt in documents.attempts if not attempt.is_over):
+        text = "A run for this HSM has not ended. Two at once get into each other's way: "
+        yield text + command("drengine status {}", run)
+    if option.rebuilds and not proposal.names_target:
+        cancelled = (attempt for attempt in documents.attempts if attempt.is_cancelled)
+        runs = [attempt.run for attempt in cancelled if attempt.run_class == run_class]
+        for created_by, hsm in hsms_created_by(azure, runs).items():
+            reuse_command = proposal.retry("--input", f"adopt={created_by}")
+            yield (
+                f"The cancelled run {created_by} left {hsm}. To use it and create no other:"
+                f" {reuse_command}"
+            )
+
+
+def left_over_databases(azure: AzureState, hsm: str, run_class: RunClass) -> list[str]:
+    """Return a warning if some inaccessible databases are not part of a new outage."""
+    databases = azure.inaccessible.get(hsm.lower(), ())
+    names = [database.name for database in databases if database.is_left_over]
+    if not names:
+        return []
+    protect = protect_command(LATEST, run_class)
+    warning = (
+        f"Already inaccessible in the last inventory: {named(names)}. Restoring access to the key"
+        f" doesn't heal secondary databases that a late recovery has left. Reseed those: {protect}"
+    )
+    return [warning]
+
+
+def runs_elsewhere(kit: Kit, hsm: str) -> Iterator[str]:
+    """Yield a warning for each recovery of an HSM that only the kit knows, open or finished."""
+    work = OpenWork.read(kit)
+    ended = (
+        outcome for outcome in work.outcomes if hsm.lower() in outcome.hsms and not outcome.open_ms
+    )
+    in_kit = [*work.incidents(hsm), *ended]
+    with kit.home.open() as store:
+        elsewhere = [outcome for outcome in in_kit if not store.exists(RunId(outcome.run))]
+    newest_ended = next((outcome for outcome in elsewhere if not outcome.open_ms), None)
+    for outcome in elsewhere:
+        if outcome.open_ms:
+            import_command = command("drengine journal import {} --take-over REASON", outcome.run)
+            yield (
+                f"The recovery {outcome.run} is open on another machine. Don't start a second one."
+                f" If that machine is lost: {import_command}"
+            )
+        elif outcome.is_recovery and outcome.hsms[-1] != hsm.lower() and outcome is newest_ended:
+            yield f"The run {outcome.run} on another machine has recovered it as {outcome.hsms[-1]}"
+
+
+def earlier_recoveries(
+    azure: AzureState, proposal: Proposal, documents: Documents, run_class: RunClass
+) -> Iterator[str]:
+    """Yield a warning for each rebuild or takeover since the loss."""
+    if proposal.lost.is_taken_over and proposal.lost.standby:  # perhaps on another host
+        name = proposal.lost.standby.name
+        yield f"Its standby {name} has taken over, or has begun to: what is switched has its key"
+    for run, successor in _successors(proposal, documents, run_class):
+        if find_named(azure.live, successor):
+            yield (
+                f"The run {run} has recovered it already, as {successor}. For what still"
+                f" lacks its key, no other HSM is needed: {command('drengine status {}', run)}"
+            )
+        elif successor.lower() != proposal.lost.name.lower():
+            yield (
+                f"The run {run} has recovered it as {successor}, which wasn't found either. Its"
+                " backups may have newer keys. To recover that HSM instead: "
+                + command("drengine recover --hsm {}", successor)
+            )
