@@ -78,7 +78,7 @@ def test_the_lab_is_named_where_it_is_not_the_usual_one(monkeypatch, tmp_path):
 def test_every_command_is_known_as_one_of_the_home_or_of_any_shell():
     others = {"completion", "drill", "explain", "lab", "lint", "new", "rules", "runbooks"}
     others |= {"schema", "validate"}
-    assert set(command_prefix.OF_A_HOME.split("|")) == COMMANDS.keys() - others
+    assert set(command_prefix.STATEFUL_COMMANDS.split("|")) == COMMANDS.keys() - others
 
 
 CHANGING = re.compile(

@@ -346,7 +346,7 @@ def test_a_challenge_and_an_absent_resource_are_errors_only_if_they_fail_the_ste
 
 def test_the_spans_of_ended_steps_are_not_sent_again_after_a_kill(story, collector, monkeypatch):
     def killed(sender, **_):
-        sender._ends.set()
+        sender._closing.set()
         sender._thread.join()
 
     run = story()

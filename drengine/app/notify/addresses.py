@@ -53,7 +53,7 @@ def read_addresses(file: Path, reporter: Reporter = SILENT) -> list[Address]:
     """Read the file of `--notify`.
 
     Raises:
-        InputFileError: it is not such a file; the message says which entry is wrong, and why.
+        InputFileError: the file is not a valid list of addresses; the message names the problem.
     """
     tree = parse_yaml(read_file(file, "the addresses for notifications"), str(file))
     warn_of_ambiguities(tree.ambiguous.values(), reporter)
@@ -61,14 +61,16 @@ def read_addresses(file: Path, reporter: Reporter = SILENT) -> list[Address]:
 
 
 def expand_short_form(text: str, folder: Path = Path()) -> tuple[list[Any], list[RunbookError]]:
-    """Return the unchecked addresses that `init --notify TEXT` means, and its ambiguous YAML.
+    """Return the addresses that `init --notify TEXT` stands for, and any YAML ambiguities.
+
+    The addresses are not validated.
 
     Parameters:
         text: a reference to a chat's URL, or the path of a file of addresses.
-        folder: where a relative path starts.
+        folder: the folder against which a relative path is resolved.
 
     Raises:
-        InputError: it is neither.
+        InputError: `text` is neither such a reference nor a file with a list.
     """
     if text.startswith(("env:", "file:")):
         return [{"apprise": text}], []
@@ -84,20 +86,25 @@ def expand_short_form(text: str, folder: Path = Path()) -> tuple[list[Any], list
     return tree.value, list(tree.ambiguous.values())
 
 
-def checked_addresses(found: Any, file: Path) -> list[Address]:
-    """Return the addresses that were found in a file; raises as `read_addresses` does."""
-    if not isinstance(found, list) or not 0 < len(found) <= _MAX_ADDRESSES:
-        raise _refusal(file, f"it must be a list of 1 to {_MAX_ADDRESSES} addresses")
-    for number, address in enumerate(found, 1):
+def checked_addresses(addresses: Any, file: Path) -> list[Address]:
+    """Validate and return the addresses that were parsed from a file.
+
+    Raises:
+        InputFileError: an address is invalid or repeated, or there are none or too many.
+    """
+    if not isinstance(addresses, list) or not 0 < len(addresses) <= _MAX_ADDRESSES:
+        raise _invalid_file_error(file, f"it must be a list of 1 to {_MAX_ADDRESSES} addresses")
+    for number, address in enumerate(addresses, 1):
         if why := address_problem(address):
-            raise _refusal(file, f"address {number} {why}")
-    keys = [keys_of(address) for address in found]
-    if repeated := next((each for each in found if keys.count(keys_of(each)) > 1), None):
-        raise _refusal(file, f"{name_of(repeated)} is listed twice")
-    return found
+            raise _invalid_file_error(file, f"address {number} {why}")
+    keys = [keys_of(address) for address in addresses]
+    for address in addresses:
+        if keys.count(keys_of(address)) > 1:
+            raise _invalid_file_error(file, f"{name_of(address)} is listed twice")
+    return addresses
 
 
-def _refusal(file: Path, why: str) -> InputFileError:
+def _invalid_file_error(file: Path, why: str) -> InputFileError:
     return InputFileError(
         f"reading the addresses for notifications {file}: {why}; nothing was sent", hint=_HINT
     )
@@ -108,10 +115,10 @@ def address_problem(address: object) -> str:
     kind = next((kind for kind in _MEMBERS if isinstance(address, dict) and kind in address), "")
     if not isinstance(address, dict) or not kind:
         return f"must have one of the members {', '.join(_MEMBERS)}"
-    needed, more = _MEMBERS[kind]
-    if lacking := sorted(needed - address.keys()):
-        return f"({kind}) lacks {', '.join(lacking)}"
-    if unknown := sorted(map(str, address.keys() - needed - more - _NUMBERS.keys())):
+    required, optional = _MEMBERS[kind]
+    if missing := sorted(required - address.keys()):
+        return f"({kind}) lacks {', '.join(missing)}"
+    if unknown := sorted(map(str, address.keys() - required - optional - _NUMBERS.keys())):
         return f"({kind}) has the unknown member {unknown[0]!r}"
     return _value_problem(address, kind)
 
@@ -141,7 +148,7 @@ def _mail_problem(address: Address) -> str:
         return f"(mail) has 'from' {sender!r}, which is no mail address"
     if ("user" in address) != ("password" in address):
         return "(mail) must have both 'user' and 'password', or neither"
-    if not _SERVER.fullmatch(server) or _parts(f"//{server}") is None:
+    if not _SERVER.fullmatch(server) or _split_url(f"//{server}") is None:
         without_password = server.rpartition("@")[2]
         return f"(mail) has the 'server' {without_password!r}, which is not HOST:PORT"
     return ""
@@ -150,28 +157,30 @@ def _mail_problem(address: Address) -> str:
 def _webhook_problem(url: str) -> str:
     if is_reference(url):
         return ""
-    parts = _parts(url)
-    if parts and (
-        parts.query or parts.fragment or "@" in parts.netloc or _TOKEN.search(parts.path)
-    ):
+    parts = _split_url(url)
+    if parts and _may_hold_secret(parts):
         return "(webhook) may hold a secret in its address: keep that in env:NAME or file:PATH"
     return _url_problem(url)
 
 
+def _may_hold_secret(url: SplitResult) -> bool:
+    return bool(url.query or url.fragment or "@" in url.netloc or _TOKEN.search(url.path))
+
+
 def _url_problem(url: str) -> str:
     """Return why a webhook URL can't be used, without quoting it; empty if it can."""
-    parts = _parts(url)
+    parts = _split_url(url)
     if not re.fullmatch("[!-~]+", url):
         return "(webhook) has a blank or a sign beyond ASCII in its address"
     if parts is None or (parts.netloc and not _SERVER.fullmatch(parts.netloc)):
         return "(webhook) has no HOST or HOST:PORT in its address"
     schemes = ("https", "http") if is_loopback(parts.hostname or "") else ("https",)
-    return (
-        "" if parts.hostname and parts.scheme in schemes else "(webhook) must begin with https://"
-    )
+    if not parts.hostname or parts.scheme not in schemes:
+        return "(webhook) must begin with https://"
+    return ""
 
 
-def _parts(url: str) -> SplitResult | None:
+def _split_url(url: str) -> SplitResult | None:
     """Return the parts of an address, None if its host or port cannot be read."""
     with suppress(ValueError):
         parts = urlsplit(url)
@@ -181,8 +190,8 @@ def _parts(url: str) -> SplitResult | None:
 
 def is_reference(text: str) -> bool:
     """Return whether a text is a reference to a secret that can be read again at each resume."""
-    found = SecretRef.parse(text)
-    return found is not None and found.scheme in ("env", "file")
+    reference = SecretRef.parse(text)
+    return reference is not None and reference.scheme in ("env", "file")
 
 
 def name_of(address: Address) -> str:
@@ -202,7 +211,7 @@ def keys_of(address: Address) -> list[str]:
 
 
 def reminders_of(address: Address) -> tuple[int, int]:
-    """Return how often an unanswered call is repeated, and after how many milliseconds."""
+    """Return how often an unanswered request is repeated, and after how many milliseconds."""
     return address.get("reminders", 4), address.get("reminder_minutes", 15) * 60_000
 
 
@@ -213,44 +222,46 @@ def with_secrets(address: Address, secret: SecretResolver) -> dict[str, Any]:
         Waiting: a secret is missing.
         InputError: a secret is invalid.
     """
-    found = {
-        name: secret.whole(value).reveal()
-        if name in (*_SECRETS, "webhook") and is_reference(value)
-        else value
-        for name, value in address.items()
-    }
-    if "webhook" in found and (why := _url_problem(found["webhook"])):
-        raise InputError(f"the address in {address['webhook']} {why}", hint=_HINT)
-    if "apprise" in found and find_spec("apprise") is None:
+    resolved = {}
+    for name, setting in address.items():
+        if name in (*_SECRETS, "webhook") and is_reference(setting):
+            resolved[name] = secret.whole(setting).reveal()
+        else:
+            resolved[name] = setting
+    if "webhook" in resolved:
+        why = _url_problem(resolved["webhook"])
+        if why:
+            raise InputError(f"the address in {address['webhook']} {why}", hint=_HINT)
+    if "apprise" in resolved and find_spec("apprise") is None:
         raise InputError("apprise is not installed", hint=install_command("notify"))
     for name in ("secret", "previous_secret"):
-        if name in found and len(key_of(found[name])) < _KEY_BYTES:
+        if name in resolved and len(key_of(resolved[name])) < _KEY_BYTES:
             raise InputError(
                 f"the secret {address[name]} of a webhook must be whsec_ and the base64 of at least"
                 f" {_KEY_BYTES} bytes",
                 hint='echo "whsec_$(openssl rand -base64 32)"   # makes one for both sides',
             )
-    if not (found.get("user", "") + found.get("password", "")).isascii():
+    if not (resolved.get("user", "") + resolved.get("password", "")).isascii():
         raise InputError(
             f"the user or the password {address['password']} of a mail server has a sign beyond"
             " ASCII, which cannot be sent"
         )
-    return found
+    return resolved
 
 
 def store_addresses(store: JournalStore, run: RunId, addresses: Sequence[Address]) -> None:
     """Store the addresses with the run; later processes use the latest ones."""
     document: JsonObject = {"addresses": [*addresses]}
-    names = _names(store, run)
+    names = _document_names(store, run)
     if not names or store.get_document(run, names[-1]) != document:
         store.put_document(run, f"{_DOCUMENT_PREFIX}{len(names) + 1:03}", document)
 
 
 def stored_addresses(store: JournalStore, run: RunId) -> list[Address]:
     """Return the latest addresses that were stored with a run, if any."""
-    names = _names(store, run)
+    names = _document_names(store, run)
     return list(store.get_document(run, names[-1])["addresses"]) if names else []
 
 
-def _names(store: JournalStore, run: RunId) -> list[str]:
+def _document_names(store: JournalStore, run: RunId) -> list[str]:
     return sorted(name for name in store.documents(run) if name.startswith(_DOCUMENT_PREFIX))

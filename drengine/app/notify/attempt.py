@@ -26,7 +26,9 @@ def address_problems(
 ) -> list[str]:
     """Return a sentence for each address that this process can't use. Nothing is sent."""
     reasons = zip(addresses, send_now(addresses, None, secret, lab=False), strict=True)
-    return [f"{name_of(one)} can't be notified from here: {why}" for one, why in reasons if why]
+    return [
+        f"{name_of(address)} can't be notified from here: {why}" for address, why in reasons if why
+    ]
 
 
 def send_now(
@@ -36,16 +38,24 @@ def send_now(
     *,
     lab: bool,
 ) -> list[str]:
-    """Try each address once, without the outbox; return why each failed, or an empty text."""
+    """Try each address once, without the outbox.
+
+    Parameters:
+        message: None only checks that the addresses can be used.
+
+    Returns:
+        For each address, why it failed; an empty string if it succeeded.
+    """
 
     def send(address: Address) -> str:
         try:
-            complete = with_secrets(address, secret or SecretResolver())
+            resolved = with_secrets(address, secret or SecretResolver())
         except DrError as error:
             return f"{error.message}. To correct it: {error.hint}" if error.hint else error.message
         if message is None and "apprise" not in address:
             return ""
-        attempt = Attempt(address, complete, message, done := threading.Event(), lab=lab)
+        done = threading.Event()
+        attempt = Attempt(address, resolved, message, done, lab=lab)
         done.wait(2 * SECONDS)
         attempt.stop()
         return (attempt.result or Result("no response")).why
@@ -55,33 +65,40 @@ def send_now(
 
 
 class Attempt:
-    """The process that sends one message; `complete` is the address with its secrets."""
+    """Sends one message to one address in a child process, starting at once.
+
+    Parameters:
+        resolved: the address with its secrets.
+        done: is set when `result` is available.
+    """
 
     def __init__(
         self,
         address: Address,
-        complete: Address,
+        resolved: Address,
         message: Mapping[str, Any] | None,
         done: threading.Event,
         *,
         lab: bool,
     ) -> None:
-        self._lab, self._message = lab, message
+        self._lab = lab
+        self._message = message
         self.result: Result | None = None
         self._process: subprocess.Popen[str] | None = None
-        threading.Thread(target=self._work, args=(address, complete, done), daemon=True).start()
+        threading.Thread(target=self._work, args=(address, resolved, done), daemon=True).start()
 
     def stop(self) -> None:
         """End the process, if there is one."""
         if self._process is not None:
             self._process.kill()
 
-    def _work(self, address: Address, complete: Address, done: threading.Event) -> None:
+    def _work(self, address: Address, resolved: Address, done: threading.Event) -> None:
         try:
-            result = self._run(complete)
+            result = self._run(resolved)
             why = result.why
-            for name, value in complete.items():
-                why = why if value == address[name] else why.replace(value, "•••")
+            for name, setting in resolved.items():
+                if setting != address[name]:  # a secret, which must not appear in the reason
+                    why = why.replace(setting, "•••")
             self.result = result._replace(why=visible(shorten(without_proxy_password(why), 200)))
         except Exception as error:  # noqa: BLE001 - such as no memory for a process: it is tried again
             self.result = Result(type(error).__name__)
@@ -95,18 +112,22 @@ class Attempt:
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             text=True,
-            env=_environment(lab=self._lab),
+            env=_sender_environment(lab=self._lab),
             start_new_session=True,  # Ctrl-C is for the run
         ) as self._process:
-            given = json.dumps({"address": address, "message": self._message})
-            printed, _ = self._process.communicate(given)  # it has its own time limit
-        if printed:
-            return Result(*json.loads(printed))
-        is_late = self._process.returncode == -signal.SIGALRM
-        return Result(f"no answer in {SECONDS} s" if is_late else "the process that sends it died")
+            request = json.dumps({"address": address, "message": self._message})
+            output, _ = self._process.communicate(request)  # it has its own time limit
+        if output:
+            return Result(*json.loads(output))
+        has_timed_out = self._process.returncode == -signal.SIGALRM
+        return Result(
+            f"no answer in {SECONDS} s" if has_timed_out else "the process that sends it died"
+        )
 
 
-def _environment(*, lab: bool) -> dict[str, str]:
+def _sender_environment(*, lab: bool) -> dict[str, str]:
     """Return this process's variables, without those that redirect requests into a lab."""
-    inside = ("_PROXY", "_CA_BUNDLE", "SSL_CERT_FILE") if lab else ()
-    return {name: text for name, text in os.environ.items() if not name.upper().endswith(inside)}
+    lab_suffixes = ("_PROXY", "_CA_BUNDLE", "SSL_CERT_FILE") if lab else ()
+    return {
+        name: text for name, text in os.environ.items() if not name.upper().endswith(lab_suffixes)
+    }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from itertools import product
 from typing import Any, Final
 
 from drengine.app.notify.addresses import keys_of, name_of, reminders_of
@@ -21,43 +22,57 @@ _LATE_PAUSE_MS: Final = 300_000
 
 
 def new_entry(address: Address, message: Message, run: str, now_ms: int) -> Entry:
-    """Return a message that is due at once."""
+    """Return an outbox entry for a message and an address, which is due at once."""
     content = {**message._asdict(), "points": [*message.points], "to": name_of(address)}
     key = f"{message.event['id']}/{keys_of(address)[0]}"
     return Entry(key, run, "due", now_ms, content, {**address})
 
 
 def after_attempt(
-    entry: Entry, result: Result, now_ms: int
+    queued: Entry, result: Result, now_ms: int
 ) -> tuple[Entry | None, list[JsonObject]]:
-    """Return what remains of an entry, and the receipts for its run."""
-    if not result.why:  # an event has no receipt, so its key stays to prevent a second message
-        receipts = receipts_of(entry, "", now_ms)
-        return None if receipts else Entry(entry.key, entry.run, "sent", now_ms, {}), receipts
+    """Return an entry as it should be after an attempt, and the receipts to store with its run.
+
+    The entry is None if it should be deleted. After a transient failure, it is due again after a
+    pause that doubles with each attempt.
+    """
+    if not result.why:
+        receipts = receipts_of(queued, "", now_ms)
+        if receipts:
+            return None, receipts
+        # An event has no receipt, so its key stays in the outbox to prevent a second message.
+        return Entry(queued.key, queued.run, "sent", now_ms, {}), receipts
     receipts = []
-    if result.taken:  # these people have it, and a retry would send them another copy
-        receipts = receipts_of(replace(entry, address={"mail": result.taken}), "", now_ms)
-        refused = [one for one in entry.address["mail"] if one not in result.taken]
-        address = {**entry.address, "mail": refused}
-        entry = replace(entry, address=address, content={**entry.content, "to": name_of(address)})
-    entry = replace(entry, why=result.why, is_claimed=False, held_ms=0)
+    if result.taken:  # these recipients have the mail, and a retry would send them another copy
+        receipts = receipts_of(replace(queued, address={"mail": result.taken}), "", now_ms)
+        refused = [person for person in queued.address["mail"] if person not in result.taken]
+        address = {**queued.address, "mail": refused}
+        queued = replace(
+            queued, address=address, content={**queued.content, "to": name_of(address)}
+        )
+    queued = replace(queued, why=result.why, is_claimed=False, held_ms=0)
     if result.is_final:
-        return replace(entry, state="abandoned"), receipts + receipts_of(entry, result.why, now_ms)
-    longest = _LONGEST_PAUSE_MS if now_ms - entry.since_ms < HOUR_MS else _LATE_PAUSE_MS
-    pause = min(_FIRST_PAUSE_MS << min(entry.attempts - 1, 16), longest)
+        return replace(queued, state="abandoned"), receipts + receipts_of(
+            queued, result.why, now_ms
+        )
+    longest_pause_ms = _LONGEST_PAUSE_MS if now_ms - queued.since_ms < HOUR_MS else _LATE_PAUSE_MS
+    pause_ms = min(_FIRST_PAUSE_MS << min(queued.attempts - 1, 16), longest_pause_ms)
     held_ms = now_ms + min(result.retry_after * 1000, HOUR_MS)
-    return replace(entry, due_ms=now_ms + pause, held_ms=held_ms), receipts
+    return replace(queued, due_ms=now_ms + pause_ms, held_ms=held_ms), receipts
 
 
-def receipts_of(entry: Entry, why: str, now_ms: int) -> list[JsonObject]:
-    """Return the record that a run's message was sent, or why not; nothing for other messages."""
+def receipts_of(queued: Entry, why: str, now_ms: int) -> list[JsonObject]:
+    """Return a list with the receipt that a run's message was sent or, with `why`, was not.
+
+    The list is empty for a message without points, which doesn't come from a run's journal.
+    """
     receipt: JsonObject = {
-        "to": name_of(entry.address),
-        "keys": keys_of(entry.address),
+        "to": name_of(queued.address),
+        "keys": keys_of(queued.address),
         "at": datetime.fromtimestamp(now_ms // 1000, UTC).isoformat(),
-        "id": entry.content["event"]["id"],
-        "title": entry.content["title"],
-        "points": entry.content["points"],
+        "id": queued.content["event"]["id"],
+        "title": queued.content["title"],
+        "points": queued.content["points"],
         "sent": not why,
         "why": why,
     }
@@ -65,7 +80,7 @@ def receipts_of(entry: Entry, why: str, now_ms: int) -> list[JsonObject]:
 
 
 class Owed:
-    """What a run's addresses should be told now, given the receipts of what they were told.
+    """Works out which messages a run's addresses are due, from its news and its receipts.
 
     Attributes:
         reminders_ms: when further reminders will be due.
@@ -74,55 +89,86 @@ class Owed:
     def __init__(
         self, news: News, addresses: Sequence[Address], receipts: Sequence[Any], now_ms: int
     ) -> None:
-        self._news, self._now_ms, self._addresses = news, now_ms, addresses
+        self._news = news
+        self._now_ms = now_ms
+        self._addresses = addresses
         self.reminders_ms: list[int] = []
-        self._owed = {
-            key: dict(self._points(address, [r for r in receipts if key in r.get("keys", ())]))
-            for address in addresses
-            for key in keys_of(address)
-        }
+        self._due_by_recipient: dict[str, dict[str, int]] = {}
+        for address in addresses:
+            for key in keys_of(address):
+                own_receipts = [receipt for receipt in receipts if key in receipt.get("keys", ())]
+                self._due_by_recipient[key] = dict(self._due_points(address, own_receipts))
 
-    def _points(self, address: Address, receipts: Sequence[Any]) -> Iterator[tuple[str, int]]:
-        """Yield each point that is due for one recipient, with how often it was sent."""
-        most, pause_ms = reminders_of(address)
+    def _due_points(self, address: Address, receipts: Sequence[Any]) -> Iterator[tuple[str, int]]:
+        """Yield the id of each point that is due for one recipient, and how often it was sent.
+
+        A reminder that is not due yet is added to `reminders_ms` instead.
+        """
+        most_reminders, pause_ms = reminders_of(address)
         for point in self._news.points:
-            sent = [one["at"] for one in receipts if one["sent"] and point.id in one["points"]]
-            if not sent:
+            sent_times = [
+                receipt["at"]
+                for receipt in receipts
+                if receipt["sent"] and point.id in receipt["points"]
+            ]
+            if not sent_times:
                 yield point.id, 0
-            elif point.kind in ("needed", "failed") and len(sent) <= most:
-                if (due_ms := (instant_ms(max(sent)) or 0) + pause_ms) <= self._now_ms:
-                    yield point.id, len(sent)
+            elif point.kind in ("needed", "failed") and len(sent_times) <= most_reminders:
+                due_ms = (instant_ms(max(sent_times)) or 0) + pause_ms
+                if due_ms <= self._now_ms:
+                    yield point.id, len(sent_times)
                 else:
                     self.reminders_ms.append(due_ms)
 
     def changes(self, queued: Sequence[Entry]) -> list[Change]:
         """Return the changes that remove outdated messages and add the missing ones."""
-        kept = [one for one in queued if self._is_current(one)]
-        changes: list[Change] = [(one, None) for one in queued if one not in kept]
-        covered = {
-            (key, p) for one in kept for key in keys_of(one.address) for p in one.content["points"]
-        }
+        current = [message for message in queued if self._is_current(message)]
+        outdated = {message.key: message for message in queued if message not in current}
+        already_queued: set[tuple[str, str]] = set()
+        for message in current:
+            already_queued.update(product(keys_of(message.address), message.content["points"]))
+        changes: list[Change] = []
         for address in self._addresses:
-            groups: dict[tuple[tuple[str, int], ...], list[int]] = {}
-            for place, key in enumerate(keys_of(address)):
-                owed = tuple(one for one in self._owed[key].items() if (key, one[0]) not in covered)
-                groups.setdefault(owed, []).append(place)
-            for owed, same in groups.items():  # people who are owed the same share one mail
-                people = {"mail": [address["mail"][n] for n in same]} if "mail" in address else {}
-                to, run = {**address, **people}, self._news.view.root_run
-                for order, message in enumerate(self._news.messages(dict(owed))):
-                    changes.append((None, new_entry(to, message, run, self._now_ms + order)))
-        # A message for a corrected address replaces the old one, which has the same key.
-        removed = {old.key: old for old, _ in changes if old}
-        added = [(removed.pop(new.key, None), new) for _, new in changes if new]
-        return [*added, *((old, None) for old in removed.values())]
+            for message in self._missing_messages(address, already_queued):
+                # A message for a corrected address replaces the old one, which has the same key.
+                replaced = outdated.pop(message.key, None)
+                changes.append((replaced, message))
+        changes += [(message, None) for message in outdated.values()]
+        return changes
 
-    def _is_current(self, entry: Entry) -> bool:
-        if entry.is_claimed and entry.held_ms > self._now_ms:
+    def _missing_messages(
+        self, address: Address, already_queued: set[tuple[str, str]]
+    ) -> Iterator[Entry]:
+        """Yield the messages that an address is due; recipients of the same points share a mail.
+
+        Parameters:
+            already_queued: the pairs of a recipient's key and a point's id to leave out.
+        """
+        recipients_by_points: dict[tuple[tuple[str, int], ...], list[int]] = {}
+        for index, key in enumerate(keys_of(address)):
+            points = tuple(
+                (point_id, times_sent)
+                for point_id, times_sent in self._due_by_recipient[key].items()
+                if (key, point_id) not in already_queued
+            )
+            recipients_by_points.setdefault(points, []).append(index)
+        for points, indexes in recipients_by_points.items():
+            recipients = {**address}
+            if "mail" in address:
+                recipients["mail"] = [address["mail"][index] for index in indexes]
+            run = self._news.view.root_run
+            for order, message in enumerate(self._news.messages(dict(points))):
+                yield new_entry(recipients, message, run, self._now_ms + order)
+
+    def _is_current(self, message: Entry) -> bool:
+        """Whether a queued message is being sent, or is still due for all of its recipients."""
+        if message.is_claimed and message.held_ms > self._now_ms:
             return True
-        settings = [{**one, "mail": None} for one in self._addresses]
-        return {**entry.address, "mail": None} in settings and all(
-            point in self._owed.get(key, ())
-            for key in keys_of(entry.address)
-            for point in entry.content["points"]
+        settings = [{**address, "mail": None} for address in self._addresses]
+        if {**message.address, "mail": None} not in settings:
+            return False  # its address was changed or removed
+        return all(
+            point in self._due_by_recipient.get(key, ())
+            for key in keys_of(message.address)
+            for point in message.content["points"]
         )

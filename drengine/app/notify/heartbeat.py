@@ -42,19 +42,26 @@ def send_heartbeat(home: Home, ref: str) -> str:
         url = _read_url(ref)
     except DrError as error:
         return error.message
-    is_here = is_loopback(urlsplit(url).hostname or "")
-    if home.lab and not is_here:  # it would hide that the production job has stopped
+    is_local = is_loopback(urlsplit(url).hostname or "")
+    if home.lab and not is_local:  # it would hide that the production job has stopped
         return "a lab sends heartbeats only to localhost"
     # A thread, because a socket's timeout covers neither DNS nor a response that trickles in.
-    result: queue.SimpleQueue[str] = queue.SimpleQueue()
-    threading.Thread(target=lambda: result.put(_get(url, direct=is_here)), daemon=True).start()
+    outcome: queue.SimpleQueue[str] = queue.SimpleQueue()
+    threading.Thread(
+        target=lambda: outcome.put(_send_request(url, direct=is_local)), daemon=True
+    ).start()
     try:
-        return result.get(timeout=_SECONDS)
+        return outcome.get(timeout=_SECONDS)
     except queue.Empty:
         return f"the server didn't respond within {_SECONDS} seconds"
 
 
 def _read_url(ref: str) -> str:
+    """Return the heartbeat URL, resolving `env:NAME` or `file:PATH`.
+
+    Raises:
+        InputError: the URL is malformed, has a user name, or isn't HTTPS and not on this machine.
+    """
     ref = ref.strip()
     url = unquoted(SecretResolver().whole(ref).reveal() if is_reference(ref) else ref)
     with suppress(ValueError):
@@ -66,8 +73,9 @@ def _read_url(ref: str) -> str:
     raise InputError("the heartbeat URL must be https://HOST/PATH, without spaces or a user name")
 
 
-def _get(url: str, *, direct: bool) -> str:
+def _send_request(url: str, *, direct: bool) -> str:
     # No handler for redirects: a redirect to a sign-in page would look like success.
+    """Send the GET request. Return why it failed; empty if it was accepted."""
     opener = urllib.request.OpenerDirector()
     opener.addheaders = [("User-Agent", "drengine")]
     try:

@@ -33,23 +33,23 @@ from drengine.text import one_line, shorten
 if TYPE_CHECKING:
     from drengine.evidence.report.readiness import Todo
 
-_SHOWN: Final = 20
-_TITLE: Final = 200
-_LINE: Final = 1_000
-_SEVERAL: Final = {
+_MOST_ITEMS: Final = 20
+_TITLE_WIDTH: Final = 200
+_LINE_WIDTH: Final = 1_000
+_PLURAL_TITLES: Final = {
     "failed": "steps failed",
     "needed": "decisions or deliveries are needed",
     "call": "ceremonies will need custodians",
     "ended": "runs ended",
 }
-"""Kind of point -> what the title says of several, in the order in which they are sent."""
+"""Kind of point -> the title's words for several points of that kind, in the order of sending."""
 
 
 class Point(NamedTuple):
     """One item of a notification.
 
     Attributes:
-        id: the same for the same thing, whichever process finds it.
+        id: identifies the point, and is the same in every process.
         kind: `needed`, `failed`, `ended`, or `call` for people who will be needed soon.
         wait: what people were asked for; None for other points.
     """
@@ -67,7 +67,7 @@ class Message(NamedTuple):
     """One notification.
 
     Attributes:
-        points: the ids of the points that it reports.
+        points: the ids of the points that the notification reports.
         text: the body of a mail or chat message.
         event: the body of a webhook, a CloudEvent.
     """
@@ -92,11 +92,21 @@ class News(NamedTuple):
     ending: Ending | None = None
 
     def messages(self, owed: Mapping[str, int] | None = None) -> Iterator[Message]:
-        """Yield the messages for all points, or for those in `owed`: id -> times sent before."""
-        owed = {one.id: 0 for one in self.points} if owed is None else owed
-        for sent, kind in product(sorted({*owed.values()}), _SEVERAL):
-            if found := [p for p in self.points if p.kind == kind and owed.get(p.id) == sent]:
-                yield _message(self, kind, found, sent)
+        """Yield a message for each kind of point and each number of reminders.
+
+        Parameters:
+            owed: the points to report, as id -> times sent before; None reports all as new.
+        """
+        if owed is None:
+            owed = {point.id: 0 for point in self.points}
+        for times_sent, kind in product(sorted({*owed.values()}), _PLURAL_TITLES):
+            points = [
+                point
+                for point in self.points
+                if point.kind == kind and owed.get(point.id) == times_sent
+            ]
+            if points:
+                yield _run_message(self, kind, points, times_sent)
 
 
 def news_of(store: JournalStore, view: RunView, *, has_kit: bool = False) -> News:
@@ -104,53 +114,59 @@ def news_of(store: JournalStore, view: RunView, *, has_kit: bool = False) -> New
     if view.root.status.is_over:
         ending = ending_of(store, view)
         point = Point(f"{view.root_run}/ended", "ended", "", f"The run has ended: {ending.word}.")
-        work = open_task_lines(view)
-        heading = ["Left for people to do:"] if work else []
-        return News(view, [point], [*ending.reasons, *heading, *work], ending)
+        tasks = open_task_lines(view)
+        heading = ["Left for people to do:"] if tasks else []
+        return News(view, [point], [*ending.reasons, *heading, *tasks], ending)
     if view.root.is_left:  # a fleet's run counts as driven between two turns of its workers
         view = replace(view, owner="a worker")
-    asked = [_request_point(wait, has_kit=has_kit) for wait in waits_of(view) if wait.is_request]
-    points = [*_failed_steps(view), *asked] or [*_other_stop(view)]
+    requests = [_request_point(wait, has_kit=has_kit) for wait in waits_of(view) if wait.is_request]
+    points = [*_failed_step_points(view), *requests] or [*_other_stop_points(view)]
     with suppress(*UNREADABLE):  # the other points are sent even without a plan
-        points += _calls(view, has_kit=has_kit)
+        points += _ceremony_call_points(view, has_kit=has_kit)
     details = [*lost_listener_lines(view), *deadline_lines(store, view)]
-    details += page_lines(store, view) if asked else ()
+    if requests:
+        details += page_lines(store, view)
     return News(view, points, details)
 
 
-def _calls(view: RunView, *, has_kit: bool) -> Iterator[Point]:
-    """Yield a call for each ceremony whose step has not begun."""
-    for one in ceremonies_of(view.plan, view) if view.plan else ():
-        state = view.states.get(one.run)
-        if state is None or state.steps[one.step].status is StepStatus.PENDING:
+def _ceremony_call_points(view: RunView, *, has_kit: bool) -> Iterator[Point]:
+    """Yield a point that calls the custodians for each ceremony whose step has not begun."""
+    if view.plan is None:
+        return
+    for ceremony in ceremonies_of(view.plan, view):
+        state = view.states.get(ceremony.run)
+        if state is None or state.steps[ceremony.step].status is StepStatus.PENDING:
             yield Point(
-                f"{one.run}/{one.step}/call",
+                f"{ceremony.run}/{ceremony.step}/call",
                 "call",
-                step_name(one.run, one.step),
+                step_name(ceremony.run, ceremony.step),
                 "Custodians: gather now with your keys. A second message starts the ceremony.",
                 "custodians",
                 command=CEREMONY if has_kit else None,
             )
 
 
-def _other_stop(view: RunView) -> Iterator[Point]:
+def _other_stop_points(view: RunView) -> Iterator[Point]:
     """Yield a point if the run stopped for another reason, such as a missing secret."""
     root = view.root
     has_stopped = root.status is RunStatus.WAITING or (
         root.status is RunStatus.STOPPED and view.stopped_why != StopReason.INTERRUPTED
     )
-    if has_stopped and not root.is_left and not any(each.kind in ANSWERS for each in view.inbox):
-        why = "; ".join(root.waiting_for) or "The run stopped."
-        yield Point(f"{root.run}/rests/{root.openings}", "needed", "", why, "operator")
+    if not has_stopped or root.is_left:
+        return
+    if any(signal.kind in ANSWERS for signal in view.inbox):
+        return
+    why = "; ".join(root.waiting_for) or "The run stopped."
+    yield Point(f"{root.run}/rests/{root.openings}", "needed", "", why, "operator")
 
 
-def _failed_steps(view: RunView) -> Iterator[Point]:
+def _failed_step_points(view: RunView) -> Iterator[Point]:
     for state, step, error in stuck(view):
         command = next(answering(view, state.run, step), None)
         text = f"Failed: {view.title(state, step.id)}: {error.get('message', step.status)}"
         name = step_name(state.run, step.id)
-        number = f"{state.run}/{step.id}/{step.entered_ms}"
-        yield Point(number, "failed", name, text, "operator", command)
+        point_id = f"{state.run}/{step.id}/{step.entered_ms}"
+        yield Point(point_id, "failed", name, text, "operator", command)
 
 
 def _request_point(wait: Wait, *, has_kit: bool) -> Point:
@@ -165,80 +181,116 @@ def _request_point(wait: Wait, *, has_kit: bool) -> Point:
     )
 
 
-def _message(news: News, kind: str, points: Sequence[Point], reminder: int) -> Message:
-    view, root, ending = news.view, news.view.root, news.ending
+def _run_message(news: News, kind: str, points: Sequence[Point], reminder: int) -> Message:
+    """Return the message for a run's points of one kind.
+
+    Parameters:
+        reminder: how often the points were sent before.
+    """
+    view = news.view
+    root = view.root
     hsm = hsm_names(root.first_record["inputs"])
-    first = f"LAB-{root.run_class}" if view.lab else str(root.run_class)
-    what = points[0].text if len(points) == 1 else f"{len(points)} {_SEVERAL[kind]}"
-    what = f"Reminder {reminder}: {what}" if reminder else what
-    title = _plain(f"{first.upper()} {root.run}{f' ({hsm})' if hsm else ''}: {what}", _TITLE)
-    shown = points[:_SHOWN]
-    lines = [title, _plain(str(root.first_record["title"])), "", *_lines(shown)]
-    if len(points) > _SHOWN:
-        lines.append(f"… and {len(points) - _SHOWN} more")
-    details = [_plain(each) for each in news.details[:_SHOWN]]
-    if len(news.details) > _SHOWN:
-        details.append(f"… and {len(news.details) - _SHOWN} more")
-    lines += ["", *details] if details else []
-    commands = [point.command for point in points if point.command and point.command.typed_by]
-    where = "your own machine"
-    if len(commands) < len(points):
-        commands, where = [] if kind == "call" else next_commands(view), "the machine of the run"
-    follow = [_plain(_command_line(command)) for command in dict.fromkeys(commands)][:_SHOWN]
-    lines += ["", f"Next, on {where}:", *(f"  {each}" for each in follow)] if follow else []
+    title = _run_title(view, hsm, kind, points, reminder)
+    shown = points[:_MOST_ITEMS]
+    details = [_sanitize(line) for line in news.details[:_MOST_ITEMS]]
+    if len(news.details) > _MOST_ITEMS:
+        details.append(f"… and {len(news.details) - _MOST_ITEMS} more")
+    commands, machine = _commands_and_machine(view, kind, points)
+    command_lines = [_sanitize(_command_line(command)) for command in dict.fromkeys(commands)][
+        :_MOST_ITEMS
+    ]
+
+    lines = [title, _sanitize(str(root.first_record["title"])), "", *_point_lines(shown)]
+    if len(points) > _MOST_ITEMS:
+        lines.append(f"… and {len(points) - _MOST_ITEMS} more")
+    if details:
+        lines += ["", *details]
+    if command_lines:
+        lines += ["", f"Next, on {machine}:", *(f"  {line}" for line in command_lines)]
     if APPROVE in commands:
         lines.append("If that command is still open from an earlier request, answer there.")
+
     topic = "needed" if kind == "call" else kind  # receivers of deliveries get the call too
     ids = tuple(point.id for point in points)
     # A reminder needs its own id, because receivers ignore an id that they already have.
     identity = "\n".join((*ids, str(reminder)) if reminder else ids)
-    event = {
-        **_event(sha256_hex(identity.encode())[:32], f"run.{topic}", root.run),
-        "data": {
-            "title": title,
-            "class": str(root.run_class),
-            "lab": view.lab,
-            "hsm": hsm,
-            "status": str(root.status),
-            "verdict": ending.word if ending else None,
-            "ok": ending.is_good if ending else None,
-            "points": [_json(point) for point in shown],
-            "more": len(points) - len(shown),
-            "details": details,
-            "next": follow,
-            "reminder": reminder,
-        },
+    event = _cloud_event(sha256_hex(identity.encode())[:32], f"run.{topic}", root.run)
+    points_json = [_point_json(point) for point in shown]
+    data = {
+        "title": title,
+        "class": str(root.run_class),
+        "lab": view.lab,
+        "hsm": hsm,
+        "status": str(root.status),
+        "verdict": news.ending.word if news.ending else None,
+        "ok": news.ending.is_good if news.ending else None,
+        "points": points_json,
+        "more": len(points) - len(shown),
+        "details": details,
+        "next": command_lines,
+        "reminder": reminder,
     }
-    return Message(ids, title, "\n".join(lines) + "\n", event)
+    return Message(ids, title, "\n".join(lines) + "\n", {**event, "data": data})
+
+
+def _run_title(view: RunView, hsm: str, kind: str, points: Sequence[Point], reminder: int) -> str:
+    root = view.root
+    run_class = f"LAB-{root.run_class}" if view.lab else str(root.run_class)
+    hsm_suffix = f" ({hsm})" if hsm else ""
+    subject = points[0].text if len(points) == 1 else f"{len(points)} {_PLURAL_TITLES[kind]}"
+    if reminder:
+        subject = f"Reminder {reminder}: {subject}"
+    return _sanitize(f"{run_class.upper()} {root.run}{hsm_suffix}: {subject}", _TITLE_WIDTH)
+
+
+def _commands_and_machine(
+    view: RunView, kind: str, points: Sequence[Point]
+) -> tuple[list[NextCommand], str]:
+    """Return the commands that a message suggests, and on which machine to run them."""
+    own_commands = [point.command for point in points if point.command and point.command.typed_by]
+    if len(own_commands) == len(points):
+        return own_commands, "your own machine"
+    commands = [] if kind == "call" else next_commands(view)
+    return commands, "the machine of the run"
 
 
 def job_message(hsm: str, headline: str, todo: Sequence[Todo], *, lab: bool) -> Message:
     """Return the message about a scheduled job's findings; without any, a test message."""
-    title = _plain(
-        f"{'LAB-' if lab else ''}{'CHECK' if todo else 'TEST'} ({hsm}): {headline}", _TITLE
-    )
+    lab_prefix = "LAB-" if lab else ""
+    label = "CHECK" if todo else "TEST"
+    title = _sanitize(f"{lab_prefix}{label} ({hsm}): {headline}", _TITLE_WIDTH)
     shown = [
-        {"rule": one.rule, "text": _plain(one.message), "advice": _plain(one.advice)}
-        for one in todo[:_SHOWN]
+        {
+            "rule": finding.rule,
+            "text": _sanitize(finding.message),
+            "advice": _sanitize(finding.advice),
+        }
+        for finding in todo[:_MOST_ITEMS]
     ]
-    lines = [title, "", *(f"- {one['text']}\n  {one['advice']}" for one in shown)]
+    lines = [title, "", *(f"- {finding['text']}\n  {finding['advice']}" for finding in shown)]
     if more := len(todo) - len(shown):
         lines.append(f"… and {more} more")
     data = {"title": title, "lab": lab, "hsm": hsm, "ok": not todo, "findings": shown, "more": more}
-    event = _event(uuid4().hex, "check.findings" if todo else "check.test", hsm)
+    event = _cloud_event(uuid4().hex, "check.findings" if todo else "check.test", hsm)
     return Message((), title, "\n".join(lines) + "\n", {**event, "data": data})
 
 
 def event_message(kind: str, key: str, title: str, lines: Sequence[str], about: str) -> Message:
-    """Return the message about a failure that is in no journal; its id follows from the key."""
-    kind, title = kind.removeprefix("drengine."), _plain(title, _TITLE)
-    details = [prefixed(_plain(line)) for line in lines]
-    event = _event(sha256_hex(f"{kind} {key}".encode())[:32], kind, about or kind.partition(".")[0])
+    """Return the message about a failure that is in no journal.
+
+    The message's id is derived from `kind` and `key`, so the same failure has the same id.
+    """
+    kind = kind.removeprefix("drengine.")
+    title = _sanitize(title, _TITLE_WIDTH)
+    details = [prefixed(_sanitize(line)) for line in lines]
+    event = _cloud_event(
+        sha256_hex(f"{kind} {key}".encode())[:32], kind, about or kind.partition(".")[0]
+    )
     data = {"title": title, "ok": False, "details": details}
     return Message((), title, "\n".join([title, "", *details, ""]), {**event, "data": data})
 
 
-def _event(event_id: str, kind: str, subject: str) -> dict[str, str]:
+def _cloud_event(event_id: str, kind: str, subject: str) -> dict[str, str]:
     return {
         "specversion": "1.0",
         "id": event_id,
@@ -250,27 +302,27 @@ def _event(event_id: str, kind: str, subject: str) -> dict[str, str]:
     }
 
 
-def _lines(points: Sequence[Point]) -> Iterator[str]:
+def _point_lines(points: Sequence[Point]) -> Iterator[str]:
     for point in points:
-        yield _plain(f"- {point.step}: {point.text}" if point.step else point.text)
+        yield _sanitize(f"- {point.step}: {point.text}" if point.step else point.text)
         if point.who and point.kind == "needed":
-            yield _plain(f"  Who: {point.wait.who_with_names if point.wait else point.who}")
+            yield _sanitize(f"  Who: {point.wait.who_with_names if point.wait else point.who}")
 
 
 def _command_line(command: NextCommand) -> str:
     return as_typed(command) if command.typed_by else prefixed(str(command))
 
 
-def _json(point: Point) -> dict[str, Any]:
+def _point_json(point: Point) -> dict[str, Any]:
     return {
         "step": point.step,
-        "text": _plain(point.text),
+        "text": _sanitize(point.text),
         "who": point.who,
         "people": list(point.wait.people) if point.wait else [],
         "command": _command_line(point.command) if point.command else "",
     }
 
 
-def _plain(text: str, width: int = _LINE) -> str:
+def _sanitize(text: str, width: int = _LINE_WIDTH) -> str:
     """Return untrusted text as one line without control characters."""
     return shorten(visible(one_line(text)), width)

@@ -61,11 +61,11 @@ def notifying(
         yield None
         return
 
-    def prepare(own: JournalStore) -> None:
+    def prepare(own_store: JournalStore) -> None:
         if addresses:
-            watch(own, run, has_kit=has_kit)
+            watch(own_store, run, has_kit=has_kit)
         if not home.worker:
-            make_due(own, run)
+            make_due(own_store, run)
 
     for problem in address_problems(addresses, secret):
         reporter.notice(f"⚠ {problem}")
@@ -90,7 +90,7 @@ def notify_of_end(
 def sending(
     home: Home, reporter: Reporter, own: Sequence[Address] = (), *, ends_soon: bool = False
 ) -> Iterator[None]:
-    """Send the due messages of a home while the block runs, and when it ends."""
+    """Send the due messages of a state directory while the block runs, and when it ends."""
     notifier = Notifier(home.open, Sender(home, reporter, own=own), reporter)
     try:
         yield
@@ -101,10 +101,10 @@ def sending(
 class Notifier:
     """Runs a sender in a thread, until it is closed.
 
-    It has its own connections, because an error closes a connection permanently.
+    The notifier opens its own connections, because an error closes a connection permanently.
 
     Parameters:
-        prepare: is called at once, before the run's next record, and later again if it fails.
+        prepare: called at once, before the run's next record, and again later if it fails.
     """
 
     def __init__(
@@ -114,12 +114,16 @@ class Notifier:
         reporter: Reporter,
         prepare: Callable[[JournalStore], None] | None = None,
     ) -> None:
-        self._open_store, self._sender, self._warn = open_store, sender, reporter.notice
-        self._prepare, self._changed = prepare, sender.changed
-        self._ends_at, self._grace = math.inf, 0.0
+        self._open_store = open_store
+        self._sender = sender
+        self._warn = reporter.notice
+        self._prepare = prepare
+        self._changed = sender.changed
+        self._ends_at = math.inf
+        self._grace_seconds = 0.0
         self.after_delivery: list[Callable[[RunId], None]] = []
-        with suppress(DrError), self._store():
-            pass
+        with suppress(DrError), self._prepared_store():
+            pass  # opening the store calls `prepare`
         # A daemon: a store that never answers cannot keep the process alive.
         self._thread = threading.Thread(target=self._work, name="notifications", daemon=True)
         self._thread.start()
@@ -138,15 +142,15 @@ class Notifier:
             soon: whether the process was asked to end: if so, wait only briefly.
         """
         seconds = _SOON_SECONDS if soon else _CLOSE_SECONDS
-        self._grace = 0.0 if soon else ATTEMPT_SECONDS
+        self._grace_seconds = 0.0 if soon else ATTEMPT_SECONDS
         self._ends_at = time.monotonic() + seconds
         self._changed.set()
-        self._thread.join(seconds + self._grace + _RECORDING_SECONDS)
+        self._thread.join(seconds + self._grace_seconds + _RECORDING_SECONDS)
         if self._thread.is_alive():
             self._warn("⚠ Not everyone may be notified: the journal could not be read in time")
 
     @contextmanager
-    def _store(self) -> Iterator[JournalStore]:
+    def _prepared_store(self) -> Iterator[JournalStore]:
         with self._open_store() as store:
             if self._prepare:
                 self._prepare(store)
@@ -155,27 +159,31 @@ class Notifier:
 
     def _work(self) -> None:
         # Wait first: until the run is opened, its journal still shows the previous stop.
-        pause: float | None = math.inf if self._sender.run else 0.0
+        pause_seconds: float | None = math.inf if self._sender.run else 0.0
         has_failed = False
-        while pause is not None:
-            self._changed.wait(None if pause == math.inf else pause)
+        while pause_seconds is not None:
+            self._changed.wait(None if pause_seconds == math.inf else pause_seconds)
             if self._ends_at == math.inf:
                 time.sleep(_BATCH_SECONDS)
             self._changed.clear()
             ends_at = self._ends_at
             try:
-                with self._store() as store:
-                    pause, has_failed = self._advance(store, ends_at), False
+                with self._prepared_store() as store:
+                    pause_seconds = self._advance(store, ends_at)
+                    has_failed = False
             except Exception as error:  # noqa: BLE001 - whatever fails here, the recovery continues
-                pause = None if has_failed and ends_at < math.inf else _REOPEN_SECONDS
+                pause_seconds = None if has_failed and ends_at < math.inf else _REOPEN_SECONDS
                 if not has_failed:
                     self._warn(f"⚠ Notifications: {type(error).__name__} {error}")
                 has_failed = True
                 if self._prepare and self._try_directly():
-                    pause = None if ends_at < math.inf else _DIRECT_SECONDS
+                    pause_seconds = None if ends_at < math.inf else _DIRECT_SECONDS
 
     def _try_directly(self) -> bool:
-        """Send without the outbox, which an upgraded database lacks until its owner connects."""
+        """Send without the outbox, and return whether that was possible.
+
+        An upgraded database has no outbox until its owner connects.
+        """
         with suppress(DrError), self._open_store() as store:
             if store.exists(RunId(self._sender.run)):
                 self._sender.send_directly(store)
@@ -183,23 +191,32 @@ class Notifier:
         return False
 
     def _advance(self, store: JournalStore, ends_at: float) -> float | None:
-        """Send what is due; return how long to pause, or None at the end."""
-        sender, before = self._sender, self._sender.delivered
-        pause = sender.advance(store, may_start=time.monotonic() < ends_at)
-        for call in self.after_delivery if sender.delivered > before else ():
-            call(RunId(sender.run))
+        """Send the due messages; return the seconds to pause, or None when the thread should end.
+
+        Parameters:
+            ends_at: the monotonic time at which to stop; infinite until the notifier is closed.
+        """
+        sender = self._sender
+        delivered_before = sender.delivered
+        pause_seconds = sender.advance(store, may_start=time.monotonic() < ends_at)
+        if sender.delivered > delivered_before:
+            for callback in self.after_delivery:
+                callback(RunId(sender.run))
         if ends_at == math.inf:
-            return min(pause, _POLL_SECONDS)
+            return min(pause_seconds, _POLL_SECONDS)
         sender.only_own = True
-        left = ends_at - time.monotonic()
-        if pause < left:
-            return pause
-        if any(entry.run == sender.run for entry, _ in sender.attempts.values()):
-            left += self._grace  # a slow receiver would otherwise get the message twice
-        if sender.attempts and left > 0:
-            return left
+        seconds_left = ends_at - time.monotonic()
+        if pause_seconds < seconds_left:
+            return pause_seconds
+        if any(message.run == sender.run for message, _ in sender.attempts.values()):
+            seconds_left += (
+                self._grace_seconds
+            )  # a slow receiver would otherwise get the message twice
+        if sender.attempts and seconds_left > 0:
+            return seconds_left
         sender.stop(store)
-        unsent = [one for one in unreached(store, sender.run, with_new=True) if one.due_ms]
+        undelivered = unreached(store, sender.run, with_new=True)
+        unsent = [notification for notification in undelivered if notification.due_ms]
         for line in unreached_lines(unsent):
             self._warn(line)
         return None

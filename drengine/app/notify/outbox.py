@@ -35,8 +35,8 @@ __all__ = ["Unreached", "address_problems", "queue_event", "send_due", "unreache
 
 ATTEMPT_SECONDS: Final = SECONDS + 5.0
 _LEASE_MS: Final = 45_000
-_DUE_MS: Final = 2 * DAY_MS
-_LISTED_MS: Final = 7 * DAY_MS
+_GIVE_UP_AFTER_MS: Final = 2 * DAY_MS
+_KEEP_ABANDONED_MS: Final = 7 * DAY_MS
 _START_SECONDS: Final = 10.0
 _MOST_AT_ONCE: Final = 20
 
@@ -66,40 +66,41 @@ def queue_event(
 def queue(
     store: JournalStore, addresses: Sequence[Address], message: Message, run: str = ""
 ) -> bool:
-    """Queue a message for each address that doesn't have it; return whether there was one."""
+    """Queue a message for each address that doesn't have it; return whether any was queued."""
     entries = [new_entry(address, message, run, _now_ms()) for address in addresses]
-    return sum(store.outbox.change(run, (None, entry)) for entry in entries) > 0
+    return sum(store.outbox.change(run, (None, queued)) for queued in entries) > 0
 
 
 def drop_events(
     store: JournalStore, kinds: Collection[str], kept: Collection[tuple[str, str]]
 ) -> None:
     """Remove failed events of some kinds, except those whose kind and subject are in `kept`."""
-    for one in store.outbox.entries():
-        event = one.content.get("event", {})
+    for queued in store.outbox.entries():
+        event = queued.content.get("event", {})
         kind = event.get("type", "").removeprefix("drengine.")
-        if (
-            kind in kinds
-            and (kind, event["subject"]) not in kept
-            and one.why
-            and not one.is_claimed
-        ):
-            store.outbox.change(one.run, (one, None))
+        if kind not in kinds or (kind, event["subject"]) in kept:
+            continue
+        if queued.why and not queued.is_claimed:
+            store.outbox.change(queued.run, (queued, None))
 
 
 def watch(store: JournalStore, run: RunId, *, has_kit: bool) -> None:
-    """Let any process queue the messages of a run, until the run has ended."""
-    old = next((one for one in store.outbox.entries(run) if one.state == "watched"), None)
-    store.outbox.change(run, (old, Entry(run, run, "watched", _now_ms(), {"has_kit": has_kit})))
+    """Mark a run as watched, so that any process can queue its messages until it has ended."""
+    old_mark = next(
+        (queued for queued in store.outbox.entries(run) if queued.state == "watched"), None
+    )
+    store.outbox.change(
+        run, (old_mark, Entry(run, run, "watched", _now_ms(), {"has_kit": has_kit}))
+    )
 
 
 def make_due(store: JournalStore, run: str = "") -> None:
-    """End the backoff of all messages, or of a run's, including its abandoned ones."""
-    for one in store.outbox.entries(run):
-        if one.state == "due" and not one.is_claimed:
-            store.outbox.change(one.run, (one, replace(one, due_ms=0)))
-        elif one.state == "abandoned" and run:
-            store.outbox.change(run, (one, replace(one, state="due", since_ms=_now_ms())))
+    """End the backoff of all messages, or of one run's. A run's abandoned messages are retried."""
+    for queued in store.outbox.entries(run):
+        if queued.state == "due" and not queued.is_claimed:
+            store.outbox.change(queued.run, (queued, replace(queued, due_ms=0)))
+        elif queued.state == "abandoned" and run:
+            store.outbox.change(run, (queued, replace(queued, state="due", since_ms=_now_ms())))
 
 
 def send_due(
@@ -112,7 +113,8 @@ def send_due(
     """
     if home.worker:  # people's database roles may lack the permission
         store.outbox.prepare()
-    sender, ends_at = Sender(home, reporter, own=own), time.monotonic() + _START_SECONDS
+    sender = Sender(home, reporter, own=own)
+    ends_at = time.monotonic() + _START_SECONDS
     sender.advance(store)
     while sender.attempts and sender.changed.wait(ends_at + ATTEMPT_SECONDS - time.monotonic()):
         sender.changed.clear()
@@ -121,16 +123,19 @@ def send_due(
     return sender.delivered
 
 
-def _receipts(store: JournalStore, run: RunId) -> list[JsonObject]:
-    return [store.get_document(run, n) for n in store.documents(run) if n.startswith(RECEIPTS)]
+def _read_receipts(store: JournalStore, run: RunId) -> list[JsonObject]:
+    return [
+        store.get_document(run, name) for name in store.documents(run) if name.startswith(RECEIPTS)
+    ]
 
 
 class Sender:
     """Sends the due messages of a store, one at a time to each address.
 
     Parameters:
-        own: the addresses that the caller knows. An address says which secrets are read, and other
-            people write to a shared database. So there, a person's command sends only to these.
+        own: the addresses that the caller knows. With a shared database, a person's command sends
+            only to these: other people can write addresses there, and an address decides which
+            secrets are read.
 
     Attributes:
         run: the run that this process drives, if any.
@@ -147,7 +152,10 @@ class Sender:
         own: Sequence[Address] | None = (),
     ) -> None:
         self._own = own if home.database and not home.worker else None
-        self._home, self._reporter, self.run, self._secret = home, reporter, run, secret
+        self._home = home
+        self._reporter = reporter
+        self.run = run
+        self._secret = secret
         self._follower: Follower | None = None
         self._endings: dict[str, News] = {}
         self.only_own = bool(run and home.worker)
@@ -156,101 +164,134 @@ class Sender:
         self.delivered = 0
 
     def advance(self, store: JournalStore, *, may_start: bool = True) -> float:
-        """Record results and start what is due; return the seconds until its own next retry."""
-        for key, (entry, attempt) in [*self.attempts.items()]:
+        """Record the results of finished attempts, and start sending the messages that are due.
+
+        Returns:
+            The seconds until the next retry for this process's own run; infinity if there is none.
+        """
+        for key, (message, attempt) in [*self.attempts.items()]:
             if attempt.result is not None:
-                self._record(store, entry, attempt.result)
+                self._record(store, message, attempt.result)
                 del self.attempts[key]
-        scope, pause = self.run if self.only_own else "", math.inf
-        entries, now_ms = store.outbox.entries(scope), _now_ms()
-        watched = [one for one in entries if one.state == "watched"]
-        ready = {
-            one.run
-            for one in entries
-            if one.state == "due" and max(one.due_ms, one.held_ms) <= now_ms
+        scope = self.run if self.only_own else ""
+        entries = store.outbox.entries(scope)
+        now_ms = _now_ms()
+        watch_marks = [mark for mark in entries if mark.state == "watched"]
+        runs_with_due_messages = {
+            message.run
+            for message in entries
+            if message.state == "due" and max(message.due_ms, message.held_ms) <= now_ms
         }
-        unchecked = {one.run for one in watched if not self._check(store, one, ready)}
-        for one in store.outbox.entries(scope):
-            may_be_outdated = one.content.get("points") and one.run in unchecked
-            wait_ms = max(one.due_ms, one.held_ms) - now_ms
-            if one.state == "abandoned" and now_ms - one.since_ms > _LISTED_MS:
-                if all(one.run != each.run for each in watched):
-                    store.outbox.change(one.run, (one, replace(one, state="sent", content={})))
-            elif one.state == "due" and wait_ms > 0:
-                if one.run == self.run and not one.is_claimed:
-                    pause = min(pause, wait_ms / 1000)
-            elif one.state == "due" and may_start and not may_be_outdated:
-                self._start(store, one)
-        return min(pause, 1.0) if self.run in unchecked and store.exists(RunId(self.run)) else pause
+        unchecked_runs = set()
+        for mark in watch_marks:
+            if not self._sync_with_journal(store, mark, runs_with_due_messages):
+                unchecked_runs.add(mark.run)
+
+        pause_seconds = math.inf
+        for message in store.outbox.entries(scope):
+            may_be_outdated = message.content.get("points") and message.run in unchecked_runs
+            wait_ms = max(message.due_ms, message.held_ms) - now_ms
+            if message.state == "abandoned" and now_ms - message.since_ms > _KEEP_ABANDONED_MS:
+                if all(message.run != mark.run for mark in watch_marks):
+                    unlisted = replace(message, state="sent", content={})
+                    store.outbox.change(message.run, (message, unlisted))
+            elif message.state == "due" and wait_ms > 0:
+                if message.run == self.run and not message.is_claimed:
+                    pause_seconds = min(pause_seconds, wait_ms / 1000)
+            elif message.state == "due" and may_start and not may_be_outdated:
+                self._start(store, message)
+        if self.run in unchecked_runs and store.exists(RunId(self.run)):
+            return min(pause_seconds, 1.0)
+        return pause_seconds
 
     def send_directly(self, store: JournalStore) -> None:
-        """Try its own run's messages once, for a database role that can't create the outbox."""
-        run, is_lab = RunId(self.run), self._home.lab is not None
+        """Try the own run's messages once, for a database role that can't create the outbox."""
+        run = RunId(self.run)
+        is_lab = self._home.lab is not None
         news = self._news(store, run, has_kit=False)
-        owed = Owed(news, stored_addresses(store, run), _receipts(store, run), _now_ms())
-        for entry in (new for _, new in owed.changes([]) if new):
-            (why,) = send_now([entry.address], entry.content, self._secret, lab=is_lab)
+        owed = Owed(news, stored_addresses(store, run), _read_receipts(store, run), _now_ms())
+        for _, message in owed.changes([]):
+            if message is None:
+                continue
+            (why,) = send_now([message.address], message.content, self._secret, lab=is_lab)
             if why:
-                self._reporter.notice(f"⚠ Not notified: {entry.content['to']}: {why}")
-            for receipt in () if why else receipts_of(entry, "", _now_ms()):
+                self._reporter.notice(f"⚠ Not notified: {message.content['to']}: {why}")
+                continue
+            for receipt in receipts_of(message, "", _now_ms()):
                 store.put_document(run, receipt_name(store.documents(run), receipt), receipt)
 
     def stop(self, store: JournalStore) -> None:
         """End the open attempts, and leave their messages to other processes."""
         while self.attempts:
-            _, (entry, attempt) = self.attempts.popitem()
+            _, (message, attempt) = self.attempts.popitem()
             result = attempt.result or Result("no answer before the command ended")
             attempt.stop()
-            self._record(store, entry, result)
+            self._record(store, message, result)
 
-    def _check(self, store: JournalStore, watched: Entry, ready: set[str]) -> bool:
-        """Update a run's messages if needed; return whether they now match its journal."""
-        run = RunId(watched.run)
-        if not (records := sum(row.head.seq + 1 for row in store.runs(run))):
-            if _now_ms() - watched.since_ms > _DUE_MS:  # the run was never created
-                store.outbox.change(run, (watched, None))
+    def _sync_with_journal(
+        self, store: JournalStore, mark: Entry, runs_with_due_messages: set[str]
+    ) -> bool:
+        """Update a watched run's messages if needed; return whether they now match its journal."""
+        run = RunId(mark.run)
+        record_count = sum(row.head.seq + 1 for row in store.runs(run))
+        if not record_count:
+            if _now_ms() - mark.since_ms > _GIVE_UP_AFTER_MS:  # the run was never created
+                store.outbox.change(run, (mark, None))
             return False
-        is_stale = records != watched.content.get("records") or 0 < watched.due_ms <= _now_ms()
-        if not (run == self.run or run in ready or (is_stale and not store.living_owner(run))):
-            return False
+        is_stale = record_count != mark.content.get("records") or 0 < mark.due_ms <= _now_ms()
+        if run != self.run and run not in runs_with_due_messages:
+            # Another run's messages are updated only if they are stale and no process drives it.
+            is_neglected = is_stale and not store.living_owner(run)
+            if not is_neglected:
+                return False
         try:
-            return self._update(store, watched, records)
+            return self._update(store, mark, record_count)
         except StoreFailed:
             raise
         except DrError as error:  # one damaged journal must not silence the other runs
             self._reporter.notice(f"⚠ Notifications: {error.message}")
             return False
 
-    def _update(self, store: JournalStore, watched: Entry, records: int) -> bool:
-        run, now_ms = RunId(watched.run), _now_ms()
+    def _update(self, store: JournalStore, mark: Entry, record_count: int) -> bool:
+        """Queue a run's missing messages, remove its outdated ones, and update its watch mark.
+
+        Returns:
+            False, with nothing changed, if another process has changed the run's entries first.
+        """
+        run = RunId(mark.run)
+        now_ms = _now_ms()
         # In this order, a message that is delivered meanwhile is in at least one of the lists.
-        queued = [one for one in store.outbox.entries(run) if one.content.get("points")]
-        receipts = _receipts(store, run)
-        news = self._news(store, run, has_kit=watched.content["has_kit"])
+        queued = [message for message in store.outbox.entries(run) if message.content.get("points")]
+        receipts = _read_receipts(store, run)
+        news = self._news(store, run, has_kit=mark.content["has_kit"])
         owed = Owed(news, stored_addresses(store, run), receipts, now_ms)
         changes = owed.changes(queued)
-        is_open = bool(changes) or any(one.state == "due" for one in queued)
-        content = {**watched.content, "records": records}
+        is_open = bool(changes) or any(message.state == "due" for message in queued)
+        content = {**mark.content, "records": record_count}
         if changes:  # of two processes that queue at once, only one succeeds
             content["change"] = uuid4().hex
         # The time of a reminder is known only after the delivery, so check again until then.
         due_ms = 1 if is_open else min(owed.reminders_ms, default=0)
-        after = replace(watched, content=content, due_ms=due_ms)
-        changes.append((watched, None if news.ending and not is_open else after))
-        dropped = [
-            old for old, new in changes if old and not new and old.state == "due" and old.why
-        ]
-        unsent = [each for one in dropped for each in receipts_of(one, one.why, now_ms)]
-        return changes == [(watched, watched)] or store.outbox.change(
-            run, *changes, receipts=unsent
-        )
+        if news.ending and not is_open:
+            changes.append((mark, None))  # the run is over and nothing is due: stop watching it
+        else:
+            changes.append((mark, replace(mark, content=content, due_ms=due_ms)))
+        if changes == [(mark, mark)]:
+            return True
+        # A message that has failed and is now removed leaves a receipt with the reason.
+        failure_receipts = []
+        for old, new in changes:
+            if old and not new and old.state == "due" and old.why:
+                failure_receipts += receipts_of(old, old.why, now_ms)
+        return store.outbox.change(run, *changes, receipts=failure_receipts)
 
     def _news(self, store: JournalStore, run: RunId, *, has_kit: bool) -> News:
-        if run in self._endings:  # a verdict is slow and final
+        if run in self._endings:  # a verdict is slow to compute, and final
             return self._endings[run]
         follower = Follower(store, run)
         if run == self.run:
-            follower = self._follower = self._follower or follower
+            follower = self._follower or follower
+            self._follower = follower
             follower.store = store
         follower.advance()
         if follower.view.is_taken_over or follower.view.root.handed_to:
@@ -261,38 +302,43 @@ class Sender:
     def _may_use(self, address: Address) -> bool:
         # A retry of a mail has only some of its recipients.
         return self._own is None or any(
-            {**one, "mail": ()} == {**address, "mail": ()} for one in self._own
+            {**own, "mail": ()} == {**address, "mail": ()} for own in self._own
         )
 
-    def _start(self, store: JournalStore, entry: Entry) -> None:
-        key, now_ms = keys_of(entry.address)[0], _now_ms()
-        if now_ms - entry.since_ms > _DUE_MS:
-            self._record(store, entry, Result(entry.why or "no process sent it", is_final=True))
+    def _start(self, store: JournalStore, message: Entry) -> None:
+        """Claim a due message and start an attempt, or abandon the message if it is too old.
+
+        The message stays due if its address is busy or not allowed, or if a secret is missing.
+        """
+        key = keys_of(message.address)[0]
+        now_ms = _now_ms()
+        if now_ms - message.since_ms > _GIVE_UP_AFTER_MS:
+            self._record(store, message, Result(message.why or "no process sent it", is_final=True))
             return
-        if (
-            key in self.attempts
-            or len(self.attempts) >= _MOST_AT_ONCE
-            or not self._may_use(entry.address)
-        ):
+        if key in self.attempts or len(self.attempts) >= _MOST_AT_ONCE:
+            return
+        if not self._may_use(message.address):
             return
         try:
-            complete = with_secrets(entry.address, self._secret or SecretResolver())
+            resolved = with_secrets(message.address, self._secret or SecretResolver())
         except DrError as error:  # it stays due for a process that has the secret
-            if not entry.why:
-                store.outbox.change(entry.run, (entry, replace(entry, why=error.message)))
+            if not message.why:
+                store.outbox.change(message.run, (message, replace(message, why=error.message)))
             return
         claimed = replace(
-            entry, is_claimed=True, held_ms=now_ms + _LEASE_MS, attempts=entry.attempts + 1
+            message, is_claimed=True, held_ms=now_ms + _LEASE_MS, attempts=message.attempts + 1
         )
-        if store.outbox.change(entry.run, (entry, claimed)):
+        if store.outbox.change(message.run, (message, claimed)):
             is_lab = self._home.lab is not None
-            attempt = Attempt(entry.address, complete, entry.content, self.changed, lab=is_lab)
+            attempt = Attempt(message.address, resolved, message.content, self.changed, lab=is_lab)
             self.attempts[key] = claimed, attempt
 
-    def _record(self, store: JournalStore, entry: Entry, result: Result) -> None:
-        after, receipts = after_attempt(entry, result, _now_ms())
-        store.outbox.change(entry.run, (entry, after), receipts=receipts)
-        self.delivered += not result.why
-        if after and after.why and (result.is_final or entry.attempts == 1):
+    def _record(self, store: JournalStore, message: Entry, result: Result) -> None:
+        """Store the result of an attempt, and report a first or final failure."""
+        updated, receipts = after_attempt(message, result, _now_ms())
+        store.outbox.change(message.run, (message, updated), receipts=receipts)
+        if not result.why:
+            self.delivered += 1
+        if updated and updated.why and (result.is_final or message.attempts == 1):
             yet = "" if result.is_final else " yet"
-            self._reporter.notice(f"⚠ Not notified{yet}: {after.content['to']}: {after.why}")
+            self._reporter.notice(f"⚠ Not notified{yet}: {updated.content['to']}: {updated.why}")

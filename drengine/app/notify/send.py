@@ -44,9 +44,9 @@ class Result(NamedTuple):
     """The result of sending a notification.
 
     Attributes:
-        why: why it was not accepted, empty if it was.
+        why: why the notification was not accepted; empty if it was.
         taken: the recipients that a mail server accepted.
-        is_final: whether the server refused the others permanently.
+        is_final: whether the server refused the other recipients permanently.
         retry_after: for how many seconds the server wants no further attempt.
     """
 
@@ -68,26 +68,27 @@ def send(address: Address, message: Any) -> Result:
     """Send a message to an address that has its secrets."""
     try:
         if "webhook" in address:
-            return _post(address, message)
+            return _post_webhook(address, message)
         if "mail" in address:
-            return _mail(address, message)
-        return _through_apprise(address["apprise"], message)
+            return _send_mail(address, message)
+        return _send_with_apprise(address["apprise"], message)
     except urllib.error.HTTPError as error:
         with closing(error):
             pause = _retry_after(error.headers.get("Retry-After", "").strip())
             return Result(f"the server answered {error.code}", (), error.code == _GONE, pause)
     except Exception as error:  # noqa: BLE001 - any error is reported as the reason
-        return Result(_reason(error))
+        return Result(_describe_error(error))
 
 
 def _retry_after(header: str) -> int:
+    """Return the seconds that a `Retry-After` header asks to wait; 0 if it can't be read."""
     with suppress(ValueError, OverflowError):
         date = parsedate_tz(header)
         return max(int(mktime_tz(date) - time.time() if date else header), 0)
     return 0
 
 
-def _reason(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     if isinstance(error, smtplib.SMTPResponseException):
         return _smtp_response(error.smtp_code, error.smtp_error)
     if isinstance(error, urllib.error.URLError):
@@ -108,16 +109,19 @@ class _NoRedirect(urllib.request.HTTPRedirectHandler):
         """Follow no redirect."""
 
 
-def _post(address: Address, message: Any) -> Result:
+def _post_webhook(address: Address, message: Any) -> Result:
     body = json.dumps(message["event"], ensure_ascii=False).encode()
-    number, at = message["event"]["id"], str(int(time.time()))
+    message_id = message["event"]["id"]
+    timestamp = str(int(time.time()))
     secrets = [address[name] for name in ("secret", "previous_secret") if name in address]
     headers = {
         "Content-Type": "application/cloudevents+json; charset=utf-8",
         "User-Agent": "drengine",
-        "Webhook-Id": number,
-        "Webhook-Timestamp": at,
-        "Webhook-Signature": " ".join(signature(one, number, at, body) for one in secrets),
+        "Webhook-Id": message_id,
+        "Webhook-Timestamp": timestamp,
+        "Webhook-Signature": " ".join(
+            signature(secret, message_id, timestamp, body) for secret in secrets
+        ),
     }
     request = urllib.request.Request(  # noqa: S310 - the scheme was checked
         address["webhook"], data=body, headers=headers, method="POST"
@@ -128,21 +132,23 @@ def _post(address: Address, message: Any) -> Result:
 
 def key_of(secret: str) -> bytes:
     """Return the key in a webhook's secret; empty if that isn't of the form `whsec_BASE64`."""
-    name, _, text = secret.partition("_")
+    prefix, _, text = secret.partition("_")
     with suppress(ValueError):
         text = text.rstrip("=")
         key = base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
-        return key if name == "whsec" else b""
+        return key if prefix == "whsec" else b""
     return b""
 
 
-def signature(secret: str, number: str, at: str, body: bytes) -> str:
+def signature(secret: str, message_id: str, timestamp: str, body: bytes) -> str:
     """Return the signature of a webhook as https://www.standardwebhooks.com defines it."""
-    digest = hmac.digest(key_of(secret), f"{number}.{at}.".encode() + body, hashlib.sha256)
+    digest = hmac.digest(
+        key_of(secret), f"{message_id}.{timestamp}.".encode() + body, hashlib.sha256
+    )
     return f"v1,{base64.b64encode(digest).decode()}"
 
 
-def _mail(address: Address, message: Any) -> Result:
+def _send_mail(address: Address, message: Any) -> Result:
     mail = EmailMessage()
     mail["Subject"] = message["title"]
     mail["From"] = address["from"]
@@ -156,13 +162,14 @@ def _mail(address: Address, message: Any) -> Result:
     port = server.port or (25 if is_loopback(host) else _SMTP_SUBMISSION)
     context = ssl.create_default_context()
     # Relays refuse a greeting that is no domain, and smtplib's own look-up may take long.
-    own = socket.gethostname()
-    own = own if "." in own else parseaddr(address["from"])[1].rpartition("@")[2]
+    local_hostname = socket.gethostname()
+    if "." not in local_hostname:
+        local_hostname = parseaddr(address["from"])[1].rpartition("@")[2]
     client: smtplib.SMTP
     if port == _SMTP_TLS:
-        client = smtplib.SMTP_SSL(host, port, own, timeout=SECONDS, context=context)
+        client = smtplib.SMTP_SSL(host, port, local_hostname, timeout=SECONDS, context=context)
     else:
-        client = smtplib.SMTP(host, port, own, timeout=SECONDS)
+        client = smtplib.SMTP(host, port, local_hostname, timeout=SECONDS)
     with closing(client):
         if port != _SMTP_TLS and not is_loopback(host):
             client.starttls(context=context)
@@ -174,14 +181,13 @@ def _mail(address: Address, message: Any) -> Result:
             refused = error.recipients
         with suppress(OSError):  # the mail is delivered, even if QUIT fails
             client.quit()
-    return Result(
-        "; ".join(dict.fromkeys(_smtp_response(*answer) for answer in refused.values())),
-        [person for person in address["mail"] if person not in refused],
-        all(code >= _SMTP_PERMANENT for code, _ in refused.values()),
-    )
+    reasons = dict.fromkeys(_smtp_response(*response) for response in refused.values())
+    accepted = [person for person in address["mail"] if person not in refused]
+    is_final = all(code >= _SMTP_PERMANENT for code, _ in refused.values())
+    return Result("; ".join(reasons), accepted, is_final)
 
 
-def _through_apprise(url: str, message: Any) -> Result:
+def _send_with_apprise(url: str, message: Any) -> Result:
     import apprise  # noqa: PLC0415 - an extra
 
     services = apprise.Apprise()
@@ -195,10 +201,10 @@ def _through_apprise(url: str, message: Any) -> Result:
     # Versions of apprise differ in what they escape. Teams begins a line only after an empty one.
     title = message["title"].translate(_NO_MARKUP)
     text = "\n\n".join(filter(None, message["text"].translate(_NO_MARKUP).splitlines()))
-    is_taken = services.notify(
+    is_accepted = services.notify(
         title=title, body=text, notify_type=kind, body_format=apprise.NotifyFormat.TEXT
     )
-    return Result("" if is_taken else "the service did not take it")
+    return Result("" if is_accepted else "the service did not take it")
 
 
 if __name__ == "__main__":

@@ -25,7 +25,7 @@ KEEP_STILL: Final = (
 LOST_IF_LATE: Final = "lose their failover groups, point-in-time history and retention policies"
 
 _OUTAGE: Final = "outage"
-"""The member of a plan's summary with what the planner knew of the outage."""
+"""The key of a plan's summary that holds the planner's information about the outage."""
 _NO_DATABASE: Final = "has_no_database"
 
 
@@ -34,7 +34,9 @@ class KeyBack:
     """When databases regain access to their key, and when the auto-heal window ends.
 
     Attributes:
-        legs: the remaining steps until then: step, milliseconds, and who performs it.
+        at_ms: when the databases are expected to have their key again.
+        ends_ms: when the auto-heal window ends.
+        legs: the remaining steps until `at_ms`, each as (path, milliseconds, who performs it).
         is_stopped: a part of the run has stopped; the times hold only if it continues now.
         is_upper_bound: the outage may have begun earlier than `ends_ms` assumes.
     """
@@ -51,8 +53,11 @@ class KeyBack:
         return self.at_ms - self.ends_ms
 
     def to_json(self) -> dict[str, Any]:
-        """Return it as a JSON object."""
-        legs = [{"step": step, "expected_ms": ms, "who": who} for step, ms, who in self.legs]
+        """Return the estimate as a JSON object."""
+        legs = [
+            {"step": step, "expected_ms": expected_ms, "who": who}
+            for step, expected_ms, who in self.legs
+        ]
         return {
             "key_back_ms": self.at_ms,
             "autoheal_ends_ms": self.ends_ms,
@@ -62,25 +67,33 @@ class KeyBack:
 
 
 def planned(
-    summary: PlanSummary, inputs: JsonObject, found: Any, now_ms: int, *, is_assumed: bool = False
+    summary: PlanSummary,
+    inputs: JsonObject,
+    findings: Any,
+    now_ms: int,
+    *,
+    is_assumed: bool = False,
 ) -> KeyBack | None:
     """Return the estimate for a plan that is run now; None if no database waits for its key.
 
     Parameters:
-        found: findings as JSON, one of which may show when SQL lost the key.
-        is_assumed: nobody gave the time of the incident, so the plan has its own.
+        findings: findings as JSON, one of which may show when SQL lost the key.
+        is_assumed: nobody gave the time of the incident, so the plan assumes a time.
     """
     outage = summary.get(_OUTAGE, {})
     if outage.get(_NO_DATABASE):
         return None
     legs = tuple(_planned_legs(summary.get("key_path")))
-    return _key_back(legs, inputs, found, now_ms, is_assumed=is_assumed)
+    return _build_estimate(legs, inputs, findings, now_ms, is_assumed=is_assumed)
 
 
 def outage_summary(
     findings: Sequence[Mapping[str, Any]], discovery: Mapping[str, Any], *, is_assumed: bool
 ) -> OutageSummary:
-    """Return what a plan's summary needs, so that its run shows the same deadline as the plan."""
+    """Return the facts about the outage to store in a plan's summary; empty if there are none.
+
+    With these facts, a run shows the same auto-heal deadline as its plan.
+    """
     outage: PlannedOutage = {"is_assumed": True} if is_assumed else {}
     if _has_no_database(discovery):
         outage[_NO_DATABASE] = True
@@ -92,7 +105,8 @@ def outage_summary(
 
 def _has_no_database(discovery: Mapping[str, Any]) -> bool:
     """Return whether the plan has searched for SQL instances and servers, and found none."""
-    groups, consumers = discovery.get("groups"), discovery.get("consumers")
+    groups = discovery.get("groups")
+    consumers = discovery.get("consumers")
     if groups is None or consumers is None or consumers.get("unread"):
         return False
     return not groups and consumers.get("has_sql_servers") is False
@@ -105,25 +119,30 @@ def _has_found_instances(view: RunView) -> bool:
 
 
 def expected(view: RunView, now_ms: int) -> KeyBack | None:
-    """Return the estimate for a run; None once the databases have their key."""
+    """Return the estimate for a run; None if no database waits for its key or the run is over."""
     if view.root.status.is_over or view.rolls_back:
         return None
-    found = [one for asked in view.requests.values() for one in asked.get("findings", ())]
+    findings = [
+        finding for request in view.requests.values() for finding in request.get("findings", ())
+    ]
     inputs = {**view.root.first_record["inputs"]}
     outage: PlannedOutage = view.plan.summary.get(_OUTAGE, {}) if view.plan else {}
     if outage.get(_NO_DATABASE) and not _has_found_instances(view):
         return None
-    found.append({"facts": outage})  # last, because a gate has read the log since
+    # The plan's facts come last, because a gate has read the activity log more recently.
+    findings.append({"facts": outage})
     is_assumed = bool(outage.get("is_assumed")) and view.incident_ms is None
     if view.incident_ms is not None:
         inputs["incident_at"] = utc_seconds(view.incident_ms)
     legs = tuple(_remaining_legs(view, now_ms))
-    back = _key_back(legs, inputs, found, now_ms, is_assumed=is_assumed)
+    estimate = _build_estimate(legs, inputs, findings, now_ms, is_assumed=is_assumed)
+    if estimate is None:
+        return None
     is_stopped = any(state.status is RunStatus.STOPPED for state in view.states.values())
-    return back and replace(back, is_stopped=is_stopped)
+    return replace(estimate, is_stopped=is_stopped)
 
 
-def _key_back(
+def _build_estimate(
     legs: tuple[tuple[str, int, str], ...],
     inputs: JsonObject,
     findings: Sequence[Mapping[str, Any]],
@@ -131,18 +150,21 @@ def _key_back(
     *,
     is_assumed: bool = False,
 ) -> KeyBack | None:
+    """Return the estimate; None if no steps remain, or the window's start or length is unknown."""
     window = inputs.get("autoheal_window")
-    lost_ms, lost_by_ms = _logged_ms(findings, KEY_LOST), _logged_ms(findings, KEY_LOST_BY)
+    lost_ms = _logged_ms(findings, KEY_LOST)
+    lost_by_ms = _logged_ms(findings, KEY_LOST_BY)
     incident_ms = instant_ms(inputs.get("incident_at"))
     began_ms = window_start_ms(lost_ms or lost_by_ms, incident_ms, is_partly_logged=not lost_ms)
     if began_ms is None or not legs or not isinstance(window, int):
         return None
     is_upper_bound = not lost_ms and (is_assumed or began_ms == lost_by_ms)
-    at_ms = now_ms + sum(ms for _, ms, _ in legs)
+    at_ms = now_ms + sum(leg_ms for _, leg_ms, _ in legs)
     return KeyBack(at_ms, began_ms + window, legs, is_upper_bound=is_upper_bound)
 
 
 def _logged_ms(findings: Iterable[Mapping[str, Any]], fact: str) -> int | None:
+    """Return the time from the first finding that has the given fact; None if none has it."""
     times = (instant_ms((finding.get("facts") or {}).get(fact)) for finding in findings)
     return next(filter(None, times), None)
 
@@ -154,40 +176,47 @@ def _planned_legs(legs: Sequence[PlannedLeg] | None) -> Iterator[tuple[str, int,
 
 def _remaining_legs(view: RunView, now_ms: int) -> Iterator[tuple[str, int, str]]:
     """Yield the steps that are not done, each with its remaining planned time."""
-    for path, whole_ms, who in _planned_legs(view.key_path):
-        *above, name = path.split("/")
-        runs = [s for s in view.states.values() if list(s.first_record["path"]) == above]
-        steps = [state.steps[name] for state in runs if name in state.steps]
+    for path, planned_ms, who in _planned_legs(view.key_path):
+        *parents, name = path.split("/")
+        runs = [run for run in view.states.values() if list(run.first_record["path"]) == parents]
+        steps = [run.steps[name] for run in runs if name in run.steps]
         if steps and all(step.status.is_done for step in steps):
             continue
-        since = min((step.began_ms for step in steps if step.began_ms is not None), default=now_ms)
-        yield path, max(whole_ms - max(now_ms - since, 0), 0), who
+        start_times = (step.began_ms for step in steps if step.began_ms is not None)
+        elapsed_ms = max(now_ms - min(start_times, default=now_ms), 0)
+        yield path, max(planned_ms - elapsed_ms, 0), who
 
 
-def heal_lines(back: KeyBack | None, *, with_people: bool = True) -> list[str]:
+def heal_lines(estimate: KeyBack | None, *, with_people: bool = True) -> list[str]:
     """Return the estimate as text: the time, whether the deadline is met, and who is needed."""
-    if back is None:
+    if estimate is None:
         return []
-    left = sum(ms for _, ms, _ in back.legs)
-    people = sum(ms for _, ms, who in back.legs if who)
-    summary = f"Keys back in about {_minutes(left)}"
-    summary += f" ({_minutes(people)} of that waiting for people)" if people else ""
-    summary += ", once the run continues" if back.is_stopped else ""
-    if not left:
+    remaining_ms = sum(leg_ms for _, leg_ms, _ in estimate.legs)
+    waiting_for_people_ms = sum(leg_ms for _, leg_ms, who in estimate.legs if who)
+    if remaining_ms:
+        summary = f"Keys back in about {_format_minutes(remaining_ms)}"
+        if waiting_for_people_ms:
+            summary += f" ({_format_minutes(waiting_for_people_ms)} of that waiting for people)"
+        if estimate.is_stopped:
+            summary += ", once the run continues"
+    else:
         summary = "Restoring access to the keys is taking longer than planned"
-    verdict = deadline_line(back, back.at_ms - left)
-    return [summary, f"{verdict} {KEEP_STILL}.", *_people_line(back.legs if with_people else ())]
+    verdict = deadline_line(estimate, estimate.at_ms - remaining_ms)
+    lines = [summary, f"{verdict} {KEEP_STILL}."]
+    if with_people:
+        lines += _people_line(estimate.legs)
+    return lines
 
 
-def deadline_line(back: KeyBack, now_ms: int) -> str:
+def deadline_line(estimate: KeyBack, now_ms: int) -> str:
     """Return the deadline, and whether the estimate meets it."""
-    verdict = _deadline(back, now_ms)
-    if back.late_ms <= 0 and back.is_upper_bound:
+    verdict = _format_deadline(estimate, now_ms)
+    if estimate.late_ms <= 0 and estimate.is_upper_bound:
         verdict = f"⚠ {verdict}. Whether that is enough depends on when the outage began."
-    elif back.late_ms <= 0:
-        verdict = f"✓ {verdict}, about {-back.late_ms // 60_000} min more than needed."
-    elif now_ms < back.ends_ms:
-        late = _minutes(back.late_ms)
+    elif estimate.late_ms <= 0:
+        verdict = f"✓ {verdict}, about {-estimate.late_ms // 60_000} min more than needed."
+    elif now_ms < estimate.ends_ms:
+        late = _format_minutes(estimate.late_ms)
         verdict = f"⚠ {verdict}. Expected to be about {late} late: databases then {LOST_IF_LATE}."
     else:
         verdict = f"⚠ {verdict}: databases {LOST_IF_LATE}."
@@ -195,26 +224,30 @@ def deadline_line(back: KeyBack, now_ms: int) -> str:
 
 
 def stopped_lines(view: RunView, now_ms: int) -> list[str]:
-    """Return the reminder that the deadline doesn't stop with the run."""
-    if (back := expected(view, now_ms)) is None:
+    """Return a warning that the deadline still applies to a stopped run; empty if there is none."""
+    estimate = expected(view, now_ms)
+    if estimate is None:
         return []
-    running = ", and the clock keeps running" if now_ms < back.ends_ms else ""
-    return [f"⚠ {_deadline(back, now_ms)}{running}. {KEEP_STILL}."]
+    running = ", and the clock keeps running" if now_ms < estimate.ends_ms else ""
+    return [f"⚠ {_format_deadline(estimate, now_ms)}{running}. {KEEP_STILL}."]
 
 
-def _deadline(back: KeyBack, now_ms: int) -> str:
-    day, _, time = utc_seconds(back.ends_ms).partition("T")
-    at = f"{time[:5]} UTC" + ("" if utc_seconds(now_ms).startswith(day) else f" on {day}")
-    if now_ms >= back.ends_ms:
-        return f"The auto-heal deadline passed at {at}"
-    left = spell_ms(back.ends_ms - now_ms)
-    if back.is_upper_bound:
-        return f"The auto-heal deadline is {at} at the latest: at most {left} left"
-    return f"The auto-heal deadline is {at}: {left} left"
+def _format_deadline(estimate: KeyBack, now_ms: int) -> str:
+    day, _, time = utc_seconds(estimate.ends_ms).partition("T")
+    deadline = f"{time[:5]} UTC"
+    if not utc_seconds(now_ms).startswith(day):
+        deadline += f" on {day}"
+    if now_ms >= estimate.ends_ms:
+        return f"The auto-heal deadline passed at {deadline}"
+    remaining = spell_ms(estimate.ends_ms - now_ms)
+    if estimate.is_upper_bound:
+        return f"The auto-heal deadline is {deadline} at the latest: at most {remaining} left"
+    return f"The auto-heal deadline is {deadline}: {remaining} left"
 
 
-def _minutes(ms: int) -> str:
-    return f"{-(-ms // 60_000)} min"
+def _format_minutes(duration_ms: int) -> str:
+    """Return a duration in whole minutes, rounded up."""
+    return f"{-(-duration_ms // 60_000)} min"
 
 
 def _people_line(legs: Sequence[tuple[str, int, str]]) -> list[str]:

@@ -38,7 +38,7 @@ from drengine.text import spell_ms
 
 _GOING_WELL: Final = ({"✓"}, {"●"})
 _MOST_CHILDREN: Final = 20
-"""If a step has more child runs than this, they don't each get a row."""
+"""If a step has more child runs than this, the finished and running ones share a row each."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class Line:
     """One row: a step or a child run.
 
     Attributes:
-        run, step: what the row shows; empty for a row that summarizes several.
+        run, step: the ids of the run and step in the row; empty for a row that summarizes several.
         from_ms, to_ms: when it started and ended; `to_ms` is None while it continues.
     """
 
@@ -77,18 +77,25 @@ def run_word(view: RunView, ended: Ended | None = None) -> tuple[str, str, str]:
         return "⚠", f"{word}: no process drives it", "yellow"
     if status is RunStatus.FINISHED and ended is not None and ended.code:
         word = "; ".join(filter(None, (ended.headline, ended.dated_protection)))
-        return ("⚠", word, "yellow") if ended.missed else ("✗", word, "red")
+        if ended.missed:
+            return "⚠", word, "yellow"
+        return "✗", word, "red"
     if status is RunStatus.FINISHED and any(with_left_out(view)):
         return "⚠", "finished without what people gave up", "yellow"
     if status is RunStatus.FINISHED and ended is not None and ended.caveat:
         word = f"{ended.headline}, {ended.caveat}"
-        return ("⚠", word, "yellow") if ended.is_open else ("✓", word, "green")
+        if ended.is_open:
+            return "⚠", word, "yellow"
+        return "✓", word, "green"
     symbol, word, colour = RUN_SYMBOLS[status]
     return symbol, rollback_word(view) or word, colour
 
 
 def why_check_failed(view: RunView) -> tuple[str, ...]:
-    """Return the errors of a daily check, which its journal calls cancelled; else nothing."""
+    """Return the error messages of a failed daily check; empty for any other run.
+
+    The journal records a failed check as cancelled.
+    """
     is_check = str(view.root.first_record["initiator"]).startswith(f"{DAILY_CHECK}:")
     if not is_check or view.root.status is not RunStatus.CANCELLED:
         return ()
@@ -112,23 +119,14 @@ def is_abandoned(view: RunView) -> bool:
 
 def board(view: RunView, now_ms: int) -> Iterator[Line]:
     """Yield a row for each step, followed by rows for its child runs."""
-    yield from _lines(view, view.root_run, now_ms, 0)
+    yield from _run_rows(view, view.root_run, now_ms, 0)
 
 
 def phase_board(view: RunView, now_ms: int) -> Iterator[Line]:
-    """Yield a row for each phase that isn't skipped, then rows for what needs attention in it."""
-    unusual: dict[str, list[Line]] = {}
-    rows: list[Line] = []
-    for line in board(view, now_ms):
-        run = RunId(line.run)
-        if not line.depth:
-            rows = unusual.setdefault(line.step, [])
-        step = view.states[run].steps[line.step] if line.step else None
-        is_left_out = line.symbol == "○" and step and (step.error or (run, step.id) in view.skipped)
-        if line.symbol in "✗⚠⏳↶" or is_left_out:
-            rows.append(replace(line, depth=1, name=step_name(run, line.step)))
+    """Yield a row for each phase that isn't skipped, each followed by its problem steps."""
+    attention_rows = _rows_needing_attention(view, now_ms)
     for phase in phases_of(view):
-        rows = [row for name in phase.steps for row in unusual.get(name, ())]
+        rows = [row for name in phase.steps for row in attention_rows.get(name, ())]
         if phase.state == "skipped" and not rows:
             continue
         symbol, colour = PHASE_SYMBOLS[phase.state]
@@ -137,40 +135,64 @@ def phase_board(view: RunView, now_ms: int) -> Iterator[Line]:
         to_ms = now_ms if phase.state in ("running", "waiting") else phase.ended_ms
         took = spell_ms(to_ms - phase.started_ms) if to_ms and phase.started_ms else ""
         note = phase.state if phase.state in ("stopped", "undone", "skipped") else phase.detail
-        note = phase.state if note == phase.title else note or ", ".join(phase.people)
+        if note == phase.title:
+            note = phase.state
+        elif not note:
+            note = ", ".join(phase.people)
         yield Line(0, phase.title, symbol, phase.state, colour, took, note)
         yield from rows
 
 
-def _lines(view: RunView, run: RunId, now_ms: int, depth: int) -> Iterator[Line]:
+def _rows_needing_attention(view: RunView, now_ms: int) -> dict[str, list[Line]]:
+    """Return the rows that show a problem or an undo, by the id of their step in the root run."""
+    rows_by_root_step: dict[str, list[Line]] = {}
+    rows: list[Line] = []
+    for line in board(view, now_ms):
+        run = RunId(line.run)
+        if not line.depth:
+            rows = rows_by_root_step.setdefault(line.step, [])
+        step = view.states[run].steps[line.step] if line.step else None
+        is_left_out = line.symbol == "○" and step and (step.error or (run, step.id) in view.skipped)
+        if line.symbol in "✗⚠⏳↶" or is_left_out:
+            rows.append(replace(line, depth=1, name=step_name(run, line.step)))
+    return rows_by_root_step
+
+
+def _run_rows(view: RunView, run: RunId, now_ms: int, depth: int) -> Iterator[Line]:
     state = view.states[run]
     for step in state.steps.values():
-        yield _step_line(view, run, step, now_ms, depth)
-        yield from _children_lines(view, run, step.id, now_ms, depth + 1)
+        yield _step_row(view, run, step, now_ms, depth)
+        yield from _child_run_rows(view, run, step.id, now_ms, depth + 1)
 
 
-def _children_lines(
+def _child_run_rows(
     view: RunView, run: RunId, step: str, now_ms: int, depth: int
 ) -> Iterator[Line]:
     """Yield the rows of a step's child runs; if there are many, the healthy ones share a row."""
-    found = []
+    rows_per_child = []
     for name, child in view.children_of(run, step):
-        lines = [_child_line(view, name, child, now_ms, depth)]
+        rows = [_child_run_row(view, name, child, now_ms, depth)]
         if not child.status.is_over:
-            open_lines = _lines(view, child.run, now_ms, depth + 1)
-            lines += (line for line in open_lines if line.symbol not in "·✓○")
-        found.append(lines)
-    if len(found) > _MOST_CHILDREN:
+            step_rows = _run_rows(view, child.run, now_ms, depth + 1)
+            rows += (row for row in step_rows if row.symbol not in "·✓○")
+        rows_per_child.append(rows)
+    total = len(rows_per_child)
+    if total > _MOST_CHILDREN:
         for status in (RunStatus.FINISHED, RunStatus.RUNNING):
             symbol, word, colour = RUN_SYMBOLS[status]
-            well = [lines for lines in found if {line.symbol for line in lines} == {symbol}]
-            if well:
-                yield Line(depth, f"({len(well)} of {len(found)})", symbol, word, colour, "", "")
-        found = [lines for lines in found if {line.symbol for line in lines} not in _GOING_WELL]
-    yield from (line for lines in found for line in lines)
+            healthy = [rows for rows in rows_per_child if _symbols_in(rows) == {symbol}]
+            if healthy:
+                yield Line(depth, f"({len(healthy)} of {total})", symbol, word, colour, "", "")
+        rows_per_child = [rows for rows in rows_per_child if _symbols_in(rows) not in _GOING_WELL]
+    for rows in rows_per_child:
+        yield from rows
 
 
-def _step_line(view: RunView, run: RunId, step: StepState, now_ms: int, depth: int) -> Line:
+def _symbols_in(rows: list[Line]) -> set[str]:
+    return {row.symbol for row in rows}
+
+
+def _step_row(view: RunView, run: RunId, step: StepState, now_ms: int, depth: int) -> Line:
     over_ms = view.states[run].finished_ms or view.root.finished_ms
     now_ms = over_ms or now_ms
     symbol, word, colour = symbol_of(step)
@@ -178,40 +200,53 @@ def _step_line(view: RunView, run: RunId, step: StepState, now_ms: int, depth: i
         # The run no longer waits for anyone.
         return Line(depth, step.id, "⏸", "left undecided", "", "", "", run, step.id)
     request = view.requests.get((run, step.id), {})
-    took, from_ms, to_ms = "", None, over_ms
+    took = ""
+    from_ms = None
+    to_ms = over_ms
     if step.began_ms is not None and step.status is not S.PENDING:
-        to_ms = step.ended_ms if step.status.is_done and step.ended_ms else over_ms
-        to_ms = step.entered_ms if step.status.is_stuck else to_ms
+        if step.status.is_stuck:
+            to_ms = step.entered_ms
+        elif step.status.is_done and step.ended_ms:
+            to_ms = step.ended_ms
         from_ms = step.began_ms
         took = spell_ms((now_ms if to_ms is None else to_ms) - from_ms)
-    note = _note(step, request, len(view.handed_in(run, step.id, "approve")))
-    if step.status is S.FANNING_OUT and (left := view.not_begun(run, step)):
-        note = f"{left} not begun"
-    if not_copied := view.why_not_sent(run, step.id):
-        symbol, word, colour, note = "⏳", "not sent yet", "yellow", not_copied
-    elif (outage := outage_of(step)) is not None and view.owner is not None:
+    note = _step_note(step, request, len(view.handed_in(run, step.id, "approve")))
+    if step.status is S.FANNING_OUT:
+        not_begun = view.not_begun(run, step)
+        if not_begun:
+            note = f"{not_begun} not begun"
+    why_not_sent = view.why_not_sent(run, step.id)
+    outage = None if why_not_sent else outage_of(step)
+    if why_not_sent:
+        symbol, word, colour = "⏳", "not sent yet", "yellow"
+        note = why_not_sent
+    elif outage is not None and view.owner is not None:
         # Not a failure yet: the process that drives the run retries the step.
         symbol, word, colour = "⏳", "tried again", "yellow"
-        waited, left = now_ms - outage.since_ms, outage.until_ms - now_ms
-        note = f"for {spell_ms(waited)}, {spell_ms(max(left, 0))} more at most: {note}"
+        waited_ms = now_ms - outage.since_ms
+        remaining_ms = max(outage.until_ms - now_ms, 0)
+        note = f"for {spell_ms(waited_ms)}, {spell_ms(remaining_ms)} more at most: {note}"
     elif step.status is S.RUNNING and step.polls and step.unread_until_ms and view.owner:
         symbol, word, colour = "⏳", "not known", "yellow"
         note = f"asked again for {spell_ms(max(step.unread_until_ms - now_ms, 0))} at most: {note}"
     return Line(depth, step.id, symbol, word, colour, took, note, run, step.id, from_ms, to_ms)
 
 
-def _note(step: StepState, request: Any, unread: int) -> str:
+def _step_note(step: StepState, request: Any, unread_approvals: int) -> str:
+    """Return the text in the last column of a step's row; empty if there is nothing to add."""
     if step.undo is not UndoStatus.NONE:
         return str((step.error or {}).get("message", "")) or step.detail
     match step.status:
         case S.AWAITING_APPROVAL:
-            have = len(step.gate.approvers) if step.gate else 0
-            count = f"{have} of {request.get('approvals', 1)} approvals"
-            more = f", {unread} submitted and not read yet" if unread else ""
-            return f"{count}{more}. {question_first(str(request.get('ask', '')))}"
+            approvals = len(step.gate.approvers) if step.gate else 0
+            count = f"{approvals} of {request.get('approvals', 1)} approvals"
+            unread_text = (
+                f", {unread_approvals} submitted and not read yet" if unread_approvals else ""
+            )
+            return f"{count}{unread_text}. {question_first(str(request.get('ask', '')))}"
         case S.AWAITING_DELIVERY:
-            so_far = f"{step.progress}. " if step.progress else ""
-            return so_far + str(request.get("ask") or request.get("kind", ""))
+            progress = f"{step.progress}. " if step.progress else ""
+            return progress + str(request.get("ask") or request.get("kind", ""))
         case S.FAILED | S.REFUSED | S.UNKNOWN:
             return why_stuck(step)
         case S.SKIPPED if step.error and step.outputs.get(WORK_LEFT):
@@ -226,25 +261,27 @@ def _note(step: StepState, request: Any, unread: int) -> str:
             return str(step.outputs.get(NOT_NEEDED, ""))
         case _:
             attempt = f"attempt {step.attempt}" if step.attempt > 1 else ""
-            # Until the first poll the detail is what was seen before the request was sent.
+            # Until the first poll, the detail describes the state before the request was sent.
             is_stale = step.status is S.SENDING or (step.status is S.RUNNING and not step.polls)
             return "; ".join(filter(None, (attempt, "" if is_stale else step.detail)))
 
 
-def _child_line(view: RunView, name: str, child: RunState, now_ms: int, depth: int) -> Line:
+def _child_run_row(view: RunView, name: str, child: RunState, now_ms: int, depth: int) -> Line:
     symbol, word, colour = RUN_SYMBOLS[child.status]
-    done = sum(step.status.is_done for step in child.steps.values())
-    since_ms, ended_ms = child.created_ms, child.finished_ms
+    done_steps = sum(step.status.is_done for step in child.steps.values())
+    since_ms = child.created_ms
+    ended_ms = child.finished_ms
     took = spell_ms((ended_ms or now_ms) - since_ms)
-    note = f"{done} of {len(child.steps)} steps"
+    note = f"{done_steps} of {len(child.steps)} steps"
     if child.status is RunStatus.FINISHED:
         # A run finishes even if an optional step was refused.
         steps = child.steps.values()
-        refused = [step.error for step in steps if step.status is S.SKIPPED and step.error]
-        left = [work for step in steps for work in step.outputs.get(WORK_LEFT, ())]
-        if refused:
-            symbol, word, colour = ("✗", "refused", "red") if left else ("⚠", "in part", "yellow")
-            note = str(refused[-1].get("message", ""))
-        elif still_open := [work for work in left if work not in closed_tasks(view)]:
-            symbol, word, colour, note = "⚠", "work is left", "yellow", str(still_open[0])
+        errors = [step.error for step in steps if step.status is S.SKIPPED and step.error]
+        tasks = [task for step in steps for task in step.outputs.get(WORK_LEFT, ())]
+        if errors:
+            symbol, word, colour = ("✗", "refused", "red") if tasks else ("⚠", "in part", "yellow")
+            note = str(errors[-1].get("message", ""))
+        elif open_tasks := [task for task in tasks if task not in closed_tasks(view)]:
+            symbol, word, colour = "⚠", "work is left", "yellow"
+            note = str(open_tasks[0])
     return Line(depth, name, symbol, word, colour, took, note, child.run, "", since_ms, ended_ms)

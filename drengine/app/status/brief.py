@@ -30,7 +30,7 @@ class Ending(NamedTuple):
 
     Attributes:
         word: the verdict of its evidence, or `cancelled`, `refused`, `rolled back`.
-        is_good: whether it achieved its purpose in time.
+        is_good: whether the run achieved its purpose in time.
     """
 
     word: str
@@ -39,7 +39,10 @@ class Ending(NamedTuple):
 
 
 def ending_of(store: JournalStore, view: RunView) -> Ending:
-    """Return how a run ended, and why; a finished run may not have recovered anything."""
+    """Return how a run that is over ended, and why.
+
+    The status `finished` doesn't prove a recovery, so a finished run is judged by its evidence.
+    """
     status = view.root.status
     if status is RunStatus.FINISHED:
         try:
@@ -47,10 +50,11 @@ def ending_of(store: JournalStore, view: RunView) -> Ending:
         except UNREADABLE as error:
             return Ending("finished, verdict unknown", is_good=False, reasons=(str(error),))
         return Ending(ended.headline, ended.code == 0, (*ended.lines(), *left_out_lines(view)))
-    kind = R.RUN_CANCELLED if status is RunStatus.CANCELLED else R.RUN_ROLLBACK
-    word, reasons = str(status), []
+    record_type = R.RUN_CANCELLED if status is RunStatus.CANCELLED else R.RUN_ROLLBACK
+    word = str(status)
+    reasons = []
     for record in store.read(view.root_run):
-        if record.type is kind:
+        if record.type is record_type:
             reason = str(record.body.get("reason", ""))
             reasons = [reason if record.actor == ENGINE else f"{record.actor}: {reason}"]
             if record.actor == ENGINE and is_standing_refusal(reason):
@@ -61,23 +65,23 @@ def ending_of(store: JournalStore, view: RunView) -> Ending:
 
 def deadline_lines(store: JournalStore, view: RunView) -> list[str]:
     """Return the auto-heal deadline and what to avoid; empty if no database waits for a key."""
-    back = expected(view, view.root.created_ms)  # the end of the window depends on no clock
-    if back is None:
+    estimate = expected(view, view.root.created_ms)  # the end of the window depends on no clock
+    if estimate is None:
         return []
-    which = ""
+    of_instances = ""
     with suppress(*UNREADABLE):
         groups = store.get_document(view.root_run, "plan")["root"]["discovery"]["groups"]
         names = [member["name"] for group in groups for member in group["members"]]
-        which = f" of {some_of(names)}" if names else ""
-    until = utc_seconds(back.ends_ms)
+        of_instances = f" of {some_of(names)}" if names else ""
+    deadline = utc_seconds(estimate.ends_ms)
     return [
-        f"The databases{which} heal by themselves only if their key is back by {until}.",
+        f"The databases{of_instances} heal by themselves only if their key is back by {deadline}.",
         f"{KEEP_STILL}.",
     ]
 
 
 def page_lines(store: JournalStore, view: RunView) -> list[str]:
-    """Return where people decide with a passkey; empty if the run's approvers have no page."""
+    """Return the line with the address for passkey decisions; empty if there is no address."""
     with suppress(*UNREADABLE):
         address = store.get_document(view.root_run, "approvers")["addresses"][0]
         page = f"{address}/runs/{view.root_run}"
@@ -87,5 +91,9 @@ def page_lines(store: JournalStore, view: RunView) -> list[str]:
 
 def some_of(names: Sequence[str]) -> str:
     """Return as many names as fit into half a line, and how many more there are."""
-    fit = max(sum(end <= _NAMES_WIDTH for end in accumulate(len(name) + 2 for name in names)), 1)
-    return ", ".join(names[:fit]) + (f" and {len(names) - fit} more" if names[fit:] else "")
+    end_columns = accumulate(len(name) + 2 for name in names)
+    shown_count = max(sum(end <= _NAMES_WIDTH for end in end_columns), 1)
+    text = ", ".join(names[:shown_count])
+    if len(names) > shown_count:
+        text += f" and {len(names) - shown_count} more"
+    return text

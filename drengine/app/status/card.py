@@ -1,4 +1,7 @@
-"""Collect what `card` says about one run or plan, in front of the kit's emergency card."""
+"""Collect the content of the page that `card` prints about one run or plan.
+
+The page is printed in front of the kit's emergency card.
+"""
 
 from __future__ import annotations
 
@@ -40,13 +43,13 @@ _MAX_PLAN_BYTES: Final = 16 * 1024 * 1024
 _MOST_ROWS: Final = 6
 _MOST_WARNINGS: Final = 2
 _MOST_COMMANDS: Final = 3
-_WARNING: Final = 160
+_WARNING_WIDTH: Final = 160
 
-Names = Callable[[Sequence[str]], Sequence[str]]
-"""Returns who may approve in one of these roles."""
+FindApprovers = Callable[[Sequence[str]], Sequence[str]]
+"""A function that returns the names of the people who may approve in one of the given roles."""
 
 
-class Row(NamedTuple):
+class CardRow(NamedTuple):
     """An approval or a delivery that the run needs from people.
 
     Attributes:
@@ -67,15 +70,15 @@ class Contact(NamedTuple):
     reach: str
 
 
-class Step(NamedTuple):
-    """A sentence, and the command that does what it says."""
+class CardStep(NamedTuple):
+    """An instruction, and the command that carries it out."""
 
     text: str
     command: str = ""
 
 
 class Card(NamedTuple):
-    """What the page shows."""
+    """The content of the printed page."""
 
     run: str
     run_class: str
@@ -84,12 +87,12 @@ class Card(NamedTuple):
     status: str
     facts: tuple[tuple[str, str], ...]
     warnings: tuple[str, ...]
-    rows: tuple[Row, ...]
+    rows: tuple[CardRow, ...]
     more_rows: int
     people: tuple[Contact, ...]
     custodians: tuple[Contact, ...]
-    next: tuple[Step, ...]
-    if_lost: tuple[Step, ...]
+    next: tuple[CardStep, ...]
+    if_lost: tuple[CardStep, ...]
     at_ms: int
     kit: SignedEstate
 
@@ -103,118 +106,140 @@ def card_of_plan(home: Home, file: Path, approvers: Path | None, register: Path 
     """
     plan = read_plan(read_file(file, "plan", max_bytes=_MAX_PLAN_BYTES))
     people = read_trust(approvers).register.people if approvers else ()
-    now_ms, is_lab_drill = (
-        home.clock().now_ms(),
-        plan.cloud.lab and plan.run_class is RunClass.DRILL,
-    )
+    now_ms = home.clock().now_ms()
+    is_lab_drill = plan.cloud.lab and plan.run_class is RunClass.DRILL
 
-    def names(roles: Sequence[str]) -> list[str]:
+    def find_approvers(roles: Sequence[str]) -> list[str]:
         eligible = who_may_approve(people, roles, at_ms=now_ms, is_lab_drill=is_lab_drill)
         return [person.name for person in eligible]
 
     start = command("drengine run {} --copy-to FOLDER", file)
     if plan.run_class is RunClass.INCIDENT or approvers:
         start += command(" --approvers {}", approvers or "TRUST")
-    following = (
-        Step("Start it. FOLDER is on another computer:", start),
-        Step("See at any time what to do next:", "drengine status"),
+    next_steps = (
+        CardStep("Start it. FOLDER is on another computer:", start),
+        CardStep("See at any time what to do next:", "drengine status"),
     )
-    lost = (
-        Step(
+    if_lost = (
+        CardStep(
             "Before the start, nothing is lost: copy the plan, and what it names, to another"
             " computer. After the start, print the card of the run: it names the copy.",
             command("drengine card {} --out card.html", plan.run_id),
         ),
     )
-    return _card(home, plan, None, names, register, "not started", (), following, lost)
+    return _build_card(
+        home, plan, None, find_approvers, register, "not started", (), next_steps, if_lost
+    )
 
 
 def card_of_run(home: Home, run: str, register: Path | None) -> Card:
     """Return the card for a run in its current state."""
     with home.open(only_reads=True) as store:
-        return _of_run(home, store, read_run(store, find_run(store, run), home.clock()), register)
+        return _build_run_card(
+            home, store, read_run(store, find_run(store, run), home.clock()), register
+        )
 
 
-def _of_run(home: Home, store: JournalStore, view: RunView, register: Path | None) -> Card:
+def _build_run_card(home: Home, store: JournalStore, view: RunView, register: Path | None) -> Card:
     plan = Plan.from_json(store.get_document(view.root_run, "plan"))
-    names = partial(approver_names, view)
-    status, warnings = run_word(view)[1], []
+    find_approvers = partial(approver_names, view)
+    _, status, _ = run_word(view)
+    warnings = []
     if view.root.status.is_over:
         status, _, reasons = ending_of(store, view)
-        warnings += [shorten(each, _WARNING) for each in reasons]
+        warnings += [shorten(reason, _WARNING_WIDTH) for reason in reasons]
     if deadline := deadline_lines(store, view):
         warnings.append(" ".join(deadline))
     for state, step, error in stuck(view):
         text = f"{step_name(state.run, step.id)}: {error.get('message', '')}"
-        warnings.append(shorten(text, _WARNING))
-    following = list(_following(store, view))
-    return _card(
-        home, plan, view, names, register, status, warnings, following, _if_lost(home, view)
+        warnings.append(shorten(text, _WARNING_WIDTH))
+    next_steps = list(_next_steps(store, view))
+    return _build_card(
+        home,
+        plan,
+        view,
+        find_approvers,
+        register,
+        status,
+        warnings,
+        next_steps,
+        _steps_if_computer_lost(home, view),
     )
 
 
-def _following(store: JournalStore, view: RunView) -> Iterator[Step]:
-    """Yield the most urgent commands, one for each gate, and always the one that resumes."""
+def _next_steps(store: JournalStore, view: RunView) -> Iterator[CardStep]:
+    """Yield the most urgent commands, at most one for each gate, and then the resume command."""
     gates = [wait for wait in waits_of(view) if wait.kind == "approval"]
-    resume, commands = resume_command(view), next_commands(view)
-    left_out = {resume, *(other for gate in gates for other in gate.commands[1:])}
-    others = [other for other in commands if other not in left_out]
-    yield from map(Step, page_lines(store, view) if gates else ())
-    said = set()
-    for other in others[:_MOST_COMMANDS]:
-        yield Step("" if other.why in said else _as_sentence(other), other.text)
-        said.add(other.why)
-    if more := len(others[_MOST_COMMANDS:]):
-        yield Step(f"And {more} more: drengine status shows them.")
-    if resume in commands:
-        yield Step(
-            _as_sentence(resume) or ("Then continue the run:" if others else ""), resume.text
+    resume = resume_command(view)
+    commands = next_commands(view)
+    left_out = {resume, *(advised for gate in gates for advised in gate.commands[1:])}
+    before_resume = [advised for advised in commands if advised not in left_out]
+    if gates:
+        yield from map(CardStep, page_lines(store, view))
+    printed_reasons = set()
+    for advised in before_resume[:_MOST_COMMANDS]:
+        yield CardStep(
+            "" if advised.why in printed_reasons else _as_sentence(advised), advised.text
         )
+        printed_reasons.add(advised.why)
+    if omitted := len(before_resume[_MOST_COMMANDS:]):
+        yield CardStep(f"And {omitted} more: drengine status shows them.")
+    if resume in commands:
+        sentence = _as_sentence(resume)
+        if not sentence and before_resume:
+            sentence = "Then continue the run:"
+        yield CardStep(sentence, resume.text)
 
 
-def _as_sentence(step: NextCommand) -> str:
+def _as_sentence(advised: NextCommand) -> str:
     """Return a command's reason as a sentence to print before it."""
-    return f"{step.why[:1].upper()}{step.why[1:]}:" if step.why else ""
+    return f"{advised.why[:1].upper()}{advised.why[1:]}:" if advised.why else ""
 
 
-def _card(
+def _build_card(
     home: Home,
     plan: Plan,
     view: RunView | None,
-    names: Names,
+    find_approvers: FindApprovers,
     register: Path | None,
     status: str,
     warnings: Sequence[str],
-    following: Sequence[Step],
-    if_lost: Iterable[Step],
+    next_steps: Sequence[CardStep],
+    if_lost: Iterable[CardStep],
 ) -> Card:
     now_ms = home.clock().now_ms()
     is_over = view is not None and view.root.status.is_over
-    rows = [row for row in _rows(plan, view, names) if row.state == "done" or not is_over]
+    rows = [
+        row
+        for row in _request_rows(plan, view, find_approvers)
+        if row.state == "done" or not is_over
+    ]
     # Leave out finished rows when the page is full.
     shown = [row for row in rows if row.state != "done"] if len(rows) > _MOST_ROWS else rows
-    custodians = list(_custodians(plan, register, now_ms))
-    people = [one for one in _approvers(rows) if not custodians or one.part != "custodians"]
+    custodians = list(_custodian_contacts(plan, register, now_ms))
+    people = list(_approver_contacts(rows))
+    if custodians:  # they are listed by name instead
+        people = [contact for contact in people if contact.part != "custodians"]
     return Card(
         run=view.root_run if view else plan.run_id,
         run_class=str(plan.run_class),
         lab=plan.cloud.lab,
         title=str(plan.summary.get("title", "")),
         status=status,
-        facts=tuple(_facts(plan, view)),
+        facts=tuple(_fact_rows(plan, view)),
         warnings=tuple(warnings[:_MOST_WARNINGS]),
         rows=tuple(shown[:_MOST_ROWS]),
         more_rows=len(shown[_MOST_ROWS:]),
         people=tuple(people[:_MOST_ROWS]),
         custodians=tuple(() if is_over else custodians),
-        next=tuple(following),
+        next=tuple(next_steps),
         if_lost=tuple(if_lost),
         at_ms=now_ms,
         kit=SignedEstate.of_plan(plan.summary),
     )
 
 
-def _facts(plan: Plan, view: RunView | None) -> Iterator[tuple[str, str]]:
+def _fact_rows(plan: Plan, view: RunView | None) -> Iterator[tuple[str, str]]:
     inputs: Mapping[str, Any] = plan.root.inputs
     if hsm := hsm_names(inputs):
         yield "HSM", hsm
@@ -233,26 +258,30 @@ def _facts(plan: Plan, view: RunView | None) -> Iterator[tuple[str, str]]:
         yield "Objective", f"{spell_ms(rto_ms)} after the incident"
 
 
-def _rows(plan: Plan, view: RunView | None, names: Names) -> Iterator[Row]:
+def _request_rows(
+    plan: Plan, view: RunView | None, find_approvers: FindApprovers
+) -> Iterator[CardRow]:
     """Yield the approvals and deliveries in the order of the runbook."""
     summary = plan.summary
     order = [step.id for step in runbook_in(plan, ()).steps]
-    who = {leg["step"]: leg.get("who", "") for leg in summary.get("critical_path", ())}
-    asked: list[PlannedGate | PlannedDelivery] = [
+    who_by_step = {leg["step"]: leg.get("who", "") for leg in summary.get("critical_path", ())}
+    requests: list[PlannedGate | PlannedDelivery] = [
         *summary.get("gates", ()),
         *summary.get("deliveries", ()),
     ]
     waits = _approvals_by_path(view) if view else {}
-    for each in sorted(asked, key=lambda each: order.index(str(each["step"]).partition("/")[0])):
+    requests.sort(key=lambda request: order.index(str(request["step"]).partition("/")[0]))
+    for request in requests:
         # mypy can't tell that a delivery never has `roles`.
-        roles = [str(role) for role in each.get("roles", ())]  # type: ignore[attr-defined]
-        times = f" ({each['times']} times)" if each.get("times", 1) > 1 else ""
-        part = " or ".join(roles) or who.get(each["step"]) or "operator"
-        people = names(roles) if roles else ()
-        if wait := waits.get(each["step"]):
-            part, people = wait.who, wait.people
-        state = _state(view, str(each["step"]))
-        yield Row(f"{each['title']}{times}", role_in_words(part), some_of(people), state)
+        roles = [str(role) for role in request.get("roles", ())]  # type: ignore[attr-defined]
+        times = f" ({request['times']} times)" if request.get("times", 1) > 1 else ""
+        who = " or ".join(roles) or who_by_step.get(request["step"]) or "operator"
+        people = find_approvers(roles) if roles else ()
+        if wait := waits.get(request["step"]):
+            who = wait.who
+            people = wait.people
+        state = _request_state(view, str(request["step"]))
+        yield CardRow(f"{request['title']}{times}", role_in_words(who), some_of(people), state)
 
 
 def _approvals_by_path(view: RunView) -> dict[str, Wait]:
@@ -263,19 +292,24 @@ def _approvals_by_path(view: RunView) -> dict[str, Wait]:
     }
 
 
-def _state(view: RunView | None, path: str) -> str:
+def _request_state(view: RunView | None, path: str) -> str:
+    """Return `now`, `done` or `later` for the step at a path, over all runs that have it."""
+    if view is None:
+        return "later"
     steps = [
         step
-        for state in (view.states.values() if view else ())
+        for state in view.states.values()
         for step in state.steps.values()
         if "/".join((*state.first_record["path"], step.id)) == path
     ]
     if any(step.status.is_waiting for step in steps):
         return "now"
-    return "done" if steps and all(step.status.is_done for step in steps) else "later"
+    if steps and all(step.status.is_done for step in steps):
+        return "done"
+    return "later"
 
 
-def _approvers(rows: Sequence[Row]) -> Iterator[Contact]:
+def _approver_contacts(rows: Sequence[CardRow]) -> Iterator[Contact]:
     """Yield the roles that are still needed with their people, the most urgent first.
 
     A role without known people gets a blank line to fill in by hand.
@@ -286,46 +320,55 @@ def _approvers(rows: Sequence[Row]) -> Iterator[Contact]:
     yield from dict.fromkeys(Contact(row.names, row.who, "") for row in open_rows)
 
 
-def _custodians(plan: Plan, folder: Path | None, now_ms: int) -> Iterator[Contact]:
+def _custodian_contacts(plan: Plan, folder: Path | None, now_ms: int) -> Iterator[Contact]:
     if folder is None:
         return
     register = read_register(folder)
     domain: Any = plan.root.discovery.get("domain")
-    held = domain.get("custodians", ()) if isinstance(domain, Mapping) else ()
-    for thumbprint in held:
-        entry = register.of(thumbprint, now_ms)
-        name = entry.name if entry else f"not in the register: {thumbprint[:12]}…"
-        reach = ", ".join(text for text in (entry.contact, entry.location) if text) if entry else ""
-        part = f"Custodians, {domain['required']} of {len(held)} needed"
+    thumbprints = domain.get("custodians", ()) if isinstance(domain, Mapping) else ()
+    for thumbprint in thumbprints:
+        custodian = register.of(thumbprint, now_ms)
+        if custodian:
+            name = custodian.name
+            reach = ", ".join(text for text in (custodian.contact, custodian.location) if text)
+        else:
+            name = f"not in the register: {thumbprint[:12]}…"
+            reach = ""
+        part = f"Custodians, {domain['required']} of {len(thumbprints)} needed"
         yield Contact(name, part, reach)
 
 
-def _if_lost(home: Home, view: RunView) -> Iterator[Step]:
-    run, root = view.root_run, view.root
+def _steps_if_computer_lost(home: Home, view: RunView) -> Iterator[CardStep]:
+    """Yield the instructions for continuing the run if its computer is lost."""
+    run = view.root_run
+    root = view.root
     if root.status.is_over:
-        yield Step("The run is over: nothing has to be continued.")
+        yield CardStep("The run is over: nothing has to be continued.")
         return
     if home.database:
         text = "The journal is in a shared database. On any computer that uses it:"
-        yield Step(text, command("drengine resume {}", run))
+        yield CardStep(text, command("drengine resume {}", run))
         return
     if root.copies_to:
-        yield Step("Check that it is really off: two computers must not continue one run.")
-        copy, has = [str(Path(root.copies_to) / run)], "that folder"
+        yield CardStep("Check that it is really off: two computers must not continue one run.")
         if root.copies_to.startswith(TO_KIT):
-            copy, has = [run, "--kit", root.copies_to.removeprefix(TO_KIT)], "an operator's key"
-        yield Step(
-            f"On another computer that has drengine, and {has}, sign in (az login). Then:",
-            command("drengine journal import {} --take-over 'its computer died'", copy),
+            source = [run, "--kit", root.copies_to.removeprefix(TO_KIT)]
+            requirement = "an operator's key"
+        else:
+            source = [str(Path(root.copies_to) / run)]
+            requirement = "that folder"
+        yield CardStep(
+            f"On another computer that has drengine, and {requirement}, sign in (az login). Then:",
+            command("drengine journal import {} --take-over 'its computer died'", source),
         )
-        yield Step("Continue there:", command("drengine resume {}", run))
+        yield CardStep("Continue there:", command("drengine resume {}", run))
         return
-    yield Step(
+    yield CardStep(
         "The journal is on this computer alone. Have it copied to another one now. If a process"
         " drives the run, stop that first with Ctrl-C, which is safe. Then:",
         command("drengine resume {} --copy-to FOLDER", run),
     )
-    yield Step(
+    yield CardStep(
         "If it is too late, look in Azure at what the run has made. Then plan again:",
         planning_again(root),
     )

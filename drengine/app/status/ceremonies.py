@@ -45,62 +45,68 @@ def ceremonies_of(plan: Plan, view: RunView) -> list[Ceremony]:
         return []
     if _awaits_first_gate(view):
         return []
-    found = {(one.run, one.step): one for one in (*_planned(plan, view), *_waiting(view))}
-    return list(found.values())
+    # A ceremony that was requested replaces the planned ceremony of the same step.
+    ceremonies = (*_planned_ceremonies(plan, view), *_requested_ceremonies(view))
+    by_step = {(ceremony.run, ceremony.step): ceremony for ceremony in ceremonies}
+    return list(by_step.values())
 
 
 def _awaits_first_gate(view: RunView) -> bool:
     """Whether two people have yet to confirm an unverified operator. Custodians come after that."""
-    if (operator := view.root.unverified) is None:
+    operator = view.root.unverified
+    if operator is None:
         return False
     if any(confirms_operator(step, operator.keyid) for step in view.steps):
         return False
     # A runbook may have no gate before its ceremony, and must not wait for one.
     is_asking = any(step.status is StepStatus.AWAITING_APPROVAL for step in view.steps)
-    return is_asking or not any(_waiting(view))
+    return is_asking or not any(_requested_ceremonies(view))
 
 
-def _waiting(view: RunView) -> Iterator[Ceremony]:
+def _requested_ceremonies(view: RunView) -> Iterator[Ceremony]:
+    """Yield the ceremonies whose step waits for a restore blob, or whose blob was rejected."""
     for (run, step), request in view.requests.items():
         if request.get("kind") != RESTORE_BLOB:
             continue
         steps = view.states[run].steps
-        is_rejected = any(rejected_file(view, run, one) == step for one in steps.values())
+        is_rejected = any(rejected_file(view, run, gate) == step for gate in steps.values())
         if is_rejected or view.asks(run, step):
             rejected = str(steps[step].outputs.get("sha256", "")) if is_rejected else ""
             expects: Any = request["expects"]
-            values = (str(expects.get(name, "")) for name in ("target", "domain", "exchange"))
-            yield Ceremony(run, step, *values)._replace(rejected=rejected)
+            expected = (str(expects.get(name, "")) for name in ("target", "domain", "exchange"))
+            yield Ceremony(run, step, *expected)._replace(rejected=rejected)
 
 
-def _planned(plan: Plan, view: RunView) -> Iterator[Ceremony]:
+def _planned_ceremonies(plan: Plan, view: RunView) -> Iterator[Ceremony]:
+    """Yield the ceremonies of the plan that are not done, except those inside a fan-out."""
     deliveries = plan.summary.get("deliveries", ())
     fan_outs = plan.summary.get("foreach", {})
     for delivery in deliveries:
         *path, step = str(delivery["step"]).split("/")
-        # A child run of a fan-out has no id before it starts, so it is announced when it waits.
-        if delivery["kind"] != RESTORE_BLOB or any(
-            delivery["step"].startswith(f"{parent}/") for parent in fan_outs
-        ):
+        if delivery["kind"] != RESTORE_BLOB:
             continue
-        if not _is_done(view, [*path, step]):
-            part, run = plan.part(path), RunId("/".join((view.root_run, *path)))
-            domain = domain_digest(part.inputs, part.discovery) if "sd_file" in part.inputs else ""
-            yield Ceremony(run, step, _target(plan, tuple(path), step), domain)
+        # A child run of a fan-out has no id before it starts, so it is announced when it waits.
+        if any(delivery["step"].startswith(f"{parent}/") for parent in fan_outs):
+            continue
+        if _is_done(view, [*path, step]):
+            continue
+        part = plan.part(path)
+        run = RunId("/".join((view.root_run, *path)))
+        domain = domain_digest(part.inputs, part.discovery) if "sd_file" in part.inputs else ""
+        yield Ceremony(run, step, _target_hsm_name(plan, tuple(path), step), domain)
 
 
 def _is_done(view: RunView, path: list[str]) -> bool:
-    """Whether a step, or a step that runs its runbook, has succeeded or was skipped."""
-    states = (
-        view.states.get(RunId("/".join((view.root_run, *path[:n])))) for n in range(len(path))
-    )
-    return any(
-        state is not None and state.steps[step].status.is_done
-        for state, step in zip(states, path, strict=True)
-    )
+    """Whether the step at a path, or one of its parent steps, has succeeded or was skipped."""
+    for depth, step in enumerate(path):
+        state = view.states.get(RunId("/".join((view.root_run, *path[:depth]))))
+        if state is not None and state.steps[step].status.is_done:
+            return True
+    return False
 
 
-def _target(plan: Plan, path: tuple[str, ...], step: str) -> str:
+def _target_hsm_name(plan: Plan, path: tuple[str, ...], step: str) -> str:
+    """Return the HSM for which a step expects a restore blob; empty if the plan doesn't say."""
     from drengine.runbook.expressions import resolve  # noqa: PLC0415 - only for a ceremony
 
     part = plan.part(path)

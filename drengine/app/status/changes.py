@@ -10,7 +10,7 @@ from drengine.evidence.facts.purpose import CREATES_HSM
 from drengine.model.ids import RunId
 from drengine.model.run import Effect, RunState
 
-_WORDS: Final = {
+_EFFECT_WORDS: Final = {
     Effect.TOOK_EFFECT: "it was done",
     Effect.IN_FLIGHT: "its request was sent, and may still be at work",
     Effect.NONE: "a part of it, or an earlier attempt, may have been done",
@@ -27,12 +27,13 @@ class Left:
     effect: Effect
 
     def __str__(self) -> str:
-        """Return it as a line."""
+        """Return the change as one line of text."""
         name = step_name(self.run, self.step)
-        return f"{name}{f' ({self.title})' if self.title else ''}: {_WORDS[self.effect]}"
+        title = f" ({self.title})" if self.title else ""
+        return f"{name}{title}: {_EFFECT_WORDS[self.effect]}"
 
     def to_json(self) -> dict[str, str]:
-        """Return it as JSON."""
+        """Return the change as a JSON object."""
         effect = str(self.effect) or "may have had"
         return {"run": self.run, "step": self.step, "title": self.title, "effect": effect}
 
@@ -40,7 +41,7 @@ class Left:
 def left_by(view: RunView, top: RunId) -> list[Left]:
     """Return the changes that a run and its child runs leave in Azure, the oldest first."""
     return [
-        Left(run, step.id, _title(view, state, step.id), step.effect)
+        Left(run, step.id, _change_title(view, state, step.id), step.effect)
         for run, state in view.states.items()
         if run == top or run.startswith(f"{top}/")
         for step in state.steps.values()
@@ -48,10 +49,13 @@ def left_by(view: RunView, top: RunId) -> list[Left]:
     ]
 
 
-def _title(view: RunView, state: RunState, step: str) -> str:
-    known = view.runbook_step(state, step)
-    title = known.title if known else ""
-    # Whoever has to clean up needs the HSM's name more than the title.
+def _change_title(view: RunView, state: RunState, step: str) -> str:
+    """Return the title of a step, followed by the name of the HSM if the step creates one."""
+    definition = view.runbook_step(state, step)
     target = state.first_record["inputs"].get("target_hsm")
-    is_there = known is not None and known.action in CREATES_HSM and isinstance(target, str)
-    return f"{title}: {target}" if is_there else title
+    if definition is None:
+        return ""
+    # Whoever has to clean up needs the HSM's name more than the title.
+    if definition.action in CREATES_HSM and isinstance(target, str):
+        return f"{definition.title}: {target}"
+    return definition.title

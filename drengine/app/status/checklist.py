@@ -1,9 +1,9 @@
 """Keep the manual tasks of a recovery and of its follow-up runs as one checklist.
 
 The tasks are read from the journals, so none is lost if a process is killed. A task leaves the list
-in two ways: a person ticks it off, or a later run compares the same thing with the inventory. That
-run has its own task if the thing is still missing. The task of a lost listener comes first, and
-stays until a follow-up run finds its failover group working.
+in two ways: a person ticks it off, or a later run compares the same resources with the inventory.
+That run lists a task of its own for anything that is still missing. The task of a lost listener
+comes first, and stays until a follow-up run finds its failover group working.
 """
 
 from __future__ import annotations
@@ -50,13 +50,13 @@ _DATABASE_SETTINGS: Final = ("retention", "database-tags", "inventory")
 """The kinds of missing items that continue a task about `ALL_KNOWN`."""
 
 _UNLISTED: Final = "more"
-"""The kind of the item that stands for all those that didn't fit into the record."""
+"""The kind of the item that represents all missing items that didn't fit into the record."""
 
 CLOSURES: Final = "closures"
 """The kit's folder of signed changes."""
 
 KEPT_CLOSURES: Final = f"kits/*/files/{CLOSURES}"
-"""The copies of that folder in a home."""
+"""The pattern for the copies of that folder in a state directory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,10 +64,10 @@ class RunTasks:
     """The manual tasks that one run and its child runs have left.
 
     Attributes:
-        ticked: task -> who marked it as done in the journal.
-        listeners: the lost listeners among its tasks.
-        working_groups: the failover groups that it found working, in lower case.
-        kinds: the outputs `TASK_KINDS` of all its steps.
+        ticked: task text -> who marked the task as done in the journal.
+        listeners: the lost listeners among the run's tasks.
+        working_groups: the failover groups that the run found working, in lower case.
+        kinds: the merged `TASK_KINDS` outputs of all the run's steps.
     """
 
     root: RunState
@@ -79,7 +79,7 @@ class RunTasks:
 
     @property
     def is_follow_up(self) -> bool:
-        """Whether it compares the estate with the inventory."""
+        """Whether the run compares the estate with the inventory."""
         return bool(steps_that(self.root.first_record, PROVES_PROTECTION))
 
 
@@ -89,9 +89,9 @@ class Change:
 
     Attributes:
         run: a run that lists the task, so that the change can't be used for another incident.
-        at: when, as from `utc_text`.
-        by, record: the operator who signed it, and its file in the kit; empty if it is unsigned.
-        flaw: why it doesn't count; empty if it does.
+        at: the time of the change, as formatted by `utc_text`.
+        by, record: the operator who signed the change, and its file in the kit; empty if unsigned.
+        flaw: why the change doesn't count; empty if it counts.
     """
 
     task: str
@@ -109,12 +109,12 @@ class Task:
     """One item of the checklist.
 
     Attributes:
-        runs: the runs that list it.
-        note: why it has its status.
+        runs: the runs that list the task.
+        note: why the task has its status.
         history: the changes that people made with `drengine actions`.
-        listener: the lost listener that it is about; None for all other tasks.
-        checked_at: when the run began that has found it done; empty if there is none.
-        closed_as: once it is closed, whether it is done, replaced by another task, or about an
+        listener: the lost listener that the task is about; None for all other tasks.
+        checked_at: the start time of the run that found the task done; empty if there is none.
+        closed_as: for a closed task, whether it is done, replaced by another task, or about an
             item that was accepted as missing.
     """
 
@@ -130,7 +130,7 @@ class Task:
 
     @property
     def is_done(self) -> bool:
-        """Whether it has left the list; `closed_as` says why."""
+        """Whether the task is closed; `closed_as` says why."""
         return self.status == CLOSED
 
 
@@ -140,58 +140,69 @@ def checklist_of(
     inherited: Sequence[Task] = (),
     later: Sequence[Task] = (),
 ) -> list[Task]:
-    """Return each task once.
+    """Return the tasks of an incident, each once and with its current status.
+
+    Tasks about missing keys come first, then those of lost listeners.
 
     Parameters:
         runs: the recovery, if it can be read, and then the later runs, the oldest first.
-        changes: those of any tasks, the oldest first.
+        changes: the status changes of any tasks, the oldest first.
         inherited: the tasks of the listeners that earlier recoveries left dead.
         later: the tasks of the recovery that has superseded this one.
     """
-    found: dict[str, Task] = {}
-    for place, run in enumerate(runs):
-        for task in _tasks_of(run, runs[place + 1 :], runs[0].root.run):
-            first = found.get(task.id, replace(task, runs=()))
-            kept = first if first.is_done else task
-            found[task.id] = replace(kept, runs=(*first.runs, *task.runs))
-    newest = {task.text: task for task in (*found.values(), *later)}
-    for name, task in found.items():
-        found[name] = _close_if_listed_again(_close_if_group_is_back(task, runs), newest[task.text])
-    found |= {task.id: task for task in _carry_over(inherited, runs)}
+    tasks_by_id: dict[str, Task] = {}
+    for index, run in enumerate(runs):
+        for task in _tasks_of(run, runs[index + 1 :], runs[0].root.run):
+            earlier = tasks_by_id.get(task.id, replace(task, runs=()))
+            kept = earlier if earlier.is_done else task
+            tasks_by_id[task.id] = replace(kept, runs=(*earlier.runs, *task.runs))
+    newest_by_text = {task.text: task for task in (*tasks_by_id.values(), *later)}
+    for task_id, task in tasks_by_id.items():
+        checked = _close_if_group_works(task, runs)
+        tasks_by_id[task_id] = _close_if_listed_again(checked, newest_by_text[task.text])
+    tasks_by_id |= {task.id: task for task in _carry_over(inherited, runs)}
     return sorted(
-        (_apply_changes(task, changes) for task in found.values()),
+        (_apply_changes(task, changes) for task in tasks_by_id.values()),
         key=lambda task: (not is_about_missing_key(task.text), task.listener is None),
     )
 
 
 def _apply_changes(task: Task, changes: Sequence[Change]) -> Task:
-    """Give a task the last status that counts, and label a later closure that doesn't."""
+    """Return a task with the status of its last valid change, and with its history.
+
+    If the newest change is an invalid closure, an open task is shown as in progress, with the flaw.
+    """
     history = [change for change in changes if change.task == task.id and change.run in task.runs]
-    counted = [change for change in history if not change.flaw and change.at >= task.checked_at]
-    # Someone who began a task need not close it once a run has found it done.
-    if counted and not (task.is_done and counted[-1].status == IN_PROGRESS):
-        last = counted[-1]
-        note = f"{last.note}; signed by {last.by}" if last.by else last.note
-        task = replace(task, status=last.status, note=note, closed_as=DONE)
-    if history and history[-1].flaw and history[-1].status == CLOSED and not task.is_done:
-        task = replace(task, status=IN_PROGRESS, note=f"closed, but {history[-1].flaw}")
+    valid = [change for change in history if not change.flaw and change.at >= task.checked_at]
+    if valid:
+        last_valid = valid[-1]
+        # Someone who began a task need not close it once a run has found it done.
+        if not (task.is_done and last_valid.status == IN_PROGRESS):
+            note = last_valid.note
+            if last_valid.by:
+                note += f"; signed by {last_valid.by}"
+            task = replace(task, status=last_valid.status, note=note, closed_as=DONE)
+    if history and not task.is_done:
+        newest = history[-1]
+        if newest.flaw and newest.status == CLOSED:
+            task = replace(task, status=IN_PROGRESS, note=f"closed, but {newest.flaw}")
     return replace(task, history=tuple(history))
 
 
 def working_groups(states: Iterable[RunState]) -> set[str]:
-    """Name the failover groups that a run and its children have seeded or found working."""
-    names: set[str] = set()
+    """Return the failover groups that the runs have seeded or found working, in lower case."""
+    groups: set[str] = set()
     for state in states:
         for step in state.steps.values():
-            names.update(texts(step.outputs.get(WORKING_GROUPS)))
+            groups.update(texts(step.outputs.get(WORKING_GROUPS)))
         seeding = [state.steps[step] for step in steps_that(state.first_record, PROVES_SEEDING)]
         if any(step.status is StepStatus.SUCCEEDED for step in seeding):
-            names.add(text(mapping(state.first_record["inputs"].get("pair")).get("group")))
-    return {name.lower() for name in names}
+            groups.add(text(mapping(state.first_record["inputs"].get("pair")).get("group")))
+    return {name.lower() for name in groups}
 
 
 def task_kinds(states: Iterable[RunState]) -> dict[str, str]:
-    """Return what the tasks of a run and its children are about, as their steps recorded it."""
+    """Return the kinds of resources that each task is about, as the steps recorded them."""
     kinds: dict[str, str] = {}
     for state in states:
         for step in state.steps.values():
@@ -201,7 +212,10 @@ def task_kinds(states: Iterable[RunState]) -> dict[str, str]:
 
 
 def _carry_over(inherited: Sequence[Task], runs: Sequence[RunTasks]) -> Iterator[Task]:
-    """Yield earlier recoveries' listener tasks: a later one can't see a group that is gone."""
+    """Yield the listener tasks of earlier recoveries, closed if a run found the group working.
+
+    They are carried over because a later recovery can't see a failover group that is gone.
+    """
     reported = {listener.group.lower() for run in runs for listener in run.listeners}
     for task in inherited:
         if task.listener is None or task.listener.group.lower() in reported:
@@ -217,14 +231,14 @@ def _close_as_working(task: Task, group: str, run: RunTasks) -> Task:
 
 
 def _close_if_listed_again(task: Task, newest: Task) -> Task:
-    """Leave only the newest open, if runs have listed the same task under different ids."""
+    """Close a task as replaced if a newer task has the same text and another id."""
     if task.is_done or task.id == newest.id:
         return task
     note = f"run {newest.runs[-1]} lists it as {newest.id}"
     return replace(task, status=CLOSED, note=note, closed_as=REPLACED)
 
 
-def _close_if_group_is_back(task: Task, runs: Sequence[RunTasks]) -> Task:
+def _close_if_group_works(task: Task, runs: Sequence[RunTasks]) -> Task:
     """Close a listener's task if the newest follow-up that knows the group found it working."""
     if task.listener is None or task.is_done:
         return task
@@ -237,103 +251,130 @@ def _close_if_group_is_back(task: Task, runs: Sequence[RunTasks]) -> Task:
     return task
 
 
-def _tasks_of(run: RunTasks, later_runs: Sequence[RunTasks], first: str) -> Iterator[Task]:
+def _tasks_of(run: RunTasks, later_runs: Sequence[RunTasks], first_run: str) -> Iterator[Task]:
+    """Yield the tasks of one run, closing those that a person or a later run has dealt with.
+
+    Parameters:
+        first_run: the id of the incident's first run. Task ids are derived from it, except for
+            items that a follow-up run found missing.
+    """
     root = run.root
-    later = [follow_up for follow_up in later_runs if follow_up.is_follow_up]
-    proofs = steps_that(root.first_record, PROVES_PROTECTION)
-    compared = manual_tasks(root.steps[step] for step in proofs)
+    follow_ups = [later for later in later_runs if later.is_follow_up]
+    proof_steps = steps_that(root.first_record, PROVES_PROTECTION)
+    comparison_tasks = manual_tasks(root.steps[step] for step in proof_steps)
     listeners = {listener.task: listener for listener in run.listeners}
-    missing = _still_missing(root) if proofs else {}
-    for words in run.tasks:
-        kinds = {missing[words]} if words in missing else _kinds_of(run, words)
-        # What a follow-up finds missing is open again, even if it was ticked off before.
-        is_found_missing = words in compared or (bool(proofs) and CONSUMERS in kinds)
-        scope = root.run if is_found_missing else first
-        task = Task(_task_id(scope, words), words, (root.run,), listener=listeners.get(words))
+    missing = _still_missing(root) if proof_steps else {}
+    for task_text in run.tasks:
+        kinds = {missing[task_text]} if task_text in missing else _kinds_of(run, task_text)
+        # An item that a follow-up finds missing is open again, even if it was ticked off before.
+        is_found_missing = task_text in comparison_tasks or bool(proof_steps and CONSUMERS in kinds)
+        scope = root.run if is_found_missing else first_run
+        listener = listeners.get(task_text)
+        task = Task(_task_id(scope, task_text), task_text, (root.run,), listener=listener)
         if is_found_missing:
-            checked_by = [follow_up for follow_up in later if _repeats(follow_up.root, root)]
-        elif proofs:
+            checked_by = [later for later in follow_ups if _repeats_comparison(later.root, root)]
+        elif proof_steps:
             checked_by = []
         else:
-            checked_by = [follow_up for follow_up in later if _covers(follow_up.root, kinds)]
-        if words in run.ticked:
-            yield replace(task, status=CLOSED, note=f"{run.ticked[words]} says that it is done")
-        elif switches := [late.root for late in later_runs if _has_switched(late.root, words)]:
+            checked_by = [later for later in follow_ups if _has_compared(later.root, kinds)]
+
+        if task_text in run.ticked:
+            yield replace(task, status=CLOSED, note=f"{run.ticked[task_text]} says that it is done")
+            continue
+        switches = [later.root for later in later_runs if _has_switched(later.root, task_text)]
+        if switches:
             note = f"run {switches[-1].run} has switched them"
             checked_at = utc_text(switches[-1].created_ms)
             yield replace(task, status=CLOSED, note=note, checked_at=checked_at)
-        elif checked_by:
+            continue
+        if checked_by:
             yield _close_as_checked(task, kinds, checked_by[-1])
-        elif (fuller := _with_cause(run, words)) != words:
-            note = f"{_task_id(scope, fuller)} is the same task, with the cause and the next step"
+            continue
+        text_with_cause = _task_with_cause(run, task_text)
+        if text_with_cause != task_text:
+            replacement = _task_id(scope, text_with_cause)
+            note = f"{replacement} is the same task, with the cause and the next step"
             yield replace(task, status=CLOSED, note=note, closed_as=REPLACED)
-        elif ALL_KNOWN in kinds and later and _proof(later[-1].root):
-            note = f"run {later[-1].root.run} couldn't compare all of this; check the rest yourself"
+        elif ALL_KNOWN in kinds and follow_ups and _comparison_outputs(follow_ups[-1].root):
+            newest_run = follow_ups[-1].root.run
+            note = f"run {newest_run} couldn't compare all of this; check the rest yourself"
             yield replace(task, note=note)
         else:
             yield task
 
 
-def _task_id(scope: str, words: str) -> str:
-    return PREFIX + sha256_hex(f"{scope}\n{words}".encode())[:6]
+def _task_id(scope: str, task_text: str) -> str:
+    return PREFIX + sha256_hex(f"{scope}\n{task_text}".encode())[:6]
 
 
 def _close_as_checked(task: Task, kinds: set[str], follow_up: RunTasks) -> Task:
     """Close a task that a follow-up has compared. It is done only if nothing of it is missing."""
-    run, consumer = follow_up.root.run, consumer_of(task.text) if CONSUMERS in kinds else ""
-    related = {*kinds, _UNLISTED, *(_DATABASE_SETTINGS if ALL_KNOWN in kinds else ())}
-    successors = [
-        _task_id(run, _with_cause(follow_up, words))
-        for words, kind in _still_missing(follow_up.root).items()
-        if kind in related or not kinds
-        if not consumer or consumer_of(words) in ("", consumer)
-    ]
+    run = follow_up.root.run
+    consumer = consumer_of(task.text) if CONSUMERS in kinds else ""
+    related_kinds = {*kinds, _UNLISTED}
+    if ALL_KNOWN in kinds:
+        related_kinds.update(_DATABASE_SETTINGS)
+    successors = []
+    for task_text, kind in _still_missing(follow_up.root).items():
+        if kinds and kind not in related_kinds:
+            continue
+        if consumer and consumer_of(task_text) not in ("", consumer):
+            continue
+        successors.append(_task_id(run, _task_with_cause(follow_up, task_text)))
+    comparison = _comparison_outputs(follow_up.root) or {}
     accepted = [
-        text(entry.get("what"))
-        for entry in objects((_proof(follow_up.root) or {}).get("accepted"))
-        if entry.get("kind") in related and consumer in text(entry.get("what"))
+        text(missing.get("what"))
+        for missing in objects(comparison.get("accepted"))
+        if missing.get("kind") in related_kinds and consumer in text(missing.get("what"))
     ]
     if successors:
-        closed_as, note = REPLACED, f"run {run} lists what is still missing as {named(successors)}"
+        closed_as = REPLACED
+        note = f"run {run} lists what is still missing as {named(successors)}"
     elif accepted:
-        closed_as, note = ACCEPTED, f"run {run} has accepted as missing: {named(accepted)}"
+        closed_as = ACCEPTED
+        note = f"run {run} has accepted as missing: {named(accepted)}"
     else:
-        closed_as, note = DONE, f"run {run} has checked this since, and found none of it missing"
+        closed_as = DONE
+        note = f"run {run} has checked this since, and found none of it missing"
     checked_at = utc_text(follow_up.root.created_ms)
     return replace(task, status=CLOSED, note=note, checked_at=checked_at, closed_as=closed_as)
 
 
 def _still_missing(follow_up: RunState) -> dict[str, str]:
     """Return the tasks of a follow-up's comparison, each with the kind that it is about."""
-    proof = _proof(follow_up) or {}
+    proof = _comparison_outputs(follow_up) or {}
     tasks = texts(proof.get(WORK_LEFT))
     # The missing items come first, in their order. The other tasks are about stopped consumers.
-    stopped = {words: CONSUMERS if consumer_of(words) else PROTECTORS for words in tasks}
-    kinds = (text(entry.get("kind")) for entry in objects(proof.get("missing")))
+    stopped = {task: CONSUMERS if consumer_of(task) else PROTECTORS for task in tasks}
+    kinds = (text(missing.get("kind")) for missing in objects(proof.get("missing")))
     return stopped | dict(zip(tasks, kinds, strict=False))
 
 
-def _with_cause(run: RunTasks, words: str) -> str:
-    """Return the task of the failed switch that a task only repeats; otherwise the task itself."""
-    of_switch = (
+def _task_with_cause(run: RunTasks, task_text: str) -> str:
+    """Return the text of the failed switch's own task, if `task_text` only repeats that task.
+
+    Otherwise return `task_text` unchanged.
+    """
+    switch_tasks = (
         other
         for other in run.tasks
-        if CONSUMERS in _kinds_of(run, other) and consumer_of(other) == consumer_of(words)
+        if CONSUMERS in _kinds_of(run, other) and consumer_of(other) == consumer_of(task_text)
     )
-    return next(of_switch, words) if repeats_failed_switch(words) else words
+    return next(switch_tasks, task_text) if repeats_failed_switch(task_text) else task_text
 
 
-def _proof(follow_up: RunState) -> Mapping[str, Any] | None:
+def _comparison_outputs(follow_up: RunState) -> Mapping[str, Any] | None:
     """Return the outputs of a follow-up's comparison; None unless it has succeeded."""
     step = follow_up.steps[steps_that(follow_up.first_record, PROVES_PROTECTION)[-1]]
     return step.outputs if step.status is StepStatus.SUCCEEDED else None
 
 
-def _repeats(later: RunState, earlier: RunState) -> bool:
+def _repeats_comparison(later: RunState, earlier: RunState) -> bool:
     """Whether a follow-up has compared the estate with the same inventory as an earlier one."""
-    if _proof(later) is None:
+    if _comparison_outputs(later) is None:
         return False
-    later_inputs, earlier_inputs = later.first_record["inputs"], earlier.first_record["inputs"]
+    later_inputs = later.first_record["inputs"]
+    earlier_inputs = earlier.first_record["inputs"]
     if earlier_inputs.get("recovery") in texts(later_inputs.get(EARLIER_RECOVERIES)):
         return True  # its inventory includes that of the earlier loss
     return bool(later_inputs.get("inventory") == earlier_inputs.get("inventory"))
@@ -348,16 +389,21 @@ def _has_switched(run: RunState, task: str) -> bool:
     """Whether a run has switched all the instances that a task says were found late."""
     inputs = run.first_record["inputs"]
     switched = {instance.lower() for instance in as_names(inputs.get("only_instances"))}
-    return run.status is RunStatus.FINISHED and any(
-        late["source_hsm"].lower() == str(inputs.get("source_hsm")).lower()
-        and switched.issuperset(as_names(late["only_instances"].lower()))
-        for late in late_inputs([task])
-    )
+    if run.status is not RunStatus.FINISHED:
+        return False
+    for late in late_inputs([task]):
+        if late["source_hsm"].lower() != str(inputs.get("source_hsm")).lower():
+            continue
+        if switched.issuperset(as_names(late["only_instances"].lower())):
+            return True
+    return False
 
 
-def _covers(follow_up: RunState, needed: set[str]) -> bool:
+def _has_compared(follow_up: RunState, kinds: set[str]) -> bool:
     """Whether a follow-up has compared every kind that a recovery's task is about."""
-    proof = _proof(follow_up) or {}
+    proof = _comparison_outputs(follow_up) or {}
     lacks_retention = any(map(is_about_retention, texts(proof.get("not_checked"))))
-    compared = {*texts(proof.get("compared")), *(() if lacks_retention else (ALL_KNOWN,))}
-    return bool(needed) and needed <= compared
+    compared = set(texts(proof.get("compared")))
+    if not lacks_retention:
+        compared.add(ALL_KNOWN)
+    return bool(kinds) and kinds <= compared

@@ -1,7 +1,7 @@
 """Read who has closed or reopened manual tasks. With a kit, an operator must sign a closure.
 
-This reads only the home and its copies of kits. A closure takes a task off the list. No verdict,
-finding or step depends on it.
+This module reads only the state directory and its copies of kits. A closure takes a task off the
+list. No verdict, finding or step depends on a closure.
 """
 
 from __future__ import annotations
@@ -43,8 +43,13 @@ def kit_of_run(store: JournalStore, run: RunId) -> SignedEstate:
 
 
 def unsigned_ticks(store: JournalStore, run: RunId, ticks: Iterable[Record]) -> frozenset[str]:
-    """Return the digests of the notes that mark a task as done, but don't close it."""
-    if not (kit_id := kit_of_run(store, run).id):
+    """Return the digests of the notes that mark a task as done without an operator's signature.
+
+    Such a note doesn't close its task. The result is empty for a run without a kit, where no
+    signature is required.
+    """
+    kit_id = kit_of_run(store, run).id
+    if not kit_id:
         return frozenset()
     chain = seen_chain(kit_copy_folder(store.home, kit_id))
     return frozenset(note.sha256 for note in ticks if not _is_by_operator(note, chain))
@@ -67,14 +72,14 @@ def read_changes(store: JournalStore) -> list[Change]:
     signed: dict[str, Change] = {}
     for folder in store.home.glob(KEPT_CLOSURES):
         signed |= {change.record: change for change in _signed_changes(store, folder.parents[1])}
-    unsigned = [change for change in _changes_here(store) if change.record not in signed]
+    unsigned = [change for change in _local_changes(store) if change.record not in signed]
     return sorted([*signed.values(), *unsigned], key=lambda change: (change.at, change.record))
 
 
-def _signed_changes(store: JournalStore, copy: Path) -> Iterator[Change]:
-    """Yield the changes in this machine's copy of a kit."""
-    chain = seen_chain(copy)
-    for name, data in read_files(copy / "files", f"{CLOSURES}/*") if chain else ():
+def _signed_changes(store: JournalStore, kit_copy: Path) -> Iterator[Change]:
+    """Yield the task changes in this machine's copy of a kit, omitting invalid records."""
+    chain = seen_chain(kit_copy)
+    for name, data in read_files(kit_copy / "files", f"{CLOSURES}/*") if chain else ():
         with suppress(ValueError), untrusted():
             record = verify_record(name, data, chain, _ANY_TIME_MS, by_job=False, with_revoked=True)
             task, run, note = (text(record.body[key]) for key in ("task", "run", "note"))
@@ -90,16 +95,17 @@ def _signed_changes(store: JournalStore, copy: Path) -> Iterator[Change]:
                 yield change
 
 
-def _changes_here(store: JournalStore) -> Iterator[Change]:
-    """Yield the changes that `drengine actions` has stored in the home, as if none were signed."""
+def _local_changes(store: JournalStore) -> Iterator[Change]:
+    """Yield the changes that `drengine actions` has stored locally, treating all as unsigned."""
     rows = []
     with suppress(JournalDamaged):  # the tasks show as open; `drengine actions` reports the damage
         rows = changed_tasks(store.home)
     for row in rows:
-        task, run = text(row.get("id")), text(row.get("run"))
+        task = text(row.get("id"))
+        run = text(row.get("run"))
         needs_signature = bool(kit_of_run(store, RunId(run)).id)
-        for entry in objects(row.get("history")):
-            at, status, note = (text(entry.get(key)) for key in ("at", "status", "note"))
+        for change in objects(row.get("history")):
+            at, status, note = (text(change.get(key)) for key in ("at", "status", "note"))
             is_flawed = needs_signature and status == CLOSED
             flaw = "not signed by a current operator" if is_flawed else ""
-            yield Change(task, run, at, status, note, record=text(entry.get("record")), flaw=flaw)
+            yield Change(task, run, at, status, note, record=text(change.get("record")), flaw=flaw)

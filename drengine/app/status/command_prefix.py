@@ -1,9 +1,9 @@
 """Complete printed commands, so that they work in the shell where they are read.
 
-They get the `drengine lab exec` prefix when the user works through it: the user's shell is outside
-the lab, so a pasted command would use another home, or reach Azure. A printed `plan` command gets
-`--kit` where it wouldn't find this command's kit. Commands in journals, reports and files get
-neither, because they are read elsewhere.
+Commands get the `drengine lab exec` prefix when the user works through it: the user's shell is
+outside the lab, so a pasted command would use another state directory, or reach Azure. A printed
+`plan` command gets `--kit` where it wouldn't find this command's kit. Commands in journals, reports
+and files get neither, because they are read elsewhere.
 """
 
 from __future__ import annotations
@@ -20,29 +20,29 @@ from typing import Any, Final
 from drengine.shell import NextCommand, command
 
 VARIABLE: Final = "DRENGINE_PREFIX"
-"""`lab exec` sets it to what was typed before the command."""
+"""`lab exec` sets this environment variable to the words that were typed before the command."""
 
-OF_A_HOME: Final = (
+STATEFUL_COMMANDS: Final = (
     "actions|approval|approve|cancel|card|ceremony|continue|coverage|deliver|diff|evidence|fleet|incident-time"
     "|inventory|journal|key|mark-done|note|pause|plan|ready|recover|reject|report|request|resolve|resume|rollback"
     "|run|serve|skip|status|take-over|trends|verify|watch|init|join|people|check|notifications"
     "|recovery-plan"
 )
-"""Commands that use a home or a cloud; the others work in any shell, or name their lab."""
+"""Commands that use a state directory or a cloud. Others work in any shell, or name their lab."""
 
-_AZURE: Final = (
+_AZURE_GROUPS: Final = (
     "account|ad|aks|backup|cognitiveservices|cosmosdb|datafactory|disk-encryption-set|eventhubs|graph"
     "|group|identity|keyvault|lock|monitor|mysql|network|policy|postgres|provider|resource|rest|role"
     "|servicebus|sql|storage|tag"
 )
-_PRINTED: Final = re.compile(
+_PRINTED_COMMAND: Final = re.compile(
     r"(?<![\w./-])(?<!-- )(?<!-m )"
-    rf"(?:(?P<ours>drengine)(?= (?:{OF_A_HOME})(?![\w-]))|az(?= (?:{_AZURE}) ))"
+    rf"(?:(?P<ours>drengine)(?= (?:{STATEFUL_COMMANDS})(?![\w-]))|az(?= (?:{_AZURE_GROUPS}) ))"
 )
 _PERSON: Final = re.compile(r" --person \S+")
-_OF_AN_OWNER: Final = re.compile(r"drengine (?:people|init)")
-_OF_A_NEWCOMER: Final = re.compile(r"drengine join(?! --new-key)")
-_HOLD_COMMANDS: Final = (
+_OWNER_COMMAND: Final = re.compile(r"drengine (?:people|init)")
+_NEWCOMER_COMMAND: Final = re.compile(r"drengine join(?! --new-key)")
+_MEMBERS_WITH_COMMANDS: Final = (
     "next",
     "hint",
     "advice",
@@ -72,33 +72,33 @@ def prefixed(text: str) -> str:
 
 
 def for_someone_else(text: str) -> str:
-    """Like `prefixed`, for commands that another person types: they must not use this home."""
+    """Return `text` with the lab prefix for another person, who has their own state directory."""
     prefix = os.environ.get(VARIABLE, "")
-    return _with_prefix(text, _of_someone_else(prefix)) if prefix else text
+    return _with_prefix(text, _prefix_for_other_person(prefix)) if prefix else text
 
 
 def as_typed(advised: NextCommand) -> str:
-    """Return a command, without its reason, as its person must type it."""
+    """Return a command, without its reason, exactly as the person who runs it must type it."""
     return for_someone_else(advised.text) if advised.typed_by else prefixed(advised.text)
 
 
 def _with_prefix(text: str, prefix: str) -> str:
     if not prefix:
         return text
-    ours = shlex.join(program())
+    own_program = shlex.join(program())
 
     def with_prefix(match: re.Match[str]) -> str:
-        used = prefix
-        if _OF_AN_OWNER.match(text, match.start()):  # the lab's owner works without --person
-            used = _PERSON.sub("", prefix)
-        elif _OF_A_NEWCOMER.match(text, match.start()) and not _PERSON.search(prefix):
-            used = _of_someone_else(prefix)
-        return f"{used} {ours if match['ours'] else 'az'}"
+        own_prefix = prefix
+        if _OWNER_COMMAND.match(text, match.start()):  # the lab's owner works without --person
+            own_prefix = _PERSON.sub("", prefix)
+        elif _NEWCOMER_COMMAND.match(text, match.start()) and not _PERSON.search(prefix):
+            own_prefix = _prefix_for_other_person(prefix)
+        return f"{own_prefix} {own_program if match['ours'] else 'az'}"
 
-    return _PRINTED.sub(with_prefix, text)
+    return _PRINTED_COMMAND.sub(with_prefix, text)
 
 
-def _of_someone_else(prefix: str) -> str:
+def _prefix_for_other_person(prefix: str) -> str:
     return f"{_PERSON.sub('', prefix).removesuffix(' --')} --person NAME --"
 
 
@@ -107,33 +107,40 @@ def prefixed_json(document: Any) -> Any:
     if not (os.environ.get(VARIABLE) or _kit_for_plans):
         return document
     if isinstance(document, Mapping):
-        return {name: _member(document, name, value) for name, value in document.items()}
+        return {name: _prefix_member(document, name, member) for name, member in document.items()}
     if isinstance(document, list | tuple):
-        return [prefixed_json(value) for value in document]
+        return [prefixed_json(member) for member in document]
     return document
 
 
-def _member(document: Mapping[str, Any], name: str, value: Any) -> Any:
+def _prefix_member(document: Mapping[str, Any], name: str, member: Any) -> Any:
     # Only a wait has `request_argv`. The `argv` of a runbook's command stays as it is.
     if name in ("argv", "request_argv") and "request_argv" in document:
-        return shlex.split(prefixed(shlex.join(value)))
-    return _commands(value) if name in _HOLD_COMMANDS else prefixed_json(value)
+        return shlex.split(prefixed(shlex.join(member)))
+    return _prefix_commands(member) if name in _MEMBERS_WITH_COMMANDS else prefixed_json(member)
 
 
-def _commands(value: Any) -> Any:
-    if isinstance(value, str):
-        return prefixed(value)
-    if isinstance(value, list | tuple):
-        return [_commands(each) for each in value]
-    return prefixed_json(value)
+def _prefix_commands(member: Any) -> Any:
+    """Add the prefix to a text, or to each text in a list."""
+    if isinstance(member, str):
+        return prefixed(member)
+    if isinstance(member, list | tuple):
+        return [_prefix_commands(part) for part in member]
+    return prefixed_json(member)
 
 
 def program() -> list[str]:
     """Return the words that start this program here, for commands that the user copies."""
     if shutil.which("drengine"):
         return ["drengine"]
-    called = Path(sys.argv[0])
-    if called.name != "drengine":
+    script = Path(sys.argv[0])
+    if script.name != "drengine":
         return [sys.executable, "-m", "drengine"]
-    here = Path.cwd()
-    return [str(called.relative_to(here) if called.is_relative_to(here) else called)]
+    working_directory = Path.cwd()
+    return [
+        str(
+            script.relative_to(working_directory)
+            if script.is_relative_to(working_directory)
+            else script
+        )
+    ]

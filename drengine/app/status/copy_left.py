@@ -25,8 +25,8 @@ class CopyLeft:
     """An HSM that may still exist, according to the journal of its run.
 
     Attributes:
-        holds: which keys it contains.
-        command: the command that deletes and purges it.
+        holds: a description of the keys in the HSM.
+        command: the command that deletes and purges the HSM.
     """
 
     name: str
@@ -35,55 +35,63 @@ class CopyLeft:
     command: str
 
     def cost(self, now_ms: int) -> float:
-        """Return what it has cost so far, in US dollars; a started hour counts in full."""
+        """Return the HSM's cost so far, in US dollars; a started hour counts in full."""
         return _PRICE * (max(now_ms - self.since_ms, 0) // HOUR_MS + 1)
 
 
 def copy_left(state: RunState) -> CopyLeft | None:
     """Return the HSM that a run has created and not purged yet, if there is one."""
     if state.clean_up_until:
-        return None  # it holds no key
-    purges = {action: state.steps[step] for step, action in state.clean_up.items()}
-    left = [
-        name
-        for action, name in _PURGES.items()
-        if action in purges and not purges[action].status.is_done
+        return None  # the HSM holds no key
+    purge_steps = {action: state.steps[step] for step, action in state.clean_up.items()}
+    unpurged_inputs = [
+        input_name
+        for action, input_name in _PURGES.items()
+        if action in purge_steps and not purge_steps[action].status.is_done
     ]
     # A practice run creates its second HSM after purging the first, so earlier steps don't count.
-    first = purges.get("practice.purge")
-    gone_ms = (first.ended_ms or 0) if first and first.status.is_done else 0
-    changed = [
-        st
-        for st in state.steps.values()
-        if st.may_have_changed and st.id not in state.clean_up and (st.began_ms or 0) >= gone_ms
+    first_purge = purge_steps.get("practice.purge")
+    purged_ms = 0
+    if first_purge and first_purge.status.is_done:
+        purged_ms = first_purge.ended_ms or 0
+    changing_steps = [
+        step
+        for step in state.steps.values()
+        if step.may_have_changed
+        and step.id not in state.clean_up
+        and (step.began_ms or 0) >= purged_ms
     ]
-    if not left or not changed:
+    if not unpurged_inputs or not changing_steps:
         return None
-    since_ms = min(state.created_ms if st.began_ms is None else st.began_ms for st in changed)
+    since_ms = min(
+        state.created_ms if step.began_ms is None else step.began_ms for step in changing_steps
+    )
     inputs = state.first_record["inputs"]
-    holds = "keys to practise with" if "practice.purge" in purges else "a copy of every key"
-    ends = command("drengine resume {}", state.run)
+    holds = "keys to practise with" if "practice.purge" in purge_steps else "a copy of every key"
+    removal = command("drengine resume {}", state.run)
     if not state.rolling_back:
-        ends = command("drengine cancel {} --reason TEXT && ", state.run) + ends
-    return CopyLeft(str(inputs.get(left[0])), holds, since_ms, ends)
+        removal = command("drengine cancel {} --reason TEXT && ", state.run) + removal
+    return CopyLeft(str(inputs.get(unpurged_inputs[0])), holds, since_ms, removal)
 
 
 def copy_lines(state: RunState, now_ms: int) -> list[str]:
     """Return the warning about a remaining HSM and how to remove it; empty if there is none."""
-    if (left := copy_left(state)) is None:
+    hsm = copy_left(state)
+    if hsm is None:
         return []
-    age, cost = spell_ms(max(now_ms - left.since_ms, 0)), left.cost(now_ms)
-    text = f"✗ {left.name} may hold {left.holds}: {age} old, about {cost:.0f} USD so far"
-    return [text, f"  To remove it: {left.command}"]
+    age = spell_ms(max(now_ms - hsm.since_ms, 0))
+    text = f"✗ {hsm.name} may hold {hsm.holds}: {age} old, about {hsm.cost(now_ms):.0f} USD so far"
+    return [text, f"  To remove it: {hsm.command}"]
 
 
 def copy_json(state: RunState, now_ms: int) -> dict[str, Any] | None:
     """Return the remaining HSM as JSON, if there is one."""
-    if (left := copy_left(state)) is None:
+    hsm = copy_left(state)
+    if hsm is None:
         return None
     return {
-        "hsm": left.name,
-        "since_ms": left.since_ms,
-        "cost_usd": round(left.cost(now_ms), 2),
-        "remove": left.command,
+        "hsm": hsm.name,
+        "since_ms": hsm.since_ms,
+        "cost_usd": round(hsm.cost(now_ms), 2),
+        "remove": hsm.command,
     }

@@ -94,10 +94,10 @@ _SILENCE_MS: Final = 5 * 60_000
 
 
 _CHANGING: Final = re.compile(r"[0-9a-f-]{8,}|\d+")
-"""What differs between two equivalent responses: times, counts and request ids."""
+"""The parts that differ between two equivalent responses: times, counts and request ids."""
 
 
-_Limit = Callable[[RunState, str], int | None]
+_PollLimit = Callable[[RunState, str], int | None]
 """Returns until when a step may be polled without a result; None if that is unknown."""
 
 
@@ -105,7 +105,7 @@ class Event(NamedTuple):
     """A record as it is shown to a person.
 
     Attributes:
-        name: the step, or the run, that it is about.
+        name: the step, or the run, that the record is about.
         next_poll: the end of `text` that says until when the step is polled.
     """
 
@@ -127,32 +127,29 @@ class Events:
         until_ms: returns until when a step may be polled without a result.
     """
 
-    def __init__(self, since_ms: int | None = None, until_ms: _Limit = lambda *_: None) -> None:
+    def __init__(self, since_ms: int | None = None, until_ms: _PollLimit = lambda *_: None) -> None:
         self._since_ms = since_ms
         self._until_ms = until_ms
         self._shown_ms: dict[tuple[RunId, str], int] = {}
-        self._why: dict[tuple[RunId, str], str] = {}
-        self._waits: frozenset[tuple[RunId, str]] = frozenset()
+        self._last_reasons: dict[tuple[RunId, str], str] = {}
+        self._retrying: frozenset[tuple[RunId, str]] = frozenset()
 
     def event(self, state: RunState, record: Record) -> Event | None:
         """Return the event for a record, or None if the record has nothing new for a person."""
         if self._since_ms is None:
             self._since_ms = record.at_ms
-        is_engines_note = record.type is R.NOTE and NOTED not in record.body
-        shown = None if is_engines_note else _WORDS.get(record.type)
-        if is_engines_note and WAITS_FOR_COPY in record.body:
-            shown = "⏳", "not sent yet"
+        wording = _symbol_and_word(record)
         step = str(record.body.get("step") or " ".join(record.body.get("steps", ()))) or "run"
         outage = outage_of(state.steps[step]) if record.type in _FAILS else None
-        if shown is None or not self._is_new(record, step, waits=outage is not None):
+        if wording is None or not self._is_new(record, step, is_retried=outage is not None):
             return None
-        symbol, word = shown
+        symbol, word = wording
         if outage is not None:
-            left = spell_ms(outage.until_ms - record.at_ms)
-            symbol, word = "⏳", f"cannot continue yet, tried again for {left} at most"
+            remaining = spell_ms(outage.until_ms - record.at_ms)
+            symbol, word = "⏳", f"cannot continue yet, tried again for {remaining} at most"
         elif "unread_until" in record.body:
-            left = spell_ms(max(record.body["unread_until"] - record.at_ms, 0))
-            symbol, word = "⏳", f"asked again for {left} at most, state not known"
+            remaining = spell_ms(max(record.body["unread_until"] - record.at_ms, 0))
+            symbol, word = "⏳", f"asked again for {remaining} at most, state not known"
         error = record.body.get("error", {})
         if error.get("kind") == NotCopied.__name__:
             word = "not sent"
@@ -160,34 +157,56 @@ class Events:
             symbol, word = "⏸", "waits"
         if record.type is R.RUN_CREATED:
             step = f"run {record.run.partition('/')[0]}"
-        since = _since(state, step, record) if record.type in _POLLS else ""
-        idle = self._polling_until(state, step, record) if record.type is R.PROBE_BUSY else ""
-        text = f"{word}{since}{_detail(state, record)}{idle}"
-        return Event(record.at_ms, symbol, step_name(record.run, step), text, idle)
+        elapsed = _format_elapsed(state, step, record) if record.type in _POLLS else ""
+        next_poll = (
+            self._format_next_poll(state, step, record) if record.type is R.PROBE_BUSY else ""
+        )
+        text = f"{word}{elapsed}{_format_detail(state, record)}{next_poll}"
+        return Event(record.at_ms, symbol, step_name(record.run, step), text, next_poll)
 
-    def _is_new(self, record: Record, step: str, *, waits: bool) -> bool:
-        place = (record.run, step)
-        last_ms = self._shown_ms.setdefault(place, record.at_ms)
-        if record.type is R.STEP_BEGUN and place in self._waits:
+    def _is_new(self, record: Record, step: str, *, is_retried: bool) -> bool:
+        """Return whether to show a record, and if so, remember its time and reason.
+
+        Parameters:
+            is_retried: the record is a transient error, after which the step is tried again.
+        """
+        step_key = (record.run, step)
+        last_shown_ms = self._shown_ms.setdefault(step_key, record.at_ms)
+        if record.type is R.STEP_BEGUN and step_key in self._retrying:
             return False  # a retry is not announced
-        self._waits = (self._waits | {place}) if waits else (self._waits - {place})
-        why = record.body["error"]["message"] if waits else record.body.get("why", "")
-        why = _CHANGING.sub("", str(why)) if waits or record.type in _WITH_NEWS else ""
-        is_poll = waits or record.type in _POLLS
-        is_news = not is_poll or (why != "" and why != self._why.get(place))
-        if not is_news and record.at_ms - last_ms < _SILENCE_MS:
+        if is_retried:
+            self._retrying |= {step_key}
+            reason = _CHANGING.sub("", str(record.body["error"]["message"]))
+        else:
+            self._retrying -= {step_key}
+            reason = ""
+            if record.type in _WITH_NEWS:
+                reason = _CHANGING.sub("", str(record.body.get("why", "")))
+        is_poll = is_retried or record.type in _POLLS
+        has_new_reason = reason != "" and reason != self._last_reasons.get(step_key)
+        if is_poll and not has_new_reason and record.at_ms - last_shown_ms < _SILENCE_MS:
             return False
-        self._why[place] = why
-        self._shown_ms[place] = record.at_ms
+        self._last_reasons[step_key] = reason
+        self._shown_ms[step_key] = record.at_ms
         return True
 
-    def _polling_until(self, state: RunState, step: str, record: Record) -> str:
+    def _format_next_poll(self, state: RunState, step: str, record: Record) -> str:
         until_ms = self._until_ms(state, step)
         if until_ms is None or self._since_ms is None:
             return "; it looks again"
-        left = spell_ms(until_ms - record.at_ms)
-        at = clock_ms(until_ms - self._since_ms)
-        return f"; it looks again, until {at} at most (for {left})"
+        remaining = spell_ms(until_ms - record.at_ms)
+        until = clock_ms(until_ms - self._since_ms)
+        return f"; it looks again, until {until} at most (for {remaining})"
+
+
+def _symbol_and_word(record: Record) -> tuple[str, str] | None:
+    """Return how a record's event begins; None if such records are never shown."""
+    is_engine_note = record.type is R.NOTE and NOTED not in record.body
+    if not is_engine_note:
+        return _WORDS.get(record.type)
+    if WAITS_FOR_COPY in record.body:
+        return "⏳", "not sent yet"
+    return None
 
 
 _START_AND_END: Final = (R.RUN_CREATED, R.RUN_OPENED, R.RUN_FINISHED)
@@ -198,14 +217,18 @@ _DETAILS: Final = (
 
 
 def in_short(view: RunView, record: Record, event: Event) -> Event | None:
-    """Return an event under its step's title; None if it is a detail that `--verbose` shows."""
+    """Return an event in its short form, named by its step's title.
+
+    Return None if the event is a detail that only `--verbose` shows.
+    """
     state = view.states[record.run]
     step = state.steps.get(str(record.body.get("step")))
     if _is_detail(record, step):
         return None
     if step is None:
         return event
-    title, text = view.title(state, step.id), event.text
+    title = view.title(state, step.id)
+    text = event.text
     runbook = view.runbook(state)
     if runbook and runbook.step(step.id).optional and not state.rolling_back:
         text = text.partition(f" {next_step(record.run)}")[0]  # the run continues without it
@@ -222,6 +245,7 @@ def in_short(view: RunView, record: Record, event: Event) -> Event | None:
 
 
 def _is_detail(record: Record, step: StepState | None) -> bool:
+    """Return whether a record is shown only with `--verbose`."""
     if step is None:
         is_of_child = "/" in record.run and record.type in _START_AND_END
         return is_of_child or record.type in _DETAILS
@@ -231,38 +255,46 @@ def _is_detail(record: Record, step: StepState | None) -> bool:
         case R.ANSWER_OPERATION:  # Azure takes a while
             return "/" in record.run or step.sends > 1
         case R.STEP_SUCCEEDED:
-            warns = any(each["severity"] == "warn" for each in record.body.get("findings", ()))
+            warns = any(
+                finding["severity"] == "warn" for finding in record.body.get("findings", ())
+            )
             return not warns and bool(step.gate or step.outputs.get(NOT_NEEDED))
         case _:
             return record.type in _DETAILS
 
 
-def _since(state: RunState, step: str, record: Record) -> str:
-    st = state.steps[step]
-    since_ms = st.in_doubt_since_ms if st.status is StepStatus.IN_DOUBT else st.entered_ms
+def _format_elapsed(state: RunState, step: str, record: Record) -> str:
+    """Return " after DURATION" for a polled step; empty if there is no duration to show."""
+    step_state = state.steps[step]
+    since_ms = (
+        step_state.in_doubt_since_ms
+        if step_state.status is StepStatus.IN_DOUBT
+        else step_state.entered_ms
+    )
     if record.type is R.UNDO_POLLED or since_ms is None or since_ms >= record.at_ms:
         return ""
     return f" after {spell_ms(record.at_ms - since_ms)}"
 
 
-def _failure(run: RunId, error: Mapping[str, Any]) -> str:
+def _format_failure(run: RunId, error: Mapping[str, Any]) -> str:
     message, hint = str(error["message"]), error.get("hint")
     if not hint or ("patience_ms" in error and hint == next_step(run)):
         return f": {message}"  # no action is needed while the step is retried
-    stop = "" if message.rstrip().endswith((".", "!", "?")) else "."
-    return f": {message}{stop} {hint}"
+    full_stop = "" if message.rstrip().endswith((".", "!", "?")) else "."
+    return f": {message}{full_stop} {hint}"
 
 
-def _detail(state: RunState, record: Record) -> str:
+def _format_detail(state: RunState, record: Record) -> str:
+    """Return the text that follows an event's word, including its separator; may be empty."""
     body: Mapping[str, Any] = record.body
     if error := body.get("error"):
-        return _failure(record.run, error)
+        return _format_failure(record.run, error)
     match record.type:
         case R.GATE_APPROVED | R.GATE_REJECTED:
             name = record.actor.removeprefix("approver:")
             return f" by {name}{', BREAK-GLASS' if body.get('break_glass') else ''}"
         case R.GATE_REQUESTED | R.DELIVERY_REQUESTED:
-            against = "".join(f" ✗ {found}" for found in findings_against(body))
+            against = "".join(f" ✗ {finding}" for finding in findings_against(body))
             return f": {body.get('ask', '')}{against}"
         case R.RUN_WAITING | R.RUN_STOPPED:
             reasons = "; ".join(str(reason) for reason in body.get("for", ()))
@@ -274,64 +306,67 @@ def _detail(state: RunState, record: Record) -> str:
         case R.OPERATION_POLLED:
             return f": {body['detail']}" if body.get("detail") else ""
         case R.VERIFY_MISSED:
-            return _missing(body)
+            return _format_blocking_findings(body)
         case R.CHILD_STARTED | R.CHILD_FINISHED:
             return f": {body['name']} {body.get('status', '')}".rstrip()
         case _:
-            return _why(state, record)
+            return _format_reason(state, record)
 
 
-def _why(state: RunState, record: Record) -> str:
+def _format_reason(state: RunState, record: Record) -> str:
+    """Return the text after the word for the record types that `_format_detail` doesn't handle."""
     body: Mapping[str, Any] = record.body
     match record.type:
         case R.DOUBT_CLEARED:
-            return _cleared(state.steps[str(body["step"])], record)
+            return _format_cleared_doubt(state.steps[str(body["step"])], record)
         case R.STEP_SUCCEEDED:
-            st = state.steps[str(body["step"])]
-            if why := st.outputs.get(NOT_NEEDED):
-                return f": nothing to do, as {why}"
-            if warned := [
-                f["message"] for f in body.get("findings", ()) if f["severity"] == "warn"
-            ]:
-                return "".join(f"; ⚠ {message}" for message in warned)
-            return f": {left_out_text(st)}" if st.outputs.get(LEFT_OUT) else ""
+            step = state.steps[str(body["step"])]
+            if reason := step.outputs.get(NOT_NEEDED):
+                return f": nothing to do, as {reason}"
+            findings = body.get("findings", ())
+            warnings = [finding["message"] for finding in findings if finding["severity"] == "warn"]
+            if warnings:
+                return "".join(f"; ⚠ {message}" for message in warnings)
+            return f": {left_out_text(step)}" if step.outputs.get(LEFT_OUT) else ""
         case R.NOTE:
             return f": {body['why']}" if WAITS_FOR_COPY in body else f" {note_text(record)}"
         case R.RUN_ROLLBACK | R.RUN_CANCELLED:
             return f": {body['reason']}" if body.get("reason") else ""
         case R.UNDO_DONE:
-            found = "; ".join(str(each["message"]) for each in body.get("findings", ()))
-            return f": {found}" if found else ""
+            messages = "; ".join(str(finding["message"]) for finding in body.get("findings", ()))
+            return f": {messages}" if messages else ""
         case R.RUN_ROLLED_BACK:
-            return _undone(state)
+            return _format_rollback(state)
         case _:
-            return f": {body['why']}" if record.type in _WHY and body.get("why") else ""
+            return f": {body['why']}" if record.type in _WITH_REASON and body.get("why") else ""
 
 
-def _undone(state: RunState) -> str:
-    """Return what a run has undone itself; its child runs report their own steps."""
+def _format_rollback(state: RunState) -> str:
+    """Return the steps that a run has undone itself; its child runs report their own steps."""
     has_children = any(step.children for step in state.steps.values())
     is_silent = all(step.undo is UndoStatus.NONE for step in state.steps.values())
     return "" if has_children and is_silent else f": {undone_text([state])}"
 
 
-_WHY: Final = (
+_WITH_REASON: Final = (
     *(R.STEP_HELD, R.GATE_VOIDED, R.ANSWER_LOST, R.GENERATION_ENDED, R.PROBE_PRESENT),
     *(R.PROBE_BUSY, R.DOUBT_RAISED, R.UNDO_KEPT, R.UNDO_POLLED, R.UNDO_ANSWERED),
 )
 
 
-def _cleared(st: StepState, record: Record) -> str:
+def _format_cleared_doubt(step: StepState, record: Record) -> str:
     """Return why a request is sent again, so that the repetition is not a surprise."""
-    since_ms = st.in_doubt_since_ms
-    over = "" if since_ms is None else f" over {spell_ms(record.at_ms - since_ms)}"
-    looks = int(record.body.get("looks", st.looks))
-    times = "once" if looks == 1 else f"{looks} times"
-    then = "sent again" if st.sends else "sent"
-    return f": looked {times}{over} for what came of it; it is checked and {then}"
+    since_ms = step.in_doubt_since_ms
+    period = "" if since_ms is None else f" over {spell_ms(record.at_ms - since_ms)}"
+    checks = int(record.body.get("looks", step.looks))
+    times = "once" if checks == 1 else f"{checks} times"
+    next_action = "sent again" if step.sends else "sent"
+    return f": looked {times}{period} for what came of it; it is checked and {next_action}"
 
 
-def _missing(body: Mapping[str, Any]) -> str:
+def _format_blocking_findings(body: Mapping[str, Any]) -> str:
     """Return the blocking findings of a verification that has not succeeded yet."""
-    found = [each["message"] for each in body.get("findings", ()) if each["severity"] == "block"]
-    return f": {'; '.join(found)}" if found else ""
+    messages = [
+        finding["message"] for finding in body.get("findings", ()) if finding["severity"] == "block"
+    ]
+    return f": {'; '.join(messages)}" if messages else ""

@@ -1,4 +1,4 @@
-"""Find what `status` must name besides one run: open incidents, and the routine runs."""
+"""Find the open incidents and the routine runs, which `status` lists besides the selected run."""
 
 from __future__ import annotations
 
@@ -25,10 +25,16 @@ def is_scheduled(store: JournalStore, run: RunId) -> bool:
 
 
 def is_open_here(store: JournalStore, run: RunId, *, if_damaged: bool = False) -> bool:
-    """Whether a run is still open in this home, by its journal: a listing's status may be stale."""
+    """Whether a run has not ended, and was neither handed over nor taken over.
+
+    This reads the journal, because the status in a listing may be stale.
+
+    Parameters:
+        if_damaged: the result for a run whose journal is damaged.
+    """
     try:
         state = fold(store.read(run))
-        refuse_if_handed_over(state)  # this home would never learn of its end
+        refuse_if_handed_over(state)  # this state directory would never learn of the run's end
     except DrError as error:
         return if_damaged and isinstance(error, JournalDamaged)
     return not state.status.is_over and taken_over_at(store, run) != state.head.seq
@@ -46,5 +52,5 @@ def open_incidents(store: JournalStore, besides: str = "") -> list[RunRow]:
 
 def routine_summary(store: JournalStore) -> dict[str, Any]:
     """Return the number of routine runs, and those that have not ended."""
-    waiting = store.roots(routine=True, only_open=True)
-    return {"count": len(store.roots(routine=True)), "open": [row.run for row in waiting]}
+    open_runs = store.roots(routine=True, only_open=True)
+    return {"count": len(store.roots(routine=True)), "open": [row.run for row in open_runs]}

@@ -1,4 +1,4 @@
-"""Find when the databases of a recovery had their keys back."""
+"""Find when the databases of a recovery regained access to their keys."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from drengine.model.run import RunState, StepState, StepStatus
 
 
 def keys_back_at(view: RunView) -> int | None:
-    """Return when the last step ended that gives databases their key; None if it has not."""
+    """Return when the last step that restores key access ended; None if it has not ended."""
     if not view.key_path:
         return None
     *parents, name = view.key_path[-1]["step"].split("/")
@@ -25,7 +25,7 @@ def keys_back_at(view: RunView) -> int | None:
 
 
 def _deciding_steps(view: RunView, run: RunState, name: str) -> Iterator[StepState]:
-    """Yield a step; or, if it has child runs, those of their steps that give a key back."""
+    """Yield a step or, if it has child runs, the steps in those runs that restore key access."""
     if not run.steps[name].children:
         yield run.steps[name]
     for _, child in view.children_of(run.run, name):

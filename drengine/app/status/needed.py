@@ -21,17 +21,17 @@ from drengine.shell import NextCommand, next_command
 
 
 def needs(view: RunView) -> list[tuple[str, ...]]:
-    """Return a few lines for each thing that people have to do; equal ones appear once."""
+    """Return a block of lines for each request that people must answer, without duplicates."""
     if view.root.handed_to or view.is_taken_over:
         return []
     blocks = [_wait_lines(view, wait) for wait in waits_of(view) if wait.is_request]
-    blocks += _other_ceremonies(view)
+    blocks += _upcoming_ceremony_lines(view)
     if blocks and view.exchange_folder:
-        # If the kit fails, the run itself prints the commands for carried files.
-        how = (
+        # If the kit fails, the run itself prints the commands for an offline transfer.
+        explanation = (
             "  For anyone who can't use the kit, request.json is in this folder. Replies go there:"
         )
-        blocks.append((how, f"    {view.exchange_folder}"))
+        blocks.append((explanation, f"    {view.exchange_folder}"))
     return list(dict.fromkeys(blocks))
 
 
@@ -42,35 +42,42 @@ def operator_commands(view: RunView, started_by: Sequence[str] = ()) -> list[Nex
         started_by: the `recover` command that drove the run, which takes the place of `resume`.
     """
     waits = waits_of(view) if view.exchange_folder else ()
-    by_kit = {
-        step for wait in waits if wait.is_request and wait.kit_command for step in wait.commands
-    }
-    commands = [_through_recover(view, step) for step in next_commands(view) if step not in by_kit]
-    if (resume := resume_command(view)) not in commands:
+    replaced_by_kit: set[NextCommand] = set()
+    for wait in waits:
+        if wait.is_request and wait.kit_command:
+            replaced_by_kit.update(wait.commands)
+    commands = [
+        _prefer_recover(view, advised)
+        for advised in next_commands(view)
+        if advised not in replaced_by_kit
+    ]
+    resume = resume_command(view)
+    if resume not in commands:
         return commands
     position = commands.index(resume)
-    is_of_recover = view.plan is not None and "ways" in view.plan.summary
+    is_planned_by_recover = view.plan is not None and "ways" in view.plan.summary
     if started_by:
         commands[position] = replace(resume, argv=tuple(started_by))
-    elif is_of_recover and view.root.run_class is RunClass.INCIDENT:
+    elif is_planned_by_recover and view.root.run_class is RunClass.INCIDENT:
         why = "continues until the estate is protected. For this run only:"
         commands.insert(position, next_command("drengine recover", why=why))
     return commands
 
 
-def _through_recover(view: RunView, step: NextCommand) -> NextCommand:
+def _prefer_recover(view: RunView, advised: NextCommand) -> NextCommand:
     """Return `recover` in place of the plan of a follow-up run, in an incident with a kit."""
-    protection, has_kit = view.protection, view.root.copies_to.startswith(TO_KIT)
+    protection = view.protection
+    has_kit = view.root.copies_to.startswith(TO_KIT)
     if not (protection and has_kit and view.root.run_class is RunClass.INCIDENT):
-        return step
+        return advised
     is_due = protection.stage in (Stage.NOT_BEGUN, Stage.INCOMPLETE, Stage.UNKNOWN)
-    if is_due and step.recorded == protection.command and not protection.lacks_only_signature:
-        return next_command("drengine recover", why=step.why)
-    return step
+    if is_due and advised.recorded == protection.command and not protection.lacks_only_signature:
+        return next_command("drengine recover", why=advised.why)
+    return advised
 
 
 def who_types(command: NextCommand) -> str:
-    """Return the line below a wait's headline that says what its people run."""
+    """Return the line below a wait's headline that says who runs which command."""
     return f"  {command.typed_by} run: {as_typed(command)}"
 
 
@@ -79,17 +86,20 @@ def _wait_lines(view: RunView, wait: Wait) -> tuple[str, ...]:
     if view.exchange_folder and wait.kit_command:
         lines.append(who_types(wait.kit_command))
         if exchange := view.states[wait.run].steps[str(wait.step)].expects.get("exchange"):
-            lines += _words(str(exchange))
-    return (*lines, *_if_too_few_approvers(view, wait))
+            lines += _exchange_word_lines(str(exchange))
+    return (*lines, *_too_few_approvers_lines(view, wait))
 
 
-def _if_too_few_approvers(view: RunView, wait: Wait) -> list[str]:
-    """Return how a run that follows its kit gets more approvers, if a gate needs that."""
+def _too_few_approvers_lines(view: RunView, wait: Wait) -> list[str]:
+    """Return how to add approvers to the kit if too few people can approve a gate; else empty."""
     if KIT_VERSION not in view.root.first_record or not view.approvers:
         return []
-    holders, missing_in_role = wait.people, wait.approvals_missing
     if wait.needs_second_person:
-        holders, missing_in_role = wait.role_holders, missing_in_role - 1
+        holders = wait.role_holders
+        missing_in_role = wait.approvals_missing - 1
+    else:
+        holders = wait.people
+        missing_in_role = wait.approvals_missing
     lacks_role = len(holders) < missing_in_role
     if not lacks_role and len(wait.people) >= wait.approvals_missing:
         return []
@@ -99,18 +109,21 @@ def _if_too_few_approvers(view: RunView, wait: Wait) -> list[str]:
     return ["  Too few people can approve this gate.", *(f"  {line}" for line in remedy)]
 
 
-def _other_ceremonies(view: RunView) -> Iterator[tuple[str, ...]]:
-    how = [who_types(CEREMONY)] if view.exchange_folder else []
+def _upcoming_ceremony_lines(view: RunView) -> Iterator[tuple[str, ...]]:
+    """Yield a block of lines for each ceremony that is due later, or must be repeated."""
+    command_lines = [who_types(CEREMONY)] if view.exchange_folder else []
     # After a rejection, nobody should be called until the gate asks again.
     is_rejected = any(step.is_rejected for _, step in view.open_steps)
-    for ceremony in ceremonies_of(view.plan, view) if view.plan else ():
+    if view.plan is None:
+        return
+    for ceremony in ceremonies_of(view.plan, view):
         is_asked = ceremony.run in view.states and view.asks(ceremony.run, ceremony.step)
         if not (ceremony.rejected or is_asked or is_rejected):
-            yield ("⏸ Custodians are needed soon: call them now.", *how)
-        elif ceremony.rejected and how:
+            yield ("⏸ Custodians are needed soon: call them now.", *command_lines)
+        elif ceremony.rejected and command_lines:
             text = "⏸ To replace the rejected blob, call the custodians before you continue."
-            yield (text, *how, *_words(ceremony.exchange))
+            yield (text, *command_lines, *_exchange_word_lines(ceremony.exchange))
 
 
-def _words(exchange: str) -> list[str]:
+def _exchange_word_lines(exchange: str) -> list[str]:
     return ["  Read these words aloud to the combiner:", f"    {exchange_words(exchange)}"]

@@ -38,36 +38,37 @@ _CONSUMERS: Final = "planned-consumers"
 
 def next_commands(view: RunView) -> list[NextCommand]:
     """Return the commands that continue a run, the most urgent first."""
-    status, run = view.root.status, view.root_run
+    status = view.root.status
+    run = view.root_run
     if status is RunStatus.FINISHED:
-        return [*_protecting(view), *_after_finish(view)]
+        return [*_protection_commands(view), *_commands_after_finish(view)]
     if status.is_over:
         return [
             *adopting(view.root),
-            *_recover_again(view.root),
-            *_after_refusal(view),
-            *_protecting(view),
-            *_reporting(view, f"a {status} run is not resumed"),
+            *_new_recovery_commands(view.root),
+            *_commands_after_refusal(view),
+            *_protection_commands(view),
+            *_report_commands(view, f"a {status} run is not resumed"),
         ]
     if view.is_taken_over:
         return [next_command("drengine status {}", run, why="on the machine that took it over")]
     if view.root.handed_to:
         why = "only if the run was never imported there"
         return [next_command("drengine take-over {} --reason TEXT", run, why=why)]
-    commands = list(_removing_causes(view))
+    commands = list(_remedy_commands(view))
     for state in view.states.values():
         for step in state.steps.values():
             if answers := list(answering(view, state.run, step)):
-                commands += [*_late_transcript(view, state.run, step), *answers]
-    commands += _scripts_to_run(view)
+                commands += [*_late_transcript_commands(view, state.run, step), *answers]
+    commands += _script_commands(view)
     commands += [
         next_command("drengine continue {}", state.run)
         for state in view.states.values()
         if is_paused(view, state)
     ]
     if view.owner is None:
-        commands += [resume_command(view), *_skipping(view), *_excluding_members(view)]
-        commands += _finishing_without_consumers(view)
+        commands += [resume_command(view), *_skip_commands(view), *_exclude_member_commands(view)]
+        commands += _finish_without_consumers_commands(view)
     return list(dict.fromkeys(commands)) or [watch_command(view)]
 
 
@@ -84,28 +85,33 @@ def is_paused(view: RunView, state: RunState) -> bool:
     return state.paused and not (is_continued or state.status.is_over)
 
 
-def _after_finish(view: RunView) -> Iterator[NextCommand]:
+def _commands_after_finish(view: RunView) -> Iterator[NextCommand]:
     if purpose_of(view.root.first_record) is Purpose.CHECK:
         yield next_command("drengine ready", why="what the check found")
-    yield from _reporting(view)
+    yield from _report_commands(view)
     if view.is_sealed:
         return
-    why, key = "signed, for auditors", []
+    why = "signed, for auditors"
+    key = []
     if not view.root.copies_to.startswith(TO_KIT):
-        why, key = f"{why}; 'drengine key init FILE' makes the key", ["--key", "FILE"]
+        why += "; 'drengine key init FILE' makes the key"
+        key = ["--key", "FILE"]
     run = view.root_run
     out = view.bundle_folder or f"sealed-{run}"
     yield next_command("drengine evidence seal {} {} --out {}", run, key, out, why=why)
 
 
-def _reporting(view: RunView, why: str = "") -> Iterator[NextCommand]:
+def _report_commands(view: RunView, why: str = "") -> Iterator[NextCommand]:
     if not view.is_sealed:  # a sealed bundle contains the report
         run = view.root_run
         yield next_command("drengine report {} --out {}", run, f"evidence-{run}", why=why)
 
 
-def _removing_causes(view: RunView) -> Iterator[NextCommand]:
-    """Yield the commands that fail a group back, assign a role or do what a step may not do."""
+def _remedy_commands(view: RunView) -> Iterator[NextCommand]:
+    """Yield the commands in findings and error hints that remove the cause of a stop.
+
+    They fail a group back, assign a role, or make a change that the step may not make itself.
+    """
     if view.rolls_back:
         return
     for state, step in view.open_steps:
@@ -120,18 +126,18 @@ def _removing_causes(view: RunView) -> Iterator[NextCommand]:
         yield from (recorded_command(line) for line in advice if is_fail_back(line))
 
 
-def _protecting(view: RunView) -> Iterator[NextCommand]:
-    """Yield what leads from a recovery to a protected estate, and to its open tasks."""
-    now = view.protection
-    if now is not None and not now.is_protected:
-        yield recorded_command(now.command, _PROTECTING[now.stage])
+def _protection_commands(view: RunView) -> Iterator[NextCommand]:
+    """Yield the commands that protect the estate after a recovery, and list its open tasks."""
+    protection = view.protection
+    if protection is not None and not protection.is_protected:
+        yield recorded_command(protection.command, _PROTECTION_REASONS[protection.stage])
     if view.open_tasks:
         yield next_command(
             "drengine actions list", why="the manual tasks, and how to tick them off"
         )
 
 
-_PROTECTING: Final = {
+_PROTECTION_REASONS: Final = {
     Stage.NOT_BEGUN: "restores the protection that the estate had before",
     Stage.UNDER_WAY: "the run that restores the protection",
     Stage.INCOMPLETE: "once what is missing is in place, to check again",
@@ -140,111 +146,126 @@ _PROTECTING: Final = {
 }
 
 
-def _after_refusal(view: RunView) -> Iterator[NextCommand]:
-    """Yield what to do after a refresh's gate did not accept the standing approval."""
+def _commands_after_refusal(view: RunView) -> Iterator[NextCommand]:
+    """Yield the next command for a standby refresh whose gate refused the standing approval."""
     first_record = view.root.first_record
-    asked = next((gate for gate in view.uncounted if gate[0] == view.root_run), None)
-    if asked is None or purpose_of(first_record) is not Purpose.REFRESH:
+    refused_gate = next((gate for gate in view.uncounted if gate[0] == view.root_run), None)
+    if refused_gate is None or purpose_of(first_record) is not Purpose.REFRESH:
         return
     name = first_record["runbook"]["name"]
     is_shipped = (runbook_folder() / f"{name}.yaml").is_file()
     runbook = name if is_shipped else f"{name}.yaml"
-    found = {each["severity"]: each for each in view.requests[asked].get("findings", ())}
+    request = view.requests[refused_gate]
+    finding_by_severity = {finding["severity"]: finding for finding in request.get("findings", ())}
     plan = next_command(
         "drengine plan {} --class {} --inputs FILE --out plan.json", runbook, view.root.run_class
     )
-    if against := found.get("block"):
-        advice = _SHELL_CHARACTERS.sub(" ", against.get("advice", ""))  # some shells read comments
+    if blocker := finding_by_severity.get("block"):
+        advice = _SHELL_CHARACTERS.sub(" ", blocker.get("advice", ""))  # some shells read comments
         yield replace(plan, why=f"not now, even with an approval. {advice}")
-    elif "warn" in found:
+    elif "warn" in finding_by_severity:
         yield replace(plan, why="then run it without --standing: a person looks, and approves")
     else:
-        pair = [first_record["inputs"][hsm] for hsm in ("source_hsm", "target_hsm")]
-        pair += [] if is_shipped else ["--runbook", runbook]
+        arguments = [first_record["inputs"][hsm] for hsm in ("source_hsm", "target_hsm")]
+        if not is_shipped:
+            arguments += ["--runbook", runbook]
         sign = "drengine approval standing {} --until DATE --role {} --key FILE --out FILE"
-        role = view.requests[asked]["roles"][0]
-        yield next_command(sign, pair, role, why="a new one, by someone of the trust folder")
+        role = request["roles"][0]
+        yield next_command(sign, arguments, role, why="a new one, by someone of the trust folder")
 
 
 _SHELL_CHARACTERS: Final = re.compile(r"[^\w.,:-]+")
 
 
-def _recover_again(state: RunState) -> list[NextCommand]:
+def _new_recovery_commands(state: RunState) -> list[NextCommand]:
     """Return the command for a new plan after an incident's run ended without a recovery."""
-    lost = _lost_hsm(state)
-    if not lost or state.run_class is not RunClass.INCIDENT or adopting(state):
+    lost_hsm = _lost_hsm(state)
+    if not lost_hsm or state.run_class is not RunClass.INCIDENT or adopting(state):
         return []
-    return [next_command("drengine recover --hsm {}", lost, why="if it is still lost: a new plan")]
+    return [
+        next_command("drengine recover --hsm {}", lost_hsm, why="if it is still lost: a new plan")
+    ]
 
 
 def planning_again(state: RunState) -> str:
     """Return the command for a new plan with the same purpose and class as a run."""
     runbook = state.first_record["runbook"]["name"]
-    of_class = ["--class", state.run_class]
-    if lost := _lost_hsm(state):
-        is_incident = state.run_class is RunClass.INCIDENT
-        return command("drengine recover --hsm {}", [lost, *([] if is_incident else of_class)])
-    return command("drengine plan {} {} --inputs FILE --out plan.json", runbook, of_class)
+    class_option = ["--class", state.run_class]
+    if lost_hsm := _lost_hsm(state):
+        if state.run_class is RunClass.INCIDENT:
+            class_option = []
+        return command("drengine recover --hsm {}", [lost_hsm, *class_option])
+    return command("drengine plan {} {} --inputs FILE --out plan.json", runbook, class_option)
 
 
 def adopting(state: RunState) -> list[NextCommand]:
-    """Return the command for a plan that adopts the HSM that a run leaves, if that is possible."""
-    first_record, inputs = state.first_record, state.first_record["inputs"]
-    names = [str(inputs.get(name)).lower() for name in ("source_hsm", "target_hsm")]
-    if purpose_of(first_record) is not Purpose.REBUILD or names[0] == names[1]:
+    """Return the command for a new plan that adopts the HSM that a rebuild has created.
+
+    The list is empty for other runs, for a rebuild under the lost HSM's own name, once a restore
+    was requested, and if no HSM can have been created.
+    """
+    first_record = state.first_record
+    inputs = first_record["inputs"]
+    has_same_name = str(inputs.get("source_hsm")).lower() == str(inputs.get("target_hsm")).lower()
+    if purpose_of(first_record) is not Purpose.REBUILD or has_same_name:
         return []
     if any(state.steps[step].sends for step in steps_that(first_record, RESTORES_BACKUP)):
         return []
-    if not any(
-        state.steps[step].may_have_changed for step in steps_that(first_record, CREATES_HSM)
-    ):
+    create_steps = steps_that(first_record, CREATES_HSM)
+    if not any(state.steps[step].may_have_changed for step in create_steps):
         return []
-    of_class = [] if state.run_class is RunClass.INCIDENT else ["--class", state.run_class]
-    words = ["--hsm", str(inputs.get("source_hsm")), *of_class, "--input", f"adopt={state.run}"]
-    return [next_command("drengine recover {}", words, why="a new run that uses its HSM")]
+    arguments = ["--hsm", str(inputs.get("source_hsm"))]
+    if state.run_class is not RunClass.INCIDENT:
+        arguments += ["--class", state.run_class]
+    arguments += ["--input", f"adopt={state.run}"]
+    return [next_command("drengine recover {}", arguments, why="a new run that uses its HSM")]
 
 
 def _lost_hsm(state: RunState) -> str:
     """Return the name of the HSM that a run rebuilds or undeletes; empty for other runs."""
-    names = {Purpose.REBUILD: "source_hsm", Purpose.UNDELETE: "target_hsm"}
-    inputs, name = state.first_record["inputs"], names.get(purpose_of(state.first_record))
-    return str(inputs.get(name, "")) if name else ""
+    inputs = state.first_record["inputs"]
+    purpose = purpose_of(state.first_record)
+    if purpose is Purpose.REBUILD:
+        return str(inputs.get("source_hsm", ""))
+    if purpose is Purpose.UNDELETE:
+        return str(inputs.get("target_hsm", ""))
+    return ""
 
 
-def _is_own(view: RunView, state: RunState, step: str) -> bool:
+def _is_company_step(view: RunView, state: RunState, step: str) -> bool:
     runbook = view.runbook(state)
     return runbook is not None and any(
-        one.id == step and is_own_action(runbook, one) for one in runbook.steps
+        definition.id == step and is_own_action(runbook, definition) for definition in runbook.steps
     )
 
 
-def _skipping(view: RunView) -> Iterator[NextCommand]:
-    """Yield the commands that continue without a failed step of the company's own."""
+def _skip_commands(view: RunView) -> Iterator[NextCommand]:
+    """Yield a command to skip each failed step that the company has added to the runbook."""
     if view.rolls_back:
         return
     for state, step in view.open_steps:
-        can_skip = _is_stuck(step) and step.effect is not Effect.IN_FLIGHT
-        if (
-            can_skip
-            and _is_own(view, state, step.id)
-            and not view.handed_in(state.run, step.id, "skip")
+        if not _is_stuck(step) or step.effect is Effect.IN_FLIGHT:
+            continue
+        if _is_company_step(view, state, step.id) and not view.handed_in(
+            state.run, step.id, "skip"
         ):
             why = "or leave it as a manual task"
             yield next_command("drengine skip {} {} --reason TEXT", state.run, step.id, why=why)
 
 
-def _excluding_members(view: RunView) -> Iterator[NextCommand]:
+def _exclude_member_commands(view: RunView) -> Iterator[NextCommand]:
     """Yield the commands that exclude a stuck member of a fan-out."""
     for run, state in view.states.items():
-        item, path = state.first_record.get("item") or {}, state.first_record["path"]
-        is_member = bool(path) and item.get("name", path[-1]) != path[-1]
+        member = state.first_record.get("item") or {}
+        path = state.first_record["path"]
+        is_member = bool(path) and member.get("name", path[-1]) != path[-1]
         is_stuck = any(map(_is_stuck, state.steps.values()))
         if is_member and is_stuck and not (state.status.is_over or view.rolls_back):
             why = "leaves this one out, the others continue"
             yield next_command("drengine cancel {} --reason TEXT", run, why=why)
 
 
-def _finishing_without_consumers(view: RunView) -> Iterator[NextCommand]:
+def _finish_without_consumers_commands(view: RunView) -> Iterator[NextCommand]:
     """Yield the next command that lets a recovery end after its consumers' switch was rejected."""
     if view.rolls_back:
         return
@@ -252,7 +273,8 @@ def _finishing_without_consumers(view: RunView) -> Iterator[NextCommand]:
         path = state.first_record["path"]
         if not path or not any(is_rejected_with(step, _CONSUMERS) for step in state.steps.values()):
             continue
-        parent, step_id = RunId(run.rpartition("/")[0]), path[-1]
+        parent = RunId(run.rpartition("/")[0])
+        step_id = path[-1]
         why = "to finish the recovery without switching these consumers"
         if not state.status.is_over:
             yield next_command("drengine cancel {} --reason TEXT", run, why=why)
@@ -261,8 +283,9 @@ def _finishing_without_consumers(view: RunView) -> Iterator[NextCommand]:
 
 
 def resume_command(view: RunView) -> NextCommand:
-    """Return the command that resumes a run, and what it needs if a step is stuck."""
-    root, why = view.root, _before_resume(view)
+    """Return the command that resumes a run; its reason says what must be corrected first."""
+    root = view.root
+    why = _resume_reason(view)
     if view.has_workers and root.status is RunStatus.STOPPED:
         return next_command("drengine fleet submit {}", root.run, why=why)
     if view.has_workers:
@@ -274,21 +297,22 @@ def resume_command(view: RunView) -> NextCommand:
     return next_command("drengine resume {} {}", root.run, copy_options, why=why)
 
 
-def _before_resume(view: RunView) -> str:
+def _resume_reason(view: RunView) -> str:
+    """Return the remark that is printed with the resume command; empty if none is needed."""
     steps = [step for _, step in view.open_steps]
     if view.owner is None and ends_early(view.root):
         return "its process ended in the middle: this cleans up, and ends the run"
     if view.rolls_back:
-        refused = any(step.undo is UndoStatus.REFUSED for step in steps)
-        return "after you correct the cause, it continues the rollback" if refused else ""
+        is_refused = any(step.undo is UndoStatus.REFUSED for step in steps)
+        return "after you correct the cause, it continues the rollback" if is_refused else ""
     is_rejected = is_stopped_by_rejection(view)
     remedy = "asks for the approval again" if is_rejected else "after you correct the cause"
-    if any(_skipping(view)) or any(_finishing_without_consumers(view)):
+    if any(_skip_commands(view)) or any(_finish_without_consumers_commands(view)):
         return remedy
-    if any(_excluding_members(view)):
+    if any(_exclude_member_commands(view)):
         return "all others continue; this one, once you have corrected the cause"
     if any(_is_stuck(step) and not outage_of(step) for step in steps):
-        return f"{remedy}. {_wrong_input(view)}"
+        return f"{remedy}. {_wrong_input_advice(view)}"
     return ""
 
 
@@ -313,7 +337,8 @@ def ends_early(state: RunState) -> bool:
     return state.status is RunStatus.RUNNING and must_end_early(state)
 
 
-def _wrong_input(view: RunView) -> str:
+def _wrong_input_advice(view: RunView) -> str:
+    """Return advice on what to do if the run stopped because of its inputs."""
     if any(is_rejected_with(step, CHANGES_FACT) for step in view.root.steps.values()):
         return command("To leave an item out: drengine recover --input accept_missing=ID")
     text = "A wrong input needs a new plan, and drengine cancel {} --reason TEXT"
@@ -329,49 +354,49 @@ def answering(view: RunView, run: RunId, step: StepState) -> Iterator[NextComman
     if step.status.is_waiting and view.rolls_back:
         return  # nothing more is started, whatever the answer is
     if step.status is S.AWAITING_APPROVAL:
-        yield from _approving(view, run, step)
+        yield from _approval_commands(view, run, step)
     elif file := rejected_file(view, run, step):
         why = "another file, otherwise the gate asks the same question again"
         yield next_command("drengine deliver {} {} FILE", run, file, why=why)
     elif step.status is S.AWAITING_DELIVERY:
-        yield from _delivering(view, run, step.id)
+        yield from _delivery_commands(view, run, step.id)
     elif step.status is S.UNKNOWN:
-        is_own = _is_own(view, view.states[run], step.id)
-        what = "whether it took effect" if is_own else "what you found in Azure"
-        why = f"and {what}: --found or --absent"
+        is_own = _is_company_step(view, view.states[run], step.id)
+        outcome = "whether it took effect" if is_own else "what you found in Azure"
+        why = f"and {outcome}: --found or --absent"
         yield next_command("drengine resolve {} {} --reason TEXT", run, step.id, why=why)
 
 
-def _approving(view: RunView, run: RunId, step: StepState) -> Iterator[NextCommand]:
+def _approval_commands(view: RunView, run: RunId, step: StepState) -> Iterator[NextCommand]:
     findings = view.requests.get((run, step.id), {}).get("findings", ())
     is_blocked = any(finding["severity"] == "block" for finding in findings)
-    warning = f"read the ✗ first. {_wrong_input(view)}" if is_blocked else ""
+    warning = f"read the ✗ first. {_wrong_input_advice(view)}" if is_blocked else ""
     roles = step.gate.roles if step.gate else ()
-    words = [run, step.id, *(("--as", "NAME", "--role", roles[0]) if roles else ())]
+    arguments = [run, step.id, *(("--as", "NAME", "--role", roles[0]) if roles else ())]
     if not view.root.first_record.get("approvers"):
-        yield next_command("drengine approve {}", words, why=warning)
+        yield next_command("drengine approve {}", arguments, why=warning)
         return
     request = "drengine approval request {} {} --out {}"
     yield next_command(request, run, step.id, f"{step.id}.json", why=warning or _SIGNED_ELSEWHERE)
     why = warning or "only if the approver's key is on this machine"
-    yield next_command("drengine approve {} --key FILE", words, why=why)
+    yield next_command("drengine approve {} --key FILE", arguments, why=why)
 
 
-def _scripts_to_run(view: RunView) -> Iterator[NextCommand]:
+def _script_commands(view: RunView) -> Iterator[NextCommand]:
     """Yield the commands that write scripts for people; one covers all children of a step."""
     for state, step in view.open_steps:
         if not awaits_output(step) or view.rolls_back or _is_answered(view, state.run, step):
             continue
-        asked = (str(state.run), step.id)
+        run_and_step = (str(state.run), step.id)
         if state.run.count("/") > 1:  # a child that is one of several is called ROOT/STEP/ITEM
             parent, parent_step, _ = state.run.rsplit("/", 2)
-            asked = (parent, parent_step)
+            run_and_step = (parent, parent_step)
         why = "the scripts to run, and what then"
-        yield next_command("drengine request {} --out FOLDER", asked, why=why)
+        yield next_command("drengine request {} --out FOLDER", run_and_step, why=why)
 
 
 def delivering(run: RunId, step: str, kind: str) -> NextCommand:
-    """Return the command that submits a delivery of a kind."""
+    """Return the command that submits a delivery: a text for the kind `note`, else a file."""
     text = "drengine deliver {} {} --text TEXT" if kind == "note" else "drengine deliver {} {} FILE"
     return next_command(text, run, step)
 
@@ -384,12 +409,12 @@ def attaching(run: RunId, step: str) -> NextCommand:
 
 def has_transcript(view: RunView, run: RunId, step: str) -> bool:
     """Whether a ceremony's transcript is attached to a delivery, or was submitted for it."""
-    sent = view.handed_in(run, step, "attach")
-    is_sent = any(signal.body.get("kind") == TRANSCRIPT for signal in sent)
-    return is_sent or bool(view.states[run].steps[step].transcripts)
+    submitted = view.handed_in(run, step, "attach")
+    is_submitted = any(signal.body.get("kind") == TRANSCRIPT for signal in submitted)
+    return is_submitted or bool(view.states[run].steps[step].transcripts)
 
 
-def _delivering(view: RunView, run: RunId, step: str) -> Iterator[NextCommand]:
+def _delivery_commands(view: RunView, run: RunId, step: str) -> Iterator[NextCommand]:
     kind = str(view.requests.get((run, step), {}).get("kind", ""))
     if kind == "note":
         yield delivering(run, step, kind)
@@ -408,19 +433,28 @@ def _delivering(view: RunView, run: RunId, step: str) -> Iterator[NextCommand]:
 
 
 def rejected_file(view: RunView, run: RunId, gate: StepState) -> str:
-    """Return the delivery that a rejected gate asked about; empty if it asked about none."""
+    """Return the id of the delivery step before a rejected gate, which may get another file.
+
+    The result is empty if the gate was not rejected or follows no delivery, if another file was
+    already submitted, and during a rollback.
+    """
     if not gate.is_rejected:
         return ""
-    names = [*view.states[run].steps]
-    before = names[max(names.index(gate.id) - 1, 0)]
-    asked = view.requests.get((run, before), {})
-    is_open = "expects" in asked and not view.handed_in(run, before, "deliver")
-    return before if is_open and not view.rolls_back else ""
+    step_ids = [*view.states[run].steps]
+    previous_step = step_ids[max(step_ids.index(gate.id) - 1, 0)]
+    request = view.requests.get((run, previous_step), {})
+    if "expects" not in request:
+        return ""
+    if view.handed_in(run, previous_step, "deliver") or view.rolls_back:
+        return ""
+    return previous_step
 
 
-def _late_transcript(view: RunView, run: RunId, gate: StepState) -> Iterator[NextCommand]:
+def _late_transcript_commands(view: RunView, run: RunId, gate: StepState) -> Iterator[NextCommand]:
     """Yield the command that attaches a transcript, if a gate shows a blob of unknown origin."""
-    blob = (gate.gate.facts.get("restore-blob") if gate.gate else None) or {}
+    if not gate.gate:
+        return
+    blob = gate.gate.facts.get("restore-blob") or {}
     if blob.get("step") and not blob.get("made") and not has_transcript(view, run, blob["step"]):
         yield attaching(run, blob["step"])
 
@@ -434,14 +468,16 @@ _SIGNED_ELSEWHERE: Final = (
 def _is_answered(view: RunView, run: RunId, step: StepState) -> bool:
     """Whether the submitted answers are sufficient and only wait for a process to read them."""
     # Marking a step as done manually also resolves an unknown outcome, but never a gate.
-    more = ("mark",) if step.status is S.UNKNOWN or awaits_output(step) else ()
-    sent = view.handed_in(run, step.id, *ANSWERS, *more)
-    if not sent:
+    other_kinds = ("mark",) if step.status is S.UNKNOWN or awaits_output(step) else ()
+    submitted = view.handed_in(run, step.id, *ANSWERS, *other_kinds)
+    if not submitted:
         return False
-    if any(signal.kind != "approve" for signal in sent):
+    if any(signal.kind != "approve" for signal in submitted):
         return True
-    have = {signal.actor for signal in sent} | set(step.gate.approvers if step.gate else ())
-    return len(have) >= int(view.requests[run, step.id].get("approvals", 1))
+    approvers = {signal.actor for signal in submitted} | set(
+        step.gate.approvers if step.gate else ()
+    )
+    return len(approvers) >= int(view.requests[run, step.id].get("approvals", 1))
 
 
 def after_signal(view: RunView) -> str:

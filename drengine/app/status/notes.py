@@ -14,27 +14,29 @@ from drengine.model.run import NEW_INVENTORY
 from drengine.model.times import utc_seconds
 from drengine.text import one_line, shorten
 
-_SHOWN: Final = 5
+_MOST_NOTES: Final = 5
 """How many of the newest notes are shown; the report has all of them."""
 
 
 def note_lines(view: RunView) -> list[str]:
     """Return the newest notes, a line each."""
     lines = [
-        f"✎ {utc_seconds(note.body[NOTED])} {note_text(note)}" for note in view.notes[-_SHOWN:]
+        f"✎ {utc_seconds(note.body[NOTED])} {note_text(note)}" for note in view.notes[-_MOST_NOTES:]
     ]
-    more = len(view.notes) - _SHOWN
-    earlier = f"✎ {more} earlier note{'s' if more > 1 else ''}: see the report"
-    return [earlier, *lines] if more > 0 else lines
+    omitted = len(view.notes) - _MOST_NOTES
+    if omitted <= 0:
+        return lines
+    plural = "s" if omitted > 1 else ""
+    return [f"✎ {omitted} earlier note{plural}: see the report", *lines]
 
 
 def note_text(note: Record) -> str:
     """Return the author and text of a note on one line, so that it can't imitate drengine."""
     file = " (with a file)" if "attached" in note.body else ""
-    return f"{_writer(note)}: {shorten(str(note.body['why']), 400)}{file}"
+    return f"{_note_author(note)}: {shorten(str(note.body['why']), 400)}{file}"
 
 
-def _writer(note: Record) -> str:
+def _note_author(note: Record) -> str:
     """Return who wrote a note; without a signature, anyone may have given that name."""
     who = shorten(note.actor.rpartition(":")[2], 80)
     return who if "envelope" in note.body else f"{who} (not signed)"
@@ -42,12 +44,12 @@ def _writer(note: Record) -> str:
 
 def new_inventories(store: JournalStore, view: RunView) -> dict[str, str]:
     """Return the file of each inventory that a run took for the next recovery, by HSM."""
-    taken = (step.outputs for step in view.steps)
-    return {
-        str(one[NEW_INVENTORY]): str(store.object_path(str(one["sha256"])))
-        for one in taken
-        if one.get(NEW_INVENTORY) and store.has_object(str(one["sha256"]))
-    }
+    paths = {}
+    for step in view.steps:
+        outputs = step.outputs
+        if outputs.get(NEW_INVENTORY) and store.has_object(str(outputs["sha256"])):
+            paths[str(outputs[NEW_INVENTORY])] = str(store.object_path(str(outputs["sha256"])))
+    return paths
 
 
 def inventory_lines(store: JournalStore, view: RunView) -> Iterator[str]:
@@ -58,8 +60,9 @@ def inventory_lines(store: JournalStore, view: RunView) -> Iterator[str]:
 
 
 def lost_listener_lines(view: RunView) -> list[str]:
-    """Return the lines that say which listeners are dead now; also while the run continues."""
-    if not (listeners := view.lost_listeners):
+    """Return the lines that name the listeners that don't work now, also for an open run."""
+    listeners = view.lost_listeners
+    if not listeners:
         return []
     from drengine.evidence.report.outcome import listener_lines  # noqa: PLC0415 - slow, and rarely needed
 
@@ -67,21 +70,22 @@ def lost_listener_lines(view: RunView) -> list[str]:
 
 
 def work_left_lines(view: RunView) -> list[str]:
-    """Return the run's manual tasks, one line each, and the ids of the incident's other ones."""
-    notes, closed, tasks = view.done_notes, closed_tasks(view), view.own_tasks
+    """Return a line for each manual task of the run, and one for the incident's other tasks."""
+    done_notes = view.done_notes
+    closing_reasons = closed_tasks(view)
+    tasks = view.own_tasks
     lines = []
     for text in view.work_left:
         task = tasks.get(text)
         line = f"{task.id} {text}" if task else text
-        if text not in closed:
+        if text not in closing_reasons:
             lines.append(f"○ {line}")
         elif task and task.closed_as != DONE:
-            lines.append(f"→ {line} ({task.closed_as}: {closed[text]})")
+            lines.append(f"→ {line} ({task.closed_as}: {closing_reasons[text]})")
+        elif text in done_notes:
+            lines.append(f"✓ {line} (done, {_note_author(done_notes[text])} says)")
         else:
-            why = (
-                f"done, {_writer(notes[text])} says" if text in notes else f"closed: {closed[text]}"
-            )
-            lines.append(f"✓ {line} ({why})")
+            lines.append(f"✓ {line} (closed: {closing_reasons[text]})")
     if others := [task.id for task in view.open_tasks if view.root_run not in task.runs]:
         lines.append(f"Open tasks of the incident's other runs: {', '.join(others)}")
     return lines

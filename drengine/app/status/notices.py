@@ -54,13 +54,17 @@ def not_begun_lines(view: RunView) -> list[str]:
     """Return how many child runs wait for the next `resume`, one line for each step."""
     if view.owner is not None or view.root.status is not RunStatus.STOPPED:
         return []
-    return [
-        f"· {step_name(run, step.id)}: {counted(left, 'child run has', 'child runs have')}"
-        f" not begun; 'resume' begins {'it' if left == 1 else 'them'}"
-        for run, state in view.states.items()
-        for step in state.steps.values()
-        if step.status is S.FANNING_OUT and (left := view.not_begun(run, step))
-    ]
+    lines = []
+    for run, state in view.states.items():
+        for step in state.steps.values():
+            if step.status is not S.FANNING_OUT:
+                continue
+            if count := view.not_begun(run, step):
+                children = counted(count, "child run has", "child runs have")
+                pronoun = "it" if count == 1 else "them"
+                name = step_name(run, step.id)
+                lines.append(f"· {name}: {children} not begun; 'resume' begins {pronoun}")
+    return lines
 
 
 def child_failure_lines(view: RunView) -> list[str]:
@@ -70,8 +74,10 @@ def child_failure_lines(view: RunView) -> list[str]:
         for state, step in view.open_steps
         if "/" in state.run and step.status.is_stuck and step.error
     ]
-    more = len(lines) - _MOST_FAILURES
-    return [*lines[:_MOST_FAILURES], *([f"✗ and {more} more like these"] if more > 0 else [])]
+    omitted = len(lines) - _MOST_FAILURES
+    if omitted <= 0:
+        return lines
+    return [*lines[:_MOST_FAILURES], f"✗ and {omitted} more like these"]
 
 
 def left_out_text(step: StepState) -> str:
@@ -100,7 +106,7 @@ def stuck(view: RunView) -> Iterator[tuple[RunState, StepState, JsonObject]]:
             continue  # an excluded child run needs no correction
         for step in state.steps.values():
             if view.owner is not None and outage_of(step) is not None:
-                continue
+                continue  # the process that drives the run retries the step
             if (step.status.is_stuck or step.undo is UndoStatus.REFUSED) and step.error:
                 # Nothing is to be done for a run that is over.
                 hint = "" if view.root.status.is_over else step.error.get("hint", "")
@@ -110,20 +116,22 @@ def stuck(view: RunView) -> Iterator[tuple[RunState, StepState, JsonObject]]:
                 yield state, step, error
 
 
-def stays(view: RunView) -> Iterator[tuple[RunId, StepState]]:
+def kept_steps(view: RunView) -> Iterator[tuple[RunId, StepState]]:
     """Yield the steps whose effect a rollback keeps; the step's detail has the reason."""
-    yield from _undo_in(view.states.values(), UndoStatus.KEPT)
+    yield from _steps_with_undo_status(view.states.values(), UndoStatus.KEPT)
 
 
-def undone(view: RunView) -> Iterator[tuple[RunId, StepState]]:
+def undone_steps(view: RunView) -> Iterator[tuple[RunId, StepState]]:
     """Yield the steps that a rollback has undone and verified."""
-    yield from _undo_in(view.states.values(), UndoStatus.DONE)
+    yield from _steps_with_undo_status(view.states.values(), UndoStatus.DONE)
 
 
-def _undo_in(states: Iterable[RunState], *wanted: UndoStatus) -> Iterator[tuple[RunId, StepState]]:
+def _steps_with_undo_status(
+    states: Iterable[RunState], *statuses: UndoStatus
+) -> Iterator[tuple[RunId, StepState]]:
     for state in states:
         for step in state.steps.values():
-            if step.undo in wanted:
+            if step.undo in statuses:
                 yield state.run, step
 
 
@@ -142,27 +150,34 @@ def rollback_word(view: RunView) -> str:
 
 def undone_lines(view: RunView) -> list[str]:
     """Return what a rollback has undone, and what it keeps and why."""
-    if not (word := rollback_word(view)):
+    word = rollback_word(view)
+    if not word:
         return []
-    head = f"↶ {word}: {undone_text(view.states.values())}"
-    left = [
+    headline = f"↶ {word}: {undone_text(view.states.values())}"
+    kept_lines = [
         f"⚠ {step_name(run, step.id)} stays: {shorten(step.detail, 400)}"
-        for run, step in stays(view)
+        for run, step in kept_steps(view)
     ]
-    return [head, *left]
+    return [headline, *kept_lines]
 
 
 def undone_text(states: Iterable[RunState]) -> str:
     """Return the names of the steps that were undone, are being undone, and are kept."""
     states = list(states)
     parts = []
-    for word, wanted in _UNDO_WORDS.items():
-        if names := [step_name(run, step.id) for run, step in _undo_in(states, *wanted)]:
+    for word, statuses in _UNDO_WORDS.items():
+        if names := [
+            step_name(run, step.id) for run, step in _steps_with_undo_status(states, *statuses)
+        ]:
             parts.append(f"{word}: {', '.join(names)}")
-    root, is_over = states[0], states[0].status.is_over
-    if done := [step for step in root.clean_up if root.steps[step].status.is_done and not is_over]:
-        parts.append(f"done: {', '.join(done)}")
-    return "; ".join(parts) or ("nothing was undone" if is_over else "nothing is undone yet")
+    root = states[0]
+    is_over = root.status.is_over
+    clean_up_done = [step for step in root.clean_up if root.steps[step].status.is_done]
+    if clean_up_done and not is_over:
+        parts.append(f"done: {', '.join(clean_up_done)}")
+    if parts:
+        return "; ".join(parts)
+    return "nothing was undone" if is_over else "nothing is undone yet"
 
 
 _UNDO_WORDS: Final = {
@@ -173,7 +188,7 @@ _UNDO_WORDS: Final = {
 }
 
 
-def _sentence(text: str) -> str:
+def _as_sentence(text: str) -> str:
     """Return a text with exactly one full stop; a message from Azure already has one."""
     return f"{shorten(text, 400).rstrip('.')}."
 
@@ -184,48 +199,48 @@ def findings_against(request: Mapping[str, Any], *, with_rule: bool = True) -> l
     for finding in request.get("findings", ()):
         if finding["severity"] == "block":
             rule = f"{finding['rule']}: " if with_rule else ""
-            # The advice is whole: there may be a command in it.
+            # The advice is not shortened, because it may contain a command.
             lines.append(
-                one_line(f"{rule}{_sentence(finding['message'])} {finding.get('advice', '')}")
+                one_line(f"{rule}{_as_sentence(finding['message'])} {finding.get('advice', '')}")
             )
     return lines
 
 
-def uncounted(view: RunView) -> list[tuple[RunId, str, str]]:
+def rejected_signals(view: RunView) -> list[tuple[RunId, str, str]]:
     """Return run, step and reason for each rejected signal that came too late or still matters."""
-    needed = [
+    relevant = [
         (run, step, why)
         for (run, step), why in view.uncounted.items()
         if view.asks(run, step) or _is_stuck(view, run, step)
     ]
-    return [*needed, *view.too_late]
+    return [*relevant, *view.too_late]
 
 
 def _is_stuck(view: RunView, run: RunId, step: str) -> bool:
     state = view.states[run]
-    over = view.root.status.is_over or state.status.is_over
-    return not over and step in state.steps and state.steps[step].status.is_stuck
+    is_over = view.root.status.is_over or state.status.is_over
+    return not is_over and step in state.steps and state.steps[step].status.is_stuck
 
 
 def uncounted_lines(view: RunView) -> list[str]:
     """Return why signals were rejected, so that their senders know that nothing happened."""
     return [
         f"⚠ {step_name(run, step or 'run')}: {shorten(why, 400)}"
-        for run, step, why in uncounted(view)
+        for run, step, why in rejected_signals(view)
     ]
 
 
 def delivered_lines(view: RunView) -> list[str]:
     """Return the signals that were submitted but not yet read by a process."""
-    waiting = () if view.root.status.is_over else view.inbox
-    return [f"· submitted: {signal_text(signal)}" for signal in waiting]
+    unread = () if view.root.status.is_over else view.inbox
+    return [f"· submitted: {signal_text(signal)}" for signal in unread]
 
 
 def signal_text(signal: Signal) -> str:
     """Return a submitted signal on one line, so that its text can't imitate drengine's."""
     step = str(signal.body.get("step") or "")
-    what = step_name(signal.run, step) if step else signal.run
-    return shorten(f"{signal.kind} of {what} by {signal.actor}", 200)
+    subject = step_name(signal.run, step) if step else signal.run
+    return shorten(f"{signal.kind} of {subject} by {signal.actor}", 200)
 
 
 _IN_FLIGHT: Final = {
@@ -243,50 +258,61 @@ _UNDO_IN_FLIGHT: Final = {
 }
 
 
-def in_flight(view: RunView) -> list[tuple[RunId, str, str]]:
+def in_flight_requests(view: RunView) -> list[tuple[RunId, str, str]]:
     """Return run, step and known state of each request that was open when a process ended.
 
     The list is empty while a process drives the run, because that process handles them.
     """
     if view.owner is not None or view.root.status.is_over:
         return []
-    return [
-        (state.run, step.id, what)
-        for state, step in view.open_steps
-        if (what := _UNDO_IN_FLIGHT.get(step.undo) or _IN_FLIGHT.get(step.status, ""))
-    ]
+    requests = []
+    for state, step in view.open_steps:
+        explanation = _UNDO_IN_FLIGHT.get(step.undo) or _IN_FLIGHT.get(step.status, "")
+        if explanation:
+            requests.append((state.run, step.id, explanation))
+    return requests
 
 
 def in_flight_lines(view: RunView) -> list[str]:
     """Return the requests that were open when a process ended, one line each."""
-    return [f"{step_name(run, step)}: {what}" for run, step, what in in_flight(view)]
+    return [
+        f"{step_name(run, step)}: {explanation}"
+        for run, step, explanation in in_flight_requests(view)
+    ]
 
 
 def noted_json(view: RunView) -> dict[str, Any]:
     """Return the notices in the JSON form of `status` and `run-ended`."""
+    undone_rows = [{"run": str(run), "step": step.id} for run, step in undone_steps(view)]
+    kept_rows = [
+        {"run": str(run), "step": step.id, "why": step.detail} for run, step in kept_steps(view)
+    ]
+    left_out_rows = [
+        {"run": str(run), "step": step.id, "members": step.outputs[LEFT_OUT]}
+        for run, step in with_left_out(view)
+    ]
     return {
         "handed_to": view.root.handed_to or None,
-        "undone": [{"run": str(run), "step": step.id} for run, step in undone(view)],
-        "stays": [
-            {"run": str(run), "step": step.id, "why": step.detail} for run, step in stays(view)
-        ],
-        "left_out": [
-            {"run": str(run), "step": step.id, "members": step.outputs[LEFT_OUT]}
-            for run, step in with_left_out(view)
-        ],
+        "undone": undone_rows,
+        "stays": kept_rows,
+        "left_out": left_out_rows,
         "work_left": view.work_left,
-        "in_flight": [
-            {"run": str(run), "step": step, "why": why} for run, step, why in in_flight(view)
-        ],
-        "uncounted": [
-            {"run": str(run), "step": step, "why": why} for run, step, why in uncounted(view)
-        ],
+        "in_flight": _reasons_json(in_flight_requests(view)),
+        "uncounted": _reasons_json(rejected_signals(view)),
         "handed_in": [signal_json(signal) for signal in view.inbox],
         "notes": notes_json(view),
     }
 
 
+def _reasons_json(reasons: Iterable[tuple[RunId, str, str]]) -> list[dict[str, str]]:
+    return [{"run": str(run), "step": step, "why": why} for run, step, why in reasons]
+
+
 def signal_json(signal: Signal) -> dict[str, Any]:
     """Return a submitted signal as JSON."""
-    facts = {"run": str(signal.run), "kind": signal.kind, "actor": signal.actor}
-    return {**facts, "step": signal.body.get("step")}
+    return {
+        "run": str(signal.run),
+        "kind": signal.kind,
+        "actor": signal.actor,
+        "step": signal.body.get("step"),
+    }

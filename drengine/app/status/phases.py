@@ -34,8 +34,8 @@ class Phase:
     Attributes:
         state: a key of `PHASE_SYMBOLS`.
         steps: ids of the root run's steps, skipped ones included. Each is in exactly one phase.
-        detail: the current activity, in the titles of its steps; empty if there is none.
-        people: who has approved its gates, or contributed to its ceremony.
+        detail: the current activity, as the titles of the active steps; empty if there is none.
+        people: who has approved the phase's gates, or contributed to its ceremony.
     """
 
     id: str
@@ -49,24 +49,38 @@ class Phase:
 
 
 def phases_of(view: RunView) -> list[Phase]:
-    """Return all phases of a run in order. A view that `read_run` didn't make needs `take_plan`."""
+    """Return all phases of a run in order.
+
+    If the view was not created by `read_run`, call its `take_plan` first.
+    """
     runbook = view.runbook(view.root)
     if runbook is None:
-        return [_phase(view, step, step, [step]) for step in view.root.steps]
+        return [_build_phase(view, step, step, [step]) for step in view.root.steps]
     if runbook.phases:
         return [
-            _phase(view, name, title, [step.id for step in runbook.steps if step.phase == name])
+            _build_phase(
+                view, name, title, [step.id for step in runbook.steps if step.phase == name]
+            )
             for name, title in runbook.phases.items()
         ]
-    found = []
-    for group in _groups(runbook.steps):
-        main = max(group, key=lambda s: (s.id not in view.planned_skips, s.expected_ms or 0))
-        found.append(_phase(view, main.id, main.title or main.id, [step.id for step in group]))
-    return found
+    phases = []
+    for group in _group_steps(runbook.steps):
+        # A group is named after its longest step that the plan doesn't skip.
+        main = max(
+            group, key=lambda step: (step.id not in view.planned_skips, step.expected_ms or 0)
+        )
+        phases.append(
+            _build_phase(view, main.id, main.title or main.id, [step.id for step in group])
+        )
+    return phases
 
 
-def _groups(steps: Sequence[Step]) -> list[list[Step]]:
-    """Divide a runbook without phases: at each step, or at people and child runs if it is long."""
+def _group_steps(steps: Sequence[Step]) -> list[list[Step]]:
+    """Divide the steps of a runbook that declares no phases into groups.
+
+    In a short runbook, each step is a group. In a long one, a new group begins at each step that
+    is not an action, that is, at a step for people or at a child run.
+    """
     groups: list[list[Step]] = []
     for step in steps:
         if not groups or len(steps) <= _FEW_STEPS or step.kind is not StepKind.ACTION:
@@ -75,30 +89,42 @@ def _groups(steps: Sequence[Step]) -> list[list[Step]]:
     return groups
 
 
-def _phase(view: RunView, name: str, title: str, ids: Sequence[str]) -> Phase:
-    own = [view.root.steps[step] for step in ids if step in view.root.steps]
-    needed = [s for s in own if s.status is not S.SKIPPED and s.id not in view.planned_skips]
-    inside = list(_with_children(view, view.root, needed))
-    active = [
-        (run, step)
-        for run, step in inside
-        if not (step.status.is_done or step.status is S.PENDING)
-        and (run is view.root or not run.status.is_over)
+def _build_phase(view: RunView, name: str, title: str, ids: Sequence[str]) -> Phase:
+    root_steps = [view.root.steps[step] for step in ids if step in view.root.steps]
+    needed = [
+        step
+        for step in root_steps
+        if step.status is not S.SKIPPED and step.id not in view.planned_skips
     ]
-    state = _state(view, needed, [step for _, step in active])
-    if any(step.undo is UndoStatus.DONE for _, step in inside):
+    all_steps = list(_with_children(view, view.root, needed))
+    active = [(run, step) for run, step in all_steps if _is_active(view, run, step)]
+    state = _phase_state(view, needed, [step for _, step in active])
+    if any(step.undo is UndoStatus.DONE for _, step in all_steps):
         state = "undone"
-    people = [name for _, step in inside for name in _people(step)]
+    people = [person for _, step in all_steps for person in _contributors(step)]
+    started_ms = min((step.began_ms for step in needed if step.began_ms is not None), default=None)
+    ended_ms = None
+    if state == "done":
+        ended_ms = max(step.ended_ms or step.entered_ms for step in needed)
     return Phase(
         id=name,
         title=title,
         state=state,
         steps=tuple(ids),
-        started_ms=min((s.began_ms for s in needed if s.began_ms is not None), default=None),
-        ended_ms=max(s.ended_ms or s.entered_ms for s in needed) if state == "done" else None,
-        detail=_activity(view, active) if state in ("running", "waiting", "failed") else "",
+        started_ms=started_ms,
+        ended_ms=ended_ms,
+        detail=_describe_activity(view, active)
+        if state in ("running", "waiting", "failed")
+        else "",
         people=tuple(dict.fromkeys(people)),
     )
+
+
+def _is_active(view: RunView, run: RunState, step: StepState) -> bool:
+    """Whether a step has begun and is not done. The steps of an ended child run don't count."""
+    if step.status.is_done or step.status is S.PENDING:
+        return False
+    return run is view.root or not run.status.is_over
 
 
 def _with_children(
@@ -110,7 +136,7 @@ def _with_children(
             yield from _with_children(view, child, child.steps.values())
 
 
-def _state(view: RunView, needed: Sequence[StepState], active: Sequence[StepState]) -> str:
+def _phase_state(view: RunView, needed: Sequence[StepState], active: Sequence[StepState]) -> str:
     if all(step.status.is_done for step in needed):
         return "done" if needed else "skipped"
     if any(step.status.is_stuck and not (view.owner and outage_of(step)) for step in active):
@@ -124,17 +150,18 @@ def _state(view: RunView, needed: Sequence[StepState], active: Sequence[StepStat
     return "running" if active else "pending"
 
 
-def _people(step: StepState) -> Iterator[str]:
+def _contributors(step: StepState) -> Iterator[str]:
     yield from (actor.rpartition(":")[2] for actor in (step.gate.approvers if step.gate else ()))
-    made = step.transcripts.get(str(step.outputs.get("sha256")), {})
-    yield from map(str, made.get("signed", ()))  # "custodians" has only thumbprints
+    transcript = step.transcripts.get(str(step.outputs.get("sha256")), {})
+    yield from map(str, transcript.get("signed", ()))  # "custodians" has only thumbprints
 
 
-def _activity(view: RunView, active: Sequence[tuple[RunState, StepState]]) -> str:
-    """Return the titles of the steps in progress, and how many child runs have ended."""
+def _describe_activity(view: RunView, active: Sequence[tuple[RunState, StepState]]) -> str:
+    """Return the titles of the steps in progress, and how many child runs are left."""
     titles = dict.fromkeys(view.title(run, step.id) for run, step in active if not step.children)
     for run, step in active:
-        if (total := len(step.children) + view.not_begun(run.run, step)) > 1:
+        total = len(step.children) + view.not_begun(run.run, step)
+        if total > 1:
             ended = sum(child.status.is_over for child in step.children.values())
             return f"{'; '.join(titles)} ({total - ended} of {total} left)".lstrip()
     return "; ".join(titles)

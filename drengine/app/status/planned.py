@@ -36,7 +36,7 @@ def _catalogue() -> Catalogue:
 
 
 @lru_cache(maxsize=16)
-def _loaded(text: str, derived: tuple[DerivedStep, ...]) -> Runbook:
+def _load_runbook(text: str, derived: tuple[DerivedStep, ...]) -> Runbook:
     from drengine.runbook.loader import load_planned  # noqa: PLC0415 - slow to import
 
     return load_planned(text, derived, _catalogue())
@@ -50,18 +50,19 @@ def runbook_in(plan: Plan, path: tuple[str, ...]) -> Runbook:
         KeyError: there is no such part.
     """
     part = plan.part(path)
-    return _loaded(part.runbook_text, part.derived)
+    return _load_runbook(part.runbook_text, part.derived)
 
 
 def dependent_steps(runbook: Runbook, step: str) -> tuple[list[Step], list[Step]]:
     """Return the steps that wait for `step`, and the steps that read its outputs."""
-    waits = [each for each in runbook.steps if step in each.needs]
-    word = f"steps.{step}."
-    reads = [each for each in runbook.steps if word in _texts(each)]
-    return waits, reads
+    waiting = [other for other in runbook.steps if step in other.needs]
+    reference = f"steps.{step}."
+    reading = [other for other in runbook.steps if reference in _expression_text(other)]
+    return waiting, reading
 
 
-def _texts(step: Step) -> str:
+def _expression_text(step: Step) -> str:
+    """Return the parts of a step that may contain expressions, as one text to search."""
     delivery = dict(step.delivery.expects) if step.delivery else {}
     parts = (step.with_, delivery, step.when, step.irreversible, step.foreach)
     return "\n".join(str(part) for part in parts)
@@ -81,8 +82,10 @@ def limits_of(plan: Plan | None) -> Callable[[RunState, str], int | None]:
             limit_ms = _catalogue().actions[action].timeout_ms
         except UNREADABLE:
             return None
-        st = state.steps[step]
-        since_ms = st.entered_ms if st.in_doubt_since_ms is None else st.in_doubt_since_ms
+        step_state = state.steps[step]
+        since_ms = step_state.in_doubt_since_ms
+        if since_ms is None:
+            since_ms = step_state.entered_ms
         return max(since_ms, state.opened_ms) + limit_ms
 
     return until_ms
@@ -93,7 +96,7 @@ class PlannedStep(NamedTuple):
 
     Attributes:
         title: from the runbook; the step's id if there is no plan.
-        who: the people that it waits for; empty if it waits for none.
+        who: the people that the step waits for; empty if it waits for none.
         needs: the steps that must be done first.
     """
 
@@ -111,19 +114,21 @@ def planned_steps(plan: Plan | None) -> Callable[[RunState, str], PlannedStep]:
     legs = plan.summary.get("critical_path", ())
 
     @cache
-    def planned(path: tuple[str, ...], name: str) -> PlannedStep:
+    def look_up(path: tuple[str, ...], name: str) -> PlannedStep:
         try:
             step = runbook_in(plan, path).step(name)
         except UNREADABLE:
             return PlannedStep(name)
         expected_ms = step.expected_ms
-        if expected_ms is None and (spec := _catalogue().actions.get(step.action)):
-            expected_ms = spec.expected_ms
+        if expected_ms is None:
+            spec = _catalogue().actions.get(step.action)
+            if spec:
+                expected_ms = spec.expected_ms
         if expected_ms is None:  # for a child runbook, use its critical path
-            below = "/".join((*path, name, ""))
-            inside = [leg for leg in legs if str(leg["step"]).startswith(below)]
-            expected_ms = sum(leg["expected_ms"] * leg["times"] for leg in inside) or None
+            prefix = "/".join((*path, name, ""))
+            child_legs = [leg for leg in legs if str(leg["step"]).startswith(prefix)]
+            expected_ms = sum(leg["expected_ms"] * leg["times"] for leg in child_legs) or None
         needs = tuple(step.needs)
         return PlannedStep(step.title, str(step.kind), expected_ms, who_does(step), needs)
 
-    return lambda state, step: planned(tuple(state.first_record["path"]), step)
+    return lambda state, step: look_up(tuple(state.first_record["path"]), step)

@@ -1,7 +1,7 @@
 """Find out whether the estate is protected again after a recovery.
 
-A recovery's evidence never changes. The present state is in the newest run of the home that
-follows it up, until a later recovery of the same HSM supersedes them both.
+A recovery's evidence never changes. The present state comes from the recovery's newest follow-up
+run in the store, until a later recovery of the same HSM supersedes both.
 """
 
 from __future__ import annotations
@@ -58,11 +58,11 @@ class Protection:
         command: what to run next; empty once the estate is protected.
         run: the follow-up run that the state is from; empty if there is none.
         found: that run's comparison; None unless it has finished.
-        first: the first run, and its comparison, of the latest series that found nothing missing.
+        first: the run and comparison that began the latest unbroken series with nothing missing.
         superseded_by: the later recovery of the same HSM; empty if there is none.
-        unsigned: the task of having an operator sign the journal of either run, or of having an
-            owner name the new HSM in the kit, while it is open.
-        began_with_signature: `first` has the time of that signature, which came later.
+        unsigned: the open task that blocks the daily check: an operator must sign the journal of
+            the recovery or its follow-up run, or an owner must name the new HSM in the kit.
+        began_with_signature: the time in `first` is that of the signature, which came later.
         unreadable_run: a newer run that can't be read, and may have changed the state.
     """
 
@@ -78,15 +78,20 @@ class Protection:
     unreadable_run: str = ""
 
     def outdated_by(self, unreadable_run: str, run_class: str) -> Protection:
-        """Return the state as unknown because of a newer run. Another follow-up finds it out."""
+        """Return the state as unknown, because a newer run that may change it can't be read.
+
+        The state is unchanged if `unreadable_run` is empty, or the recovery is superseded.
+        """
         if not unreadable_run or self.superseded_by:
             return self
-        again = self.command or protect_command(self.recovery, run_class)
-        return replace(self, stage=Stage.UNKNOWN, command=again, unreadable_run=unreadable_run)
+        follow_up_command = self.command or protect_command(self.recovery, run_class)
+        return replace(
+            self, stage=Stage.UNKNOWN, command=follow_up_command, unreadable_run=unreadable_run
+        )
 
     @property
     def lacks_only_signature(self) -> bool:
-        """Whether another follow-up run would find nothing to do."""
+        """Whether only the task in `unsigned` is open, so another follow-up run wouldn't help."""
         return self.unsigned is not None and self.missing == (self.unsigned,)
 
     @property
@@ -117,7 +122,7 @@ class Protection:
 
     @property
     def word(self) -> str:
-        """The state as it follows a run's verdict."""
+        """The state in a few words, to be shown after a run's verdict."""
         if self.superseded_by:
             return f"superseded by run {self.superseded_by}"
         if self.unreadable_run:
@@ -136,9 +141,9 @@ class Protection:
             return [f"The protection is unknown without {self.missing[0].what}."]
         lines = []
         if self.found is not None:
-            run, found = self.first or (self.run, self.found)
+            run, comparison = self.first or (self.run, self.found)
             cause = f", {BY_SIGNATURE}" if self.began_with_signature else ""
-            lines.append(f"{protection_sentence(found).removesuffix('.')}{cause} (run {run}).")
+            lines.append(f"{protection_sentence(comparison).removesuffix('.')}{cause} (run {run}).")
             if run != self.run:
                 lines.append(f"{protected_as_of(self.found).removesuffix('.')} (run {self.run}).")
         if self.superseded_by:
@@ -150,11 +155,12 @@ class Protection:
 
     def to_json(self) -> Any:
         """Return the string `protected`, or the list of what is missing."""
-        rows = [
-            {"kind": it.kind, "what": it.what, "command": it.command}
-            | ({"id": it.id} if it.id else {})
-            for it in self.missing
-        ]
+        rows = []
+        for missing in self.missing:
+            row = {"kind": missing.kind, "what": missing.what, "command": missing.command}
+            if missing.id:
+                row["id"] = missing.id
+            rows.append(row)
         return str(Stage.PROTECTED) if self.is_protected else rows
 
 
@@ -165,41 +171,47 @@ def protection_of(
 
     Parameters:
         run_class: the class for a new plan; by default that of the recovery.
-        with_daily_check: it counts whether the kit has refused the recovery's new HSM.
+        with_daily_check: the estate counts as unprotected while the kit refuses the new HSM.
     """
     try:
-        later = follow_ups(store, recovery_run)
+        follow_up_runs = follow_ups(store, recovery_run)
     except JournalDamaged:
-        later = []
-    if later:
-        now = replace(_according_to(store, later[-1]), first=_first_protected(store, later))
+        follow_up_runs = []
+    if follow_up_runs:
+        protection = _protection_from_follow_up(store, follow_up_runs[-1])
+        protection = replace(protection, first=_first_protected(store, follow_up_runs))
     else:
         first_record = as_first_record(next(store.read(recovery_run)))
-        again = protect_command(recovery_run, run_class or first_record["class"])
-        now = Protection(recovery_run, Stage.NOT_BEGUN, again)
-    now = _not_before_signature(store, now)
-    if not (newer := _later_recovery(store, now)):
-        now = _with_unsigned_journal(store, now)
-        return _with_daily_check(store, now) if with_daily_check else now
-    see = command("drengine status {}", newer)
-    return replace(now, stage=Stage.SUPERSEDED, command=see, superseded_by=newer)
+        follow_up_command = protect_command(recovery_run, run_class or first_record["class"])
+        protection = Protection(recovery_run, Stage.NOT_BEGUN, follow_up_command)
+    protection = _with_signature_time(store, protection)
+    later_recovery = _later_recovery(store, protection)
+    if later_recovery:
+        return replace(
+            protection,
+            stage=Stage.SUPERSEDED,
+            command=command("drengine status {}", later_recovery),
+            superseded_by=later_recovery,
+        )
+    protection = _with_unsigned_journal(store, protection)
+    return _with_daily_check(store, protection) if with_daily_check else protection
 
 
-def _not_before_signature(store: JournalStore, now: Protection) -> Protection:
-    """Return the state with no time before the signature that the protection had to wait for."""
-    if now.first is None or now.found is None:
-        return now
-    run, first = now.first
-    signed_ms = max(signature_ms(store, now.recovery), signature_ms(store, RunId(run)))
+def _with_signature_time(store: JournalStore, protection: Protection) -> Protection:
+    """Move the time of protection to that of the operator's signature, if that came later."""
+    if protection.first is None or protection.found is None:
+        return protection
+    run, first = protection.first
+    signed_ms = max(signature_ms(store, protection.recovery), signature_ms(store, RunId(run)))
     if signed_ms <= (first.at_ms or 0):
-        return now
-    newest = replace(now.found, at_ms=max(now.found.at_ms or 0, signed_ms))
+        return protection
+    newest = replace(protection.found, at_ms=max(protection.found.at_ms or 0, signed_ms))
     first = replace(first, at_ms=signed_ms)
-    return replace(now, found=newest, first=(run, first), began_with_signature=True)
+    return replace(protection, found=newest, first=(run, first), began_with_signature=True)
 
 
 def waits_for_signature(store: JournalStore, run: RunId) -> bool:
-    """Return whether a run has finished, and its result says how to get its journal signed."""
+    """Return whether a finished recovery or follow-up run waits for an operator's signature."""
     if not store.exists(run):
         return False
     try:
@@ -213,17 +225,22 @@ def waits_for_signature(store: JournalStore, run: RunId) -> bool:
     return task is not None and task.kind == _UNSIGNED
 
 
-def _with_unsigned_journal(store: JournalStore, now: Protection) -> Protection:
-    """Return the state, which isn't protected while the daily check can't follow the recovery."""
-    run, effect = now.recovery, "doesn't follow this recovery"
+def _with_unsigned_journal(store: JournalStore, protection: Protection) -> Protection:
+    """Mark the state as unprotected if the recovery or its follow-up run still needs a signature.
+
+    The daily check ignores a run that an unverified person drove until an operator has signed it.
+    """
+    run = protection.recovery
+    effect = "doesn't follow this recovery"
     starter = unsigned_starter(store, run)
-    if starter is None and now.found is not None:
-        run, effect = RunId(now.run), "doesn't know the result of this follow-up run"
+    if starter is None and protection.found is not None:
+        run = RunId(protection.run)
+        effect = "doesn't know the result of this follow-up run"
         starter = unsigned_starter(store, run)
     if starter is None:
-        return now
+        return protection
     what = f"{LACKS_SIGNATURE} of {run}; until then, the daily check {effect}"
-    return _waiting_for_kit(now, MissingFacts(_UNSIGNED, what, how_to_sign(run, starter.name)))
+    return _with_kit_task(protection, MissingFacts(_UNSIGNED, what, how_to_sign(run, starter.name)))
 
 
 def not_followed(hsm: str) -> MissingFacts:
@@ -233,54 +250,71 @@ def not_followed(hsm: str) -> MissingFacts:
     return MissingFacts(_NOT_FOLLOWED, what, f"{remedy} drengine init")
 
 
-def _with_daily_check(store: JournalStore, now: Protection) -> Protection:
-    """Return the state, which isn't protected while the kit refuses the recovery's new HSM."""
-    if now.unsigned or not is_not_followed(store, now.recovery):
-        return now
-    inputs = as_first_record(next(store.read(now.recovery)))["inputs"]
-    return _waiting_for_kit(now, not_followed(inputs["target_hsm"]))
+def _with_daily_check(store: JournalStore, protection: Protection) -> Protection:
+    """Mark the state as unprotected while the kit refuses the recovery's new HSM."""
+    if protection.unsigned or not is_not_followed(store, protection.recovery):
+        return protection
+    inputs = as_first_record(next(store.read(protection.recovery)))["inputs"]
+    return _with_kit_task(protection, not_followed(inputs["target_hsm"]))
 
 
-def _waiting_for_kit(now: Protection, task: MissingFacts) -> Protection:
-    if now.found is None:
-        return replace(now, unsigned=task)
-    found = replace(now.found, is_protected=False, missing=(task, *now.found.missing))
-    follow = task.command if now.is_protected else now.command
-    return Protection(now.recovery, Stage.INCOMPLETE, follow, now.run, found, unsigned=task)
+def _with_kit_task(protection: Protection, task: MissingFacts) -> Protection:
+    """Return the state with a task for the kit as the first missing item."""
+    if protection.found is None:
+        return replace(protection, unsigned=task)
+    comparison = replace(
+        protection.found, is_protected=False, missing=(task, *protection.found.missing)
+    )
+    command_to_run = task.command if protection.is_protected else protection.command
+    return Protection(
+        protection.recovery,
+        Stage.INCOMPLETE,
+        command_to_run,
+        protection.run,
+        comparison,
+        unsigned=task,
+    )
 
 
 def _first_protected(
     store: JournalStore, runs: Sequence[RunState]
 ) -> tuple[str, ProtectionFacts] | None:
-    """Return the first of the newest comparisons that all found nothing missing."""
+    """Return the run and comparison since which no comparison has found anything missing.
+
+    Return None if the newest comparison found something missing, or if there is none.
+    """
     first = None
     for run in reversed(runs):
-        found = protection_in(run, store.get_object)
-        if found is None or found.at_ms is None:  # it compared nothing
+        comparison = protection_in(run, store.get_object)
+        if comparison is None or comparison.at_ms is None:  # it compared nothing
             continue
-        if not found.is_protected:
+        if not comparison.is_protected:
             break
-        first = run.run, found
+        first = run.run, comparison
     return first
 
 
-def _later_recovery(store: JournalStore, now: Protection) -> str:
-    """Return the run that supersedes the recovery or, if the store lacks that, its follow-up."""
-    for own in list_runs(store, now.recovery):
-        if own.target and own.run in (now.recovery, now.run):
-            return superseded_by(list_runs(store, own.target), own)
+def _later_recovery(store: JournalStore, protection: Protection) -> str:
+    """Return the run that supersedes a recovery; empty if there is none.
+
+    If the store lacks the recovery itself, its follow-up run is looked up instead.
+    """
+    for known in list_runs(store, protection.recovery):
+        if known.target and known.run in (protection.recovery, protection.run):
+            return superseded_by(list_runs(store, known.target), known)
     return ""
 
 
-def _according_to(store: JournalStore, follow_up: RunState) -> Protection:
+def _protection_from_follow_up(store: JournalStore, follow_up: RunState) -> Protection:
     """Return the state according to one follow-up run."""
-    run, recovery = follow_up.run, RunId(follow_up.first_record["inputs"].get(RECOVERY, ""))
+    run = follow_up.run
+    recovery = RunId(follow_up.first_record["inputs"].get(RECOVERY, ""))
     if not follow_up.status.is_over:
         return Protection(recovery, Stage.UNDER_WAY, command("drengine status {}", run), run)
-    again = protect_command(recovery, follow_up.run_class, still_unwanted(follow_up))
-    found = protection_in(follow_up, store.get_object)
-    if found is None or found.at_ms is None:  # cancelled, or its proof was skipped
-        return Protection(recovery, Stage.NOT_BEGUN, again, run)
-    if found.is_protected:
-        return Protection(recovery, Stage.PROTECTED, "", run, found)
-    return Protection(recovery, Stage.INCOMPLETE, again, run, found)
+    follow_up_command = protect_command(recovery, follow_up.run_class, still_unwanted(follow_up))
+    comparison = protection_in(follow_up, store.get_object)
+    if comparison is None or comparison.at_ms is None:  # cancelled, or its proof was skipped
+        return Protection(recovery, Stage.NOT_BEGUN, follow_up_command, run)
+    if comparison.is_protected:
+        return Protection(recovery, Stage.PROTECTED, "", run, comparison)
+    return Protection(recovery, Stage.INCOMPLETE, follow_up_command, run, comparison)

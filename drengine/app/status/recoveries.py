@@ -30,7 +30,7 @@ from drengine.model.runbook import Runbook, RunClass
 
 _GIVEN_UP: Final = "given-up"
 _RECENT_MS: Final = 24 * 3_600_000
-_WAYS: Final = (Purpose.UNDELETE, Purpose.TAKE_OVER, Purpose.CATCH_UP, Purpose.REBUILD)
+_RECOVERY_PURPOSES: Final = (Purpose.UNDELETE, Purpose.TAKE_OVER, Purpose.CATCH_UP, Purpose.REBUILD)
 
 
 class Kind(Enum):
@@ -50,12 +50,12 @@ class KnownRun:
 
     Attributes:
         source: the HSM that served before; the same as `target` after an undelete.
-        follows: the recovery that it protects.
-        is_abandoned: it was cancelled or rolled back.
-        is_given_up: it is open, but an operator has accepted it as abandoned.
-        way: what it is for, such as a rebuild or a takeover.
-        origin: the shipped runbook that its runbook replaces.
-        is_here: this home has it. Only the index sets this.
+        follows: for a follow-up run, the recovery that it protects.
+        is_abandoned: the run was cancelled or rolled back.
+        is_given_up: the run is open, but an operator has accepted it as abandoned.
+        way: the run's purpose, such as a rebuild or a takeover.
+        origin: the shipped runbook that the run's runbook replaces.
+        is_here: this state directory has the run. Only the index sets this.
         has_moved: another machine has continued it, so the journal here is out of date. Only
             `known_runs` sets this and the attributes that follow, for `recover`.
         late: for each lost HSM, the inputs that switch the instances found during the run.
@@ -89,33 +89,33 @@ class KnownRun:
 
     @property
     def is_finished(self) -> bool:
-        """Whether it has ended, and was neither cancelled nor rolled back."""
+        """Whether the run has ended, and was neither cancelled nor rolled back."""
         return self.is_over and not self.is_abandoned
 
     @property
     def is_recovery(self) -> bool:
-        """Whether it puts an HSM into service, after which the estate must be protected again."""
+        """Whether the run puts an HSM into service, so the estate must be protected again."""
         return self.kind in (Kind.RECOVERY, Kind.FAILBACK) and self.run_class != RunClass.TABLETOP
 
     @property
     def can_supersede(self) -> bool:
-        """Whether it is a recovery that has finished, or still may."""
+        """Whether the run is a recovery that has finished, or may still finish."""
         return self.is_recovery and not (self.is_abandoned or self.is_given_up)
 
     @property
     def replaces(self) -> str:
-        """The HSM that no longer serves after it; empty if the name stays the same."""
+        """The HSM that the run takes out of production; empty if the name stays the same."""
         return self.source if self.source != self.target else ""
 
     @property
     def recovered_as(self) -> str:
-        """The HSM that it has put into service, with or without a proof; else empty."""
+        """The HSM that the run has put into service, with or without a proof; else empty."""
         if not self.is_finished or self.way is Purpose.CATCH_UP:
             return ""
         return str(self.inputs.get("target_hsm") or self.inputs.get("standby_hsm") or "")
 
     def is_old(self, now_ms: int) -> bool:
-        """Return whether it began so long ago that it may be about an earlier loss."""
+        """Return whether the run began so long ago that it may be about an earlier loss."""
         return now_ms - self.created_ms > _RECENT_MS
 
 
@@ -123,9 +123,9 @@ def list_runs(store: JournalStore, naming: str = "") -> list[KnownRun]:
     """Return the recoveries and the runs around them, of all classes, the oldest first.
 
     Parameters:
-        naming: only the runs whose first record has this HSM or run are read.
+        naming: read only the runs whose first record contains this HSM name or run id.
     """
-    return [known for known in _read_runs(store, naming) if known.kind is not Kind.UNPROVED]
+    return [run for run in _read_runs(store, naming) if run.kind is not Kind.UNPROVED]
 
 
 def attempts_to_recover(store: JournalStore, hsm: str) -> list[KnownRun]:
@@ -134,38 +134,39 @@ def attempts_to_recover(store: JournalStore, hsm: str) -> list[KnownRun]:
     A rebuild without a proof of keys counts, too: it has created an HSM all the same.
     """
     return [
-        known
-        for known in reversed(_read_runs(store, hsm))
-        if known.way in _WAYS
-        if str(known.inputs.get("source_hsm") or known.inputs.get("hsm")).lower() == hsm.lower()
+        run
+        for run in reversed(_read_runs(store, hsm))
+        if run.way in _RECOVERY_PURPOSES
+        if str(run.inputs.get("source_hsm") or run.inputs.get("hsm")).lower() == hsm.lower()
     ]
 
 
 def _read_runs(store: JournalStore, naming: str) -> list[KnownRun]:
-    marks = (canonical(naming),) if naming else purpose.RECOVERY_MARKS
-    marked = store.runs_beginning_with(*marks, with_routine=False)
+    search_terms = (canonical(naming),) if naming else purpose.RECOVERY_MARKS
+    matching = store.runs_beginning_with(*search_terms, with_routine=False)
     rows = {row.run: row for row in store.roots(routine=False)}
     runs = []
-    for run in marked:
+    for run in matching:
         # A damaged run must not hide the others. `drengine journal verify` names it.
         with suppress(DrError, LookupError):
-            if known := _read_run(store, rows[run]):
-                runs.append(known)
+            if known_run := _read_run(store, rows[run]):
+                runs.append(known_run)
     return runs
 
 
 def _read_run(store: JournalStore, row: RunRow) -> KnownRun | None:
-    first = as_first_record(next(store.read(row.run)))
-    if (kind := _kind_of(store, row.run, first)) is None:
+    first_record = as_first_record(next(store.read(row.run)))
+    kind = _kind_of(store, row.run, first_record)
+    if kind is None:
         return None
     # A listing's status may be out of date, unless it says that the run has ended.
     status = RunStatus(row.status) if row.is_over else fold(store.read(row.run)).status
-    inputs = first["inputs"]
+    inputs = first_record["inputs"]
     source, target = hsms_in(inputs)
     return KnownRun(
         run=row.run,
         kind=kind,
-        runbook=first["runbook"]["name"],
+        runbook=first_record["runbook"]["name"],
         source=source,
         target=target,
         created_ms=row.created_at_ms,
@@ -174,16 +175,16 @@ def _read_run(store: JournalStore, row: RunRow) -> KnownRun | None:
         is_abandoned=status.is_over and status is not RunStatus.FINISHED,
         is_cancelled=status is RunStatus.CANCELLED,
         is_given_up=not status.is_over and _GIVEN_UP in store.documents(row.run),
-        way=purpose.purpose_of(first),
-        origin=purpose.origin_of(first),
-        run_class=first["class"],
-        is_lab=bool(first["cloud"]["lab"]),
+        way=purpose.purpose_of(first_record),
+        origin=purpose.origin_of(first_record),
+        run_class=first_record["class"],
+        is_lab=bool(first_record["cloud"]["lab"]),
         inputs=inputs,
     )
 
 
 def note_given_up(store: JournalStore, accepted: Collection[str]) -> None:
-    """Store which open runs are among the accepted findings, for commands that read no kit."""
+    """Mark the open runs in `accepted` as abandoned, for commands that don't read the kit."""
     for row in store.roots(routine=False, only_open=True):
         if row.run in accepted and _GIVEN_UP not in store.documents(row.run):
             store.put_document(row.run, _GIVEN_UP, {})
@@ -195,12 +196,15 @@ def hsms_in(inputs: Mapping[str, Any]) -> tuple[str, str]:
     return str(inputs.get("source_hsm") or target).lower(), target
 
 
-def _kind_of(store: JournalStore, run: RunId, first: FirstRecord) -> Kind | None:
-    inputs, actions = first["inputs"], purpose.actions_of(first)
-    # Earlier releases have the actions only in the plan.
-    if "actions" not in first and (runbook := runbook_of(store, fold(store.read(run)))):
-        actions = [step.action for step in runbook.steps]
-    if purpose.steps_that(first, purpose.PROVES_PROTECTION):
+def _kind_of(store: JournalStore, run: RunId, first_record: FirstRecord) -> Kind | None:
+    """Return what a run contributes to an incident; None if it is unrelated to incidents."""
+    inputs = first_record["inputs"]
+    actions = purpose.actions_of(first_record)
+    if "actions" not in first_record:  # earlier releases have the actions only in the plan
+        runbook = runbook_of(store, fold(store.read(run)))
+        if runbook:
+            actions = [step.action for step in runbook.steps]
+    if purpose.steps_that(first_record, purpose.PROVES_PROTECTION):
         return Kind.PROTECTION
     # A tabletop is continued like any other run, although nothing follows it.
     if purpose.needs_protection(actions, inputs, run_class=""):
@@ -209,11 +213,14 @@ def _kind_of(store: JournalStore, run: RunId, first: FirstRecord) -> Kind | None
         return Kind.CATCH_UP
     if "incident_at" in inputs and inputs.get("only_instances"):
         return Kind.LATE_SWITCH
-    return Kind.UNPROVED if purpose.purpose_of(first) in _WAYS else None
+    return Kind.UNPROVED if purpose.purpose_of(first_record) in _RECOVERY_PURPOSES else None
 
 
 def recovery_of(store: JournalStore, state: RunState) -> RunId | None:
-    """Return the finished recovery that a run is, or the one that it follows up; else None."""
+    """Return the id of a finished recovery or, for a follow-up run, that of its recovery.
+
+    Return None for all other runs, and for tabletops.
+    """
     if state.run_class is RunClass.TABLETOP:
         return None
     kind = _kind_of(store, state.run, state.first_record)
@@ -229,31 +236,36 @@ def follow_ups(store: JournalStore, recovery: RunId) -> list[RunState]:
     Raises:
         JournalDamaged: one of them can't be read.
     """
-    runs = (known for known in list_runs(store, recovery) if known.run_class != RunClass.TABLETOP)
-    return [fold(store.read(known.run)) for known in runs if known.follows == recovery]
+    runs = (
+        follow_up
+        for follow_up in list_runs(store, recovery)
+        if follow_up.run_class != RunClass.TABLETOP
+    )
+    return [fold(store.read(follow_up.run)) for follow_up in runs if follow_up.follows == recovery]
 
 
 def incident_runs(store: JournalStore, recovery: RunId) -> list[RunId]:
     """Return a recovery and the runs that follow it; only its follow-ups if the store lacks it."""
-    runs = [known for known in list_runs(store) if known.run_class != RunClass.TABLETOP]
-    for known in runs:
-        if known.run == recovery:
-            return [member.run for member in runs_of_incident(runs, known)]
-    return [known.run for known in runs if known.follows == recovery]
+    runs = [listed for listed in list_runs(store) if listed.run_class != RunClass.TABLETOP]
+    for listed in runs:
+        if listed.run == recovery:
+            return [member.run for member in runs_of_incident(runs, listed)]
+    return [listed.run for listed in runs if listed.follows == recovery]
 
 
 def runs_of_incident(runs: Sequence[KnownRun], recovery: KnownRun) -> list[KnownRun]:
-    """Return a recovery, and then the runs that follow it."""
-    members, is_newest = [recovery], True
+    """Return a recovery, then its follow-up runs and switches of late instances, oldest first."""
+    members = []
+    is_superseded = False
     for later in runs[runs.index(recovery) + 1 :]:
         if later.can_supersede and supersedes(later, recovery):
-            is_newest = False
-        # A run for late instances doesn't name its recovery.
+            is_superseded = True
+        # A run for late instances doesn't name its recovery, so it belongs to the newest one.
         is_late_switch = later.kind is Kind.LATE_SWITCH and later.target == recovery.target
-        if is_late_switch and is_newest and _is_same_estate(later, recovery):
+        if is_late_switch and not is_superseded and _is_same_estate(later, recovery):
             members.append(later)
-    members += [known for known in runs if known.follows == recovery.run]
-    return [recovery, *sorted(members[1:], key=lambda known: known.created_ms)]
+    members += [run for run in runs if run.follows == recovery.run]
+    return [recovery, *sorted(members, key=lambda member: member.created_ms)]
 
 
 def supersedes(later: KnownRun, earlier: KnownRun) -> bool:
@@ -274,16 +286,18 @@ def overtakes(recovered_hsm: str, open_hsms: Sequence[str]) -> bool:
 
 
 def _is_same_estate(later: KnownRun, earlier: KnownRun) -> bool:
-    # A drill leaves its source in production, and a lab's HSM only shares the name.
-    counts = later.run_class in (RunClass.INCIDENT, earlier.run_class)
-    return counts and later.is_lab == earlier.is_lab
+    """Return whether a later run affects the estate that an earlier run recovered."""
+    if later.is_lab != earlier.is_lab:
+        return False  # a lab's HSM only shares the name
+    # A drill leaves its source in production, so it affects only other drills.
+    return later.run_class in (RunClass.INCIDENT, earlier.run_class)
 
 
 def superseded_by(runs: Sequence[KnownRun], recovery: KnownRun) -> str:
     """Return the newest later recovery of the HSM that a recovery put into service; else empty.
 
-    It need not have finished: that it began shows that the HSM was lost again. One that was
-    cancelled, rolled back or given up doesn't count, or a false alarm would void the result.
+    The later recovery need not have finished: its start shows that the HSM was lost again. One that
+    was cancelled, rolled back or abandoned doesn't count, or a false alarm would void the result.
     A recovery that is still open is also superseded once another has replaced its lost HSM.
     """
     for later in reversed(runs):
@@ -299,13 +313,15 @@ def superseded_by(runs: Sequence[KnownRun], recovery: KnownRun) -> str:
 
 
 def earlier_recoveries(store: JournalStore, recovery: RunId) -> list[RunId]:
-    """Return the recoveries that one supersedes, directly or through others, the oldest first."""
+    """Return the recoveries that `recovery` supersedes, also indirectly, the oldest first."""
     chain: list[KnownRun] = []
-    for known in reversed(list_runs(store)):
-        is_superseded = known.is_recovery and any(supersedes(later, known) for later in chain)
-        if known.run == recovery or is_superseded:
-            chain.append(known)
-    return [known.run for known in reversed(chain[1:])]
+    for candidate in reversed(list_runs(store)):
+        is_superseded = candidate.is_recovery and any(
+            supersedes(later, candidate) for later in chain
+        )
+        if candidate.run == recovery or is_superseded:
+            chain.append(candidate)
+    return [candidate.run for candidate in reversed(chain[1:])]
 
 
 def finished_recoveries(store: JournalStore) -> list[KnownRun]:
@@ -313,10 +329,8 @@ def finished_recoveries(store: JournalStore) -> list[KnownRun]:
 
     A drill doesn't count: its source may still be in production.
     """
-    incidents = (known for known in list_runs(store) if known.run_class == RunClass.INCIDENT)
-    return [
-        known for known in incidents if known.is_recovery and known.is_finished and known.target
-    ]
+    incidents = (run for run in list_runs(store) if run.run_class == RunClass.INCIDENT)
+    return [run for run in incidents if run.is_recovery and run.is_finished and run.target]
 
 
 def finished_ms(store: JournalStore, run: RunId) -> int:
@@ -330,27 +344,33 @@ def closing_inventory(store: JournalStore, run: RunId) -> str:
     runs = store.runs(run) if "child_actions" in state.first_record else ()
     states = (*(fold(store.read(row.run)) for row in runs), state)
     outputs = [step.outputs for part in states for step in part.steps.values()]
-    taken = [output for output in outputs if output.get(NEW_INVENTORY)]
-    return str(taken[-1].get("sha256") or "") if taken else ""
+    inventories = [output for output in outputs if output.get(NEW_INVENTORY)]
+    return str(inventories[-1].get("sha256") or "") if inventories else ""
 
 
 def successor_of(recoveries: Iterable[KnownRun], hsm: str, *, is_lab: bool) -> str:
-    """Return the HSM that serves instead of this one; empty if it serves itself, or does again."""
-    since_it_served: list[KnownRun] = []
+    """Return the HSM that has replaced `hsm` in production; empty if `hsm` is in production."""
+    since_in_production: list[KnownRun] = []
     for recovery in recoveries:
-        if recovery.is_lab == is_lab:
-            since_it_served = [] if recovery.target == hsm.lower() else [*since_it_served, recovery]
-    followed = follow_recoveries(hsm, since_it_served)
+        if recovery.is_lab != is_lab:
+            continue
+        if recovery.target == hsm.lower():
+            since_in_production = []  # the HSM is in production again
+        else:
+            since_in_production.append(recovery)
+    followed = follow_recoveries(hsm, since_in_production)
     return str(followed[-1].inputs["target_hsm"]) if followed else ""
 
 
 def replaced_warning(store: JournalStore, runbook: Runbook, plan: Plan) -> Findings:
-    """Return the warning for a daily check that is planned for an HSM which no longer serves."""
-    inputs, actions = plan.root.inputs, [step.action for step in runbook.steps]
+    """Return a warning if a daily check is planned for an HSM that a recovery has replaced."""
+    inputs = plan.root.inputs
+    actions = [step.action for step in runbook.steps]
     if purpose.purpose_by(actions, inputs) is not Purpose.CHECK:
         return ()
     name = str(inputs.get("source_hsm"))
-    if not (successor := successor_of(finished_recoveries(store), name, is_lab=plan.cloud.lab)):
+    successor = successor_of(finished_recoveries(store), name, is_lab=plan.cloud.lab)
+    if not successor:
         return ()
     text = f"{successor} has replaced {name} in a recovery"
     return (warn("replaced", text, f"Plan the daily check with source_hsm={successor}."),)

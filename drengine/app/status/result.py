@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from drengine.app.status.checklist import Task
 from drengine.app.status.notes import lost_listener_lines
 from drengine.app.status.protection import Protection, Stage
 from drengine.app.status.view import RunView
@@ -56,17 +57,17 @@ _STOP_REASONS: Final = {
 def stop_reason_of(view: RunView) -> StopReason | None:
     """Return why a run has stopped, according to its journal; None while it continues."""
     status = view.root.status
-    if not status.is_over and view.owner is None and _has_unknown(view):
+    if not status.is_over and view.owner is None and _has_unknown_outcome(view):
         return StopReason.UNKNOWN
     if view.is_unattended:
         return StopReason.INTERRUPTED
     if status is RunStatus.STOPPED:
-        known = view.stopped_why in {str(reason) for reason in StopReason}
-        return StopReason(view.stopped_why) if known else StopReason.FAILED
+        is_known_reason = view.stopped_why in {str(reason) for reason in StopReason}
+        return StopReason(view.stopped_why) if is_known_reason else StopReason.FAILED
     return _STOP_REASONS.get(status)
 
 
-def _has_unknown(view: RunView) -> bool:
+def _has_unknown_outcome(view: RunView) -> bool:
     """Whether an outcome is unknown, in the run or in a child run that is not over."""
     return any(step.status is S.UNKNOWN for _, step in view.open_steps)
 
@@ -75,7 +76,9 @@ class Ended(NamedTuple):
     """The result of a run that has ended, according to its evidence.
 
     Attributes:
+        code: the exit code.
         verdict: empty if the run has none.
+        missed: the objectives that were missed.
         recovery_ms: the recovery time; None if nothing was recovered.
         unknown: with a good verdict, which objectives could not be assessed, and why.
         outcome: for a recovery, the consumers without a key, the counts, the losses and the gaps.
@@ -85,11 +88,12 @@ class Ended(NamedTuple):
         as_of: when the estate was last found protected.
         is_followed_up: a later run has compared the estate, so that the outcome is out of date.
         recovered_ms: the recovery time; for a follow-up, that of its recovery.
-        lasting: what is left of the outcome once a follow-up has compared the estate; else None.
+        lasting: the lines of the outcome that still apply after a follow-up's comparison; None
+            if there has been no comparison.
         listeners: the lines that say which listeners are dead now.
         key_count: how many consumers have their key, by the newest run that counted them.
         is_rto_open: the measured time is within the objective, but a consumer lacks its key.
-        run: its id, if the incident has a follow-up run; otherwise empty.
+        run: the run's id, if the incident has a follow-up run; otherwise empty.
     """
 
     code: int
@@ -118,17 +122,20 @@ class Ended(NamedTuple):
 
     @property
     def first_lines(self) -> tuple[str, ...]:
-        """How every result begins. `results` has them, too: some screens show no `outcome`."""
+        """The key count and the lost listeners, with which every display of the result begins.
+
+        Both `outcome` and `results` contain them, because some screens don't show `outcome`.
+        """
         return (str(self.key_count), *self.listeners) if self.key_count else self.listeners
 
     @property
     def dated_protection(self) -> str:
-        """The second result, with its time: nothing has checked the estate since."""
+        """The protection state, with the time of the last check if the estate is protected."""
         return f"{self.protection} as of {self.as_of}" if self.as_of else self.protection
 
     @property
     def caveat(self) -> str:
-        """What follows the verdict, such as `with losses; not protected`."""
+        """The text that follows the verdict, such as `with losses; not protected`."""
         return "; ".join(filter(None, (self.reservation, self.dated_protection)))
 
     @property
@@ -137,7 +144,10 @@ class Ended(NamedTuple):
         return bool(self.reservation) or self.protection not in ("", Stage.PROTECTED)
 
     def with_key_count(self, count: KeyCount) -> Ended:
-        """Return the result with a later run's count, and without a "yet" that it contradicts."""
+        """Return the result with a later run's key count.
+
+        If all consumers now have their key, "RTO not met yet" is reworded, as it no longer holds.
+        """
         unknown = self.unknown
         if count.with_key == count.total:
             unknown = tuple(line.replace(*_RTO_AFTERWARDS) for line in unknown)
@@ -145,19 +155,22 @@ class Ended(NamedTuple):
 
     def lines(self) -> list[str]:
         """Return the outcome, the reasons of the verdict, and what made it miss an objective."""
-        missed = (line for each in self.missed for line in each.lines())
+        missed = (line for objective in self.missed for line in objective.lines())
         # The runs of an incident have criteria with the same ids, and count other things.
         reasons = (f"In run {self.run}: {why}" if self.run else why for why in self.reasons)
         return self.with_results([*self.outcome, *reasons, *missed])
 
-    def with_results(self, own: Sequence[str]) -> list[str]:
-        """Return lines about the run itself together with the results, the newer news first."""
+    def with_results(self, run_lines: Sequence[str]) -> list[str]:
+        """Return `run_lines` together with `results`, after the first lines.
+
+        If a later run has followed up, the results come first, because they are newer.
+        """
         first = self.first_lines
-        then = [line for line in own if line not in first]
-        now = [line for line in self.results if line not in first]
-        if self.is_followed_up and then:
-            return [*first, *now, "When this run ended:", *then]
-        return [*first, *then, *now]
+        at_end = [line for line in run_lines if line not in first]
+        since = [line for line in self.results if line not in first]
+        if self.is_followed_up and at_end:
+            return [*first, *since, "When this run ended:", *at_end]
+        return [*first, *at_end, *since]
 
     def verdict_lines(self) -> list[str]:
         """Return the verdict with its reasons."""
@@ -168,35 +181,33 @@ class Ended(NamedTuple):
 
 
 def exit_of_evidence(store: JournalStore, view: RunView) -> Ended:
-    """Return the exit code of a finished run, and the verdict of its evidence."""
+    """Return the result of a finished run, with the verdict of its evidence and its exit code."""
     from drengine.evidence.facts.missed_objectives import missed_of  # noqa: PLC0415 - only at the end
     from drengine.evidence.report.outcome import key_count_of, lines_at_end, reservation  # noqa: PLC0415 - only at the end
     from drengine.model.verdict import Reached, Verdict  # noqa: PLC0415 - only at the end
 
     facts = read_facts(store, view.root.run, view.states)
-    met = facts.verdict in {Verdict.RECOVERED, Verdict.FINISHED}
+    is_met = facts.verdict in {Verdict.RECOVERED, Verdict.FINISHED}
     is_late = facts.verdict in {Verdict.OBJECTIVE_MISSED, Verdict.FINISHED_LATE}
-    code, verdict = 0 if met else OBJECTIVE_MISSED, str(facts.verdict)
-    missed = missed_of(facts) if is_late else ()
-    reasons = () if met or is_late else facts.verdict_reasons
-    unknown = facts.verdict_reasons if met else ()
-    ended = Ended(
-        code,
-        verdict,
-        missed,
-        reasons,
-        facts.rto.actual_ms,
-        unknown,
+    verdict = str(facts.verdict)
+    if is_met:
+        ended = Ended(0, verdict, unknown=facts.verdict_reasons)
+    elif is_late:
+        ended = Ended(OBJECTIVE_MISSED, verdict, missed=missed_of(facts))
+    else:
+        ended = Ended(OBJECTIVE_MISSED, verdict, reasons=facts.verdict_reasons)
+    ended = ended._replace(
+        recovery_ms=facts.rto.actual_ms,
         reservation=reservation(facts),
         listeners=tuple(lost_listener_lines(view)),
         key_count=key_count_of(facts),
         is_rto_open=facts.rto.reached is Reached.NOT_YET,
     )
-    details = map(one_line, lines_at_end(facts))  # names and gaps come from outside
+    details = map(one_line, lines_at_end(facts))  # names and unchecked scopes come from outside
     ended = ended._replace(outcome=(*ended.first_lines, *details))
-    return (
-        _with_protection(store, view, view.protection, facts, ended) if view.protection else ended
-    )
+    if view.protection:
+        return _with_protection(store, view, view.protection, facts, ended)
+    return ended
 
 
 def read_facts(store: JournalStore, root: RunId, runs: Iterable[RunId]) -> EvidenceFacts:
@@ -208,9 +219,9 @@ def read_facts(store: JournalStore, root: RunId, runs: Iterable[RunId]) -> Evide
 
 
 def _with_protection(
-    store: JournalStore, view: RunView, now: Protection, facts: EvidenceFacts, ended: Ended
+    store: JournalStore, view: RunView, protection: Protection, facts: EvidenceFacts, ended: Ended
 ) -> Ended:
-    """Add both results, and what has changed since the run ended."""
+    """Return the result with the times of recovery and protection, and with later changes."""
     from drengine.evidence.report.outcome import (  # noqa: PLC0415 - only at the end
         as_confirmation,
         incident_losses,
@@ -221,73 +232,105 @@ def _with_protection(
         reservation,
     )
 
-    recovery: EvidenceFacts | None = facts
-    if now.recovery != view.root_run:
-        recovery = None
-        with suppress(DrError, KeyError, TypeError, ValueError):  # it may be in another home
-            runs = [row.run for row in store.runs(now.recovery)]
-            recovery = read_facts(store, now.recovery, runs)
+    is_recovery = protection.recovery == view.root_run
+    recovery = facts if is_recovery else _read_recovery_facts(store, protection.recovery)
     results = [recovered_sentence(recovery)] if recovery else []
-    is_out_of_date = now.run != view.root_run or bool(now.superseded_by or now.unreadable_run)
-    if is_out_of_date:
-        results += now.lines()
-    elif now.unsigned:  # the run's own evidence doesn't know of this
-        results += [f"Still missing: {now.unsigned.what}.", now.unsigned.command]
-    elif now.first and (now.first[0] != now.run or now.began_with_signature):
-        results += now.lines()[:1]  # the outcome has the other lines
+    is_out_of_date = protection.run != view.root_run or bool(
+        protection.superseded_by or protection.unreadable_run
+    )
+    results += _protection_lines(protection, is_out_of_date=is_out_of_date)
+
+    comparison = protection.found
     own_first_lines = ended.first_lines
-    if now.found and now.found.key_count:
-        ended = ended.with_key_count(now.found.key_count)
-    is_compared = now.found is not None and now.found.at_ms is not None
-    if any(missing.is_whole_comparison for missing in now.missing):
+    if comparison and comparison.key_count:
+        ended = ended.with_key_count(comparison.key_count)
+    is_compared = comparison is not None and comparison.at_ms is not None
+    if any(missing.is_whole_comparison for missing in protection.missing):
         is_compared = False  # without an inventory, only the recovery knows what was lost
     without_losses = replace(facts, losses=())
-    if is_compared and now.recovery == view.root_run:  # its losses are part of the present state
-        results += loss_lines(incident_losses([facts], now.found), facts)
-        own = map(one_line, lines_at_end(without_losses))
-        ended = ended._replace(outcome=(*own_first_lines, *own))
-    whole = replace(facts, work_left=tuple(task.text for task in view.open_tasks), notes=())
+    if is_compared and is_recovery:  # the recovery's losses are part of the present state
+        results += loss_lines(incident_losses([facts], comparison), facts)
+        own_lines = map(one_line, lines_at_end(without_losses))
+        ended = ended._replace(outcome=(*own_first_lines, *own_lines))
+
+    open_tasks = tuple(task.text for task in view.open_tasks)
+    incident_facts = replace(facts, work_left=open_tasks, notes=())
+    is_protected = protection.first is not None and comparison is not None
+    present_reservation = reservation(incident_facts, is_protected=is_protected)
+    outcome = tuple(as_confirmation(line, facts, results) for line in ended.outcome)
+    lasting = tuple(map(one_line, lasting_lines(without_losses))) if is_compared else None
     return ended._replace(
-        reservation=reservation(
-            whole, is_protected=now.first is not None and now.found is not None
-        ),
-        outcome=tuple(as_confirmation(line, facts, results) for line in ended.outcome),
-        as_of=now.as_of,
-        lasting=tuple(map(one_line, lasting_lines(without_losses))) if is_compared else None,
+        reservation=present_reservation,
+        outcome=outcome,
+        as_of=protection.as_of,
+        lasting=lasting,
         results=(*ended.first_lines, *map(one_line, results)),
-        protection=now.word,
-        run=view.root_run if now.run else "",
-        is_followed_up=is_out_of_date and bool(now.found or now.superseded_by),
+        protection=protection.word,
+        run=view.root_run if protection.run else "",
+        is_followed_up=is_out_of_date and bool(comparison or protection.superseded_by),
         recovered_ms=recovery.rto.actual_ms if recovery else None,
     )
 
 
+def _read_recovery_facts(store: JournalStore, recovery: RunId) -> EvidenceFacts | None:
+    """Return a recovery's facts; None if it is unreadable or in another state directory."""
+    with suppress(DrError, KeyError, TypeError, ValueError):
+        runs = [row.run for row in store.runs(recovery)]
+        return read_facts(store, recovery, runs)
+    return None
+
+
+def _protection_lines(protection: Protection, *, is_out_of_date: bool) -> list[str]:
+    """Return the lines about the protection that a run's own evidence doesn't contain."""
+    if is_out_of_date:
+        return protection.lines()
+    if protection.unsigned:
+        return [f"Still missing: {protection.unsigned.what}.", protection.unsigned.command]
+    if protection.first:
+        first_run, _ = protection.first
+        if first_run != protection.run or protection.began_with_signature:
+            return protection.lines()[:1]  # the run's outcome has the other lines
+    return []
+
+
 def protection_json(view: RunView, ended: Ended | None) -> dict[str, Any]:
-    """Return the second result, the time of both, and the checklist, as JSON."""
-    now = view.protection
-    found = now.found if now else None
+    """Return the protection, the times until recovery and protection, and the tasks, as JSON."""
+    protection = view.protection
+    accepted_missing = []
+    not_checked = []
+    protected_after_ms = None
+    if protection and protection.found:
+        accepted_missing = [
+            {"id": missing.id, "kind": missing.kind, "what": missing.what}
+            for missing in protection.found.accepted
+        ]
+        not_checked = list(protection.found.not_checked)
+        if protection.first:
+            _, first_comparison = protection.first
+            protected_after_ms = first_comparison.after_ms
+    consumers = asdict(ended.key_count) if ended and ended.key_count else None
+    lost_listeners = [listener.to_json() for listener in view.lost_listeners]
+    checklist = [_task_json(task) for task in view.checklist]
     return {
-        "protection": now.to_json() if now else None,
-        "protection_run": (now and now.run) or None,
-        "accepted_missing": [
-            {"id": it.id, "kind": it.kind, "what": it.what}
-            for it in (found.accepted if found else ())
-        ],
-        "not_checked": list(found.not_checked) if found else [],
-        "consumers": asdict(ended.key_count) if ended and ended.key_count else None,
-        "lost_listeners": [listener.to_json() for listener in view.lost_listeners],
+        "protection": protection.to_json() if protection else None,
+        "protection_run": (protection and protection.run) or None,
+        "accepted_missing": accepted_missing,
+        "not_checked": not_checked,
+        "consumers": consumers,
+        "lost_listeners": lost_listeners,
         "recovered_after_ms": ended.recovered_ms if ended else None,
-        "protected_after_ms": now.first[1].after_ms if now and found and now.first else None,
-        "checklist": [
-            {
-                "id": task.id,
-                "task": task.text,
-                "status": task.status,
-                "closed_as": task.closed_as if task.is_done else None,
-                "note": task.note,
-            }
-            for task in view.checklist
-        ],
+        "protected_after_ms": protected_after_ms,
+        "checklist": checklist,
+    }
+
+
+def _task_json(task: Task) -> dict[str, Any]:
+    return {
+        "id": task.id,
+        "task": task.text,
+        "status": task.status,
+        "closed_as": task.closed_as if task.is_done else None,
+        "note": task.note,
     }
 
 

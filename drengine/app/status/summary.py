@@ -26,27 +26,33 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import plain
 from drengine.model.excerpts import whole
 from drengine.model.ids import RunId
-from drengine.model.run import RunStatus, StepState
+from drengine.model.run import RunState, RunStatus, StepState
 
 MOST_JUDGED: Final = 20
-"""A verdict needs the whole journal, and daily checks leave hundreds of journals."""
+"""How many finished runs in a list get a verdict.
+
+A verdict needs the whole journal, and daily checks leave hundreds of journals.
+"""
 
 
 def status_json(
     store: JournalStore, view: RunView, ended: Ended | None, now_ms: int
 ) -> dict[str, Any]:
-    """Return the status of a run, with all rows of long lists if their documents are stored."""
-    facts = {
+    """Return the status of a run as JSON.
+
+    Lists that the journal has shortened are given in full if their documents are stored.
+    """
+    status = {
         **view_json(view, now_ms),
         "verdict": ended and ended.verdict,
         "outcome": list(ended.outcome) if ended else [],
-        "unreached": [asdict(one) for one in unreached(store, view.root_run)],
+        "unreached": [asdict(notification) for notification in unreached(store, view.root_run)],
         **protection_json(view, ended),
     }
     try:
-        return dict(whole(facts, store.get_object))
+        return dict(whole(status, store.get_object))
     except (DrError, ValueError):
-        return facts
+        return status
 
 
 def remarks_on(
@@ -79,6 +85,10 @@ def _bad_verdict(store: JournalStore, run: RunId) -> str:
 def view_json(view: RunView, now_ms: int) -> dict[str, Any]:
     """Return a run and its children as the JSON that `status` prints."""
     root = view.root
+    estimate = expected(view, now_ms)
+    runs = [_run_json(view, state) for state in view.states.values()]
+    phases = [plain(asdict(phase)) for phase in phases_of(view)]
+    commands = [str(command) for command in next_commands(view)]
     return {
         "run": str(root.run),
         "class": str(root.run_class),
@@ -93,19 +103,20 @@ def view_json(view: RunView, now_ms: int) -> dict[str, Any]:
         "waits": waits_json(view),
         "waiting_for": list(root.waiting_for) if root.status is RunStatus.WAITING else [],
         "copy": copy_json(root, now_ms),
-        "auto_heal": back.to_json() if (back := expected(view, now_ms)) else None,
+        "auto_heal": estimate.to_json() if estimate else None,
         **noted_json(view),
-        "phases": [plain(asdict(phase)) for phase in phases_of(view)],
-        "runs": [
-            {
-                "run": str(state.run),
-                "status": str(state.status),
-                "head": {"seq": state.head.seq, "sha256": state.head.sha256},
-                "steps": [_step_json(view, state.run, step) for step in state.steps.values()],
-            }
-            for state in view.states.values()
-        ],
-        "next": [str(command) for command in next_commands(view)],
+        "phases": phases,
+        "runs": runs,
+        "next": commands,
+    }
+
+
+def _run_json(view: RunView, state: RunState) -> dict[str, Any]:
+    return {
+        "run": str(state.run),
+        "status": str(state.status),
+        "head": {"seq": state.head.seq, "sha256": state.head.sha256},
+        "steps": [_step_json(view, state.run, step) for step in state.steps.values()],
     }
 
 
@@ -118,6 +129,11 @@ def _outage_json(step: StepState) -> dict[str, Any] | None:
 
 
 def _step_json(view: RunView, run: Any, step: StepState) -> dict[str, Any]:
+    error = None
+    owner = None
+    if step.error:
+        error = dict(step.error)
+        owner = view.step_owner(view.states[run], step.id) or None
     return {
         "step": step.id,
         "status": str(step.status),
@@ -127,8 +143,8 @@ def _step_json(view: RunView, run: Any, step: StepState) -> dict[str, Any]:
         "ended_ms": step.ended_ms,
         "detail": step.detail,
         "undo": str(step.undo) or None,
-        "error": dict(step.error) if step.error else None,
-        "owner": (step.error and view.step_owner(view.states[run], step.id)) or None,
+        "error": error,
+        "owner": owner,
         "tried_again": _outage_json(step),
         "waits_for_copy": view.why_not_sent(run, step.id) or None,
         "request": view.requests.get((run, step.id)) if step.status.is_waiting else None,

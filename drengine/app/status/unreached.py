@@ -26,24 +26,39 @@ class Unreached:
 
 
 def unreached(store: JournalStore, run: str = "", *, with_new: bool = False) -> list[Unreached]:
-    """Return the undelivered messages of a run, or all; `with_new` adds those not yet tried."""
-    return [
-        Unreached(
-            to=one.content["to"],
-            run=one.run,
-            id=one.content["event"]["id"],
-            title=one.content["title"],
-            why=one.why or "no attempt has finished",
-            attempts=one.attempts,
-            since_ms=one.since_ms,
-            due_ms=max(one.due_ms, one.held_ms, one.since_ms) if one.state == "due" else None,
+    """Return the undelivered messages of a run, or of all runs if `run` is empty.
+
+    Parameters:
+        with_new: also return the messages for which no attempt has finished yet.
+    """
+    notifications = []
+    for queued in store.outbox.entries(run):
+        if queued.state == "watched" or not (queued.why or with_new):
+            continue
+        due_ms = None
+        if queued.state == "due":
+            due_ms = max(queued.due_ms, queued.held_ms, queued.since_ms)
+        notifications.append(
+            Unreached(
+                to=queued.content["to"],
+                run=queued.run,
+                id=queued.content["event"]["id"],
+                title=queued.content["title"],
+                why=queued.why or "no attempt has finished",
+                attempts=queued.attempts,
+                since_ms=queued.since_ms,
+                due_ms=due_ms,
+            )
         )
-        for one in store.outbox.entries(run)
-        if one.state != "watched" and (one.why or with_new)
-    ]
+    return notifications
 
 
-def unreached_lines(found: Iterable[Unreached]) -> list[str]:
+def unreached_lines(notifications: Iterable[Unreached]) -> list[str]:
     """Return one warning for each address and reason."""
-    how = ". To send it: drengine notifications --send"
-    return [*dict.fromkeys(f"⚠ {one}{'' if one.due_ms is None else how}" for one in found)]
+    lines = []
+    for notification in notifications:
+        line = f"⚠ {notification}"
+        if notification.due_ms is not None:
+            line += ". To send it: drengine notifications --send"
+        lines.append(line)
+    return [*dict.fromkeys(lines)]

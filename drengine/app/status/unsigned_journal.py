@@ -17,14 +17,18 @@ _SIGNED: Final = "signed-in-kit"
 _NOT_FOLLOWED: Final = "not-followed"
 _FOLLOWED: Final = "followed"
 _REVIEWED: Final = "reviewed-"
-"""The number of a mark's record follows, because a review doesn't cover what comes after it."""
+"""A prefix for the number of the reviewed record: a review doesn't cover later records."""
 
 _OPERATOR_AT: Final = "operator-at-"
-"""The run's holder follows, so the document means nothing after another import."""
+"""A prefix for the run's holder, so that the document no longer applies after another import."""
 
 
 def unsigned_starter(store: JournalStore, run: RunId) -> UnverifiedOperator | None:
-    """Return who drove a root run without an operator's key, until the kit has its result."""
+    """Return the person who drove a root run without an operator's key.
+
+    Return None if there was none, if the store lacks the run, or once the kit has the run's
+    signed result.
+    """
     if not store.exists(run) or _SIGNED in store.documents(run):
         return None
     try:
@@ -34,7 +38,7 @@ def unsigned_starter(store: JournalStore, run: RunId) -> UnverifiedOperator | No
 
 
 def note_signature(store: JournalStore, run: RunId, at_ms: int) -> None:
-    """Store since when the kit has the signed copy and result of a run, if that has ended."""
+    """Store when the kit received the signed copy and result of an ended, unverified run."""
     state = fold(store.read(run))
     if state.unverified and state.status.is_over and _SIGNED not in store.documents(run):
         store.put_document(run, _SIGNED, {"at_ms": at_ms})
@@ -49,7 +53,10 @@ def signature_ms(store: JournalStore, run: RunId) -> int:
 
 
 def note_daily_check(store: JournalStore, followed: Mapping[RunId, bool]) -> None:
-    """Store for each recovery that the daily check doesn't follow it, or that it does by now."""
+    """Store for each recovery whether the daily check follows it to its new HSM.
+
+    That the check follows a recovery is stored only if it didn't before.
+    """
     for run, is_followed in followed.items():
         if not is_followed and store.exists(run):
             store.put_document(run, _NOT_FOLLOWED, {})
@@ -68,11 +75,11 @@ def require_review(
 ) -> None:
     """Check that the operator with a key may sign a root run's copy, result or evidence now.
 
-    They may sign what they drove themselves in this home, and what an operator has reviewed. A
-    name proves nothing, because an unverified person chooses it.
+    An operator may sign what they drove themselves in this state directory, and what an operator
+    has reviewed. Keys are compared, not names, because an unverified person chooses their name.
 
     Parameters:
-        confirm: raises unless they say that they have reviewed the run.
+        confirm: asks the operator whether they have reviewed the run, and raises if they haven't.
 
     Raises:
         GuardError: the run needs a review, and there is no `confirm`.
@@ -81,9 +88,9 @@ def require_review(
     documents = set(store.documents(run))
     for mark in reversed(state.unverified_marks):
         if f"{_REVIEWED}{mark.seq}" in documents:
-            break
+            break  # a review covers all earlier marks, too
         if mark.holder == state.holder and mark.operator.keyid in ("", keyid):
-            continue
+            continue  # driven here, with the same key or without any
         if confirm is None:
             raise GuardError("an unverified person drove the run, and no operator has reviewed it")
         confirm()
@@ -92,7 +99,7 @@ def require_review(
 
 
 def note_review(store: JournalStore, state: RunState) -> None:
-    """Store that an operator answers for what unverified people have done in a run so far."""
+    """Store that an operator takes responsibility for what unverified people have done so far."""
     if state.unverified_marks:
         store.put_document(state.run, f"{_REVIEWED}{state.unverified_marks[-1].seq}", {})
 

@@ -113,7 +113,7 @@ class RunView:
         now_ms: when the view was read; without a clock, the time of the newest record.
         is_sealed: whether the run's evidence bundle has been sealed.
         bundle_folder: where the incident's report looks for that bundle; empty without an incident.
-        exchange_folder: for files that people carry; set by `app.kit.run_view.with_kit`.
+        exchange_folder: the folder for offline transfers; set by `app.kit.run_view.with_kit`.
         unsigned_ticks: the digests of the notes that mark a task as done, but don't close it.
     """
 
@@ -156,7 +156,7 @@ class RunView:
         return self.root.begun_by | self.submitted_by | {initiator}
 
     def take_people(self, store: JournalStore) -> None:
-        """Add who may approve the run, and its custodians."""
+        """Read from the store who may approve the run, who submitted it, and its custodians."""
         if self.root.first_record.get("approvers"):
             with suppress(*UNREADABLE):
                 register = current_register(store, self.root_run, self.root.first_record)
@@ -177,31 +177,35 @@ class RunView:
         self.expected_ms = summary.get("expected_ms")
         self.key_path = summary.get("key_path", ())
         self.planned_skips = frozenset(summary.get("skipped", ()))
-        self.planned = {path: len(of["items"]) for path, of in summary.get("foreach", {}).items()}
+        self.planned = {
+            path: len(fan_out["items"]) for path, fan_out in summary.get("foreach", {}).items()
+        }
 
     def runbook(self, state: RunState) -> Runbook | None:
         """Return the runbook of the root run or a child run; None if it can't be read."""
         with suppress(*UNREADABLE):
-            return runbook_in(self.plan, tuple(state.first_record["path"])) if self.plan else None
+            if self.plan:
+                return runbook_in(self.plan, tuple(state.first_record["path"]))
         return None
 
     def runbook_step(self, state: RunState, step: str) -> Step | None:
         """Return a step as its runbook defines it; None if that can't be read."""
         runbook = self.runbook(state)
         steps = runbook.steps if runbook else ()
-        return next((defined for defined in steps if defined.id == step), None)
+        return next((definition for definition in steps if definition.id == step), None)
 
     def title(self, state: RunState, step: str) -> str:
         """Return the title of a step, or its id if it has none."""
-        defined = self.runbook_step(state, step)
-        return defined.title if defined and defined.title else step
+        definition = self.runbook_step(state, step)
+        return definition.title if definition and definition.title else step
 
     def step_owner(self, state: RunState, step: str) -> str:
         """Return whom to call if a step fails; empty if the runbook doesn't say."""
-        return one_line(runbook.owner_of(step)) if (runbook := self.runbook(state)) else ""
+        runbook = self.runbook(state)
+        return one_line(runbook.owner_of(step)) if runbook else ""
 
     def take(self, state: RunState, record: Record) -> None:
-        """Add a record and the state after it."""
+        """Update the view with a record and the run's state after that record."""
         self.states[record.run] = state
         self.newest_ms = max(self.newest_ms, record.at_ms)
         # The screen of the process that drives a run gets only its records, and no new inbox.
@@ -214,14 +218,16 @@ class RunView:
         if record.type is R.RUN_STOPPED and record.run == self.root_run:
             self.stopped_why = str(record.body.get("why", ""))
         if record.type is R.NOTE and record.run == self.root_run:
-            named = instant_ms(record.body.get("incident_at"))
-            self.incident_ms = self.incident_ms if named is None else named
+            incident_ms = instant_ms(record.body.get("incident_at"))
+            if incident_ms is not None:
+                self.incident_ms = incident_ms
         if record.type is R.NOTE and NOTED in record.body:
             self.notes.append(record)
         self._note_uncounted(record, is_over=state.status.is_over)
         self._note_copy(record)
 
     def _note_copy(self, record: Record) -> None:
+        """Track which steps wait for the journal copy; a step's next record ends the wait."""
         if record.type is R.NOTE:
             if WAITS_FOR_COPY in record.body:
                 self.not_copied[record.run, str(record.body["step"])] = record
@@ -241,9 +247,10 @@ class RunView:
         )
 
     def _note_uncounted(self, record: Record, *, is_over: bool) -> None:
+        """Track why signals were rejected, until their step gets an answer or asks again."""
         if record.type is R.NOTE and "ignored" in record.body:
-            said = record.body.get("said")
-            step = str(said.get("step", "")) if isinstance(said, Mapping) else ""
+            signal_body = record.body.get("said")
+            step = str(signal_body.get("step", "")) if isinstance(signal_body, Mapping) else ""
             what = f"{record.body['ignored']} of {record.actor} did not count"
             why = f"{what}: {record.body.get('why', '')}"
             if is_over:
@@ -295,7 +302,7 @@ class RunView:
         listeners = [task.listener for task in self.open_tasks if task.listener]
         if self.protection:
             return listeners
-        if not self.checklist:  # the run is no part of an incident
+        if not self.checklist:  # the run is not part of an incident
             done = self.done_notes
             listeners = [lost for lost in self.reported_listeners if lost.task not in done]
         working = working_groups(self.states.values())
@@ -310,8 +317,13 @@ class RunView:
     def done_notes(self) -> dict[str, Record]:
         """The manual tasks that a note marks as done, each with its last note."""
         notes = (note for note in self.notes if note.sha256 not in self.unsigned_ticks)
-        last = {str(note.body["why"]).partition("\n")[0]: note for note in notes}
-        return {each: last[line] for each in self.work_left if (line := done_text(each)) in last}
+        by_first_line = {str(note.body["why"]).partition("\n")[0]: note for note in notes}
+        done = {}
+        for task in self.work_left:
+            first_line = done_text(task)
+            if first_line in by_first_line:
+                done[task] = by_first_line[first_line]
+        return done
 
     @property
     def own_tasks(self) -> dict[str, Task]:
@@ -326,24 +338,26 @@ class RunView:
     @property
     def is_unattended(self) -> bool:
         """Whether the run is active, but no process drives it."""
-        at_work = self.root.status in (RunStatus.RUNNING, RunStatus.ROLLING_BACK)
-        return at_work and self.owner is None and not self.has_workers
+        is_active = self.root.status in (RunStatus.RUNNING, RunStatus.ROLLING_BACK)
+        return is_active and self.owner is None and not self.has_workers
 
     @property
     def rolls_back(self) -> bool:
         """Whether a rollback has started or was requested; nothing is started or approved then."""
         if self.root.status.is_over:
             return False
-        words = ("rollback", "cancel") if self.root.must_clean_up else ("rollback",)
-        asked = any(each.kind in words and each.run == self.root_run for each in self.inbox)
-        return self.root.rolling_back or asked
+        kinds = ("rollback", "cancel") if self.root.must_clean_up else ("rollback",)
+        is_requested = any(
+            signal.kind in kinds and signal.run == self.root_run for signal in self.inbox
+        )
+        return self.root.rolling_back or is_requested
 
     def asks(self, run: RunId, step: str) -> bool:
         """Whether a step is waiting for people, and their response would still have an effect."""
         state = self.states[run]
-        found = state.steps.get(step)
-        over = self.root.status.is_over or state.status.is_over or self.rolls_back
-        return found is not None and found.status.is_waiting and not over
+        step_state = state.steps.get(step)
+        is_over = self.root.status.is_over or state.status.is_over or self.rolls_back
+        return step_state is not None and step_state.status.is_waiting and not is_over
 
     @property
     def lab(self) -> bool:
@@ -363,22 +377,26 @@ class RunView:
 
     def handed_in(self, run: RunId, step: str, *kinds: str) -> list[Signal]:
         """Return the unread signals of these kinds for a step's current request."""
-        found = self.states[run].steps.get(step)
-        asked = found.gate.seq if found is not None and found.gate else None
+        step_state = self.states[run].steps.get(step)
+        request_seq = step_state.gate.seq if step_state is not None and step_state.gate else None
         return [
             signal
             for signal in self.inbox
-            if (signal.run, signal.kind in kinds) == (run, True)
+            if signal.run == run
+            and signal.kind in kinds
             and signal.id not in self.invalid_signatures
             and signal.body.get("step") == step
-            and signal.body.get("request_seq", asked) == asked
+            and signal.body.get("request_seq", request_seq) == request_seq
         ]
 
     def started_ms(self) -> int:
-        """Return when the recovery time starts: at the incident, if its time is known."""
-        named = self.root.first_record["inputs"].get("incident_at")
-        found = instant_ms(named) if self.incident_ms is None else self.incident_ms
-        return self.root.created_ms if found is None else found
+        """Return when the recovery time starts: at the incident if known, else at run creation."""
+        if self.incident_ms is not None:
+            return self.incident_ms
+        planned_incident_ms = instant_ms(self.root.first_record["inputs"].get("incident_at"))
+        if planned_incident_ms is not None:
+            return planned_incident_ms
+        return self.root.created_ms
 
 
 class Follower:
@@ -400,35 +418,45 @@ class Follower:
         self.view = RunView(run)
 
     def advance(self) -> list[tuple[RunState, Record]]:
-        """Read the new records of the run and its children, in the order of time."""
+        """Update the view, and return the new records of the run and its children in time order.
+
+        Each record is paired with its run's state after that record.
+        """
         view = self.view
-        of = view.root_run if view.protection is None else ""  # other runs change the protection
-        heads = {row.run: row.head.seq for row in self.store.runs(of)} if view.states else {}
+        # Other runs change the protection, so all runs are watched once the view has one.
+        scope = view.root_run if view.protection is None else ""
+        heads = {row.run: row.head.seq for row in self.store.runs(scope)} if view.states else {}
         is_first_read = not view.states
-        found = self._read_own(heads)
-        if found:
+        new_records = self._read_own_runs(heads)
+        if new_records:
             self._find_unsigned_ticks()
         view.is_sealed = SEALED in self.store.documents(view.root_run)
         if not view.states:
-            return found
+            return new_records
         if view.root.status.is_over and heads != self._heads:
             self._read_related()
             self._heads = heads
         elif is_first_read:
             self._read_related()
-        elif found and self._related:  # an open run may have recorded more tasks
+        elif new_records and self._related:  # an open run may have recorded more tasks
             own = self._tasks_of(view.root_run)
             self._related = [own if run.root.run == view.root_run else run for run in self._related]
         view.checklist = self._checklist() if self._related else ()
-        return found
+        return new_records
 
     def _read_related(self) -> None:
         """Read the runs of the incident to which the run belongs, and of earlier incidents."""
-        view, store, root = self.view, self.store, self.view.root
-        self._related, self._earlier, self._later = [], [], []
-        recovery, first = recovery_of(store, root), root.first_record
+        view = self.view
+        store = self.store
+        root = view.root
+        self._related = []
+        self._earlier = []
+        self._later = []
+        recovery = recovery_of(store, root)
         if recovery is None:  # an open or cancelled recovery has tasks, too
-            if not needs_protection(actions_of(first), first["inputs"], root.run_class):
+            first_record = root.first_record
+            actions = actions_of(first_record)
+            if not needs_protection(actions, first_record["inputs"], root.run_class):
                 return
             recovery = root.run
         elif root.status.is_over:
@@ -457,7 +485,7 @@ class Follower:
         return comparisons
 
     def _checklist(self) -> list[Task]:
-        """Return the incident's tasks, and the listeners that earlier incidents left dead."""
+        """Return the incident's tasks, including the lost listeners of earlier incidents."""
         changes = self._read_changes()
         inherited: list[Task] = []
         for runs in self._earlier:
@@ -473,7 +501,7 @@ class Follower:
         view = self.view
         if run != view.root_run:
             other = Follower(self.store, run)
-            other._read_own({})
+            other._read_own_runs({})
             other._find_unsigned_ticks()
             view = other.view
         ticked = {task: note.actor.rpartition(":")[2] for task, note in view.done_notes.items()}
@@ -497,32 +525,41 @@ class Follower:
 
             view.unsigned_ticks = unsigned_ticks(self.store, view.root_run, ticks)
 
-    def _read_own(self, heads: Mapping[RunId, int]) -> list[tuple[RunState, Record]]:
-        view, found = self.view, []
+    def _read_own_runs(self, heads: Mapping[RunId, int]) -> list[tuple[RunState, Record]]:
+        """Read the new records and the inbox of the root run and its child runs.
+
+        Parameters:
+            heads: run -> the number of its last record. A run that is already read up to that
+                record is skipped.
+        """
+        view = self.view
+        records_per_run = []
         runs = [view.root_run]
-        for run in runs:
+        for run in runs:  # the list grows as child runs are found
             state = view.states.get(run)
             if state is None and not self.store.exists(run):
                 continue
             if state is None or heads.get(run) != state.head.seq:
-                found.append(self._grow(run))
+                records_per_run.append(self._read_new_records(run))
             steps = view.states[run].steps.values()
             runs += [child.run for step in steps for child in step.children.values()]
         view.now_ms = self._clock.now_ms() if self._clock else view.newest_ms
-        view.inbox = [each for run in runs for each in self._waiting(run)]
+        view.inbox = [signal for run in runs for signal in self._unread_signals(run)]
         view.owner = self.store.living_owner(view.root_run)
         if view.planned is None and view.states:
             self._read_plan()
-        elif any(is_version_note(record) for grown in found for _, record in grown):
+        elif any(is_version_note(record) for records in records_per_run for _, record in records):
             view.take_people(self.store)
         view.invalid_signatures = frozenset(self._invalid_signatures())
-        # Merged, not sorted: the order within a chain stays, also where the clock was set back.
-        return list(heapq.merge(*found, key=lambda pair: pair[1].at_ms))
+        # Merged, not sorted, so that each run's records keep their order if the clock was set back.
+        return list(heapq.merge(*records_per_run, key=lambda pair: pair[1].at_ms))
 
     def _invalid_signatures(self) -> Iterator[str]:
         """Yield the ids of unread signals that will be rejected."""
         view = self.view
-        signed = [each for each in view.inbox if "envelope" in each.body and each.kind != "note"]
+        signed = [
+            signal for signal in view.inbox if "envelope" in signal.body and signal.kind != "note"
+        ]
         if not signed:
             return
         from drengine.app.approvers import check_signed  # noqa: PLC0415 - loads cryptography
@@ -542,25 +579,25 @@ class Follower:
         if self.store.location.startswith("postgresql:"):  # in another store, it has left its fleet
             view.has_workers = WORKERS in self.store.documents(view.root_run)
         with suppress(*UNREADABLE):
-            doc = self.store.get_document(view.root_run, "plan")
-            view.take_summary(doc["summary"])
-            view.plan = Plan.from_json(doc)
+            document = self.store.get_document(view.root_run, "plan")
+            view.take_summary(document["summary"])
+            view.plan = Plan.from_json(document)
 
-    def _waiting(self, run: RunId) -> Sequence[Signal]:
+    def _unread_signals(self, run: RunId) -> Sequence[Signal]:
         """Return the inbox of a run without the signals that its journal already has."""
         state = self.view.states.get(run)
         if state is None:
             return ()
-        return [each for each in self.store.peek_signals(run) if each.id not in state.signals]
+        return [signal for signal in self.store.peek_signals(run) if signal.id not in state.signals]
 
-    def _grow(self, run: RunId) -> list[tuple[RunState, Record]]:
+    def _read_new_records(self, run: RunId) -> list[tuple[RunState, Record]]:
         state = self.view.states.get(run)
-        found = []
+        new_records = []
         for record in self.store.read(run, state.head.seq if state else -1):
             state = fold_one(state, record)
             self.view.take(state, record)
-            found.append((state, record))
-        return found
+            new_records.append((state, record))
+        return new_records
 
 
 def read_run(store: JournalStore, run: RunId, clock: Clock | None = None) -> RunView:

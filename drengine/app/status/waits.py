@@ -1,7 +1,7 @@
 """Work out whom a run waits for, for what, and what each person types.
 
 Every display shows these values: the terminal, JSON, notifications, pages, the card, and the signed
-call in the kit. They need only a view of the run's journal, which may be the kit's copy.
+request in the kit. They need only a view of the run's journal, which may be the kit's copy.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ from drengine.shell import NextCommand, next_command
 from drengine.text import one_line
 from drengine.trust.approvers import END_OF_TIME_MS, who_may_approve
 
-Kind = Literal["approval", "ceremony", "delivery", "scripts", "resolution", "correction", "pause"]
+WaitKind = Literal[
+    "approval", "ceremony", "delivery", "scripts", "resolution", "correction", "pause"
+]
 
 APPROVE: Final = NextCommand(("drengine", "approve"), typed_by="They")
 CEREMONY: Final = NextCommand(("drengine", "ceremony"), typed_by="They and the combiner")
@@ -47,17 +49,17 @@ class Wait:
     Attributes:
         step: None for a pause.
         needed: the question, the request or the error.
-        commands: for the run's machine, in their order; the last one ends the wait.
+        commands: the commands for the run's machine, in order; the last one ends the wait.
         who: the roles, or the kind of people.
-        is_request: the step has asked people, as opposed to having stopped.
-        request_seq: the number of the record with which it asked.
+        is_request: the step has asked people for something, as opposed to having stopped.
+        request_seq: the number of the record that contains the request.
         kit_command: what people type on their own machines instead, if the run uses a kit.
         people: everyone whose approval would count now; for a ceremony, the custodians.
-        role_holders: those of them who have one of `roles`, while two kinds of people are needed.
+        role_holders: the `people` who have one of `roles`, if a second person is needed as well.
         needs_second_person: a person in any role has yet to confirm an unverified operator.
     """
 
-    kind: Kind
+    kind: WaitKind
     run: RunId
     step: str | None
     title: str
@@ -81,6 +83,7 @@ class Wait:
         """Who is needed, such as "security-officer (ada, ben)"."""
         if self.role_holders:
             first = _with_names(" or ".join(self.roles), self.role_holders)
+            # The only holder of the role can't also be the second person.
             others = [name for name in self.people if (name,) != self.role_holders]
             return f"{first} and {_with_names(_SECOND_PERSON, others)}"
         return _with_names(self.who, self.people)
@@ -93,14 +96,18 @@ class Wait:
         return one_line(f"Waiting for {who}: {what}")
 
     def to_json(self) -> dict[str, Any]:
-        """Return the wait for programs, which can't answer a prompt or choose a folder."""
-        argv, request_argv = self.commands[-1].argv, self.commands[0].argv
+        """Return the wait as JSON, with commands that need no prompt and no choice of a folder."""
+        argv = self.commands[-1].argv
+        request_argv = self.commands[0].argv
         if self.kind in ("ceremony", "scripts"):
             folder = f"{self.run}-{self.step}".replace("/", "-")
             request_argv = ("drengine", "request", self.run, str(self.step), "--out", folder)
         elif self.kind != "approval" or request_argv == argv:
             request_argv = ()
-        argv += {"approval": ("--yes",), "resolution": (_FOUND_OR_ABSENT,)}.get(self.kind, ())
+        if self.kind == "approval":
+            argv += ("--yes",)
+        elif self.kind == "resolution":
+            argv += (_FOUND_OR_ABSENT,)
         return {
             "kind": self.kind,
             "run": self.run,
@@ -129,15 +136,13 @@ def waits_of(view: RunView) -> Iterator[Wait]:
         return
     for state in view.states.values():
         if is_paused(view, state) and not view.rolls_back:
-            title, go_on = (
-                state.first_record["title"],
-                next_command("drengine continue {}", state.run),
-            )
+            title = state.first_record["title"]
+            commands = (next_command("drengine continue {}", state.run),)
             yield Wait(
-                "pause", state.run, None, title, "The run is paused.", (go_on,), view.newest_ms
+                "pause", state.run, None, title, "The run is paused.", commands, view.newest_ms
             )
         for step in state.steps.values():
-            if wait := _question(view, state, step) or _obstacle(view, state, step):
+            if wait := _request_wait(view, state, step) or _stopped_step_wait(view, state, step):
                 yield wait
 
 
@@ -161,8 +166,8 @@ def approver_names(
     return tuple(person.name for person in people)
 
 
-def _question(view: RunView, state: RunState, step: StepState) -> Wait | None:
-    """Return the decision, file or resolution that a step asks for."""
+def _request_wait(view: RunView, state: RunState, step: StepState) -> Wait | None:
+    """Return the wait for a step's decision, file or resolution; None if it asks for none."""
     commands = tuple(answering(view, state.run, step))
     if not commands:
         return None
@@ -172,7 +177,7 @@ def _question(view: RunView, state: RunState, step: StepState) -> Wait | None:
         needed = "Check whether the step's last request took effect."
         return Wait("resolution", state.run, step.id, title, needed, commands, step.entered_ms)
     request: Any = view.requests[state.run, asking.id]
-    defined = view.runbook_step(state, asking.id)
+    definition = view.runbook_step(state, asking.id)
     wait = Wait(
         "delivery",
         state.run,
@@ -181,7 +186,7 @@ def _question(view: RunView, state: RunState, step: StepState) -> Wait | None:
         request.get("ask") or title,
         commands,
         step.entered_ms,
-        who=(defined and who_does(defined)) or "operator",
+        who=(definition and who_does(definition)) or "operator",
         progress=asking.progress,
         is_request=step.status.is_waiting,
         request_seq=asking.request_seq,
@@ -189,42 +194,50 @@ def _question(view: RunView, state: RunState, step: StepState) -> Wait | None:
     if request.get("kind") == RESTORE_BLOB and state.run_class is not RunClass.TABLETOP:
         wait = replace(wait, who="custodians", people=view.custodians)
         return replace(wait, kind="ceremony", kit_command=CEREMONY)
-    return _approval(view, wait, asking.gate, request) if asking.gate else wait
+    return _approval_wait(view, wait, asking.gate, request) if asking.gate else wait
 
 
-def _approval(view: RunView, wait: Wait, gate: GateState, request: Any) -> Wait:
+def _approval_wait(view: RunView, wait: Wait, gate: GateState, request: Any) -> Wait:
+    """Return a wait with the details of its gate: who can approve, and how many are missing."""
     submitted = view.handed_in(wait.run, str(wait.step), "approve")
     approved = {*gate.approvers, *(signal.actor for signal in submitted)}
     required = gate.approvals_needed(request.get("approvals", 1))
-    who, people = " or ".join(gate.roles) or "approver", approver_names(view, gate.roles, approved)
+    who = " or ".join(gate.roles) or "approver"
+    people = approver_names(view, gate.roles, approved)
     has_second_person = any(signal.body.get("role") not in gate.roles for signal in submitted)
     needs_second_person = gate.takes_any_role and not (gate.roles and has_second_person)
     if needs_second_person and approved:
-        who, people = _SECOND_PERSON, approver_names(view, (), approved)
+        who = _SECOND_PERSON
+        people = approver_names(view, (), approved)
     elif needs_second_person:
         wait = replace(wait, role_holders=people if gate.roles else ())
-        who, people = f"{who} and {_SECOND_PERSON}", approver_names(view, ())
+        who = f"{who} and {_SECOND_PERSON}"
+        people = approver_names(view, ())
+    progress = f"{len(approved)} of {required} approvals" if required > 1 else ""
+    approvals_missing = 0 if gate.suffices(required) else max(required - len(approved), 0)
     findings = request.get("findings", ())
+    failed_checks = tuple(finding["rule"] for finding in findings if finding["severity"] == "block")
     return replace(
         wait,
         kind="approval",
         who=who,
-        progress=f"{len(approved)} of {required} approvals" if required > 1 else "",
+        progress=progress,
         request_seq=gate.seq,
         kit_command=APPROVE,
         roles=gate.roles,
         people=people,
         needs_second_person=needs_second_person,
-        approvals_missing=0 if gate.suffices(required) else max(required - len(approved), 0),
-        failed_checks=tuple(check["rule"] for check in findings if check["severity"] == "block"),
+        approvals_missing=approvals_missing,
+        failed_checks=failed_checks,
     )
 
 
-def _obstacle(view: RunView, state: RunState, step: StepState) -> Wait | None:
-    """Return what people have to do about a step that has stopped."""
-    is_stuck = step.status in (S.FAILED, S.REFUSED) and not state.status.is_over
+def _stopped_step_wait(view: RunView, state: RunState, step: StepState) -> Wait | None:
+    """Return the wait for a step that has stopped; None if people need not do anything for it."""
     if view.rolls_back:
         is_stuck = step.undo is UndoStatus.REFUSED
+    else:
+        is_stuck = step.status in (S.FAILED, S.REFUSED) and not state.status.is_over
     if not is_stuck or view.handed_in(state.run, step.id, "mark", "skip"):
         return None
     why = (step.error or {}).get("message") or step.detail

@@ -1,7 +1,7 @@
 """Send a run's spans and metrics to a collector, by OTLP over HTTP.
 
-A thread reads the journal and sends; the run never waits for it. The last record whose spans were
-accepted is stored with the journal, so the next process sends what a killed one could not.
+A thread reads the journal and sends; the run never waits for it. The number of the last record
+whose spans were accepted is stored with the journal, so the next process continues from there.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from drengine.model.records import Record
 from drengine.model.run import RunState
 
 _FIRST_SECONDS: Final = 0.5
-"""A long journal is read early, so that the time at exit is left for sending."""
+"""The delay of the first read. A long journal is read early, to leave time at exit for sending."""
 
 _EVERY_SECONDS: Final = 5.0
 _LAST_SECONDS: Final = 3.0
@@ -62,7 +62,7 @@ _HISTOGRAMS: Final = (
     (spans.REQUEST_DURATION, "How long a request to Azure took", _SHORT),
 )
 
-# Its warnings would print a line for each attempt, and some quote the headers.
+# The library's warnings would print a line for each attempt, and some quote the headers.
 logging.getLogger("opentelemetry").setLevel(logging.CRITICAL + 1)
 
 
@@ -70,18 +70,18 @@ class _Process:
     """The identity of this process, and its measurements so far."""
 
     def __init__(self) -> None:
-        own = {
+        attributes = {
             "service.name": "drengine",
             "service.version": __version__,
             "service.instance.id": str(uuid.uuid4()),
         }
-        self.resource = Resource.create(own).merge(OTELResourceDetector().detect())
+        self.resource = Resource.create(attributes).merge(OTELResourceDetector().detect())
         # An exporter reads the variables that choose delta and exponential histograms; the
         # library's own reader gets them from it in this way, too.
-        chosen = OTLPMetricExporter()
+        exporter = OTLPMetricExporter()
         self.reader = InMemoryMetricReader(
-            chosen._preferred_temporality,  # noqa: SLF001
-            chosen._preferred_aggregation,  # noqa: SLF001
+            exporter._preferred_temporality,  # noqa: SLF001
+            exporter._preferred_aggregation,  # noqa: SLF001
         )
         provider = MeterProvider([self.reader], self.resource, shutdown_on_exit=False)
         meter = provider.get_meter(_SCOPE.name, _SCOPE.version)
@@ -122,13 +122,15 @@ class Sender:
         *,
         lab: bool,
     ) -> None:
-        self._store, self._run, self._warn = store, before.root_run, warn
+        self._store = store
+        self._run = before.root_run
+        self._warn = warn
         self._process = _process(os.getpid())
         self._measured = {run: state.head.seq for run, state in before.states.items()}
         self._sent_before = self._read_sent() if before.states else {}
         self._sent: dict[str, int] = {}
         self._unstored = 0
-        self._waiting: deque[tuple[str, int, list[Span]]] = deque()
+        self._unsent_spans: deque[tuple[str, int, list[Span]]] = deque()
         self._traces: dict[str, Trace] = {}
         self._parents: dict[str, int] = {}
         self._spans = self._metrics = None
@@ -136,17 +138,17 @@ class Sender:
             self._spans = OTLPSpanExporter(url, session=self._session(lab=lab))
         if url := endpoints.get("metrics"):
             self._metrics = OTLPMetricExporter(url, session=self._session(lab=lab))
-        self._status = 0
+        self._http_status = 0
         self._is_driving = False
-        self._first_line = threading.Lock()
-        self._ends = threading.Event()
+        self._warning_lock = threading.Lock()
+        self._closing = threading.Event()
         self._is_closed = False
         # A daemon: a collector that never answers cannot keep the process alive.
         self._thread = threading.Thread(target=self._work, name="telemetry", daemon=True)
         self._thread.start()
 
     def follow(self, *_: object) -> None:
-        """Note that this process drives the run: one that didn't get the lock sends nothing."""
+        """Note that this process drives the run. A process without the run's lock sends nothing."""
         self._is_driving = True
 
     def close(self, *, soon: bool = False) -> None:
@@ -155,19 +157,20 @@ class Sender:
         Parameters:
             soon: whether the process was asked to end: if so, wait only briefly.
         """
-        self._ends.set()
+        self._closing.set()
         self._thread.join(_SOON_SECONDS if soon else _LAST_SECONDS)
         self._is_closed = True
         if self._thread.is_alive():
-            late = "" if self._status >= _REFUSED else "the collector did not take them in time"
-            self._warn_once("traces and metrics", late)
+            why = "" if self._http_status >= _REFUSED else "the collector did not take them in time"
+            self._warn_once("traces and metrics", why)
         self._store_sent(self._store)
 
     def _store_sent(self, store: JournalStore) -> None:
         if sent := dict(self._sent):
             with suppress(DrError):  # then the next process sends them again, with the same ids
                 store.put_document(self._run, f"{_SENT}{digest(sent)[:16]}", sent)
-                self._sent, self._unstored = {}, 0
+                self._sent = {}
+                self._unstored = 0
 
     def _read_sent(self) -> dict[str, int]:
         """Return run -> the last record whose spans a collector has accepted."""
@@ -179,8 +182,8 @@ class Sender:
         return sent
 
     def _session(self, *, lab: bool) -> requests.Session:
-        def note_status(answer: requests.Response, **_: Any) -> None:
-            self._status = answer.status_code
+        def note_status(response: requests.Response, **_: Any) -> None:
+            self._http_status = response.status_code
 
         session = _Session()
         session.trust_env = not lab  # a lab's proxy and CA don't serve the collector
@@ -192,13 +195,13 @@ class Sender:
         follower = Follower(self._store, self._run)
         is_last = False
         while not is_last:
-            is_last = self._ends.wait(_EVERY_SECONDS if self._traces else _FIRST_SECONDS)
+            is_last = self._closing.wait(_EVERY_SECONDS if self._traces else _FIRST_SECONDS)
             if not self._is_driving:
                 continue
             try:
                 with self._store.open_again() as follower.store:
                     for state, record in follower.advance():
-                        self._take(state, record)
+                        self._add_record(state, record)
                 self._send_spans()
                 self._send_metrics()
             except Exception as error:  # noqa: BLE001 - whatever fails here, the recovery continues
@@ -209,37 +212,39 @@ class Sender:
             if exporter is not None:
                 exporter.shutdown()
 
-    def _take(self, state: RunState, record: Record) -> None:
-        run, seq = record.run, record.seq
-        found = self._traces.setdefault(run, Trace(self._parents)).take(state, record)
-        ended = [each for each in found if isinstance(each, Span)]
-        if ended and self._spans is not None and seq > self._sent_before.get(run, -1):
-            self._waiting.append((run, seq, ended))
+    def _add_record(self, state: RunState, record: Record) -> None:
+        """Queue the spans that end with a record, and note its measurements."""
+        run = record.run
+        seq = record.seq
+        outputs = self._traces.setdefault(run, Trace(self._parents)).take(state, record)
+        spans_ended = [output for output in outputs if isinstance(output, Span)]
+        if spans_ended and self._spans is not None and seq > self._sent_before.get(run, -1):
+            self._unsent_spans.append((run, seq, spans_ended))
         # A repeated span is recognized by its id; a measurement would count twice.
         if seq > self._measured.get(run, -1):
-            for each in found:
-                if isinstance(each, Measurement):
-                    self._process.note[each.metric](each.value, each.attributes)
+            for output in outputs:
+                if isinstance(output, Measurement):
+                    self._process.note[output.metric](output.value, output.attributes)
 
     def _send_spans(self) -> None:
-        while self._waiting and self._spans is not None and not self._is_closed:
+        while self._unsent_spans and self._spans is not None and not self._is_closed:
             batch: list[ReadableSpan] = []
             heads = []
-            for run, seq, ended in self._waiting:
+            for run, seq, record_spans in self._unsent_spans:
                 if len(batch) >= _MAX_SPANS:
                     break
-                batch += map(self._readable, ended)
+                batch += map(self._to_otel_span, record_spans)
                 heads.append((run, seq))
-            self._status = 0
+            self._http_status = 0
             if self._spans.export(batch) is not SpanExportResult.SUCCESS:
                 self._warn_once("traces")
-                if self._status not in _PERMANENT:
+                if self._http_status not in _PERMANENT:
                     return
             self._sent.update(heads)
             for _ in heads:
-                self._waiting.popleft()
+                self._unsent_spans.popleft()
             self._unstored += len(batch)
-            has_step = any(one.kind is SpanKind.INTERNAL for one in batch)
+            has_step = any(span.kind is SpanKind.INTERNAL for span in batch)
             if (has_step or self._unstored >= _MAX_UNSTORED) and not self._is_closed:
                 with suppress(DrError), self._store.open_again() as store:
                     self._store_sent(store)
@@ -247,35 +252,35 @@ class Sender:
     def _send_metrics(self) -> None:
         if self._metrics is None or self._is_closed:
             return
-        self._status = 0
+        self._http_status = 0
         data = self._process.reader.get_metrics_data()
         if data is not None and self._metrics.export(data) is not MetricExportResult.SUCCESS:
             self._warn_once("metrics")
 
-    def _readable(self, span: Span) -> ReadableSpan:
+    def _to_otel_span(self, span: Span) -> ReadableSpan:
         def context(span_id: int) -> SpanContext:
             sampled = TraceFlags(TraceFlags.SAMPLED)
             return SpanContext(trace_id, span_id, is_remote=False, trace_flags=sampled)
 
         trace_id = spans.trace_id(self._run)
+        parent = None if span.parent is None else context(span.parent)
+        status_code = StatusCode.ERROR if "error.type" in span.attributes else StatusCode.UNSET
         return ReadableSpan(
             span.name,
             context(span.id),
-            None if span.parent is None else context(span.parent),
+            parent,
             self._process.resource,
             span.attributes,
             kind=SpanKind.CLIENT if span.is_request else SpanKind.INTERNAL,
-            status=Status(
-                StatusCode.ERROR if "error.type" in span.attributes else StatusCode.UNSET
-            ),
+            status=Status(status_code),
             start_time=span.began_ms * 1_000_000,
             end_time=span.ended_ms * 1_000_000,
             instrumentation_scope=_SCOPE,
         )
 
-    def _warn_once(self, what: str, why: str = "") -> None:
+    def _warn_once(self, subject: str, why: str = "") -> None:
         """Report only the first problem."""
-        if self._first_line.acquire(blocking=False):
-            answer = f"answered {self._status}" if self._status else "was not reached"
-            why = why or f"the collector {answer}"
-            self._warn(f"⚠ Sending {what}: {why}. This does not affect the run.")
+        if self._warning_lock.acquire(blocking=False):
+            response = f"answered {self._http_status}" if self._http_status else "was not reached"
+            why = why or f"the collector {response}"
+            self._warn(f"⚠ Sending {subject}: {why}. This does not affect the run.")

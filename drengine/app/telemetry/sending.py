@@ -29,7 +29,8 @@ def sending_telemetry(
     Parameters:
         before: the run as it was before this process wrote to it.
     """
-    is_lab, sender = home.lab is not None, None
+    is_lab = home.lab is not None
+    sender = None
     if line := why_not_sent(os.environ, lab=is_lab):
         reporter.notice(line)
     elif signals := endpoints(os.environ):
@@ -38,7 +39,7 @@ def sending_telemetry(
 
             sender = Sender(store, before, signals, reporter.notice, lab=is_lab)
         except Exception as error:  # noqa: BLE001 - whatever fails here, the recovery continues
-            # Not its message, which may quote a variable with a secret.
+            # The error's message is left out, because it may quote a variable with a secret.
             reporter.notice(
                 f"{NOT_SENT}: {type(error).__name__} in OpenTelemetry. Check the variables OTEL_*."
             )

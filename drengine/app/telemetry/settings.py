@@ -20,18 +20,20 @@ def endpoints(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the endpoints of `traces` and `metrics`, for those that are enabled."""
     if environ.get("OTEL_SDK_DISABLED", "").strip().lower() == "true":
         return {}
-    return {
-        signal: url
-        for signal in ("traces", "metrics")
-        if (url := _endpoint(environ, signal))
-        and "otlp" in (environ.get(f"OTEL_{signal.upper()}_EXPORTER", "").strip().lower() or "otlp")
-    }
+    urls = {}
+    for signal in ("traces", "metrics"):
+        url = _endpoint(environ, signal)
+        exporters = environ.get(f"OTEL_{signal.upper()}_EXPORTER", "").strip().lower() or "otlp"
+        if url and "otlp" in exporters:
+            urls[signal] = url
+    return urls
 
 
 def why_not_sent(environ: Mapping[str, str], *, lab: bool) -> str:
     """Return a warning if a collector is configured but can't be used; otherwise empty."""
     signals = endpoints(environ)
-    if {_setting(environ, signal, "PROTOCOL").lower() for signal in signals} - {"", _PROTOCOL}:
+    protocols = {_setting(environ, signal, "PROTOCOL").lower() for signal in signals}
+    if protocols - {"", _PROTOCOL}:
         return (
             f"{NOT_SENT}: only {_PROTOCOL} is supported. Set OTEL_EXPORTER_OTLP_PROTOCOL to that,"
             " and the endpoint to the collector's HTTP port (usually 4318)."
@@ -40,7 +42,7 @@ def why_not_sent(environ: Mapping[str, str], *, lab: bool) -> str:
     if not all(hosts):
         return f"{NOT_SENT}: the OTLP endpoint is no address. Write it like http://localhost:4318."
     headers = ",".join(_setting(environ, signal, "HEADERS") for signal in signals).split(",")
-    if any(each.strip() and not _HEADER.match(each) for each in headers):
+    if any(header.strip() and not _HEADER.match(header) for header in headers):
         return f"{NOT_SENT}: write the OTLP headers as name=value,name=value, without quotes."
     # The shell's variable may name the production collector, which must get no lab data.
     if lab and not all(map(_is_local, signals.values())):
@@ -56,21 +58,24 @@ def for_lab(environ: Mapping[str, str]) -> dict[str, str]:
     Headers are credentials, so those for a remote collector are left out.
     """
     urls = endpoints(environ).values()
+    if not urls:
+        return {}
     are_local = all(map(_is_local, urls))
     return {
         name: text
         for name, text in environ.items()
-        if urls and name.startswith("OTEL_") and (are_local or not name.endswith("_HEADERS"))
+        if name.startswith("OTEL_") and (are_local or not name.endswith("_HEADERS"))
     }
 
 
 def _setting(environ: Mapping[str, str], signal: str, name: str) -> str:
+    """Return an OTLP setting for one signal or, if that is unset, the setting for all signals."""
     own = environ.get(f"OTEL_EXPORTER_OTLP_{signal.upper()}_{name}")
     return (own or environ.get(f"OTEL_EXPORTER_OTLP_{name}", "")).strip()
 
 
 def _endpoint(environ: Mapping[str, str], signal: str) -> str:
-    """Return a signal's own endpoint as it is, or its path below the one for all signals."""
+    """Return a signal's own endpoint, or its path below the common endpoint; else empty."""
     own = environ.get(f"OTEL_EXPORTER_OTLP_{signal.upper()}_ENDPOINT", "").strip()
     base = environ.get("OTEL_EXPORTER_OTLP_ENDPOINT", "").strip()
     return own or (base and f"{base.rstrip('/')}/v1/{signal}")

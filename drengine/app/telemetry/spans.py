@@ -82,7 +82,10 @@ class Trace:
     _open: dict[tuple[str, bool], _Attempt] = field(default_factory=dict)
 
     def take(self, state: RunState, record: Record) -> list[Span | Measurement]:
-        """Return what ends with a record; all records must be given, from record 0 on."""
+        """Return the spans and measurements that end with a record.
+
+        All records of the run must be passed in order, from record 0 on.
+        """
         # A lab's own clock runs days ahead, where no one would search for the trace.
         at_ms = (record.wall_ms if _is_lab(state) else None) or record.at_ms
         if record.seq == 0:
@@ -91,18 +94,18 @@ class Trace:
             return self._end_run(state, at_ms)
         body: Mapping[str, Any] = record.body
         exchanges = body.get("exchanges", ())
-        found: list[Span | Measurement] = []
+        outputs: list[Span | Measurement] = []
         step = state.steps.get(str(body.get("step")))
         key = (step.id if step else "", record.type.startswith("undo."))
         if step is not None and record.type is not R.NOTE:
-            # What is read for a gate is read before the gate's first record.
-            began_ms = at_ms - max((each["ms"] for each in exchanges), default=0)
+            # A gate's requests precede its first record, so its span begins earlier.
+            began_ms = at_ms - max((exchange["ms"] for exchange in exchanges), default=0)
             self._open.setdefault(key, _Attempt(_span_id(state.run, step.id, record.seq), began_ms))
         parent = self._open[key].id if key in self._open else _span_id(state.run)
         for number, exchange in enumerate(exchanges):
-            own = _span_id(state.run, record.seq, number, "request")
+            span_id = _span_id(state.run, record.seq, number, "request")
             is_error = _is_error(exchange, exchanges[number + 1 :], has_failed="error" in body)
-            found += _request(state, exchange, own, parent, at_ms, is_error=is_error)
+            outputs += _describe_request(state, exchange, span_id, parent, at_ms, is_error=is_error)
         if record.type is R.CHILD_STARTED:
             self.parents.setdefault(body["run"], parent)
         if step is not None and record.type is not R.NOTE:
@@ -110,43 +113,57 @@ class Trace:
                 self._open[key].waits_since_ms = at_ms
                 self._open[key].waits_for = str(step.status).removeprefix("awaiting ")
             if _has_ended(step, is_undo=key[1]):
-                found += self._end_step(state, key, at_ms)
-        return found
+                outputs += self._end_step(state, key, at_ms)
+        return outputs
 
     def _end_step(
         self, state: RunState, key: tuple[str, bool], at_ms: int
     ) -> list[Span | Measurement]:
         name, is_undo = key
-        step, attempt = state.steps[name], self._open.pop(key)
-        named = {**_of_runbook(state), "drengine.step": name}
-        marks = {**named, "drengine.step.status": str(step.undo if is_undo else step.status)}
-        attributes = {**marks, "drengine.run": state.run, "drengine.step.attempt": step.attempt}
-        if step.undo is UndoStatus.REFUSED if is_undo else step.status.is_stuck:
+        step = state.steps[name]
+        attempt = self._open.pop(key)
+        step_attributes = {**_runbook_attributes(state), "drengine.step": name}
+        metric_attributes = {
+            **step_attributes,
+            "drengine.step.status": str(step.undo if is_undo else step.status),
+        }
+        attributes = {
+            **metric_attributes,
+            "drengine.run": state.run,
+            "drengine.step.attempt": step.attempt,
+        }
+        has_failed = step.undo is UndoStatus.REFUSED if is_undo else step.status.is_stuck
+        if has_failed:
             attributes["error.type"] = str((step.error or {}).get("code") or "_OTHER")
         title = f"{'undo' if is_undo else 'step'} {name}"
         began_ms = min(attempt.began_ms, at_ms)  # the clocks of two hosts need not agree
-        found: list[Span | Measurement] = [
+        outputs: list[Span | Measurement] = [
             Span(title, attempt.id, _span_id(state.run), began_ms, at_ms, attributes),
-            Measurement(STEP_DURATION, (at_ms - began_ms) / 1000, marks),
+            Measurement(STEP_DURATION, (at_ms - began_ms) / 1000, metric_attributes),
         ]
         if attempt.waits_since_ms is not None:
             seconds = max(at_ms - attempt.waits_since_ms, 0) / 1000
-            waited = {**named, "drengine.wait.for": attempt.waits_for}
-            found.append(Measurement(WAIT_DURATION, seconds, waited))
-        return found
+            waited = {**step_attributes, "drengine.wait.for": attempt.waits_for}
+            outputs.append(Measurement(WAIT_DURATION, seconds, waited))
+        return outputs
 
     def _end_run(self, state: RunState, at_ms: int) -> list[Span | Measurement]:
-        found = [each for key in [*self._open] for each in self._end_step(state, key, at_ms)]
-        marks = {**_of_runbook(state), "drengine.run.status": str(state.status)}
-        attributes = {**marks, "drengine.run": state.run}
+        step_outputs = [
+            output for key in [*self._open] for output in self._end_step(state, key, at_ms)
+        ]
+        metric_attributes = {**_runbook_attributes(state), "drengine.run.status": str(state.status)}
+        attributes = {**metric_attributes, "drengine.run": state.run}
         if state.status is not RunStatus.FINISHED:
             attributes["error.type"] = str(state.status)
-        title, began_ms = f"run {marks['drengine.runbook']}", min(self._began_ms, at_ms)
+        title = f"run {metric_attributes['drengine.runbook']}"
+        began_ms = min(self._began_ms, at_ms)
         parent = self.parents.get(state.run)
         return [
-            *found,
+            *step_outputs,
             Span(title, _span_id(state.run), parent, began_ms, at_ms, attributes),
-            Measurement(RUNS_ENDED, 1, {**marks, "drengine.run.child": "/" in state.run}),
+            Measurement(
+                RUNS_ENDED, 1, {**metric_attributes, "drengine.run.child": "/" in state.run}
+            ),
         ]
 
 
@@ -161,13 +178,13 @@ def _is_lab(state: RunState) -> bool:
     return bool(first_record["cloud"]["lab"])
 
 
-def _of_class(state: RunState) -> Attributes:
+def _class_attributes(state: RunState) -> Attributes:
     return {"drengine.class": str(state.run_class), "drengine.lab": _is_lab(state)}
 
 
-def _of_runbook(state: RunState) -> Attributes:
+def _runbook_attributes(state: RunState) -> Attributes:
     first_record = state.first_record
-    return {**_of_class(state), "drengine.runbook": first_record["runbook"]["name"]}
+    return {**_class_attributes(state), "drengine.runbook": first_record["runbook"]["name"]}
 
 
 def _is_error(
@@ -183,10 +200,10 @@ def _is_error(
     return not 0 < status < _FIRST_ERROR
 
 
-def _request(
+def _describe_request(
     state: RunState,
     exchange: Mapping[str, Any],
-    own: int,
+    span_id: int,
     parent: int,
     at_ms: int,
     *,
@@ -198,25 +215,27 @@ def _request(
     resulted from it.
     """
     host, _, port = exchange["host"].partition(":")
-    method, status, ms = exchange["method"], exchange["status"], exchange["ms"]
-    marks = {
-        **_of_class(state),
+    method = exchange["method"]
+    status = exchange["status"]
+    duration_ms = exchange["ms"]
+    metric_attributes = {
+        **_class_attributes(state),
         "http.request.method": method,
         "server.address": host,
         "server.port": int(port) if port.isdecimal() else 443,
     }
     if status:
-        marks["http.response.status_code"] = status
+        metric_attributes["http.response.status_code"] = status
     if is_error:
-        marks["error.type"] = str(status or "no_answer")
+        metric_attributes["error.type"] = str(status or "no_answer")
     ids = {
         "drengine.run": state.run,
         "url.full": f"https://{exchange['host']}{exchange['path'].partition('?')[0]}",
         "azure.service.request.id": exchange["request_id"],
         "az.client_request_id": exchange["client_request_id"],
     }
-    attributes = marks | {name: text for name, text in ids.items() if text}
+    attributes = metric_attributes | {name: text for name, text in ids.items() if text}
     return (
-        Span(method, own, parent, at_ms - ms, at_ms, attributes, is_request=True),
-        Measurement(REQUEST_DURATION, ms / 1000, marks),
+        Span(method, span_id, parent, at_ms - duration_ms, at_ms, attributes, is_request=True),
+        Measurement(REQUEST_DURATION, duration_ms / 1000, metric_attributes),
     )

@@ -81,7 +81,7 @@ def test_an_invalid_url_is_not_quoted(ref):
 
 def test_a_lab_sends_nothing_outside_and_a_silent_server_is_abandoned(tmp_path, monkeypatch):
     home, over = Home(tmp_path), Event()
-    monkeypatch.setattr(heartbeat, "_get", lambda *_, **__: over.wait())
+    monkeypatch.setattr(heartbeat, "_send_request", lambda *_, **__: over.wait())
     monkeypatch.setattr(heartbeat, "_SECONDS", 0)
     assert "lab" in heartbeat.send_heartbeat(replace(home, lab=tmp_path), "https://a.invalid/")
     assert "respond" in heartbeat.send_heartbeat(home, "https://a.invalid/")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from drengine.app.status.next_commands import _after_refusal
+from drengine.app.status.next_commands import _commands_after_refusal
 
 
 @pytest.mark.parametrize(
@@ -38,5 +38,5 @@ def advice_after(runbook, gate, severity, **more):
         uncounted={asked: "it does not count"},
         requests={asked: {"findings": findings, "roles": ["security-officer"]}},
     )
-    (line,) = _after_refusal(view)
+    (line,) = _commands_after_refusal(view)
     return str(line)

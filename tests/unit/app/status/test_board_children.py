@@ -7,7 +7,7 @@ from typing import Any
 
 from support.two_step_run import FAN, ONE, RUN, Small
 
-from drengine.app.status.board import _child_line, board
+from drengine.app.status.board import _child_run_row, board
 from drengine.app.status.notices import child_failure_lines
 from drengine.app.status.view import read_run
 from drengine.cli.screen import render
@@ -70,7 +70,7 @@ def shown(**changes: Any) -> tuple[Any, Any]:
     view: Any = read_run(small.store, RUN)
     step = replace(next(iter(view.root.steps.values())), **changes)
     view.states = {RUN: replace(view.root, steps={step.id: step}, status=RunStatus.FINISHED)}
-    return next(board(view, 0)), _child_line(view, "files", view.root, 0, 1)
+    return next(board(view, 0)), _child_run_row(view, "files", view.root, 0, 1)
 
 
 def test_a_consumer_that_refused_its_key_is_not_shown_as_finished() -> None:
