@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final, get_args, get_origin, get_type_hints
 
 from drengine.app.runs.holds import Hold
-from drengine.app.status.phases import Phase
+from drengine.app.status.board import Phase
 from drengine.app.status.unreached import Unreached
 from drengine.engine.core.commands import StopReason
 from drengine.installation import template_folder

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Final
 from drengine.app.home import Home
 from drengine.app.kit.run_view import with_kit
 from drengine.app.status.auto_heal import expected, heal_lines
+from drengine.app.status.board import phases_of
 from drengine.app.status.events import Event, Events, in_short
 from drengine.app.status.needed import needs
-from drengine.app.status.notes import lost_listener_lines
-from drengine.app.status.phases import phases_of
+from drengine.app.status.notices import lost_listener_lines
 from drengine.app.status.planned import UNREADABLE, limits_of
 from drengine.app.status.view import RunView
 from drengine.cli import output

@@ -24,12 +24,14 @@ from drengine.app.status.command_prefix import prefixed
 from drengine.app.status.copy_left import copy_lines
 from drengine.app.status.needed import needs, operator_commands
 from drengine.app.status.next_commands import next_commands, watch_command
-from drengine.app.status.notes import lost_listener_lines, note_lines, work_left_lines
 from drengine.app.status.notices import (
     findings_against,
+    lost_listener_lines,
+    note_lines,
     notices,
     stuck,
     uncounted_lines,
+    work_left_lines,
 )
 from drengine.app.status.result import Ended
 from drengine.app.status.view import RunView, step_name

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from drengine.app.runs.holds import Hold
-from drengine.app.status.overview import Summary
+from drengine.app.status.summary import Summary
 from drengine.app.status.unreached import Unreached, unreached
 from drengine.fleet.campaign_report import state_of
 from drengine.fleet.campaign_tables import current

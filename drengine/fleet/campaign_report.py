@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from drengine.app.status.notices import stuck
-from drengine.app.status.overview import copy_text
 from drengine.app.status.result import Ended, exit_of_evidence
+from drengine.app.status.summary import copy_text
 from drengine.app.status.view import RunView, read_run
 from drengine.app.status.waits import waits_of
 from drengine.errors import DrError, StoreFailed

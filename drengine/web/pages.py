@@ -16,7 +16,7 @@ from drengine.app.decisions.note import add_note
 from drengine.app.decisions.submit import Person
 from drengine.app.evidence.report import report_page
 from drengine.app.status.closures import kit_of_run
-from drengine.app.status.overview import Overview
+from drengine.app.status.summary import Overview
 from drengine.app.status.view import read_run
 from drengine.app.store import find_run
 from drengine.errors import DrError, InputError, JournalError

@@ -14,9 +14,12 @@ from typing import Final, NamedTuple
 
 from drengine.app.status.auto_heal import KEEP_STILL, LOST_IF_LATE, expected
 from drengine.app.status.board import (
+    PHASE_SYMBOLS,
     Line,
+    Phase,
     board,
     is_abandoned,
+    phases_of,
     run_word,
     symbol_of,
     why_check_failed,
@@ -25,9 +28,13 @@ from drengine.app.status.command_prefix import as_typed, prefixed
 from drengine.app.status.copy_left import copy_lines
 from drengine.app.status.events import Event
 from drengine.app.status.next_commands import next_commands
-from drengine.app.status.notes import closed_tasks, open_task_lines
-from drengine.app.status.notices import findings_against, notices, stuck
-from drengine.app.status.phases import PHASE_SYMBOLS, Phase, phases_of
+from drengine.app.status.notices import (
+    closed_tasks,
+    findings_against,
+    notices,
+    open_task_lines,
+    stuck,
+)
 from drengine.app.status.planned import PlannedStep
 from drengine.app.status.result import Ended
 from drengine.app.status.view import RunView, step_name

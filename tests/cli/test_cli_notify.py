@@ -20,8 +20,8 @@ from support.notices import NoticesTo
 from support.webhook import SECRET, Hook
 
 from drengine.app.home import Home
-from drengine.app.notify import entries, outbox, send
 from drengine.app.notify import notifier as notifier_module
+from drengine.app.notify import outbox, send
 from drengine.app.notify.addresses import read_addresses, store_addresses
 from drengine.app.notify.message import news_of
 from drengine.app.notify.notifier import notifying
@@ -113,7 +113,7 @@ def any_speed(monkeypatch):
     """Pause briefly, and give a slow machine all the time that it needs."""
     monkeypatch.setattr(notifier_module, "_BATCH_SECONDS", 0.01)
     monkeypatch.setattr(notifier_module, "_REOPEN_SECONDS", 0.01)
-    monkeypatch.setattr(entries, "_FIRST_PAUSE_MS", 10)
+    monkeypatch.setattr(outbox, "_FIRST_PAUSE_MS", 10)
     monkeypatch.setattr(notifier_module, "_CLOSE_SECONDS", 90.0)
     monkeypatch.setattr(notifier_module, "_RECORDING_SECONDS", 20.0)
     monkeypatch.setenv("NO_PROXY", "127.0.0.1")
@@ -122,8 +122,8 @@ def any_speed(monkeypatch):
 
 @pytest.fixture
 def one_try(monkeypatch):
-    monkeypatch.setattr(entries, "_FIRST_PAUSE_MS", 300_000)
-    monkeypatch.setattr(entries, "_LONGEST_PAUSE_MS", 300_000)
+    monkeypatch.setattr(outbox, "_FIRST_PAUSE_MS", 300_000)
+    monkeypatch.setattr(outbox, "_LONGEST_PAUSE_MS", 300_000)
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from drengine.app.kit import run_view
 from drengine.app.kit.run_link import KitLink, exchange_folder, link_to_kit
 from drengine.app.library import catalogue
 from drengine.app.runs.drive import Result
+from drengine.app.status.board import phases_of
 from drengine.app.status.needed import operator_commands
-from drengine.app.status.phases import phases_of
 from drengine.app.status.view import Follower, read_run
 from drengine.ceremony.documents.spoken import exchange_words
 from drengine.cli.output import say, unstyled, wrapped

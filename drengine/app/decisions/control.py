@@ -12,7 +12,7 @@ from drengine.app.decisions.submit import Person, Sent, new_signal, submit
 from drengine.app.home import Home
 from drengine.app.notify.notifier import notify_of_end
 from drengine.app.reporter import SILENT, Reporter
-from drengine.app.status.changes import Left, left_by
+from drengine.app.status.notices import Left, left_by
 from drengine.app.status.view import RunView, read_run
 from drengine.app.telemetry.sending import sending_telemetry
 from drengine.engine.cancel import cancel

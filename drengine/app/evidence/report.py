@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from drengine.app.home import Home
-from drengine.app.status.notes import closed_tasks
+from drengine.app.status.notices import closed_tasks
 from drengine.app.status.result import verdict_of
 from drengine.app.status.view import read_run
 from drengine.evidence.bundle.folder import read_sources, write_evidence

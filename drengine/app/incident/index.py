@@ -30,7 +30,7 @@ from drengine.app.status.recoveries import (
     superseded_by,
 )
 from drengine.app.status.result import Ended, read_facts, verdict_of
-from drengine.app.status.unsigned_journal import note_daily_check, note_signature
+from drengine.app.status.run_marks import note_daily_check, note_signature
 from drengine.app.status.view import RunView, read_run
 from drengine.clock import Clock
 from drengine.engine.core.fold import fold

@@ -12,7 +12,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.status.planned import UNREADABLE
 from drengine.app.status.recoveries import Kind, KnownRun
 from drengine.app.status.result import read_facts
-from drengine.app.status.unsigned_journal import is_not_followed, unsigned_starter
+from drengine.app.status.run_marks import is_not_followed, unsigned_starter
 from drengine.app.status.view import read_run
 from drengine.model.follow_up import still_unwanted
 from drengine.model.recorded_text import late_inputs

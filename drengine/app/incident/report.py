@@ -20,7 +20,7 @@ from drengine.app.reporter import Reporter
 from drengine.app.runs.options import KitAccess
 from drengine.app.status.checklist import Task
 from drengine.app.status.keys_back import keys_back_at
-from drengine.app.status.notes import lost_listener_lines
+from drengine.app.status.notices import lost_listener_lines
 from drengine.app.status.protection import Protection
 from drengine.app.status.result import stop_reason_of
 from drengine.app.store import LATEST, find_run

@@ -25,7 +25,7 @@ from drengine.app.runs.options import KitAccess
 from drengine.app.runs.with_kit import operator_signer
 from drengine.app.status.protection import waits_for_signature
 from drengine.app.status.recoveries import KnownRun
-from drengine.app.status.unsigned_journal import require_review, unsigned_starter
+from drengine.app.status.run_marks import require_review, unsigned_starter
 from drengine.errors import DrError, UsageError
 from drengine.kit.version import OPERATOR
 from drengine.model.ids import RunId

@@ -18,7 +18,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.status.copy_left import CopyLeft, copy_left
 from drengine.app.status.protection import Protection, protection_of
 from drengine.app.status.recoveries import closing_inventory, finished_ms, recovery_of
-from drengine.app.status.unsigned_journal import note_daily_check
+from drengine.app.status.run_marks import note_daily_check
 from drengine.engine.core.fold import fold
 from drengine.errors import DrError
 from drengine.evidence.bundle.folder import read_sources

@@ -14,14 +14,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import uuid4
 
 from drengine.app.status.brief import Ending, deadline_lines, ending_of, page_lines
-from drengine.app.status.ceremonies import ceremonies_of
 from drengine.app.status.command_prefix import as_typed, prefixed
 from drengine.app.status.next_commands import ANSWERS, answering, next_commands
-from drengine.app.status.notes import lost_listener_lines, open_task_lines
-from drengine.app.status.notices import stuck
+from drengine.app.status.notices import lost_listener_lines, open_task_lines, stuck
 from drengine.app.status.planned import UNREADABLE
 from drengine.app.status.view import RunView, step_name
-from drengine.app.status.waits import APPROVE, CEREMONY, Wait, waits_of
+from drengine.app.status.waits import APPROVE, CEREMONY, Wait, ceremonies_of, waits_of
 from drengine.engine.core.commands import StopReason
 from drengine.evidence.text import hsm_names, visible
 from drengine.journal.store import JournalStore

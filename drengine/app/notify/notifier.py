@@ -209,9 +209,8 @@ class Notifier:
         if pause_seconds < seconds_left:
             return pause_seconds
         if any(message.run == sender.run for message, _ in sender.attempts.values()):
-            seconds_left += (
-                self._grace_seconds
-            )  # a slow receiver would otherwise get the message twice
+            # A slow receiver would otherwise get the message twice.
+            seconds_left += self._grace_seconds
         if sender.attempts and seconds_left > 0:
             return seconds_left
         sender.stop(store)

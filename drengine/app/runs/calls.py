@@ -12,10 +12,9 @@ from drengine.app.decisions.request import exchange_certificate
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.messages import newest_call, open_calls, queue_call
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
-from drengine.app.status.ceremonies import ceremonies_of
 from drengine.app.status.next_commands import ANSWERS
 from drengine.app.status.view import RunView, read_run
-from drengine.app.status.waits import waits_of
+from drengine.app.status.waits import ceremonies_of, waits_of
 from drengine.files import replace_file
 from drengine.journal.store import JournalStore
 from drengine.kit.call import Call, CeremonyCall, GateCall

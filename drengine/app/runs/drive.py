@@ -37,7 +37,7 @@ from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.runs.stop import Stop
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
-from drengine.app.status.changes import left_by
+from drengine.app.status.notices import left_by
 from drengine.app.status.result import Ended, exit_of_evidence
 from drengine.app.status.view import RunView, read_run
 from drengine.app.telemetry.sending import send_missing_spans, sending_telemetry

@@ -25,7 +25,7 @@ from drengine.app.runs.with_kit import is_signed_register, open_linked_kit, oper
 from drengine.app.sign_in import SignIn
 from drengine.app.status.planned import runbook_of
 from drengine.app.status.recoveries import follow_ups
-from drengine.app.status.unsigned_journal import (
+from drengine.app.status.run_marks import (
     note_operator,
     note_review,
     note_signature,

@@ -13,7 +13,7 @@ from drengine.app.reporter import SILENT
 from drengine.app.runs.create import sign_in_for
 from drengine.app.runs.with_kit import open_linked_kit
 from drengine.app.sign_in import SignIn
-from drengine.app.status.take_over_mark import mark_taken_over
+from drengine.app.status.run_marks import mark_taken_over
 from drengine.app.status.view import read_run
 from drengine.errors import DrError, HandedOver
 from drengine.journal.store import JournalStore

@@ -31,7 +31,7 @@ from drengine.app.runs.unverified import UnverifiedSender, ask_gates_again, open
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
 from drengine.app.status.protection import waits_for_signature
-from drengine.app.status.unsigned_journal import (
+from drengine.app.status.run_marks import (
     lacks_operator,
     note_operator,
     note_signature,

@@ -6,8 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from drengine.app.status.notes import note_text
-from drengine.app.status.notices import findings_against, left_out_text, undone_text
+from drengine.app.status.notices import findings_against, left_out_text, note_text, undone_text
 from drengine.app.status.view import RunView, step_name
 from drengine.engine.core.retry import next_step, outage_of
 from drengine.errors import NotCopied, Waiting

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from drengine.app.status.take_over_mark import taken_over_at
+from drengine.app.status.run_marks import taken_over_at
 from drengine.engine.chain import refuse_if_handed_over
 from drengine.engine.core.fold import fold
 from drengine.errors import DrError, JournalDamaged

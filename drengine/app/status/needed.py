@@ -6,12 +6,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from drengine.app.add_approvers import how_to_add_approvers
-from drengine.app.status.ceremonies import ceremonies_of
 from drengine.app.status.command_prefix import as_typed
 from drengine.app.status.next_commands import next_commands, resume_command
 from drengine.app.status.protection import Stage
 from drengine.app.status.view import RunView
-from drengine.app.status.waits import CEREMONY, Wait, waits_of
+from drengine.app.status.waits import CEREMONY, Wait, ceremonies_of, waits_of
 from drengine.ceremony.documents.spoken import exchange_words
 from drengine.model.kit_version import KIT_VERSION
 from drengine.model.known import SignedEstate

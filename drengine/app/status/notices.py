@@ -1,34 +1,52 @@
-"""Describe what people should know about a run besides its steps, as lines and as JSON.
+"""Describe what people should know about a run besides its progress, as lines and as JSON.
 
-Text from outside always stays on one line, so that it can't imitate a line of drengine.
+This covers errors, rollbacks, rejected signals, notes, manual tasks, and the changes that the run
+leaves in Azure. Text from outside always stays on one line, so that it can't imitate a line of
+drengine.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any, Final
 
-from drengine.app.status.notes import notes_json
+from drengine.app.status.checklist import DONE
 from drengine.app.status.view import RunView, step_name
 from drengine.engine.core.retry import outage_of
+from drengine.evidence.facts.purpose import CREATES_HSM
+from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import counted
 from drengine.model.ids import RunId
-from drengine.model.records import Signal
+from drengine.model.incident import NOTED
+from drengine.model.records import Record, Signal
 from drengine.model.run import (
     LEFT_OUT,
+    NEW_INVENTORY,
+    Effect,
     RunState,
     RunStatus,
     StepState,
     UndoStatus,
 )
 from drengine.model.run import StepStatus as S
+from drengine.model.times import utc_seconds
 from drengine.text import one_line, shorten
 
 ABANDONED: Final = (RunStatus.CANCELLED, RunStatus.ROLLED_BACK)
 
 
 _MOST_FAILURES: Final = 10
+
+_MOST_NOTES: Final = 5
+"""How many of the newest notes are shown; the report has all of them."""
+
+_EFFECT_WORDS: Final = {
+    Effect.TOOK_EFFECT: "it was done",
+    Effect.IN_FLIGHT: "its request was sent, and may still be at work",
+    Effect.NONE: "a part of it, or an earlier attempt, may have been done",
+}
 
 
 def notices(view: RunView) -> list[str]:
@@ -281,6 +299,138 @@ def in_flight_lines(view: RunView) -> list[str]:
     ]
 
 
+def note_lines(view: RunView) -> list[str]:
+    """Return the newest notes, a line each."""
+    lines = [
+        f"✎ {utc_seconds(note.body[NOTED])} {note_text(note)}" for note in view.notes[-_MOST_NOTES:]
+    ]
+    omitted = len(view.notes) - _MOST_NOTES
+    if omitted <= 0:
+        return lines
+    plural = "s" if omitted > 1 else ""
+    return [f"✎ {omitted} earlier note{plural}: see the report", *lines]
+
+
+def note_text(note: Record) -> str:
+    """Return the author and text of a note on one line, so that it can't imitate drengine."""
+    file = " (with a file)" if "attached" in note.body else ""
+    return f"{_note_author(note)}: {shorten(str(note.body['why']), 400)}{file}"
+
+
+def _note_author(note: Record) -> str:
+    """Return who wrote a note; without a signature, anyone may have given that name."""
+    who = shorten(note.actor.rpartition(":")[2], 80)
+    return who if "envelope" in note.body else f"{who} (not signed)"
+
+
+def new_inventories(store: JournalStore, view: RunView) -> dict[str, str]:
+    """Return the file of each inventory that a run took for the next recovery, by HSM."""
+    paths = {}
+    for step in view.steps:
+        outputs = step.outputs
+        if outputs.get(NEW_INVENTORY) and store.has_object(str(outputs["sha256"])):
+            paths[str(outputs[NEW_INVENTORY])] = str(store.object_path(str(outputs["sha256"])))
+    return paths
+
+
+def inventory_lines(store: JournalStore, view: RunView) -> Iterator[str]:
+    """Yield where the new inventories are stored."""
+    for hsm, path in new_inventories(store, view).items():
+        yield f"The new inventory of {hsm} is {path}"
+        yield "drengine recover finds it there. Store a copy outside this machine and this region."
+
+
+def lost_listener_lines(view: RunView) -> list[str]:
+    """Return the lines that name the listeners that don't work now, also for an open run."""
+    listeners = view.lost_listeners
+    if not listeners:
+        return []
+    from drengine.evidence.report.outcome import listener_lines  # noqa: PLC0415 - slow, and rarely needed
+
+    return [one_line(line) for line in listener_lines(listeners)]
+
+
+def work_left_lines(view: RunView) -> list[str]:
+    """Return a line for each manual task of the run, and one for the incident's other tasks."""
+    done_notes = view.done_notes
+    closing_reasons = closed_tasks(view)
+    tasks = view.own_tasks
+    lines = []
+    for text in view.work_left:
+        task = tasks.get(text)
+        line = f"{task.id} {text}" if task else text
+        if text not in closing_reasons:
+            lines.append(f"○ {line}")
+        elif task and task.closed_as != DONE:
+            lines.append(f"→ {line} ({task.closed_as}: {closing_reasons[text]})")
+        elif text in done_notes:
+            lines.append(f"✓ {line} (done, {_note_author(done_notes[text])} says)")
+        else:
+            lines.append(f"✓ {line} (closed: {closing_reasons[text]})")
+    if others := [task.id for task in view.open_tasks if view.root_run not in task.runs]:
+        lines.append(f"Open tasks of the incident's other runs: {', '.join(others)}")
+    return lines
+
+
+def open_task_lines(view: RunView) -> list[str]:
+    """Return the open tasks of the run's incident or, if there is none, of the run itself."""
+    if view.checklist:
+        return [f"○ {task.id} {task.text}" for task in view.open_tasks]
+    done = view.done_notes
+    return [f"○ {text}" for text in view.work_left if text not in done]
+
+
+def closed_tasks(view: RunView) -> dict[str, str]:
+    """Return the run's manual tasks that have left the checklist, each with the reason."""
+    if not view.checklist:  # the run is no part of an incident
+        return dict.fromkeys(view.done_notes, "")
+    return {text: shorten(task.note, 200) for text, task in view.own_tasks.items() if task.is_done}
+
+
+@dataclass(frozen=True, slots=True)
+class Left:
+    """A step that had an effect, or may have had one, and was not undone."""
+
+    run: RunId
+    step: str
+    title: str
+    effect: Effect
+
+    def __str__(self) -> str:
+        """Return the change as one line of text."""
+        name = step_name(self.run, self.step)
+        title = f" ({self.title})" if self.title else ""
+        return f"{name}{title}: {_EFFECT_WORDS[self.effect]}"
+
+    def to_json(self) -> dict[str, str]:
+        """Return the change as a JSON object."""
+        effect = str(self.effect) or "may have had"
+        return {"run": self.run, "step": self.step, "title": self.title, "effect": effect}
+
+
+def left_by(view: RunView, top: RunId) -> list[Left]:
+    """Return the changes that a run and its child runs leave in Azure, the oldest first."""
+    return [
+        Left(run, step.id, _change_title(view, state, step.id), step.effect)
+        for run, state in view.states.items()
+        if run == top or run.startswith(f"{top}/")
+        for step in state.steps.values()
+        if step.may_have_changed and step.id not in state.clean_up
+    ]
+
+
+def _change_title(view: RunView, state: RunState, step: str) -> str:
+    """Return the title of a step, followed by the name of the HSM if the step creates one."""
+    definition = view.runbook_step(state, step)
+    target = state.first_record["inputs"].get("target_hsm")
+    if definition is None:
+        return ""
+    # Whoever has to clean up needs the HSM's name more than the title.
+    if definition.action in CREATES_HSM and isinstance(target, str):
+        return f"{definition.title}: {target}"
+    return definition.title
+
+
 def noted_json(view: RunView) -> dict[str, Any]:
     """Return the notices in the JSON form of `status` and `run-ended`."""
     undone_rows = [{"run": str(run), "step": step.id} for run, step in undone_steps(view)]
@@ -316,3 +466,17 @@ def signal_json(signal: Signal) -> dict[str, Any]:
         "actor": signal.actor,
         "step": signal.body.get("step"),
     }
+
+
+def notes_json(view: RunView) -> list[dict[str, Any]]:
+    """Return all notes as JSON."""
+    return [
+        {
+            "at_ms": note.body[NOTED],
+            "actor": note.actor,
+            "text": note.body["why"],
+            "sha256": note.body.get("sha256"),
+            "signed": "envelope" in note.body,
+        }
+        for note in view.notes
+    ]

@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from drengine.app.status.recoveries import follow_ups, list_runs, recovery_of, superseded_by
-from drengine.app.status.unsigned_journal import is_not_followed, signature_ms, unsigned_starter
+from drengine.app.status.run_marks import is_not_followed, signature_ms, unsigned_starter
 from drengine.engine.core.fold import fold
 from drengine.errors import JournalDamaged
 from drengine.evidence.facts.protection import RECOVERY, protection_in

@@ -8,7 +8,7 @@ from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from drengine.app.status.checklist import Task
-from drengine.app.status.notes import lost_listener_lines
+from drengine.app.status.notices import lost_listener_lines
 from drengine.app.status.protection import Protection, Stage
 from drengine.app.status.view import RunView
 from drengine.engine.core.commands import StopReason

@@ -25,7 +25,7 @@ from drengine.app.status.planned import (
 )
 from drengine.app.status.protection import Protection, protection_of
 from drengine.app.status.recoveries import earlier_recoveries, incident_runs, recovery_of
-from drengine.app.status.take_over_mark import taken_over_at
+from drengine.app.status.run_marks import taken_over_at
 from drengine.clock import Clock
 from drengine.engine.core.fold import fold_one
 from drengine.engine.run_documents import current_register, stored_starters

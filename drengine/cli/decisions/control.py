@@ -18,9 +18,8 @@ from drengine.app.decisions.control import (
 )
 from drengine.app.decisions.submit import Person
 from drengine.app.home import Home
-from drengine.app.status.changes import Left, left_by
 from drengine.app.status.next_commands import adopting, after_signal, resume_command
-from drengine.app.status.notices import signal_json, signal_text
+from drengine.app.status.notices import Left, left_by, signal_json, signal_text
 from drengine.app.status.view import RunView, read_run
 from drengine.cli import output
 from drengine.cli.asking import confirm

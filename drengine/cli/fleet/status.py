@@ -13,7 +13,7 @@ import click
 from drengine.app.home import Home
 from drengine.app.runs.holds import ADVICE
 from drengine.app.status.home_runs import routine_summary
-from drengine.app.status.overview import Overview, Summary
+from drengine.app.status.summary import Overview, Summary
 from drengine.app.status.view import step_name
 from drengine.cli import output
 from drengine.cli.output import output_option

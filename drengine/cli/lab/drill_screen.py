@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from drengine.app.status import command_prefix
+from drengine.app.status.board import PHASE_SYMBOLS, Phase, phases_of
 from drengine.app.status.keys_back import keys_back_at
-from drengine.app.status.phases import PHASE_SYMBOLS, Phase, phases_of
 from drengine.app.status.view import RunView
 from drengine.cli import output
 from drengine.cli.progress import Lines

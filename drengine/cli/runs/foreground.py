@@ -26,20 +26,18 @@ from drengine.app.sign_in import SignIn
 from drengine.app.status.auto_heal import stopped_lines
 from drengine.app.status.needed import operator_commands
 from drengine.app.status.next_commands import is_stopped_by_rejection, next_commands
-from drengine.app.status.notes import (
-    inventory_lines,
-    lost_listener_lines,
-    new_inventories,
-    work_left_lines,
-)
 from drengine.app.status.notices import (
     child_failure_lines,
     in_flight_lines,
+    inventory_lines,
     left_out_lines,
+    lost_listener_lines,
+    new_inventories,
     not_begun_lines,
     noted_json,
     uncounted_lines,
     undone_lines,
+    work_left_lines,
 )
 from drengine.app.status.result import EXIT_OF, Ended, protection_json
 from drengine.app.status.view import read_run

@@ -102,7 +102,7 @@ def copy_command(
     that was driven without an operator's key.
     """
     from drengine.app.runs.kit_transfer import copy_to_kit  # noqa: PLC0415 - loads the engine
-    from drengine.app.status.unsigned_journal import unsigned_starter  # noqa: PLC0415 - as above
+    from drengine.app.status.run_marks import unsigned_starter  # noqa: PLC0415 - as above
     from drengine.cli.runs.kit_journals import confirm_review  # noqa: PLC0415 - as above
     from drengine.engine.core.fold import fold  # noqa: PLC0415 - as above
 

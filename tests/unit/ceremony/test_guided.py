@@ -17,8 +17,8 @@ from drengine.app.decisions.deliver import submit_ceremony_result, submit_delive
 from drengine.app.decisions.submit import Person
 from drengine.app.kit.messages import Reply, new_replies, queue_call, send_reply
 from drengine.app.kit.unpack import join_requests, register_folder
-from drengine.app.status.ceremonies import ceremonies_of
 from drengine.app.status.view import read_run
+from drengine.app.status.waits import ceremonies_of
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.request import parse_request
 from drengine.ceremony.documents.result import CeremonyResult, parse_result

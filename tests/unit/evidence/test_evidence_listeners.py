@@ -11,7 +11,7 @@ from drengine.app.evidence.report import actions_document
 from drengine.app.home import Home
 from drengine.app.status.brief import ending_of
 from drengine.app.status.next_commands import next_commands
-from drengine.app.status.notes import lost_listener_lines
+from drengine.app.status.notices import lost_listener_lines
 from drengine.app.status.result import exit_of_evidence, protection_json
 from drengine.app.status.view import read_run
 from drengine.evidence.report.outcome import listener_lines, outcome_lines

@@ -21,7 +21,7 @@ from drengine.app.runs.drive import Result
 from drengine.app.status.planned import planned_steps
 from drengine.app.status.protection import Stage, protection_of, waits_for_signature
 from drengine.app.status.result import exit_of_evidence, protection_json
-from drengine.app.status.unsigned_journal import note_signature
+from drengine.app.status.run_marks import note_signature
 from drengine.app.status.view import Follower, read_run
 from drengine.cli.kit.person import Person
 from drengine.cli.main import run

@@ -32,7 +32,7 @@ from drengine.app.runs.with_kit import RunKit
 from drengine.app.sign_in import SignIn
 from drengine.app.status.protection import Protection, Stage, _with_unsigned_journal
 from drengine.app.status.result import read_facts
-from drengine.app.status.unsigned_journal import require_review, unsigned_starter
+from drengine.app.status.run_marks import require_review, unsigned_starter
 from drengine.app.status.view import read_run
 from drengine.engine.chain import Chain
 from drengine.errors import GuardError, KitUnavailable, UsageError

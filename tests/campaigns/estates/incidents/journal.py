@@ -10,8 +10,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from drengine.app.status.ceremonies import RESTORE_BLOB
 from drengine.app.status.view import Follower, RunView
+from drengine.app.status.waits import RESTORE_BLOB
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.ids import RunId
 from drengine.model.records import Record

@@ -209,7 +209,7 @@ def test_the_github_job_renews_its_token_while_drengine_runs(site, server, tmp_p
 
 
 def test_each_address_has_its_own_result_and_a_failure_only_warns(site, server, monkeypatch):
-    monkeypatch.setattr("drengine.app.notify.entries._FIRST_PAUSE_MS", 60_000)
+    monkeypatch.setattr("drengine.app.notify.outbox._FIRST_PAUSE_MS", 60_000)
     hooks = [{"webhook": f"{server.url}/{path}", "secret": "env:HOOK"} for path in ("no", "ok")]
     with site.open(config=site.sign_config(notify=hooks + NOTIFY)) as kit:
         kit.reporter = NoticesTo((warnings := []).append)

@@ -1,4 +1,9 @@
-"""Decide whether an operator may sign a run that an unverified person drove, and remember that."""
+"""Store and read the marks that this machine keeps about a run, outside its journal.
+
+The marks say whether an operator has reviewed or signed a run that an unverified person drove,
+whether the daily check follows a recovery, and whether another machine has taken a run over.
+`require_review` uses them to decide whether an operator may sign a run.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +26,8 @@ _REVIEWED: Final = "reviewed-"
 
 _OPERATOR_AT: Final = "operator-at-"
 """A prefix for the run's holder, so that the document no longer applies after another import."""
+
+_TAKEN_OVER: Final = "taken-over-"
 
 
 def unsigned_starter(store: JournalStore, run: RunId) -> UnverifiedOperator | None:
@@ -114,3 +121,22 @@ def lacks_operator(store: JournalStore, state: RunState) -> bool:
     """Return whether a run was imported, and no operator's key was opened for it since."""
     is_imported = not state.holder.startswith("0.")
     return is_imported and f"{_OPERATOR_AT}{state.holder}" not in store.documents(state.run)
+
+
+def mark_taken_over(store: JournalStore, run: RunId) -> None:
+    """Mark a run as continued by another machine.
+
+    The mark is a document, because a new record would fork the two journals.
+    """
+    seq = store.head(run).seq
+    if taken_over_at(store, run) != seq:
+        store.put_document(run, f"{_TAKEN_OVER}{seq}", {})
+
+
+def taken_over_at(store: JournalStore, run: RunId) -> int | None:
+    """Return the number of the run's last record when it was marked; None if it has no mark.
+
+    The mark applies only while that record is still the last.
+    """
+    marks = (name for name in store.documents(run) if name.startswith(_TAKEN_OVER))
+    return max((int(name.removeprefix(_TAKEN_OVER)) for name in marks), default=None)
