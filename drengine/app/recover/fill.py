@@ -349,7 +349,11 @@ def fill_rebuild(
     restore = _add_container(proposal, documents, read_restore)
     proposal.add("target_hsm", restore.target_hsm, "a free name")
     if not proposal.has("storage_sas"):
-        proposal.add("storage_identity", restore.storage_identity, "it may write to the container")
+        if restore.is_identity_confirmed:
+            reason = "it may write to the container"
+        else:
+            reason = "on record for backups; no role to write to the container was found"
+        proposal.add("storage_identity", restore.storage_identity, reason)
     if not proposal.has("storage_identity"):
         proposal.add("storage_sas", USER_DELEGATION, "no identity was found that may write there")
     _add_backup_and_inventory(proposal, documents, restore)

@@ -51,11 +51,13 @@ class RestoreOptions:
 
     Attributes:
         container_url: where the backups are; empty if none was found.
-        storage_identity: an identity that may write there; empty if none was found.
+        storage_identity: an identity that may write there, or else the one that earlier backups
+            used; empty if there is neither.
         target_hsm: a free name.
         doubt: why the backup that would be chosen may be an empty restore point.
         is_listed: False if the container refuses this machine. An HSM may still reach it.
         writable: if the container is read-only, other containers that may take the run's backups.
+        is_identity_confirmed: False if no role that lets `storage_identity` write was found.
     """
 
     container_url: str
@@ -66,6 +68,7 @@ class RestoreOptions:
     doubt: Mapping[str, str] = field(default_factory=dict)
     is_listed: bool = True
     writable: Sequence[str] = ()
+    is_identity_confirmed: bool = True
 
 
 async def read_restore_options(
@@ -101,6 +104,7 @@ async def read_restore_options(
     if is_secondary(container_url) and not target_container_url:
         writable = await _find_containers_of_same_name(cloud, container_url)
 
+    writer = ""
     identity = ""
     if container_url and needs_identity:
         if target_container_url:
@@ -109,7 +113,9 @@ async def read_restore_options(
             written_url = writable[0]
         else:
             written_url = primary_url(container_url)
-        identity = await _find_writing_identity(cloud, identities, written_url, unread)
+        writer = await _find_writing_identity(cloud, identities, written_url, unread)
+        # A known identity may have a role that can't be read from here.
+        identity = writer or next(iter(identities), "")
 
     doubt: dict[str, str] = {}
     chosen = choose_backup(backups, began_ms).backup
@@ -126,6 +132,7 @@ async def read_restore_options(
         doubt=doubt,
         is_listed=listed is not None,
         writable=writable,
+        is_identity_confirmed=bool(writer),
     )
 
 
@@ -312,7 +319,7 @@ async def _find_writing_identity(
 ) -> str:
     """Return an identity with a role that writes to a container, if possible one that is known.
 
-    If none is confirmed, the first known identity is returned; empty if there is none.
+    The result is empty if no such role was found.
     """
 
     async def can_write(identity: str) -> bool:
@@ -336,7 +343,7 @@ async def _find_writing_identity(
         # The identity is often kept with the account, in whatever subscription that is.
         await try_read(cloud.hsms.locate([], [account.id]), {}, unread)
     others = await read_entries(cloud.subscription.identities(), unread)
-    return await try_read(first_writer(others), "", unread) or next(iter(known), "")
+    return await try_read(first_writer(others), "", unread)
 
 
 async def _find_free_name(cloud: Cloud, name: str) -> str:

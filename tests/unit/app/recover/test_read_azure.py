@@ -107,6 +107,8 @@ def test_the_identity_of_earlier_backups_is_taken_if_no_role_can_be_read():
         writers = ()
 
     assert found(Unreadable(), "/id/old").storage_identity == "/id/old"
+    assert not found(Unreadable(), "/id/old").is_identity_confirmed
+    assert found(Subscription(), "/id/old").is_identity_confirmed
     assert found(Unreadable()).storage_identity == ""
 
 
