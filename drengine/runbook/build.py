@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from drengine.model.canonical import Json, sha256_hex
@@ -38,30 +39,35 @@ from drengine.runbook.schema import (
 )
 from drengine.text import truth_of
 
-_ONE_INPUT: Final = re.compile(r"\$\{\s*inputs\.(\w+)\s*\}")
+_INPUT_REFERENCE: Final = re.compile(r"\$\{\s*inputs\.(\w+)\s*\}")
 KINDS: Final = (*(str(kind) for kind in StepKind), WORK)
 
 
 def build_runbook(doc: RunbookDoc, problems: Problems) -> Runbook:
-    """Return the runbook that `doc` describes; each step names exactly one kind."""
+    """Return the runbook that `doc` describes. Each step must already have exactly one kind."""
     merged = doc.merged_from
-    steps = tuple(_step(doc, index, problems) for index in range(len(doc.steps)))
-    return Runbook(
+    steps = tuple(_build_step(doc, index, problems) for index in range(len(doc.steps)))
+    inputs = {
+        name: _build_input(name, input_doc, steps, problems)
+        for name, input_doc in doc.inputs.items()
+    }
+    discoveries = tuple(
+        Discovery(
+            name=name,
+            source=discovery.source,
+            with_=discovery.with_,
+            when=discovery.when,
+            position=problems.position(("discovery", name)),
+        )
+        for name, discovery in doc.discovery.items()
+    )
+    runbook = Runbook(
         name=doc.name,
         title=doc.title,
         description=doc.description,
         objectives=Objectives(doc.objectives.rto, doc.objectives.rpo),
-        inputs={name: _input(name, item, steps, problems) for name, item in doc.inputs.items()},
-        discovery=tuple(
-            Discovery(
-                name=name,
-                source=item.source,
-                with_=item.with_,
-                when=item.when,
-                position=problems.position(("discovery", name)),
-            )
-            for name, item in doc.discovery.items()
-        ),
+        inputs=inputs,
+        discovery=discoveries,
         steps=steps,
         sha256=sha256_hex(problems.tree.text.encode()),
         text=problems.tree.text,
@@ -69,29 +75,35 @@ def build_runbook(doc: RunbookDoc, problems: Problems) -> Runbook:
         situation=doc.situation,
         recovers=doc.recovers,
         phases=doc.phases,
-        extends=merged.runbook if merged else None,
-        added=tuple(merged.added) if merged else (),
-        required=tuple(merged.required) if merged else (),
-        roles=merged.roles if merged else {},
-        approvals=merged.approvals if merged else {},
-        defaults=merged.defaults if merged else {},
         owner=doc.owner,
+    )
+    if merged is None:
+        return runbook
+    return replace(
+        runbook,
+        extends=merged.runbook,
+        added=tuple(merged.added),
+        required=tuple(merged.required),
+        roles=merged.roles,
+        approvals=merged.approvals,
+        defaults=merged.defaults,
     )
 
 
 def kinds_of(doc: StepDoc) -> list[str]:
-    """Return which of action, gate, delivery, runbook and work a step names."""
+    """Return which of the keys action, gate, delivery, runbook and work a step has."""
     return [kind for kind in KINDS if getattr(doc, kind) is not None]
 
 
-def _input(name: str, doc: InputDoc, steps: Sequence[Step], problems: Problems) -> InputSpec:
+def _build_input(name: str, doc: InputDoc, steps: Sequence[Step], problems: Problems) -> InputSpec:
     # A secret that only optional commands get must not keep a recovery from being planned.
-    users = {step.optional for step in steps if name in step.secrets.values()}
+    receivers = [step for step in steps if name in step.secrets.values()]
+    is_optional_secret = bool(receivers) and all(step.optional for step in receivers)
     return InputSpec(
         name=name,
         type=doc.type,
         description=doc.description,
-        optional=doc.optional or users == {True},
+        optional=doc.optional or is_optional_secret,
         default=doc.default,
         has_default="default" in doc.model_fields_set,
         choices=tuple(doc.choices),
@@ -100,21 +112,41 @@ def _input(name: str, doc: InputDoc, steps: Sequence[Step], problems: Problems) 
     )
 
 
-def _step(runbook: RunbookDoc, index: int, problems: Problems) -> Step:
+def _build_step(runbook: RunbookDoc, index: int, problems: Problems) -> Step:
     doc = runbook.steps[index]
-    before = (runbook.steps[index - 1].id,) if index else ()
-    named = (step.phase for step in runbook.steps[index::-1] if step.phase)
+    if doc.needs is not None:
+        needs = tuple(doc.needs)
+    elif index:
+        needs = (runbook.steps[index - 1].id,)
+    else:
+        needs = ()
+    if doc.work:
+        kind = StepKind.ACTION
+        parameters = _work_parameters(doc.work)
+    else:
+        kind = StepKind(kinds_of(doc)[0])
+        parameters = doc.with_
+    gate = _build_gate(doc.gate) if doc.gate else None
+    delivery = _build_delivery(doc.delivery) if doc.delivery else None
+    foreach = _build_foreach(doc.foreach) if doc.foreach else None
+    expected_ms = None
+    then_ms = 0
+    expected_source = ""
+    if doc.expected:
+        expected_ms = doc.expected.duration
+        then_ms = doc.expected.then or 0
+        expected_source = doc.expected.source
     return Step(
         id=doc.id,
-        kind=StepKind.ACTION if doc.work else StepKind(kinds_of(doc)[0]),
+        kind=kind,
         title=doc.title,
-        action=_action(doc),
+        action=_action_name(doc),
         runbook=doc.runbook or "",
-        gate=_gate(doc.gate) if doc.gate else None,
-        delivery=_delivery(doc.delivery) if doc.delivery else None,
-        foreach=_foreach(doc.foreach) if doc.foreach else None,
-        with_=_work(doc.work) if doc.work else doc.with_,
-        needs=before if doc.needs is None else tuple(doc.needs),
+        gate=gate,
+        delivery=delivery,
+        foreach=foreach,
+        with_=parameters,
+        needs=needs,
         has_needs=doc.needs is not None,
         when=doc.when,
         group=doc.group,
@@ -125,46 +157,63 @@ def _step(runbook: RunbookDoc, index: int, problems: Problems) -> Step:
         clean_up_until=doc.clean_up if isinstance(doc.clean_up, str) else "",
         optional=doc.optional,
         rollback=doc.rollback,
-        retry=_retry(doc.retry),
+        retry=_build_retry(doc.retry),
         timeout_ms=doc.timeout,
-        expected_ms=doc.expected.duration if doc.expected else None,
-        then_ms=(doc.expected.then or 0) if doc.expected else 0,
-        expected_source=doc.expected.source if doc.expected else "",
+        expected_ms=expected_ms,
+        then_ms=then_ms,
+        expected_source=expected_source,
         position=problems.position(("steps", index)),
-        phase=next(named, next(iter(runbook.phases))) if runbook.phases else "",
+        phase=_find_phase(runbook, index),
         description=doc.description,
         owner=doc.owner,
-        secrets=_secrets(runbook, doc),
+        secrets=_secret_variables(runbook, doc),
     )
 
 
-def _secrets(runbook: RunbookDoc, doc: StepDoc) -> dict[str, str]:
-    """Return the variables of a command that are exactly one secret input.
+def _find_phase(runbook: RunbookDoc, index: int) -> str:
+    """Return the phase of a step: the last one named at or above it, otherwise the first phase.
 
-    Only the runbook's text decides that, so a value that looks like a reference is never read.
+    The result is empty if the runbook has no phases.
+    """
+    if not runbook.phases:
+        return ""
+    for step in runbook.steps[index::-1]:
+        if step.phase:
+            return step.phase
+    return next(iter(runbook.phases))
+
+
+def _secret_variables(runbook: RunbookDoc, doc: StepDoc) -> dict[str, str]:
+    """Map each environment variable of a command that is exactly one secret input to that input.
+
+    Only the runbook's text decides this, so a value that looks like a reference is never read.
     """
     variables = doc.with_.get("environment")
     if doc.action != COMMAND or not isinstance(variables, dict):
         return {}
-    declared = {name for name, spec in runbook.inputs.items() if spec.type is InputType.SECRET}
-    found = {name: _ONE_INPUT.fullmatch(str(value)) for name, value in variables.items()}
-    return {name: match[1] for name, match in found.items() if match and match[1] in declared}
+    secret_inputs = {name for name, spec in runbook.inputs.items() if spec.type is InputType.SECRET}
+    matches = {name: _INPUT_REFERENCE.fullmatch(str(value)) for name, value in variables.items()}
+    return {
+        name: match[1] for name, match in matches.items() if match and match[1] in secret_inputs
+    }
 
 
-def _action(doc: StepDoc) -> str:
+def _action_name(doc: StepDoc) -> str:
+    """Return the action that the engine runs for a step; empty if it is not an action."""
     if doc.work:
         return WORK_ACTION
     if doc.action == COMMAND and truth_of(doc.with_.get("read_only")) is True:
         return READ_COMMAND
-    is_checked = doc.action == COMMAND and "check" in doc.with_
-    return CHECKED_COMMAND if is_checked else doc.action or ""
+    if doc.action == COMMAND and "check" in doc.with_:
+        return CHECKED_COMMAND
+    return doc.action or ""
 
 
-def _work(docs: Sequence[WorkDoc]) -> dict[str, Json]:
+def _work_parameters(docs: Sequence[WorkDoc]) -> dict[str, Json]:
     return {WORK: [doc.model_dump(exclude_defaults=True) for doc in docs]}
 
 
-def _gate(doc: GateDoc) -> Gate:
+def _build_gate(doc: GateDoc) -> Gate:
     return Gate(
         approvals=doc.approvals,
         roles=tuple(doc.roles),
@@ -175,11 +224,11 @@ def _gate(doc: GateDoc) -> Gate:
     )
 
 
-def _delivery(doc: DeliveryDoc) -> Delivery:
+def _build_delivery(doc: DeliveryDoc) -> Delivery:
     return Delivery(kind=doc.kind, expects=doc.expects, ask=doc.ask)
 
 
-def _foreach(doc: ForeachDoc) -> Foreach:
+def _build_foreach(doc: ForeachDoc) -> Foreach:
     return Foreach(
         items=doc.in_,
         variable=doc.as_,
@@ -189,7 +238,7 @@ def _foreach(doc: ForeachDoc) -> Foreach:
     )
 
 
-def _retry(doc: RetryDoc) -> RetryPolicy:
+def _build_retry(doc: RetryDoc) -> RetryPolicy:
     return RetryPolicy(
         attempts=doc.attempts, first_wait_ms=doc.first_wait, max_wait_ms=doc.max_wait
     )

@@ -22,7 +22,7 @@ MAX_PARTS: Final = 200
 TOO_MANY: Final = f"a plan holds at most {MAX_PARTS} sub-runbooks, nested {MAX_NESTING} deep"
 USE_FEWER: Final = "Repeat a sub-runbook with `foreach`, or move its steps into its parent."
 
-_ALIKE: Final = {
+_TYPE_GROUPS: Final = {
     InputType.BOOL: "true or false",
     InputType.SECRET: "a secret",
     InputType.FILE: "a file",
@@ -31,19 +31,28 @@ _ALIKE: Final = {
     InputType.OBJECT: "an object",
     InputType.OBJECT_LIST: "a list of objects",
 }
-"""Types whose values no other type takes. The rest are texts and numbers."""
+"""Types of one group accept each other's values. Types that aren't listed are text or numbers."""
 
 
 def check_children(runbook: Runbook, load: Load) -> Iterator[RunbookError]:
-    """Yield what would keep sub-runbooks from being planned, at every depth."""
-    yield from [*_check_calls(runbook, load, (), set())] or _check_limits(runbook, load)
+    """Yield the errors that would keep the child runbooks from being planned, at every depth."""
+    errors = list(_check_calls(runbook, load, (), set()))
+    if errors:
+        yield from errors
+    else:
+        yield from _check_limits(runbook, load)
 
 
 def _check_limits(runbook: Runbook, load: Load) -> Iterator[RunbookError]:
-    """Yield the step at which every plan is too large; a step with `when` may be skipped."""
+    """Yield an error at the first step that takes every plan beyond the limits on child runbooks.
+
+    A step with `when` doesn't count, because a plan may skip it.
+    """
     parts = [(runbook, 0)]
-    for each, depth in parts:
-        for step in (step for step in each.steps if step.runbook and step.when is None):
+    for parent, depth in parts:  # the list grows during the loop
+        for step in parent.steps:
+            if not step.runbook or step.when is not None:
+                continue
             if depth == MAX_NESTING or len(parts) == MAX_PARTS:
                 yield error_at(step.position, TOO_MANY, USE_FEWER)
                 return
@@ -51,14 +60,15 @@ def _check_limits(runbook: Runbook, load: Load) -> Iterator[RunbookError]:
 
 
 def _check_calls(
-    runbook: Runbook, load: Load, above: tuple[str, ...], seen: set[str]
+    runbook: Runbook, load: Load, callers: tuple[str, ...], checked: set[str]
 ) -> Iterator[RunbookError]:
-    above = (*above, runbook.name)
+    """Yield an error for each child that calls a caller, doesn't load, or gets unfit inputs."""
+    callers = (*callers, runbook.name)
     for step in runbook.steps:
         if step.kind is not StepKind.RUNBOOK:
             continue
-        if step.runbook in above:
-            circle = " -> ".join((*above, step.runbook))
+        if step.runbook in callers:
+            circle = " -> ".join((*callers, step.runbook))
             yield error_at(step.position, f"sub-runbooks call each other in a circle: {circle}")
             continue
         try:
@@ -71,34 +81,45 @@ def _check_calls(
             continue
         for problem in unfit_inputs(runbook, step, child):
             yield error_at(step.position, f"step '{step.id}': {problem}")
-        if step.runbook not in seen and len(above) < MAX_PARTS:
-            seen.add(step.runbook)
-            yield from _check_calls(child, load, above, seen)
+        if step.runbook not in checked and len(callers) < MAX_PARTS:
+            checked.add(step.runbook)
+            yield from _check_calls(child, load, callers, checked)
 
 
 def unfit_inputs(runbook: Runbook, step: Step, child: Runbook) -> Iterator[str]:
-    """Yield why the inputs that a step passes don't fit its child runbook."""
+    """Yield a message for each input of a child runbook that is unknown, mistyped or missing."""
     for name in step.with_:
         if name not in child.inputs:
-            close = did_you_mean(name, child.inputs)
-            yield f"runbook '{child.name}' has no input {shown(name)}{close}"
+            suggestion = did_you_mean(name, child.inputs)
+            yield f"runbook '{child.name}' has no input {shown(name)}{suggestion}"
     for name, spec in child.inputs.items():
         if name in step.with_:
-            if wrong := _mistyped(runbook, spec, step.with_[name]):
-                yield f"input '{name}' of runbook '{child.name}': {wrong}"
+            if mismatch := _type_mismatch(runbook, spec, step.with_[name]):
+                yield f"input '{name}' of runbook '{child.name}': {mismatch}"
         elif not (spec.optional or spec.has_default):
             yield f"runbook '{child.name}' needs the input '{name}' in `with`"
 
 
-def _mistyped(runbook: Runbook, spec: InputSpec, value: Json) -> str:
-    """Return why a value cannot fit an input, empty if it can."""
+def _type_mismatch(runbook: Runbook, spec: InputSpec, value: Json) -> str:
+    """Return why a value from a parent's `with` can't fit an input of the child; empty if it can.
+
+    Of expressions, only a plain reference to an input of the parent is checked.
+    """
     if isinstance(value, str) and "${" in value:
-        given = next((s for s in runbook.inputs.values() if value == f"${{inputs.{s.name}}}"), None)
-        if given is None or _ALIKE.get(given.type) == _ALIKE.get(spec.type):
+        by_reference = {f"${{inputs.{other.name}}}": other for other in runbook.inputs.values()}
+        parent_input = by_reference.get(value)
+        if parent_input is None:
             return ""
-        kinds = [_ALIKE.get(each.type, "text or a number") for each in (spec, given)]
-        return f"expected {kinds[0]}, but input '{given.name}' is {kinds[1]}"
-    if value is None or not isinstance(value, (str, int)) or _ALIKE.get(spec.type) == "a file":
+        expected = _TYPE_GROUPS.get(spec.type, "text or a number")
+        actual = _TYPE_GROUPS.get(parent_input.type, "text or a number")
+        if expected == actual:
+            return ""
+        return f"expected {expected}, but input '{parent_input.name}' is {actual}"
+    if (
+        value is None
+        or not isinstance(value, (str, int))
+        or _TYPE_GROUPS.get(spec.type) == "a file"
+    ):
         return ""
     try:
         require_unit(spec, value, strict=True)
@@ -109,7 +130,7 @@ def _mistyped(runbook: Runbook, spec: InputSpec, value: Json) -> str:
 
 
 def check_drill(runbook: Runbook, catalogue: Catalogue) -> Iterator[RunbookError]:
-    """Yield the first step that makes something which a drill would leave: no step cleans up."""
+    """If no step cleans up, yield an error at the first step that may create a resource."""
     if any(step.clean_up for step in runbook.steps):
         return
     for step in runbook.steps:

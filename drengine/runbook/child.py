@@ -19,38 +19,50 @@ from drengine.runbook.yaml import parse_yaml, to_yaml
 def load_child(
     parent: Runbook, step: Step, load: Callable[[str], Runbook], catalogue: Catalogue
 ) -> Runbook:
-    """Return the child of a step, with its parent's gates and the limits of its place.
+    """Return the child runbook of a step, with its parent's role names and approvals.
+
+    If the child runs early in a recovery, the steps that an extension added to it are limited so
+    that they can't stop or delay the parent.
 
     Raises:
-        InputError: it doesn't load, or the two would merge roles.
+        InputError: the child doesn't load, or parent and child give two roles the same name.
     """
     child = load(step.runbook)
-    may_have_added = child.added or any(one.runbook for one in child.steps)
+    may_have_added = child.added or any(child_step.runbook for child_step in child.steps)
     if may_have_added and _is_early(parent, step, load, catalogue):
-        child = replace(_limited(child, catalogue), is_early=True)
+        child = replace(_limit_added_steps(child, catalogue), is_early=True)
     return with_gates_of(parent, child)
 
 
 def _is_early(
     parent: Runbook, step: Step, load: Callable[[str], Runbook], catalogue: Catalogue
 ) -> bool:
+    """Return whether steps added to this step's child must not stop or delay the parent."""
     if parent.is_early or rolls_back_on_failure(parent):
         return True
     above = upstream(parent)
-    waiting = [one for one in parent.steps if step.id in above[one.id]]
-    waiting += [step] if step.foreach else []  # its later children wait for the earlier ones
-    return any(is_urgent(parent, one, load, catalogue) for one in waiting)
+    waiting = [later for later in parent.steps if step.id in above[later.id]]
+    if step.foreach:
+        waiting.append(step)  # its later children wait for the earlier ones
+    return any(is_urgent(parent, later, load, catalogue) for later in waiting)
 
 
-def _limited(child: Runbook, catalogue: Catalogue) -> Runbook:
-    """Make the unmarked added actions optional and short, in the text that the plan freezes."""
-    unmarked = {one for one in child.added if one not in child.required and child.step(one).action}
+def _limit_added_steps(child: Runbook, catalogue: Catalogue) -> Runbook:
+    """Make added actions optional and limit their time, unless they are marked as required.
+
+    The change is made in the runbook's text, because that is what the plan freezes.
+    """
+    unmarked = {
+        step_id
+        for step_id in child.added
+        if step_id not in child.required and child.step(step_id).action
+    }
     if not unmarked:
         return child
     document: Any = parse_yaml(child.text, child.file).value
-    for step, written in zip(child.steps, document["steps"], strict=True):
+    for step, step_doc in zip(child.steps, document["steps"], strict=True):
         if step.id in unmarked:
-            written["optional"] = True
+            step_doc["optional"] = True
             if not step.timeout_ms or step.timeout_ms > parse_duration(EARLY_LIMIT):
-                written["timeout"] = EARLY_LIMIT
+                step_doc["timeout"] = EARLY_LIMIT
     return load_runbook(to_yaml(document), child.file, catalogue)

@@ -1,4 +1,4 @@
-"""Find the steps of a plan that decide how long it takes: to its end, and to the databases' key.
+"""Find the steps of a plan that decide how long it takes to finish, and to restore key access.
 
 Times are planned times. If a condition is not known yet, the longer path is used.
 """
@@ -24,8 +24,9 @@ class Leg:
 
     Attributes:
         path: ids from the root runbook down, joined by `/`.
-        times: how often it is done, one after the other.
-        who: the people who do it; empty for the service.
+        source: where the estimate comes from.
+        times: how many times the step runs in sequence.
+        who: the people who do it; empty if it waits for no person.
     """
 
     path: str
@@ -35,14 +36,16 @@ class Leg:
     who: str = ""
 
     def to_json(self) -> PlannedLeg:
-        """Return it as a plan has it."""
-        found: PlannedLeg = {
+        """Return the leg as it is stored in a plan."""
+        planned: PlannedLeg = {
             "step": self.path,
             "expected_ms": self.expected_ms,
             "source": self.source,
             "times": self.times,
         }
-        return {**found, "who": self.who} if self.who else found
+        if self.who:
+            planned["who"] = self.who
+        return planned
 
 
 def length_ms(legs: Sequence[Leg]) -> int:
@@ -58,29 +61,35 @@ def critical_path(branch: Branch, catalogue: Catalogue) -> list[Leg]:
 def key_path(branch: Branch, catalogue: Catalogue) -> list[Leg]:
     """Return the steps until the last database can reach its key again; empty if none loses it.
 
-    People for whom these steps wait are among them, with no time of their own, even if something
-    else takes longer than they do.
+    Steps of people that these steps wait for are included with a duration of zero, even if a
+    parallel step takes longer than they do.
     """
     legs = max(_key_paths(branch, catalogue, ""), key=length_ms, default=[])
     return _with_people(branch, legs, "")
 
 
 def _with_people(branch: Branch, legs: list[Leg], prefix: str) -> list[Leg]:
-    own: dict[str, list[Leg]] = {}
+    """Insert a leg of zero duration for each step of people that the given legs wait for."""
+    legs_by_step: dict[str, list[Leg]] = {}
     for leg in legs:
-        own.setdefault(leg.path.removeprefix(prefix).partition("/")[0], []).append(leg)
-    before, found = set(own), list[Leg]()
+        step_id = leg.path.removeprefix(prefix).partition("/")[0]
+        legs_by_step.setdefault(step_id, []).append(leg)
+    awaited = set(legs_by_step)
+    extended: list[Leg] = []
     for step in reversed(in_order(branch.runbook)):
-        if step.id not in before:
+        if step.id not in awaited:
             continue
-        before |= set(step.needs)
-        path, child = f"{prefix}{step.id}", branch.children.get(step.id)
-        if child and step.id in own and all(leg.path != path for leg in own[step.id]):
-            own[step.id] = _with_people(child, own[step.id], f"{path}/")
-        waits = step.id not in own and step.id not in branch.skipped and who_does(step)
-        beside = [Leg(path, 0, step.expected_source, 1, who_does(step))] if waits else []
-        found = [*own.get(step.id, beside), *found]
-    return found
+        awaited |= set(step.needs)
+        path = f"{prefix}{step.id}"
+        if step.id in legs_by_step:
+            step_legs = legs_by_step[step.id]
+            child = branch.children.get(step.id)
+            if child and all(leg.path != path for leg in step_legs):
+                step_legs = _with_people(child, step_legs, f"{path}/")
+            extended = [*step_legs, *extended]
+        elif step.id not in branch.skipped and who_does(step):
+            extended.insert(0, Leg(path, 0, step.expected_source, 1, who_does(step)))
+    return extended
 
 
 def _critical_path(branch: Branch, catalogue: Catalogue, prefix: str, times: int) -> list[Leg]:
@@ -91,11 +100,11 @@ def _critical_path(branch: Branch, catalogue: Catalogue, prefix: str, times: int
 def _chains(
     branch: Branch, catalogue: Catalogue, prefix: str, times: int
 ) -> Iterator[tuple[Step, list[Leg], list[Leg]]]:
-    """Yield each step with the longest chain before it, and its own part."""
+    """Yield each step with the longest chain of legs before it, and the legs of the step itself."""
     chains: dict[str, list[Leg]] = {}
     for step in in_order(branch.runbook):
         before = max((chains[need] for need in step.needs), key=length_ms, default=[])
-        own = _legs(branch, step, catalogue, prefix, times)
+        own = _step_legs(branch, step, catalogue, prefix, times)
         if step.delivery and step.delivery.kind == "restore_blob":
             # Custodians gather during the earlier steps, so only the rest of that time counts.
             least_ms = ceremony_ms(length_ms(before))
@@ -105,36 +114,48 @@ def _chains(
 
 
 def _key_paths(branch: Branch, catalogue: Catalogue, prefix: str) -> Iterator[list[Leg]]:
-    has_key: set[str] = set()  # the steps after which the key is there
+    """Yield the longest chain to each step that restores key access, in child runbooks too."""
+    has_key: set[str] = set()  # the steps after which the key is available
     for step, before, own in _chains(branch, catalogue, prefix, 1):
-        spec, child = catalogue.actions.get(step.action), branch.children.get(step.id)
         if step.id in branch.skipped:
             continue
-        follows_key = has_key.intersection(step.needs)
-        if (spec and spec.brings_key_back) or (follows_key and _connects(step, spec)):
+        spec = catalogue.actions.get(step.action)
+        restores_key = spec is not None and spec.brings_key_back
+        follows_key = not has_key.isdisjoint(step.needs)
+        if restores_key or (follows_key and _connects_to_hsm(step, spec)):
             has_key.add(step.id)
             yield before + own
-        elif child is not None and (times := _times(branch, step)):
-            path = f"{prefix}{step.id}/"
-            if step.expected_ms is not None:  # the runbook's author knows better
-                mean_ms = step.expected_ms + step.then_ms * (times - 1) // times
-                key = [replace(leg, expected_ms=mean_ms) for leg in own]
-                yield from [before + key] if any(_key_paths(child, catalogue, path)) else []
-                continue
-            earlier = _critical_path(child, catalogue, path, times - 1) if times > 1 else []
-            for inside in _key_paths(child, catalogue, path):
-                yield before + earlier + inside
+            continue
+        child = branch.children.get(step.id)
+        if child is None:
+            continue
+        times = _count_rounds(branch, step)
+        if not times:
+            continue
+        path = f"{prefix}{step.id}/"
+        if step.expected_ms is not None:  # the author's estimate overrides the child's steps
+            # The last round counts only until its key is back, that is, without `then_ms`.
+            mean_ms = step.expected_ms + step.then_ms * (times - 1) // times
+            if any(_key_paths(child, catalogue, path)):
+                yield before + [replace(leg, expected_ms=mean_ms) for leg in own]
+            continue
+        earlier_rounds = _critical_path(child, catalogue, path, times - 1) if times > 1 else []
+        for last_round in _key_paths(child, catalogue, path):
+            yield before + earlier_rounds + last_round
 
 
-def _connects(step: Step, spec: ActionSpec | None) -> bool:
-    pair = spec.connects_with if spec else None
-    return pair is not None and step.with_.get(pair[0]) == pair[1]
+def _connects_to_hsm(step: Step, spec: ActionSpec | None) -> bool:
+    """Return whether a step creates a network path to the HSM."""
+    if spec is None or spec.connects_with is None:
+        return False
+    parameter, value = spec.connects_with
+    return step.with_.get(parameter) == value
 
 
 def action_ms(branch: Branch, step: Step, spec: ActionSpec) -> int:
     """Return the estimate of a step's action. Endpoints are created one after the other."""
     network: Any = branch.discovery.get("network")
-    if _connects(step, spec) and isinstance(network, Mapping):
+    if _connects_to_hsm(step, spec) and isinstance(network, Mapping):
         return spec.connection_ms * _count_endpoints(branch, step, network) or spec.expected_ms
     return spec.expected_ms
 
@@ -148,7 +169,7 @@ def _count_endpoints(branch: Branch, step: Step, network: Mapping[str, Any]) -> 
     return len(network.get("endpoints") or ())
 
 
-def _times(branch: Branch, step: Step) -> int:
+def _count_rounds(branch: Branch, step: Step) -> int:
     """Return how many child runs of a step run one after the other."""
     if step.foreach is None:
         return 1
@@ -156,16 +177,19 @@ def _times(branch: Branch, step: Step) -> int:
     return rounds(branch.items[step.id], step.foreach.canary, parallel)
 
 
-def _legs(branch: Branch, step: Step, catalogue: Catalogue, prefix: str, times: int) -> list[Leg]:
+def _step_legs(
+    branch: Branch, step: Step, catalogue: Catalogue, prefix: str, times: int
+) -> list[Leg]:
+    """Return the legs that a step adds to a chain; empty if it takes no planned time."""
     if step.id in branch.skipped or step.clean_up_until:
         return []
     needs = [branch.runbook.step(need) for need in step.needs if need not in branch.skipped]
-    is_done = any(step.action in _done_by(need, catalogue) for need in needs)
-    if is_done and not _connects(step, catalogue.actions.get(step.action)):
-        return []  # it finds what the step before has made
+    is_done = any(step.action in _actions_covered_by(need, catalogue) for need in needs)
+    if is_done and not _connects_to_hsm(step, catalogue.actions.get(step.action)):
+        return []  # a step that it needs has already done the work
     path = f"{prefix}{step.id}"
     if step.foreach:
-        times *= _times(branch, step)
+        times *= _count_rounds(branch, step)
     if step.expected_ms is not None:
         whole_ms = step.expected_ms + step.then_ms
         return [Leg(path, whole_ms, step.expected_source, times, who_does(step))]
@@ -176,7 +200,7 @@ def _legs(branch: Branch, step: Step, catalogue: Catalogue, prefix: str, times: 
     return []
 
 
-def _done_by(step: Step, catalogue: Catalogue) -> tuple[str, ...]:
+def _actions_covered_by(step: Step, catalogue: Catalogue) -> tuple[str, ...]:
     """Return the actions that have nothing left to do after a step."""
     spec = catalogue.actions.get(step.action)
     early = (step.action,) if step.optional else ()
@@ -184,18 +208,21 @@ def _done_by(step: Step, catalogue: Catalogue) -> tuple[str, ...]:
 
 
 def who_does(step: Step) -> str:
-    """Return which people a step waits for."""
+    """Return the people that a step waits for; empty if it waits for no one."""
     if step.gate:
         return " or ".join(step.gate.roles) or "approver"
     if step.delivery:
         return "custodians" if step.delivery.kind == "restore_blob" else "the person with the file"
-    work: Any = step.with_.get("work") or ()
-    return " and ".join(str(one["who"]) for one in work if one.get("wait"))
+    tasks: Any = step.with_.get("work") or ()
+    return " and ".join(str(task["who"]) for task in tasks if task.get("wait"))
 
 
 def rounds(items: Sequence[Mapping[str, Json]], canary: int, parallel: int) -> int:
-    """Return how many children run one after another: canaries, those that lead, the others."""
-    ahead = {str(item["name"]) for item in items[:canary]}
-    led = len({*leading(items)} - ahead)
-    waves = (len(ahead), led, len(items) - len(ahead) - led)
-    return sum(-(-wave // parallel) for wave in waves)
+    """Return how many rounds of parallel child runs a `foreach` needs.
+
+    The items run in three waves: the canaries, the items with `first: true`, and the others.
+    """
+    canaries = {str(child["name"]) for child in items[:canary]}
+    leaders = set(leading(items)) - canaries
+    waves = (len(canaries), len(leaders), len(items) - len(canaries) - len(leaders))
+    return sum(-(-wave // parallel) for wave in waves)  # division that rounds up

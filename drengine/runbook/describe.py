@@ -11,7 +11,7 @@ from typing import Any
 
 from drengine.model.catalogue import COMMANDS, WORK, WORK_ACTION, Catalogue
 from drengine.model.findings import counted
-from drengine.model.runbook import InputType, Runbook, Step
+from drengine.model.runbook import InputSpec, InputType, Runbook, Step
 from drengine.runbook.child import load_child
 from drengine.runbook.durations import format_duration
 from drengine.runbook.expression_syntax import Literal, parse_template
@@ -35,11 +35,11 @@ class DescribedStep:
 
     Attributes:
         when: a clause that follows "only if"; empty if the step always runs.
-        after: the steps that it waits for, without those that they wait for in turn.
+        after: the steps that it waits for, except those that it also waits for indirectly.
         gates: the gates right before it; empty if it can run without any of them.
         who: the people who approve, deliver or do something.
         approvals: how many people must approve; 0 if it is not a gate.
-        checks: before, after or approval -> rule id -> title.
+        checks: "before", "after" or "approval" -> rule id -> title.
         details: all other facts, each as a label and a text.
     """
 
@@ -64,7 +64,7 @@ class DescribedStep:
 
 
 @dataclass(frozen=True, slots=True)
-class Phase:
+class DescribedPhase:
     """The steps under one title. A runbook without phases has one, with an empty id."""
 
     id: str
@@ -89,14 +89,15 @@ class Description:
     rto_ms: int | None
     rpo_ms: int | None
     inputs: Mapping[str, str]
-    phases: tuple[Phase, ...]
+    phases: tuple[DescribedPhase, ...]
 
     def paths(self) -> Iterator[tuple[DescribedStep, ...]]:
         """Yield every step at every depth, each preceded by the steps that run it."""
         for phase in self.phases:
             for step in phase.steps:
                 yield (step,)
-                yield from ((step, *path) for path in (step.child.paths() if step.child else ()))
+                if step.child:
+                    yield from ((step, *path) for path in step.child.paths())
 
 
 def describe(
@@ -108,34 +109,57 @@ def describe(
         for step in runbook.steps
         if step.runbook
     }
-    final = [name for name, child in children.items() if _reasons(child)]
-    actions, above = irreversible_actions(runbook, catalogue, children=final), upstream(runbook)
+    irreversible_children = [
+        name for name, child in children.items() if _irreversible_reasons(child)
+    ]
+    actions = irreversible_actions(runbook, catalogue, children=irreversible_children)
+    above = upstream(runbook)
 
-    def described(step: Step) -> DescribedStep:
-        child, spec, gate = children.get(step.id), catalogue.actions.get(step.action), step.gate
-        checks = {"before": step.guards_before, "after": step.guards_after}
-        checks["approval"] = gate.rules if gate else ()
+    def describe_step(step: Step) -> DescribedStep:
+        child = children.get(step.id)
+        gate = step.gate
+        direct_needs = tuple(
+            need for need in step.needs if not any(need in above[other] for other in step.needs)
+        )
+        gates = tuple(
+            need for need in step.needs if runbook.step(need).gate and has_gate(runbook, step)
+        )
+        rule_ids = {
+            "before": step.guards_before,
+            "after": step.guards_after,
+            "approval": gate.rules if gate else (),
+        }
+        checks = {
+            moment: {rule: rules[rule] for rule in ids} for moment, ids in rule_ids.items() if ids
+        }
+        details = tuple((label, text) for label, text in _details(step, runbook, catalogue) if text)
+        kind = WORK if step.action == WORK_ACTION else str(step.kind)
         return DescribedStep(
             id=step.id,
-            title=step.title or (named.title if (named := child or spec) else step.id),
-            kind=WORK if step.action == WORK_ACTION else str(step.kind),
+            title=_step_title(step, child, catalogue),
+            kind=kind,
             description=step.description,
             owner=step.owner,
             added=step.id in runbook.added,
             optional=step.optional,
             when=condition_in_words(step.when, runbook),
-            after=tuple(n for n in step.needs if not any(n in above[m] for m in step.needs)),
-            gates=tuple(n for n in step.needs if runbook.step(n).gate and has_gate(runbook, step)),
-            who=_who(step, runbook),
+            after=direct_needs,
+            gates=gates,
+            who=_describe_people(step, runbook),
             approvals=gate.approvals if gate else 0,
             roles=gate.roles if gate else (),
-            irreversible=_no_return(step, runbook, actions.get(step.id), child),
-            command=_command(step, "run", runbook),
-            checks={at: {rule: rules[rule] for rule in ids} for at, ids in checks.items() if ids},
-            details=tuple(each for each in _details(step, runbook, catalogue) if each[1]),
+            irreversible=_describe_no_return(step, runbook, actions.get(step.id), child),
+            command=_format_command(step, "run", runbook),
+            checks=checks,
+            details=details,
             child=child,
         )
 
+    phases = []
+    for name, title in (runbook.phases or {"": "Steps"}).items():
+        steps = tuple(describe_step(step) for step in runbook.steps if step.phase == name)
+        if steps:
+            phases.append(DescribedPhase(name, title, steps))
     return Description(
         name=runbook.name,
         title=runbook.title,
@@ -143,102 +167,133 @@ def describe(
         description=runbook.description,
         owner=runbook.owner,
         extends=runbook.extends,
-        defaults={name: _text(value) for name, value in runbook.defaults.items()},
+        defaults={name: _format_value(value) for name, value in runbook.defaults.items()},
         roles=runbook.roles,
         approvals=runbook.approvals,
         sha256=runbook.sha256,
         rto_ms=runbook.objectives.rto_ms,
         rpo_ms=runbook.objectives.rpo_ms,
-        inputs={
-            name: (spec.description or str(spec.type))
-            + ("" if spec.default in (None, "", [], {}) else f" (default: {_text(spec.default)})")
-            for name, spec in runbook.inputs.items()
-        },
-        phases=tuple(
-            Phase(name, title, steps)
-            for name, title in (runbook.phases or {"": "Steps"}).items()
-            if (steps := tuple(described(step) for step in runbook.steps if step.phase == name))
-        ),
+        inputs={name: _describe_input(spec) for name, spec in runbook.inputs.items()},
+        phases=tuple(phases),
     )
 
 
-def _text(value: object) -> str:
+def _step_title(step: Step, child: Description | None, catalogue: Catalogue) -> str:
+    if step.title:
+        return step.title
+    if child:
+        return child.title
+    if spec := catalogue.actions.get(step.action):
+        return spec.title
+    return step.id
+
+
+def _describe_input(spec: InputSpec) -> str:
+    description = spec.description or str(spec.type)
+    if spec.default in (None, "", [], {}):
+        return description
+    return f"{description} (default: {_format_value(spec.default)})"
+
+
+def _format_value(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _reasons(child: Description) -> str:
-    found = (step.irreversible.reason for *_, step in child.paths() if step.irreversible)
-    return "; ".join(dict.fromkeys(found))
+def _irreversible_reasons(child: Description) -> str:
+    """Return why steps of a runbook, at any depth, can't be undone; empty if all of them can."""
+    reasons = (step.irreversible.reason for *_, step in child.paths() if step.irreversible)
+    return "; ".join(dict.fromkeys(reasons))
 
 
-def _no_return(
+def _describe_no_return(
     step: Step, runbook: Runbook, action: IrreversibleAction | None, child: Description | None
 ) -> NoReturn | None:
+    """Return why and when a step can't be undone; None if it always can."""
     # A mark adds to what the action declares, and never takes it away.
-    conditions = [
-        "" if each == step.when else condition_in_words(each, runbook)
-        for each in (step.irreversible, action.condition if action else None)
-        if each and parse_template(each) != (Literal(value=False),)
-    ]
-    if not conditions:
+    clauses = []
+    for condition in (step.irreversible, action.condition if action else None):
+        if not condition or parse_template(condition) == (Literal(value=False),):
+            continue
+        if condition == step.when:
+            clauses.append("")  # true whenever the step runs
+        else:
+            clauses.append(condition_in_words(condition, runbook))
+    if not clauses:
         return None
-    reason = action.reason if action else _reasons(child) if child else ""
-    return NoReturn(
-        reason or "the runbook marks it as a point of no return",
-        ", or if ".join(dict.fromkeys(conditions)) if all(conditions) else "",
-    )
+    reason = ""
+    if action:
+        reason = action.reason
+    elif child:
+        reason = _irreversible_reasons(child)
+    when = ", or if ".join(dict.fromkeys(clauses)) if all(clauses) else ""
+    return NoReturn(reason or "the runbook marks it as a point of no return", when)
 
 
 def _tasks(step: Step) -> list[Any]:
     tasks = step.with_.get(WORK) if step.action == WORK_ACTION else None
-    return [each for each in tasks if isinstance(each, dict)] if isinstance(tasks, list) else []
+    return [task for task in tasks if isinstance(task, dict)] if isinstance(tasks, list) else []
 
 
-def _who(step: Step, runbook: Runbook) -> str:
+def _describe_people(step: Step, runbook: Runbook) -> str:
     if gate := step.gate:
         roles = " or ".join(map(role_in_words, gate.roles)) or "any approver"
-        alone = "; in an emergency, any one approver with a reason" if gate.break_glass else ""
-        return f"{roles} ({counted(gate.approvals, 'approval')}{alone})"
+        break_glass = (
+            "; in an emergency, any one approver with a reason" if gate.break_glass else ""
+        )
+        return f"{roles} ({counted(gate.approvals, 'approval')}{break_glass})"
     if step.delivery:
         return "custodians" if step.delivery.kind == "restore_blob" else ""
     people = dict.fromkeys(str(task.get("who", "")) for task in _tasks(step))
     return text_in_words(", ".join(people), runbook)
 
 
-def _command(step: Step, key: str, runbook: Runbook) -> str:
+def _format_command(step: Step, key: str, runbook: Runbook) -> str:
     words = step.with_.get(key)
     if step.action not in COMMANDS or not isinstance(words, list):
         return ""
     # It is for reading, not for a shell: quotes only show where an argument ends.
-    shown = ((word, text_in_words(word, runbook)) for word in map(_text, words))
-    return " ".join(
-        text if is_expression(word) or word.split() == [word] else repr(text)
-        for word, text in shown
-    )
+    arguments = []
+    for word in map(_format_value, words):
+        text = text_in_words(word, runbook)
+        needs_quotes = not is_expression(word) and word.split() != [word]
+        arguments.append(repr(text) if needs_quotes else text)
+    return " ".join(arguments)
 
 
 def _details(step: Step, runbook: Runbook, catalogue: Catalogue) -> Iterator[tuple[str, str]]:
-    if asked := step.gate or step.delivery:
-        yield "Question" if step.gate else "Waits for", text_in_words(asked.ask, runbook)
+    """Yield the other facts about a step as label and text. An empty text doesn't apply."""
+    if step.gate:
+        yield "Question", text_in_words(step.gate.ask, runbook)
+    elif step.delivery:
+        yield "Waits for", text_in_words(step.delivery.ask, runbook)
     for task in _tasks(step):
         label = "Waits for a manual task" if task.get("wait") else "Manual task"
         yield label, text_in_words(f"{task.get('do')} ({task.get('who')})", runbook)
     if step.action in COMMANDS and not catalogue.actions[step.action].changes:
         yield "Read-only", "the author declares that the command changes nothing"
-    yield "Checked by the command", _command(step, "check", runbook)
+    yield "Checked by the command", _format_command(step, "check", runbook)
     used = {path[:2] for path in references_in(dict(step.with_))}
     secrets = (name for name, spec in runbook.inputs.items() if spec.type is InputType.SECRET)
     yield "Receives secrets", ", ".join(name for name in secrets if ("inputs", name) in used)
     if step.runbook:
-        each = f", once for each {step.foreach.variable}" if step.foreach else ""
-        fixed = [f"{k}={_text(v)}" for k, v in step.with_.items() if isinstance(v, bool)]
-        yield "Runs", step.runbook + each + (f", with {', '.join(fixed)}" if fixed else "")
+        runs = step.runbook
+        if step.foreach:
+            runs += f", once for each {step.foreach.variable}"
+        flags = [
+            f"{name}={_format_value(value)}"
+            for name, value in step.with_.items()
+            if isinstance(value, bool)
+        ]
+        if flags:
+            runs += f", with {', '.join(flags)}"
+        yield "Runs", runs
     yield "Optional", "if it fails, the run continues" if step.optional else ""
     yield "Time limit", format_duration(step.timeout_ms) if step.timeout_ms else ""
     if step.clean_up:
         early = f"only if the run is rejected or cancelled before {step.clean_up_until}"
         yield "Cleans up", early if step.clean_up_until else "however the run ends"
-        if (spec := catalogue.actions.get(step.action)) and spec.irreversible:
+        spec = catalogue.actions.get(step.action)
+        if spec and spec.irreversible:
             yield "Without a further approval", spec.irreversible.reason
     if step.rollback:
         yield "Rollback", catalogue.actions[step.rollback].title

@@ -1,7 +1,7 @@
-"""Keep what is known of each runbook while a plan is made.
+"""Hold the state of each runbook while a plan is made.
 
-An expression may need something that only the run will know. Then it stays in the plan as it
-is.
+An expression that needs a value which only the run will know is called late. It stays in the plan
+unevaluated.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Branch:
     derived: tuple[DerivedStep, ...] = ()
 
     def to_part(self) -> PlanPart:
-        """Return the part of the plan that this branch has become."""
+        """Return the branch and its children as a part of the plan."""
         return PlanPart(
             runbook_name=self.runbook.name,
             runbook_text=self.runbook.text,
@@ -60,9 +60,10 @@ class Branch:
         )
 
     def is_late(self, value: Json, variable: str = "") -> bool:
-        """Return whether `value` needs what only the run will know.
+        """Return whether `value` refers to something that only the run will know.
 
-        Found by the names alone: a `coalesce` must not settle early for its second choice.
+        This is decided by the names alone, without evaluating: a `coalesce` must not fall back to
+        its second argument only because the first isn't known yet.
 
         Parameters:
             variable: a loop variable whose item is not fixed yet.
@@ -79,7 +80,15 @@ class Branch:
                 return bool(variable) and path[0] == variable
 
     def value(self, value: Json, where: str, extra: Mapping[str, Json] | None = None) -> Json:
-        """Return `value` resolved now."""
+        """Evaluate the expressions in `value` at plan time.
+
+        Parameters:
+            where: names the value in the error message.
+            extra: further names for the scope, such as a loop variable.
+
+        Raises:
+            InputError: an expression can't be evaluated.
+        """
         try:
             return resolve(value, {**self.scope, **(extra or {})})
         except ExpressionError as error:
@@ -88,46 +97,51 @@ class Branch:
             ) from error
 
     def truth(self, text: str, where: str) -> bool:
-        """Return a condition evaluated now."""
-        answer = self.value(text, where)
-        if not isinstance(answer, bool):
+        """Evaluate a condition at plan time; raise InputError unless it is true or false."""
+        outcome = self.value(text, where)
+        if not isinstance(outcome, bool):
             raise InputError(
                 f"{where} of runbook '{self.runbook.name}' must be true or false: {text}"
             )
-        return answer
+        return outcome
 
     def known_truth(self, value: Json) -> bool | None:
         """Return a value as a boolean; None if only the run knows it, or if child runs differ."""
         if self.is_late(value):
             if self.item_inputs is None:
                 return None
-            found = {self._for_item(inputs).known_truth(value) for inputs in self.item_inputs}
-            return None if len(found) > 1 else next(iter(found), False)
+            outcomes = {self._for_item(inputs).known_truth(value) for inputs in self.item_inputs}
+            if not outcomes:
+                return False  # the `foreach` has no items, so no child runs
+            if len(outcomes) > 1:
+                return None
+            return outcomes.pop()
         try:
             return bool(truth_of(resolve(value, self.scope)))
         except ExpressionError:
             return None  # the step reports that, if it runs
 
     def _for_item(self, inputs: Mapping[str, Json]) -> Branch:
+        """Return the branch as one child run of a `foreach` sees it, with that item's inputs."""
         scope = {**self.scope, "inputs": {**self.inputs, **inputs}}
         return replace(self, deferred=self.deferred - {*inputs}, scope=scope, item_inputs=None)
 
     def count(self, count: int | str, where: str) -> int:
-        """Return a number that an expression may give."""
-        found = self.value(count, where)
-        if isinstance(found, int) and not isinstance(found, bool) and 1 <= found <= MOST:
-            return found
+        """Evaluate a count at plan time; raise InputError unless it is from 1 to `MOST`."""
+        number = self.value(count, where)
+        if isinstance(number, int) and not isinstance(number, bool) and 1 <= number <= MOST:
+            return number
         raise InputError(
             f"{where} of runbook '{self.runbook.name}' must be a whole number from 1 to {MOST:,}:"
-            f" {count} is {found}",
+            f" {count} is {number}",
             hint="Give the input that it names another value, and plan again.",
         )
 
     def is_skipped(self, step: Step) -> bool:
-        """Return whether it is certain now that `step` will not run.
+        """Return whether it is certain at plan time that `step` will not run.
 
         Raises:
-            InputError: when its `when` is neither true nor false.
+            InputError: its `when` is neither true nor false.
         """
         if step.when is None or self.is_late(step.when):
             return False

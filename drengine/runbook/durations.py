@@ -27,23 +27,24 @@ _UNITS: Final = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000
 
 
 def parse_duration(text: str) -> int:
-    """Return the milliseconds that `text` means."""
-    found = _DURATION.fullmatch(" ".join(unquoted(text).split()).lower())
-    if found is None:
+    """Convert a duration such as `1h30m` to milliseconds; raise ValueError for other text."""
+    match = _DURATION.fullmatch(" ".join(unquoted(text).split()).lower())
+    if match is None:
         unit = f"; say the unit of {text.strip()}" if text.strip().isdecimal() else ""
         raise ValueError(f"expected a duration {EXAMPLES}{unit}")
     return sum(
         int(amount) * unit
-        for amount, (_, unit) in zip(found.groups(), _UNITS, strict=True)
+        for amount, (_, unit) in zip(match.groups(), _UNITS, strict=True)
         if amount
     )
 
 
 def format_duration(milliseconds: int) -> str:
     """Return `milliseconds` as days, hours, minutes and seconds; a fraction is rounded up."""
-    left = -(-milliseconds // 1_000) * 1_000
-    out = ""
+    remaining_ms = -(-milliseconds // 1_000) * 1_000
+    text = ""
     for name, unit in _UNITS:
-        count, left = divmod(left, unit)
-        out += f"{count}{name}" if count else ""
-    return out or "0s"
+        count, remaining_ms = divmod(remaining_ms, unit)
+        if count:
+            text += f"{count}{name}"
+    return text or "0s"

@@ -17,7 +17,7 @@ _UTC: Final = re.compile(r"([0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2
 
 
 def kind_of(value: Json) -> str:
-    """Return what `value` is, in words for a message."""
+    """Return the type of `value` in words, for a message."""
     match value:
         case None:
             return "null"
@@ -34,20 +34,20 @@ def kind_of(value: Json) -> str:
 
 
 def compare(operator: str, left: Json, right: Json, at: int) -> bool:
-    """Return the outcome of one comparison.
+    """Return the outcome of one comparison. `at` is its offset in the text, for errors.
 
     Raises:
-        ExpressionError: for types that do not go together.
+        ExpressionError: the operator doesn't apply to these types.
     """
     match operator:
         case "==":
-            return _equal_alike(left, right, at)
+            return _equal_same_type(left, right, at)
         case "!=":
-            return not _equal_alike(left, right, at)
+            return not _equal_same_type(left, right, at)
         case "in":
-            return _member(left, right, at)
+            return _is_member(left, right, at)
         case _:
-            return _in_order(operator, left, right, at)
+            return _compare_order(operator, left, right, at)
 
 
 def call(name: str, arguments: Sequence[Json], at: int) -> Json:
@@ -63,7 +63,8 @@ def _error(message: str, at: int) -> ExpressionError:
     return ExpressionError(message, column=at + 1)
 
 
-def _equal_alike(left: Json, right: Json, at: int) -> bool:
+def _equal_same_type(left: Json, right: Json, at: int) -> bool:
+    """Compare two values of the same type, or any value with null; raise for other pairs."""
     if left is None or right is None:
         return left is right
     if kind_of(left) != kind_of(right):
@@ -82,18 +83,18 @@ def _equal(left: Json, right: Json) -> bool:
     return left == right
 
 
-def _member(left: Json, right: Json, at: int) -> bool:
+def _is_member(left: Json, right: Json, at: int) -> bool:
     if not isinstance(right, (list, tuple)):
         hint = "; for a part of a text use contains(text, part)" if isinstance(right, str) else ""
         raise _error(f"`in` needs a list on its right, not {kind_of(right)}{hint}", at)
-    return any(_equal(left, item) for item in right)
+    return any(_equal(left, member) for member in right)
 
 
-def _in_order(operator: str, left: Json, right: Json, at: int) -> bool:
+def _compare_order(operator: str, left: Json, right: Json, at: int) -> bool:
     low: str | int
     high: str | int
     if isinstance(left, str) and isinstance(right, str):
-        low, high = _sortable(left), _sortable(right)
+        low, high = _sort_key(left), _sort_key(right)
         less, equal = low < high, low == high
     elif _is_number(left) and _is_number(right):
         less, equal = left < right, left == right  # type: ignore[operator] # both are int, see above
@@ -118,10 +119,10 @@ def _is_number(value: Json) -> bool:
     return isinstance(value, int) and not isinstance(value, bool)
 
 
-def _sortable(text: str) -> str:
-    """Bring UTC times to one width, since `…:00Z` would sort after `…:00.5Z` as text."""
-    found = _UTC.fullmatch(text)
-    return f"{found[1]}{(found[2] or '.').ljust(10, '0')}Z" if found else text
+def _sort_key(text: str) -> str:
+    """Pad the fraction of a UTC time, since `…:00Z` would sort after `…:00.5Z` as text."""
+    match = _UTC.fullmatch(text)
+    return f"{match[1]}{(match[2] or '.').ljust(10, '0')}Z" if match else text
 
 
 def _len(arguments: Sequence[Json], at: int) -> Json:
@@ -131,7 +132,7 @@ def _len(arguments: Sequence[Json], at: int) -> Json:
     raise _error(f"len() takes a text, a list or an object, not {kind_of(value)}", at)
 
 
-def _text(value: Json, function: str, at: int) -> str:
+def _require_text(value: Json, function: str, at: int) -> str:
     if isinstance(value, str):
         return value
     raise _error(f"{function}() takes a text, not {kind_of(value)}", at)
@@ -146,31 +147,33 @@ def _scalar_text(value: Json, function: str, at: int) -> str:
 
 
 def _lower(arguments: Sequence[Json], at: int) -> Json:
-    return _text(arguments[0], "lower", at).lower()
+    return _require_text(arguments[0], "lower", at).lower()
 
 
 def _concat(arguments: Sequence[Json], at: int) -> Json:
-    return "".join(_scalar_text(item, "concat", at) for item in arguments)
+    return "".join(_scalar_text(argument, "concat", at) for argument in arguments)
 
 
 def _contains(arguments: Sequence[Json], at: int) -> Json:
     whole, part = arguments
     if isinstance(whole, str):
-        return _text(part, "contains", at) in whole
+        return _require_text(part, "contains", at) in whole
     if isinstance(whole, (list, tuple)):
-        return any(_equal(part, item) for item in whole)
+        return any(_equal(part, member) for member in whole)
     raise _error(f"contains() searches a text or a list, not {kind_of(whole)}", at)
 
 
 def _join(arguments: Sequence[Json], at: int) -> Json:
-    items, between = arguments
-    if not isinstance(items, (list, tuple)):
-        raise _error(f"join() takes a list, not {kind_of(items)}", at)
-    return _text(between, "join", at).join(_scalar_text(item, "join", at) for item in items)
+    parts, separator = arguments
+    if not isinstance(parts, (list, tuple)):
+        raise _error(f"join() takes a list, not {kind_of(parts)}", at)
+    return _require_text(separator, "join", at).join(
+        _scalar_text(part, "join", at) for part in parts
+    )
 
 
 def _host(arguments: Sequence[Json], at: int) -> Json:
-    text = _text(arguments[0], "host", at)
+    text = _require_text(arguments[0], "host", at)
     name = _host_name(text)
     if not name:
         raise _error("host() takes a URL such as https://name.example/path", at)

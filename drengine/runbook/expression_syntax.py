@@ -27,7 +27,7 @@ FUNCTIONS: Final[Mapping[str, tuple[int, int]]] = {
     "join": (2, 2),
     "host": (1, 1),
 }
-"""Every function with the least and the most arguments it takes."""
+"""The minimum and maximum number of arguments of each function."""
 
 RESERVED: Final = frozenset({"and", "or", "not", "in", "true", "false", "null"})
 COMPARISONS: Final = frozenset({"==", "!=", "<", "<=", ">", ">=", "in"})
@@ -51,7 +51,7 @@ class Reference:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One of `FUNCTIONS` with its arguments."""
+    """A call of one of `FUNCTIONS`."""
 
     name: str
     arguments: tuple[Node, ...]
@@ -60,7 +60,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Not:
-    """The opposite of a boolean."""
+    """The negation of a boolean."""
 
     operand: Node
     at: int = field(default=0, compare=False, repr=False)
@@ -100,7 +100,7 @@ _MAX_DIGITS: Final = 18
 
 
 @dataclass(frozen=True, slots=True)
-class _Token:
+class _ExpressionToken:
     kind: str
     text: str
     at: int
@@ -125,8 +125,12 @@ def _parse_short(text: str) -> Template:
 def _parse(text: str) -> Template:
     parts: list[str | Node] = []
     plain: list[str] = []
-    position = expressions = 0
-    while (start := text.find("${", position)) >= 0:
+    position = 0
+    expressions = 0
+    while True:
+        start = text.find("${", position)
+        if start < 0:
+            break
         if start > position and text[start - 1] == "$":
             plain += (text[position : start - 1], "${")
             position = start + 2
@@ -144,6 +148,7 @@ def _parse(text: str) -> Template:
 
 
 def _flush(plain: list[str], parts: list[str | Node]) -> None:
+    """Move the collected plain text to `parts`, unless it is empty."""
     if text := "".join(plain):
         parts.append(text)
     plain.clear()
@@ -153,9 +158,9 @@ def walk(node: Node) -> Iterator[Node]:
     """Yield `node` and everything under it."""
     yield node
     match node:
-        case Call(arguments=below) | Logic(operands=below):
-            for item in below:
-                yield from walk(item)
+        case Call(arguments=children) | Logic(operands=children):
+            for child in children:
+                yield from walk(child)
         case Not(operand=operand):
             yield from walk(operand)
         case Compare(left=left, right=right):
@@ -181,29 +186,29 @@ class _Parser:
         self._start = start
         self._end = start  # where the next token begins
         self._depth = 0
-        self._token = self._next()
+        self._token = self._read_token()
 
     def parse(self) -> tuple[Node, int]:
         """Return the tree and the position after the closing brace."""
         node = self._or()
         if self._token.text != "}":
-            raise self._unexpected("the end of the expression (`}`)")
+            raise self._unexpected_token_error("the end of the expression (`}`)")
         return node, self._token.at + 1
 
-    def _next(self) -> _Token:
+    def _read_token(self) -> _ExpressionToken:
         while True:
             at = self._end
             if at - self._start > MAX_LENGTH:
                 raise self._error(f"the expression is longer than {MAX_LENGTH:,} characters", at)
-            found = _TOKEN.match(self._text, at, self._start + MAX_LENGTH + 1)
-            if found is None:
-                raise self._no_token(at)
-            self._end = found.end()
-            kind = found.lastgroup or ""
+            match = _TOKEN.match(self._text, at, self._start + MAX_LENGTH + 1)
+            if match is None:
+                raise self._invalid_text_error(at)
+            self._end = match.end()
+            kind = match.lastgroup or ""
             if kind != "space":
-                return _Token(kind, found[0], at)
+                return _ExpressionToken(kind, match[0], at)
 
-    def _no_token(self, at: int) -> ExpressionError:
+    def _invalid_text_error(self, at: int) -> ExpressionError:
         if at >= len(self._text):
             return self._error("the expression is not closed; `}` is missing", at)
         if self._text[at] == "'":
@@ -219,15 +224,16 @@ class _Parser:
     def _source(self) -> str:
         return self._text if len(self._text) <= MAX_LENGTH else self._text[:MAX_LENGTH]
 
-    def _unexpected(self, expected: str) -> ExpressionError:
+    def _unexpected_token_error(self, expected: str) -> ExpressionError:
         token = self._token
         return self._error(f"found {shown(token.text)} where {expected} was expected", token.at)
 
-    def _advance(self) -> _Token:
+    def _advance(self) -> _ExpressionToken:
+        """Consume the current token and return it."""
         token = self._token
         # The closing brace is the last token; what follows is text of the template.
         if token.text != "}":
-            self._token = self._next()
+            self._token = self._read_token()
         return token
 
     def _is_word(self, word: str) -> bool:
@@ -242,24 +248,28 @@ class _Parser:
         return node
 
     def _logic(self, word: str) -> Node:
-        at, operands = self._token.at, [self._below(word)]
+        at = self._token.at
+        operands = [self._operand(word)]
         while self._is_word(word):
             self._advance()
-            operands.append(self._below(word))
+            operands.append(self._operand(word))
         return operands[0] if len(operands) == 1 else Logic(word, tuple(operands), at)
 
-    def _below(self, word: str) -> Node:
+    def _operand(self, word: str) -> Node:
         return self._logic("and") if word == "or" else self._not()
 
     def _not(self) -> Node:
-        at, negations = self._token.at, 0
+        at = self._token.at
+        negations = 0
         while self._is_word("not"):
             self._advance()
             negations += 1
         node = self._compare()
         if not negations:
             return node
-        return Not(node, at) if negations % 2 else Not(Not(node, at), at)
+        if negations % 2:
+            return Not(node, at)
+        return Not(Not(node, at), at)  # not just `node`: the operand must still be a boolean
 
     def _compare(self) -> Node:
         left = self._value()
@@ -290,7 +300,7 @@ class _Parser:
                 self._expect(")")
                 return node
             case _:
-                raise self._unexpected("a value")
+                raise self._unexpected_token_error("a value")
 
     def _integer(self) -> Literal:
         token = self._advance()
@@ -304,14 +314,14 @@ class _Parser:
             self._advance()
             return Literal({"true": True, "false": False, "null": None}[token.text], token.at)
         if token.text in RESERVED:
-            raise self._unexpected("a value")
+            raise self._unexpected_token_error("a value")
         self._advance()
         return self._call(token) if self._token.text == "(" else self._reference(token)
 
-    def _call(self, name: _Token) -> Call:
+    def _call(self, name: _ExpressionToken) -> Call:
         if name.text not in FUNCTIONS:
-            close = did_you_mean(name.text, FUNCTIONS)
-            raise self._error(f"unknown function {shown(name.text)}{close}", name.at)
+            suggestion = did_you_mean(name.text, FUNCTIONS)
+            raise self._error(f"unknown function {shown(name.text)}{suggestion}", name.at)
         self._advance()
         arguments: list[Node] = []
         if self._token.text != ")":
@@ -326,12 +336,12 @@ class _Parser:
             raise self._error(f"{name.text}() takes {expected}, not {len(arguments)}", name.at)
         return Call(name.text, tuple(arguments), name.at)
 
-    def _reference(self, first: _Token) -> Reference:
+    def _reference(self, first: _ExpressionToken) -> Reference:
         segments: list[str | int] = [first.text]
         while self._token.text in (".", "["):
             if self._advance().text == ".":
                 if self._token.kind != "name":
-                    raise self._unexpected("a name")
+                    raise self._unexpected_token_error("a name")
                 segments.append(self._advance().text)
             else:
                 segments.append(self._index())
@@ -341,10 +351,10 @@ class _Parser:
     def _index(self) -> int:
         index = self._integer() if self._token.kind == "int" else None
         if index is None or not isinstance(index.value, int) or index.value < 0:
-            raise self._unexpected("a position such as 0")
+            raise self._unexpected_token_error("a position such as 0")
         return index.value
 
     def _expect(self, symbol: str) -> None:
         if self._token.text != symbol or self._token.kind != "symbol":
-            raise self._unexpected(f"`{symbol}`")
+            raise self._unexpected_token_error(f"`{symbol}`")
         self._advance()

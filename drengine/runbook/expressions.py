@@ -31,21 +31,22 @@ MAX_TEXT: Final = 256 * 1024
 MAX_DEPTH: Final = 30
 
 
-# A text that is exactly one expression keeps the type of its value. Otherwise the parts are
-# joined, which only text, integers and booleans allow.
 def evaluate(text: str, scope: Mapping[str, Json]) -> Json:
     """Return the value of `text`, which may hold any number of `${…}`.
+
+    A text that is exactly one expression keeps the type of its value. Otherwise the parts are
+    joined, and each must be text, an integer or a boolean.
 
     Raises:
         ExpressionError: for bad syntax, a missing name (`missing` is then True) or mixed types.
     """
     template = parse_template(text)
     if len(template) == 1 and not isinstance(template[0], str):
-        return _placed(template[0], text, scope)
+        return _evaluate_expression(template[0], text, scope)
     joined = "".join(
-        part if isinstance(part, str) else _as_text(part, text, scope) for part in template
+        part if isinstance(part, str) else _evaluate_as_text(part, text, scope) for part in template
     )
-    return _limited(joined, text)
+    return _limit_length(joined, text)
 
 
 def evaluate_command(
@@ -68,15 +69,15 @@ def evaluate_command(
         if isinstance(part, str):
             shell.add_code(part)
         elif isinstance(part, Reference) and part.segments in quoted:
-            shell.add_code(_as_text(part, text, scope))
+            shell.add_code(_evaluate_as_text(part, text, scope))
         else:
-            value = _placed(part, text, scope)
-            items = value if isinstance(value, (list, tuple)) else (value,)
-            shell.add_words([_text_of(item, part, text) for item in items])
-    return _limited(shell.text, text)
+            value = _evaluate_expression(part, text, scope)
+            words = value if isinstance(value, (list, tuple)) else (value,)
+            shell.add_words([_to_text(word, part, text) for word in words])
+    return _limit_length(shell.text, text)
 
 
-def _limited(joined: str, text: str) -> str:
+def _limit_length(joined: str, text: str) -> str:
     if len(joined) > MAX_TEXT:
         raise ExpressionError(f"the text grows beyond {MAX_TEXT:,} characters", expression=text)
     return joined
@@ -126,11 +127,11 @@ def texts(value: Json, depth: int = 0) -> Iterable[str]:
     if isinstance(value, str):
         yield value
     elif isinstance(value, Mapping):
-        for item in value.values():
-            yield from texts(item, depth + 1)
+        for child in value.values():
+            yield from texts(child, depth + 1)
     elif isinstance(value, (list, tuple)):
-        for item in value:
-            yield from texts(item, depth + 1)
+        for child in value:
+            yield from texts(child, depth + 1)
 
 
 def _resolve(value: Json, scope: Mapping[str, Json], depth: int) -> Json:
@@ -139,9 +140,9 @@ def _resolve(value: Json, scope: Mapping[str, Json], depth: int) -> Json:
     if isinstance(value, str):
         return evaluate(value, scope)
     if isinstance(value, Mapping):
-        return {key: _resolve(item, scope, depth + 1) for key, item in value.items()}
+        return {key: _resolve(child, scope, depth + 1) for key, child in value.items()}
     if isinstance(value, (list, tuple)):
-        return [_resolve(item, scope, depth + 1) for item in value]
+        return [_resolve(child, scope, depth + 1) for child in value]
     return value
 
 
@@ -151,12 +152,16 @@ def _paths(template: Template) -> Iterable[tuple[str, ...]]:
             continue
         for node in walk(part):
             if isinstance(node, Reference):
-                yield tuple(s if isinstance(s, str) else f"[{s}]" for s in node.segments)
+                yield tuple(
+                    segment if isinstance(segment, str) else f"[{segment}]"
+                    for segment in node.segments
+                )
 
 
-def _placed(node: Node, text: str, scope: Mapping[str, Json]) -> Json:
+def _evaluate_expression(node: Node, text: str, scope: Mapping[str, Json]) -> Json:
+    """Evaluate one expression of `text`, and add that text to any error that lacks it."""
     try:
-        return _value(node, scope)
+        return _evaluate_node(node, scope)
     except ExpressionError as error:
         if error.expression:
             raise
@@ -165,11 +170,11 @@ def _placed(node: Node, text: str, scope: Mapping[str, Json]) -> Json:
         ) from None
 
 
-def _as_text(node: Node, text: str, scope: Mapping[str, Json]) -> str:
-    return _text_of(_placed(node, text, scope), node, text)
+def _evaluate_as_text(node: Node, text: str, scope: Mapping[str, Json]) -> str:
+    return _to_text(_evaluate_expression(node, text, scope), node, text)
 
 
-def _text_of(value: Json, node: Node, text: str) -> str:
+def _to_text(value: Json, node: Node, text: str) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, (str, int)):
@@ -179,29 +184,31 @@ def _text_of(value: Json, node: Node, text: str) -> str:
     )
 
 
-def _value(node: Node, scope: Mapping[str, Json]) -> Json:
+def _evaluate_node(node: Node, scope: Mapping[str, Json]) -> Json:
     match node:
         case Literal(value=value):
             return value
         case Reference():
             return _look_up(node, scope)
         case Not(operand=operand):
-            return not _boolean(operand, scope, "not")
+            return not _evaluate_boolean(operand, scope, "not")
         case Logic(operator="and"):
-            return all(_boolean(item, scope, "and") for item in node.operands)
+            return all(_evaluate_boolean(operand, scope, "and") for operand in node.operands)
         case Logic():
-            return any(_boolean(item, scope, "or") for item in node.operands)
+            return any(_evaluate_boolean(operand, scope, "or") for operand in node.operands)
         case Compare():
-            left, right = _value(node.left, scope), _value(node.right, scope)
+            left, right = _evaluate_node(node.left, scope), _evaluate_node(node.right, scope)
             return compare(node.operator, left, right, node.at)
         case Call(name="coalesce"):
             return _coalesce(node, scope)
         case Call():
-            return call(node.name, [_value(item, scope) for item in node.arguments], node.at)
+            return call(
+                node.name, [_evaluate_node(argument, scope) for argument in node.arguments], node.at
+            )
 
 
-def _boolean(node: Node, scope: Mapping[str, Json], operator: str) -> bool:
-    value = _value(node, scope)
+def _evaluate_boolean(node: Node, scope: Mapping[str, Json], operator: str) -> bool:
+    value = _evaluate_node(node, scope)
     if not isinstance(value, bool):
         raise ExpressionError(
             f"`{operator}` needs true or false, not {kind_of(value)}", column=node.at + 1
@@ -209,66 +216,68 @@ def _boolean(node: Node, scope: Mapping[str, Json], operator: str) -> bool:
     return value
 
 
-# A missing name is null here, unless its first part (`steps`, for example) does not exist
-# yet.
 def _coalesce(node: Call, scope: Mapping[str, Json]) -> Json:
+    """Return the first argument that is not null; None if all are.
+
+    A missing name counts as null, unless its first part (`steps`, for example) does not exist yet.
+    """
     for argument in node.arguments:
         try:
-            value = _value(argument, scope)
+            value = _evaluate_node(argument, scope)
         except ExpressionError as error:
-            if not error.missing or any(
-                item.segments[0] not in scope
-                for item in walk(argument)
-                if isinstance(item, Reference)
-            ):
+            if not error.missing:
                 raise
+            for part in walk(argument):
+                if isinstance(part, Reference) and part.segments[0] not in scope:
+                    raise
             continue
         if value is not None:
             return value
     return None
 
 
-# A path leads through objects and lists only, never through attributes of Python.
 def _look_up(node: Reference, scope: Mapping[str, Json]) -> Json:
+    """Follow a path through objects and lists, never through attributes of Python objects."""
     value: Json = scope
     for position, segment in enumerate(node.segments):
         if isinstance(segment, int):
-            value = _item(node, position, segment, value)
+            value = _look_up_index(node, position, segment, value)
         elif isinstance(value, Mapping) and segment in value:
             value = value[segment]
         else:
-            raise _missing(node, position, value)
+            raise _missing_name_error(node, position, value)
     return value
 
 
-def _item(node: Reference, position: int, index: int, value: Json) -> Json:
+def _look_up_index(node: Reference, position: int, index: int, value: Json) -> Json:
     if not isinstance(value, (list, tuple)):
-        raise _missing(node, position, value)
+        raise _missing_name_error(node, position, value)
     if index >= len(value):
         raise ExpressionError(
-            f"`{_dotted(node, position)}` has {len(value)} items, there is no [{index}]",
+            f"`{_format_path(node, position)}` has {len(value)} items, there is no [{index}]",
             column=node.at + 1,
             missing=True,
         )
     return value[index]
 
 
-def _missing(node: Reference, position: int, value: Json) -> ExpressionError:
+def _missing_name_error(node: Reference, position: int, value: Json) -> ExpressionError:
     segment = node.segments[position]
-    before = _dotted(node, position)
+    parent_path = _format_path(node, position)
     if not isinstance(value, Mapping):
         # null is an absence that a runbook may foresee; a scalar is a mistake in the path.
-        message = f"`{before}` is {kind_of(value)}, it has nothing called `{segment}`"
+        message = f"`{parent_path}` is {kind_of(value)}, it has nothing called `{segment}`"
         return ExpressionError(message, column=node.at + 1, missing=value is None)
-    where = f"under `{before}`" if before else "here"
-    close = did_you_mean(str(segment), value)
+    where = f"under `{parent_path}`" if parent_path else "here"
+    suggestion = did_you_mean(str(segment), value)
     return ExpressionError(
-        f"there is no `{segment}` {where}{close}", column=node.at + 1, missing=True
+        f"there is no `{segment}` {where}{suggestion}", column=node.at + 1, missing=True
     )
 
 
-def _dotted(node: Reference, count: int) -> str:
-    out = ""
+def _format_path(node: Reference, count: int) -> str:
+    """Return the first `count` segments of a reference as they are written."""
+    path = ""
     for segment in node.segments[:count]:
-        out += f"[{segment}]" if isinstance(segment, int) else f".{segment}"
-    return out.removeprefix(".")
+        path += f"[{segment}]" if isinstance(segment, int) else f".{segment}"
+    return path.removeprefix(".")

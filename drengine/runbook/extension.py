@@ -33,10 +33,10 @@ from drengine.shell import command
 
 Shipped = Callable[[str], Runbook]
 
-_TEXTS: Final = ("name", "title", "situation", "description", "owner")
-_PLACEMENT: Final = ("before", "after", "required")
+_TEXT_KEYS: Final = ("name", "title", "situation", "description", "owner")
+_PLACEMENT_KEYS: Final = ("before", "after", "required")
 
-# A list of what is allowed, so that a new input that waives a guard is refused from its first day.
+# An allow list, so that a new input that waives a guard is refused without a change here.
 SETTINGS: Final = frozenset(
     {
         *("source_hsm", "target_hsm", "standby_hsm", "hsm", "resource_group", "location", "region"),
@@ -54,7 +54,11 @@ _ONLY_SHORTER: Final = ("rpo_ms", "practise_every")
 
 
 def merge(problems: Problems, shipped: Shipped, catalogue: Catalogue) -> Tree | None:
-    """Return the merged document, whose places point into the extension; None after problems."""
+    """Merge the extension in `problems.tree` with the shipped runbook that it extends.
+
+    Return the merged document, whose positions point into the extension's file. Return None if
+    problems were reported.
+    """
     doc = read_as(ExtensionDoc, problems)
     if doc is None:
         return None
@@ -69,7 +73,7 @@ def merge(problems: Problems, shipped: Shipped, catalogue: Catalogue) -> Tree | 
     _check_inputs(doc, base, problems)
     _check_defaults(doc, base, problems)
     urgent = {step.id for step in base.steps if is_urgent(base, step, shipped, catalogue)}
-    slots = _slots(doc, base, urgent, problems)
+    slots = _assign_slots(doc, base, urgent, problems)
     is_all_early = precedes_recovery(base, shipped, catalogue)
     early_slots = (slot for slot in slots if is_all_early or not urgent <= slot.after)
     early = {step for slot in early_slots for step in slot.added}
@@ -79,10 +83,10 @@ def merge(problems: Problems, shipped: Shipped, catalogue: Catalogue) -> Tree | 
     }
     if problems:
         return None
-    merged = _merged(doc, problems.tree.value, base, slots, added)
+    merged = _merge_documents(doc, problems.tree.value, base, slots, added)
     tree = parse_yaml(to_yaml(merged), problems.tree.file)
     order = [step["id"] for step in merged["steps"]]
-    return replace(tree, places=_places(doc, problems.tree, order))
+    return replace(tree, places=_source_places(doc, problems.tree, order))
 
 
 def _check_inputs(doc: ExtensionDoc, base: Runbook, problems: Problems) -> None:
@@ -104,10 +108,12 @@ def _check_defaults(doc: ExtensionDoc, base: Runbook, problems: Problems) -> Non
             message = f"{base.name} has no input {shown(name)}{did_you_mean(name, base.inputs)}"
             problems.add(path, message, at_key=True)
         elif name in _ONLY_LONGER:
-            if not _is_at_least(value, least := base.inputs[name].default):
+            least = base.inputs[name].default
+            if not _is_at_least(value, least):
                 problems.add(path, f"'{name}' must be a duration of at least {least}")
         elif name in _ONLY_SHORTER:
-            if not _is_at_least(most := base.inputs[name].default, value):
+            most = base.inputs[name].default
+            if not _is_at_least(most, value):
                 problems.add(path, f"'{name}' must be a duration of at most {most}")
         elif name not in SETTINGS:
             message = (
@@ -120,16 +126,15 @@ def _check_defaults(doc: ExtensionDoc, base: Runbook, problems: Problems) -> Non
 def _check_actions(
     doc: ExtensionDoc, shipped: Shipped, catalogue: Catalogue, problems: Problems
 ) -> None:
-    """Refuse drengine's own changes to Azure: an added step would make them without their gates."""
-    free = {*COMMANDS, WORK_ACTION, *catalogue.others}
-    guarded = {name for name, spec in catalogue.actions.items() if spec.changes} - free
+    """Refuse added steps that run drengine's own changes to Azure without the shipped gates."""
+    exempt = {*COMMANDS, WORK_ACTION, *catalogue.others}
+    guarded = {name for name, spec in catalogue.actions.items() if spec.changes} - exempt
     for index, step in enumerate(doc.steps):
         refused = [key for key in ("action", "rollback") if getattr(step, key) in guarded]
         with suppress(InputError):  # not a shipped runbook
             steps = shipped(step.runbook).steps if step.runbook else ()
-            if any(one.action in guarded for one in steps) and not any(
-                map(_is_binding_gate, steps)
-            ):
+            changes_azure = any(child_step.action in guarded for child_step in steps)
+            if changes_azure and not any(map(_is_binding_gate, steps)):
                 refused.append("runbook")
         for key in refused:
             problems.add(
@@ -148,49 +153,69 @@ def _is_binding_gate(step: Step) -> bool:
 
 
 def _is_at_least(duration: object, least: object) -> bool:
+    """Return whether `duration` is at least as long as `least`; False if either is invalid."""
     try:
         return parse_duration(str(duration)) >= parse_duration(str(least))
     except ValueError:
         return False
 
 
-def _slots(
+def _assign_slots(
     doc: ExtensionDoc, base: Runbook, urgent: Collection[str], problems: Problems
 ) -> list[Slot]:
+    """Assign each added step to a slot, and report those that can't be placed.
+
+    A step is placed before or after a shipped phase or step, or next to an earlier added step.
+    Without `before` and `after`, it follows the previous added step.
+    """
     slots: dict[tuple[str, str], Slot] = {}
     slot_of: dict[str, Slot] = {}
-    taken = {step.id for step in base.steps}
+    used_ids = {step.id for step in base.steps}
     for index, step in enumerate(doc.steps):
-        path, side = ("steps", index), "before" if step.before else "after"
-        name = step.before or step.after or (doc.steps[index - 1].id if index else "")
-        if step.id in taken:
+        path = ("steps", index)
+        side = "before" if step.before else "after"
+        named_anchor = step.before or step.after
+        previous_id = doc.steps[index - 1].id if index else ""
+        anchor = named_anchor or previous_id
+        names_phase = named_anchor and anchor in base.phases
+        if step.id in used_ids:
             hint = f"An extension only adds steps. Use another id, such as our-{step.id}."
             problems.add((*path, "id"), f"there is already a step '{step.id}'", hint=hint)
-        elif not name or (step.before and step.after):
+        elif not anchor or (step.before and step.after):
             problems.add(path, f"step {shown(step.id)} needs either `before` or `after`")
-        elif name in slot_of and not (name in base.phases and (step.before or step.after)):
-            slot = slot_of[step.id] = slot_of[name]
-            slot.added.insert(slot.added.index(name) + (side == "after"), step.id)
-        elif step.before or step.after:  # otherwise it follows a step that was reported
+        elif anchor in slot_of and not names_phase:
+            slot = slot_of[step.id] = slot_of[anchor]
+            position = slot.added.index(anchor)
+            if side == "after":
+                position += 1
+            slot.added.insert(position, step.id)
+        elif named_anchor:  # otherwise it follows a step whose problem was already reported
             try:
-                if (side, name) not in slots:
-                    slots[side, name] = find_slot(base, name, urgent, is_before=side == "before")
-                slot_of[step.id] = slots[side, name]
+                if (side, anchor) not in slots:
+                    is_before = side == "before"
+                    slots[side, anchor] = find_slot(base, anchor, urgent, is_before=is_before)
+                slot_of[step.id] = slots[side, anchor]
                 slot_of[step.id].added.append(step.id)
             except Misplaced as error:
                 hint = command("List the phases and steps with: drengine runbooks {}", base.name)
                 problems.add((*path, side), str(error), hint=hint)
-        taken.add(step.id)
+        used_ids.add(step.id)
     return list(slots.values())
 
 
 def _added_step(
     step: AddedStepDoc, index: int, base: Runbook, problems: Problems, *, is_early: bool
 ) -> dict[str, Any]:
-    """Return an added step as an ordinary one, with the limits of its place."""
+    """Return an added step as the document of an ordinary step.
+
+    Unless it is `required`, an early step becomes optional and gets a time limit, so that it can't
+    stop or delay the recovery.
+    """
     document: Any = problems.tree.value
     path = ("steps", index)
-    written = {k: value for k, value in document["steps"][index].items() if k not in _PLACEMENT}
+    written = {
+        key: value for key, value in document["steps"][index].items() if key not in _PLACEMENT_KEYS
+    }
     for key in written.keys() & {"needs", "group", "phase", "clean_up"}:
         message = f"an added step can't have `{key}`; `before` or `after` gives it its place"
         problems.add((*path, key), message, at_key=True)
@@ -201,9 +226,12 @@ def _added_step(
     if step.required:
         return written
     if not is_early:
-        could_undo = (step.action or step.work) and rolls_back_on_failure(base)
-        return {**written, "optional": written.get("optional", True)} if could_undo else written
-    waits = step.gate or step.delivery or step.runbook or any(one.wait for one in step.work or ())
+        # In such a runbook, a failure of the added step would undo the run's work.
+        if (step.action or step.work) and rolls_back_on_failure(base):
+            return {**written, "optional": written.get("optional", True)}
+        return written
+    waits_for_task = any(task.wait for task in step.work or ())
+    waits = step.gate or step.delivery or step.runbook or waits_for_task
     is_long = (step.timeout or 0) > parse_duration(EARLY_LIMIT)
     if waits or is_long or written.get("optional") is False:
         problems.add(
@@ -215,11 +243,17 @@ def _added_step(
     return {**written, "optional": True, "timeout": written.get("timeout") or EARLY_LIMIT}
 
 
-def _merged(
+def _merge_documents(
     doc: ExtensionDoc, written: Any, base: Runbook, slots: list[Slot], added: dict[str, Any]
 ) -> dict[str, Any]:
+    """Return the shipped document with the extension's changes.
+
+    Parameters:
+        written: the extension as plain values, before validation converted any.
+        added: the document of each added step, by id.
+    """
     merged: Any = parse_yaml(base.text, base.file).value
-    merged |= {key: written[key] for key in _TEXTS if key in written}
+    merged |= {key: written[key] for key in _TEXT_KEYS if key in written}
     merged["inputs"] = {**merged.get("inputs", {}), **written.get("inputs", {})}
     for name, value in doc.defaults.items():
         merged["inputs"][name]["default"] = value
@@ -229,10 +263,12 @@ def _merged(
     steps = {step["id"]: step for step in merged["steps"]} | added
     phases = {step.id: step.phase for step in base.steps}
     phases |= {step: slot.phase for slot in slots for step in slot.added}
-    merged["steps"] = [
-        {**steps[step], "needs": needs} | ({"phase": phases[step]} if base.phases else {})
-        for step, needs in merged_needs(base, slots).items()
-    ]
+    merged["steps"] = []
+    for step_id, needs in merged_needs(base, slots).items():
+        step_doc = {**steps[step_id], "needs": needs}
+        if base.phases:
+            step_doc["phase"] = phases[step_id]
+        merged["steps"].append(step_doc)
     source = {"runbook": base.name, "sha256": base.sha256, "added": list(added)}
     source["required"] = [
         step.id
@@ -240,12 +276,15 @@ def _merged(
         if step.required or ("optional" in step.model_fields_set and not step.optional)
     ]
     source |= {key: written[key] for key in ("roles", "approvals", "defaults") if key in written}
-    heading = {key: merged[key] for key in ("apiVersion", "kind", *_TEXTS) if key in merged}
+    heading = {key: merged[key] for key in ("apiVersion", "kind", *_TEXT_KEYS) if key in merged}
     return {**heading, "merged_from": source, **merged}
 
 
-def _places(doc: ExtensionDoc, tree: Tree, order: list[str]) -> dict[Path, Place]:
-    """Return where each part of the merged document was written; shipped parts at `extends`."""
+def _source_places(doc: ExtensionDoc, tree: Tree, order: list[str]) -> dict[Path, Place]:
+    """Map each path of the merged document to its place in the extension's file.
+
+    Whatever comes from the shipped runbook falls back to the place of `extends`.
+    """
     places: dict[Path, Place] = {(): tree.place(("extends",))}
     for path, place in tree.places.items():
         match path:

@@ -8,47 +8,53 @@ from typing import Any, Final
 
 from drengine.errors import InputError
 from drengine.model.canonical import sha256_hex
-from drengine.model.runbook import Gate, Runbook
+from drengine.model.runbook import Runbook, Step
 from drengine.runbook.problems import Problems
 from drengine.runbook.suggest import did_you_mean, shown
 from drengine.runbook.yaml import parse_yaml, to_yaml
 
 _LATE_GATES: Final = {"approve-takeover": "approve-repoint"}
-"""For a gate that covers the planned instances, the gate of those that a run finds late."""
+"""Maps the gate for the planned instances to the gate for instances that a run finds later."""
 
 
 def check_gates(
     roles: Mapping[str, str],
     approvals: Mapping[str, int],
-    family: Sequence[Runbook],
+    runbooks: Sequence[Runbook],
     shipped_roles: Collection[str],
     problems: Problems,
 ) -> None:
-    """Check that no gate of a runbook or its children becomes easier to pass."""
-    gates = [(step.id, step.gate) for runbook in family for step in runbook.steps if step.gate]
-    known = sorted({role for _, gate in gates for role in gate.roles})
+    """Report changes of an extension that name no role or gate, or make a gate easier to pass.
+
+    Parameters:
+        runbooks: the extended runbook, followed by its children.
+    """
+    gates = [(step.id, step.gate) for runbook in runbooks for step in runbook.steps if step.gate]
+    used_roles = sorted({role for _, gate in gates for role in gate.roles})
     for old, new in roles.items():
-        same = [
+        clashes = [
             other
-            for other in sorted({*known, *shipped_roles} - {old})
+            for other in sorted({*used_roles, *shipped_roles} - {old})
             if new in (other, roles.get(other))
         ]
-        if old not in known:
-            message = f"no gate of {family[0].name} has the role {shown(old)}"
-            hint = f"Its roles: {', '.join(known) or 'none'}."
+        if old not in used_roles:
+            message = f"no gate of {runbooks[0].name} has the role {shown(old)}"
+            hint = f"Its roles: {', '.join(used_roles) or 'none'}."
             problems.add(("roles", old), message, hint=hint, at_key=True)
-        elif same:
-            message = f"'{old}' and '{same[0]}' would both be {shown(new)}; roles can't be merged"
+        elif clashes:
+            message = (
+                f"'{old}' and '{clashes[0]}' would both be {shown(new)}; roles can't be merged"
+            )
             problems.add(("roles", old), message, hint="Give each role its own name.")
     for name, number in approvals.items():
-        least = max((gate.approvals for step, gate in gates if step == name), default=0)
-        if not least:
-            close = did_you_mean(name, dict(gates))
-            message = f"{family[0].name} has no gate {shown(name)}{close}"
+        minimum = max((gate.approvals for step, gate in gates if step == name), default=0)
+        if not minimum:
+            suggestion = did_you_mean(name, dict(gates))
+            message = f"{runbooks[0].name} has no gate {shown(name)}{suggestion}"
             hint = f"Its gates: {', '.join(dict(gates)) or 'none'}."
             problems.add(("approvals", name), message, hint=hint, at_key=True)
-        elif number < least:
-            message = f"gate '{name}' needs {least} approvals; an extension can only raise that"
+        elif number < minimum:
+            message = f"gate '{name}' needs {minimum} approvals; an extension can only raise that"
             problems.add(("approvals", name), message)
 
 
@@ -57,7 +63,8 @@ def change_gates(
 ) -> None:
     """Rename the roles and raise the approvals in the steps of a document."""
     for step in steps:
-        if (gate := step.get("gate")) is not None:
+        gate = step.get("gate")
+        if gate is not None:
             gate["roles"] = [roles.get(role, role) for role in gate.get("roles", ())]
             gate["approvals"] = max(gate.get("approvals", 1), approvals.get(step["id"], 1))
 
@@ -66,12 +73,12 @@ def with_gates_of(parent: Runbook, child: Runbook) -> Runbook:
     """Return a child runbook with its parent's role names and approvals, in its text too.
 
     Raises:
-        InputError: the two would merge roles.
+        InputError: parent and child give two different roles the same name.
     """
     if not (parent.roles or parent.approvals):
         return child
     for old, new in child.roles.items():
-        if any(its == new and other != old for other, its in parent.roles.items()):
+        if any(name == new and role != old for role, name in parent.roles.items()):
             raise InputError(
                 f"{parent.name} and its child {child.name} give two roles the name '{new}'",
                 hint="Use the same `roles` in both files.",
@@ -79,17 +86,13 @@ def with_gates_of(parent: Runbook, child: Runbook) -> Runbook:
     document: Any = parse_yaml(child.text, child.file).value
     approvals = _with_late_gates(parent.approvals)
     change_gates(document["steps"], parent.roles, approvals)
-
-    def changed(gate: Gate, written: Mapping[str, Any]) -> Gate:
-        return replace(gate, roles=tuple(written["roles"]), approvals=written["approvals"])
-
     steps = tuple(
-        replace(step, gate=changed(step.gate, written["gate"])) if step.gate else step
-        for step, written in zip(child.steps, document["steps"], strict=True)
+        _with_changed_gate(step, step_doc)
+        for step, step_doc in zip(child.steps, document["steps"], strict=True)
     )
     heading = f"# With the roles and approvals of {parent.name}.\n"
     text = child.text if steps == child.steps else heading + to_yaml(document)
-    raised = {gate: max(n, child.approvals.get(gate, 1)) for gate, n in approvals.items()}
+    raised = {gate: max(number, child.approvals.get(gate, 1)) for gate, number in approvals.items()}
     return replace(
         child,
         steps=steps,
@@ -98,6 +101,15 @@ def with_gates_of(parent: Runbook, child: Runbook) -> Runbook:
         roles={**parent.roles, **child.roles},
         approvals={**child.approvals, **raised},
     )
+
+
+def _with_changed_gate(step: Step, step_doc: Mapping[str, Any]) -> Step:
+    """Return a step whose gate, if it has one, has the roles and approvals of its document."""
+    if step.gate is None:
+        return step
+    gate_doc = step_doc["gate"]
+    gate = replace(step.gate, roles=tuple(gate_doc["roles"]), approvals=gate_doc["approvals"])
+    return replace(step, gate=gate)
 
 
 def _with_late_gates(approvals: Mapping[str, int]) -> dict[str, int]:
@@ -111,10 +123,11 @@ def _with_late_gates(approvals: Mapping[str, int]) -> dict[str, int]:
 
 def with_children(runbook: Runbook, load: Callable[[str], Runbook]) -> list[Runbook]:
     """Return a runbook and the runbooks that it can run, at every depth, each once."""
-    found, seen = [runbook], set[str]()
-    for parent in found:
+    runbooks = [runbook]
+    loaded: set[str] = set()
+    for parent in runbooks:  # the list grows during the loop
         for step in parent.steps:
-            if step.runbook and step.runbook not in seen:
-                seen.add(step.runbook)
-                found.append(with_gates_of(parent, load(step.runbook)))
-    return found
+            if step.runbook and step.runbook not in loaded:
+                loaded.add(step.runbook)
+                runbooks.append(with_gates_of(parent, load(step.runbook)))
+    return runbooks

@@ -22,14 +22,14 @@ _HELD_WITH: Final = {
     "repoint": {"switch-consumers"},
     "fail-over": {"switch-consumers"},
 }
-"""Whatever holds back a step also holds back these, which change production beside it.
+"""An added step that blocks one of these steps also blocks its parallel changes to production.
 
-An extension may be older than they are, and its gate must not get a way around it.
+An extension may be older than the parallel steps, and they must not bypass a gate that it adds.
 """
 
 
 class Misplaced(ValueError):
-    """No step can be added at a place."""
+    """An extension's `before` or `after` names a place where no step can be added."""
 
 
 @dataclass(slots=True)
@@ -51,15 +51,16 @@ class Slot:
 
 
 def find_slot(base: Runbook, name: str, urgent: Collection[str], *, is_before: bool) -> Slot:
-    """Return the place before or after a phase or step.
+    """Return the slot before or after a phase or step of a shipped runbook.
 
     Parameters:
-        urgent: the steps that bring the keys back.
+        urgent: the ids of the steps that restore access to the keys.
 
     Raises:
         Misplaced: the name is unknown, or the place is inside a group or the clean-up.
     """
-    named, above = _named(base, name), upstream(base)
+    named = _find_steps(base, name)
+    above = upstream(base)
     # Optional steps, such as the search of the tenant, run beside their phase and delay nothing.
     members = {step.id for step in named if not step.optional} or {step.id for step in named}
     index = base.steps.index(named[0]) if is_before else base.steps.index(named[-1]) + 1
@@ -68,36 +69,48 @@ def find_slot(base: Runbook, name: str, urgent: Collection[str], *, is_before: b
         needed = _with_upstream(members, above) - {step.id for step in named}
         if members & _with_upstream(urgent, above):
             earlier &= needed  # the keys must not start to wait for a parallel check
-        after = _with_upstream(earlier | needed if len(named) == 1 else earlier, above)
+        if len(named) == 1:
+            earlier |= needed
+        after = _with_upstream(earlier, above)
         before = members - after
     else:
         after = _with_upstream(earlier | members | _alternatives(base, named[-1]), above)
         before = {step.id for step in base.steps if after <= above[step.id]}
-    beside = {other for step in before for other in _HELD_WITH.get(step, ())}
-    before |= {step.id for step in base.steps if step.clean_up or step.id in beside} - after
+    held_too = {other for step in before for other in _HELD_WITH.get(step, ())}
+    before |= {step.id for step in base.steps if step.clean_up or step.id in held_too} - after
     before |= {step.id for step in base.steps if above[step.id] & before}
     _require_outside_groups(base, after, before)
     return Slot(index, is_before, named[0].phase, after, before)
 
 
-def _named(base: Runbook, name: str) -> list[Step]:
+def _find_steps(base: Runbook, name: str) -> list[Step]:
+    """Return the steps of the phase `name`, or else the step with that id, without clean-up.
+
+    Raises:
+        Misplaced: the name is unknown, or all of its steps clean up.
+    """
     steps = [step for step in base.steps if step.phase and step.phase == name]
     steps = steps or [step for step in base.steps if step.id == name.removeprefix("step/")]
     if not steps:
-        close = did_you_mean(name, [*base.phases, *(step.id for step in base.steps)])
-        raise Misplaced(f"{base.name} has no phase or step {shown(name)}{close}")
+        suggestion = did_you_mean(name, [*base.phases, *(step.id for step in base.steps)])
+        raise Misplaced(f"{base.name} has no phase or step {shown(name)}{suggestion}")
     if all(step.clean_up for step in steps):
         raise Misplaced(f"'{name}' cleans up however the run ends, so no step can be added there")
     return [step for step in steps if not step.clean_up]
 
 
 def _alternatives(base: Runbook, step: Step) -> set[str]:
-    """Return the steps that may run instead of a conditional step, which is skipped at once."""
+    """Return the steps that may run instead of a conditional step; empty for any other step.
+
+    Waiting for the conditional step alone is not enough: if it is skipped, it ends at once.
+    """
+    if not step.when:
+        return set()
+    place = (step.phase, step.kind, step.needs)
     return {
         other.id
         for other in base.steps
-        if step.when and other.when and not other.optional
-        if (other.phase, other.kind, other.needs) == (step.phase, step.kind, step.needs)
+        if other.when and not other.optional and (other.phase, other.kind, other.needs) == place
     }
 
 
@@ -117,7 +130,8 @@ def _with_upstream(steps: Collection[str], above: Upstream) -> set[str]:
 
 def merged_needs(base: Runbook, slots: Sequence[Slot]) -> dict[str, list[str]]:
     """Return the `needs` of all shipped and added steps, in the order of the merged runbook."""
-    above, ids = upstream(base), [step.id for step in base.steps]
+    above = upstream(base)
+    ids = [step.id for step in base.steps]
     needs = {step.id: list(step.needs) for step in base.steps}
     slots = sorted(slots, key=lambda slot: (slot.index, slot.is_before))
     for number, slot in enumerate(slots):
@@ -126,7 +140,8 @@ def merged_needs(base: Runbook, slots: Sequence[Slot]) -> dict[str, list[str]]:
         previous = [step for step in ids if step in ends]
         previous += [other.added[-1] for other in slots[:number] if other.after <= slot.after]
         for added in slot.added:
-            needs[added], previous = previous, [added]
+            needs[added] = previous
+            previous = [added]
         for step in slot.before:
             if not above[step] & slot.before:
                 needs[step] += previous
@@ -136,7 +151,10 @@ def merged_needs(base: Runbook, slots: Sequence[Slot]) -> dict[str, list[str]]:
 
 
 def _in_order_of_needs(ids: Sequence[str], needs: Mapping[str, Sequence[str]]) -> list[str]:
-    """Move an added step up if it holds back a step above its place."""
+    """Order step ids so that each follows its needs.
+
+    This moves an added step up if it blocks a step above its place.
+    """
     ordered: list[str] = []
 
     def add(step: str) -> None:

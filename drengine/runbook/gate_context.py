@@ -19,11 +19,11 @@ Plans of released versions lack it, so their requests and digests stay the same.
 def gate_context(
     plan: Plan, gate: str, inputs: JsonObject, acts_as: str = "", facts: Collection[str] = ()
 ) -> dict[str, Any]:
-    """Return the `context` of a gate's request; empty if there is nothing to say.
+    """Return the `context` of a gate's request, without the keys that have no value.
 
     Parameters:
         gate: the gate's path from the root runbook.
-        inputs: those of the run or child run that has the gate, by their standard names.
+        inputs: the inputs of the run or child run that has the gate, by their known names.
         acts_as: the principal of the workers, if it isn't the plan's. Every gate then names it.
         facts: the names of the facts that the gate shows.
     """
@@ -32,7 +32,8 @@ def gate_context(
     if EFFECTS not in summary:
         return workers
     effects = summary[EFFECTS].get(gate)
-    is_first = gate in [one["step"] for one in summary["gates"][:1]]
+    planned_gates = summary["gates"]
+    is_first = bool(planned_gates) and planned_gates[0]["step"] == gate
     marks = marks_at_gate(marks_in(summary), facts, is_first=is_first)
     context = {
         "source": inputs.get("source_hsm"),

@@ -14,7 +14,7 @@ from drengine.runbook.suggest import did_you_mean, shown
 
 
 def upstream(runbook: Runbook) -> dict[str, frozenset[str]]:
-    """Return step id -> the ids of all steps that are done before it; the graph is acyclic."""
+    """Map each step id to the ids of all steps that are done before it. There must be no cycle."""
     ids = [step.id for step in runbook.steps]
     bit = {step_id: 1 << index for index, step_id in enumerate(ids)}
     masks: dict[str, int] = {}
@@ -65,15 +65,15 @@ def in_file_order(runbook: Runbook) -> Runbook:
 
 
 def check_needs(runbook: Runbook, problems: Problems) -> bool:
-    """Check that needs exist and that there is no cycle; return whether order can be spoken of."""
-    known = {step.id for step in runbook.steps}
+    """Report unknown, repeated and circular `needs`; return whether the steps can be ordered."""
+    step_ids = {step.id for step in runbook.steps}
     is_sound = True
     for index, step in enumerate(runbook.steps):
         for position, need in enumerate(step.needs):
             path = ("steps", index, "needs", position)
-            if need not in known:
-                close = did_you_mean(need, known)
-                problems.add(path, f"step '{step.id}' needs unknown step {shown(need)}{close}")
+            if need not in step_ids:
+                suggestion = did_you_mean(need, step_ids)
+                problems.add(path, f"step '{step.id}' needs unknown step {shown(need)}{suggestion}")
                 is_sound = False
             elif need in step.needs[:position]:
                 problems.add(path, f"step '{step.id}' needs '{need}' twice")
@@ -81,21 +81,24 @@ def check_needs(runbook: Runbook, problems: Problems) -> bool:
 
 
 def _check_cycle(runbook: Runbook, problems: Problems) -> bool:
+    """Report steps that wait for each other; return True if there are none."""
     try:
         TopologicalSorter({step.id: step.needs for step in runbook.steps}).prepare()
     except CycleError as error:
         cycle: list[str] = error.args[1]
-        first = next(i for i, step in enumerate(runbook.steps) if step.id in cycle)
-        rounds = " needs ".join(f"'{step_id}'" for step_id in reversed(cycle[-12:]))
-        problems.add(("steps", first, "needs"), f"steps wait for each other: {rounds}")
+        first = next(index for index, step in enumerate(runbook.steps) if step.id in cycle)
+        chain = " needs ".join(f"'{step_id}'" for step_id in reversed(cycle[-12:]))
+        problems.add(("steps", first, "needs"), f"steps wait for each other: {chain}")
         return False
     return True
 
 
-# When a group starts again, none of its steps may depend on earlier results. So no other step can
-# be between two steps of a group.
 def check_groups(runbook: Runbook, above: Mapping[str, frozenset[str]], problems: Problems) -> None:
-    """Check that each group hangs together and encloses nothing foreign; the graph is sound."""
+    """Report groups whose steps aren't connected, or have another step between them.
+
+    When a group starts again, none of its steps may depend on earlier results. So no other step can
+    be between two steps of a group. `check_needs` must have passed.
+    """
     groups: dict[str, list[int]] = {}
     for index, step in enumerate(runbook.steps):
         if step.group is not None:
@@ -103,8 +106,8 @@ def check_groups(runbook: Runbook, above: Mapping[str, frozenset[str]], problems
     for name, indexes in groups.items():
         members = [runbook.steps[index] for index in indexes]
         inside = {step.id for step in members}
-        if apart := _not_connected(members):
-            index = next(i for i in indexes if runbook.steps[i].id in apart)
+        if disconnected := _disconnected_members(members):
+            index = next(i for i in indexes if runbook.steps[i].id in disconnected)
             message = (
                 f"step '{runbook.steps[index].id}' is in group '{name}', but no chain of `needs` "
                 f"inside the group joins it with '{members[0].id}'"
@@ -112,45 +115,49 @@ def check_groups(runbook: Runbook, above: Mapping[str, frozenset[str]], problems
             problems.add(("steps", index, "group"), message)
             continue
         for index, step in enumerate(runbook.steps):
-            if step.id in inside or not (first := above[step.id] & inside):
+            if step.id in inside:
                 continue
-            if last := [member.id for member in members if step.id in above[member.id]]:
+            earlier = above[step.id] & inside
+            if not earlier:
+                continue
+            if later := [member.id for member in members if step.id in above[member.id]]:
                 message = (
-                    f"step '{step.id}' runs between '{min(first)}' and '{last[0]}' of group "
+                    f"step '{step.id}' runs between '{min(earlier)}' and '{later[0]}' of group "
                     f"'{name}' but is not in the group; when the group is begun again, its result "
                     "would be stale: put it into the group"
                 )
                 problems.add(("steps", index), message)
 
 
-def _not_connected(members: list[Step]) -> set[str]:
-    """Return the ids of members that the first one is not joined with inside the group."""
+def _disconnected_members(members: list[Step]) -> set[str]:
+    """Return the members that no chain of `needs` inside the group connects to the first one."""
     inside = {step.id for step in members}
-    joined: dict[str, set[str]] = {step_id: set() for step_id in inside}
+    neighbors: dict[str, set[str]] = {step_id: set() for step_id in inside}
     for step in members:
         for need in inside.intersection(step.needs):
-            joined[step.id].add(need)
-            joined[need].add(step.id)
-    return inside - _reach(members[0].id, joined)
+            neighbors[step.id].add(need)
+            neighbors[need].add(step.id)
+    return inside - _reachable(members[0].id, neighbors)
 
 
-def _reach(start: str, joined: Mapping[str, Iterable[str]]) -> set[str]:
-    seen, ahead = {start}, [start]
-    while ahead:
-        for step_id in joined[ahead.pop()]:
-            if step_id not in seen:
-                seen.add(step_id)
-                ahead.append(step_id)
-    return seen
+def _reachable(start: str, neighbors: Mapping[str, Iterable[str]]) -> set[str]:
+    reached = {start}
+    pending = [start]
+    while pending:
+        for step_id in neighbors[pending.pop()]:
+            if step_id not in reached:
+                reached.add(step_id)
+                pending.append(step_id)
+    return reached
 
 
 def check_points_of_no_return(runbook: Runbook, problems: Problems) -> None:
-    """Check that each irreversible step needs a gate that no condition takes away."""
+    """Report each irreversible step that has no gate, or whose gates may all be skipped."""
     by_id = {step.id: step for step in runbook.steps}
     for index, step in enumerate(runbook.steps):
-        if step.irreversible is None or _same(step.irreversible, "${false}"):
+        if step.irreversible is None or _is_same_expression(step.irreversible, "${false}"):
             continue
-        gates = [by_id[n] for n in step.needs if by_id[n].kind is StepKind.GATE]
+        gates = [by_id[need] for need in step.needs if by_id[need].kind is StepKind.GATE]
         path = ("steps", index, "irreversible")
         if not gates:
             message = (
@@ -170,13 +177,16 @@ def check_points_of_no_return(runbook: Runbook, problems: Problems) -> None:
 
 def has_gate(runbook: Runbook, step: Step) -> bool:
     """Return whether a step directly needs a gate that is not skipped when the step runs."""
-    return any(need.gate and _holds_with(need, step) for need in map(runbook.step, step.needs))
+    return any(need.gate and _gate_runs_with(need, step) for need in map(runbook.step, step.needs))
 
 
 def check_clean_up(
     runbook: Runbook, above: Mapping[str, Collection[str]], problems: Problems
 ) -> None:
-    """Check that no step runs in parallel with one that cleans up, which waits for no decision."""
+    """Report clean-up steps that run in parallel with other steps, or that need a gate.
+
+    All clean-up steps must also have the same, valid value of `clean_up`.
+    """
     others = [step for step in runbook.steps if not step.clean_up]
     until = {step.clean_up_until for step in runbook.steps if step.clean_up}
     for index, step in enumerate(runbook.steps):
@@ -202,16 +212,20 @@ def check_clean_up(
             problems.add(("steps", index, "needs"), message, hint="Ask before there is anything.")
 
 
-def _holds_with(gate: Step, step: Step) -> bool:
-    return gate.when is None or any(
-        other is not None and _same(gate.when, other) for other in (step.when, step.irreversible)
+def _gate_runs_with(gate: Step, step: Step) -> bool:
+    """Return whether a gate is sure to ask when `step` runs, or when it is irreversible."""
+    if gate.when is None:
+        return True
+    return any(
+        condition is not None and _is_same_expression(gate.when, condition)
+        for condition in (step.when, step.irreversible)
     )
 
 
-def _same(left: str, right: str) -> bool:
+def _is_same_expression(left: str, right: str) -> bool:
     """Return whether two texts are the same expression, white space aside."""
     try:
-        # By representation: Python holds `True == 1`, an expression does not.
+        # Compared by `repr`, because `True == 1` in Python but not in an expression.
         return repr(parse_template(left)) == repr(parse_template(right))
     except ExpressionError:
         return False  # reported at the expression

@@ -87,7 +87,9 @@ def role_in_words(role: str) -> str:
 def text_in_words(text: str, runbook: Runbook) -> str:
     """Return a text with a placeholder such as <target_hsm> for each expression."""
     return "".join(
-        part if isinstance(part, str) else f"<{_value(part, runbook).removeprefix('input ')}>"
+        part
+        if isinstance(part, str)
+        else f"<{_value_in_words(part, runbook).removeprefix('input ')}>"
         for part in parse_template(text)
     )
 
@@ -102,17 +104,20 @@ def condition_in_words(text: str | None, runbook: Runbook) -> str:
     return f"{text_in_words(text or '', runbook)} is true"
 
 
-def _pick(phrase: str, *, holds: bool) -> str:
+def _choose_wording(phrase: str, *, holds: bool) -> str:
+    """Resolve each `{yes|no}` in a phrase: the first wording if `holds`, otherwise the second."""
     return re.sub(r"\{(.*?)\|(.*?)\}", r"\1" if holds else r"\2", phrase)
 
 
 def _clause(node: Node, runbook: Runbook, *, holds: bool, is_nested: bool = False) -> str:
+    """Return a clause that says that a condition is true or, without `holds`, that it is false."""
     match node:
         case Not(operand):
             return _clause(operand, runbook, holds=not holds, is_nested=is_nested)
         case Logic(operator, operands):
-            parts = (_clause(each, runbook, holds=holds, is_nested=True) for each in operands)
-            joined = (" and " if (operator == "and") == holds else " or ").join(parts)
+            parts = (_clause(operand, runbook, holds=holds, is_nested=True) for operand in operands)
+            is_conjunction = (operator == "and") == holds  # negation swaps `and` and `or`
+            joined = (" and " if is_conjunction else " or ").join(parts)
             return f"({joined})" if is_nested else joined
         case Compare("!=", left, right):
             return _clause(Compare("==", left, right), runbook, holds=not holds)
@@ -121,10 +126,13 @@ def _clause(node: Node, runbook: Runbook, *, holds: bool, is_nested: bool = Fals
 
 
 def _statement(node: Node, runbook: Runbook, *, holds: bool) -> str:
+    """Return the clause for a single comparison or boolean value."""
     other = ""
     match node:
         case Compare("==", left, Literal(None)):
-            return _value(left, runbook) + _pick(" {isn't|is} given", holds=holds)
+            return _value_in_words(left, runbook) + _choose_wording(
+                " {isn't|is} given", holds=holds
+            )
         case Compare("==", Call("len", [left]), Literal(0)) | Compare("==", left, Literal("")):
             subject, verb, holds = left, "{isn't|is} empty", not holds
         case Compare(">", Call("len", [left]), Literal(0)):
@@ -134,30 +142,44 @@ def _statement(node: Node, runbook: Runbook, *, holds: bool) -> str:
         case Compare(operator, left, right):
             is_same = operator == "==" and not isinstance(right, Literal)
             verb = "{is the same as|differs from}" if is_same else _OPERATORS[operator]
-            subject, other = left, _value(right, runbook)
+            subject, other = left, _value_in_words(right, runbook)
         case Call("contains", [whole, part]):
-            subject, verb, other = whole, "{contains|doesn't contain}", _value(part, runbook)
+            subject, verb, other = (
+                whole,
+                "{contains|doesn't contain}",
+                _value_in_words(part, runbook),
+            )
         case _:
             subject, verb = node, "is {true|false}"
-    if not other and (meaning := _MEANINGS.get(_origin(subject, runbook))):
-        return _pick(meaning, holds=holds)
-    return f"{_value(subject, runbook)} {_pick(verb, holds=holds)} {other}".rstrip()
+    if not other:
+        meaning = _MEANINGS.get(_meaning_key(subject, runbook))
+        if meaning:
+            return _choose_wording(meaning, holds=holds)
+    return (
+        f"{_value_in_words(subject, runbook)} {_choose_wording(verb, holds=holds)} {other}".rstrip()
+    )
 
 
-def _bare(node: Node) -> Node:
-    """Return a value without what only normalises it."""
+def _without_normalising(node: Node) -> Node:
+    """Strip `lower()`, and `coalesce()` with an empty fallback, from an expression."""
     match node:
         case Call("lower", [inner]) | Call("coalesce", [inner, Literal("" | 0 | None)]):
-            return _bare(inner)  # the pattern 0 matches false, too
+            return _without_normalising(inner)  # the pattern 0 matches false, too
         case _:
             return node
 
 
-def _origin(node: Node, runbook: Runbook) -> str:
-    """Return the key of a value in `_MEANINGS`; runbooks choose their own names for it."""
-    match _bare(node):
+def _meaning_key(node: Node, runbook: Runbook) -> str:
+    """Return the key of a value in `_MEANINGS`; empty if no discovery or step gives the value.
+
+    The key has the source or action, because runbooks choose their own names for these.
+    """
+    match _without_normalising(node):
         case Reference(["plan", name, *path]):
-            source = next((each.source for each in runbook.discovery if each.name == name), "")
+            sources = (
+                discovery.source for discovery in runbook.discovery if discovery.name == name
+            )
+            source = next(sources, "")
         case Reference(["steps", str(name), "outputs", *path]):
             source = runbook.step(name).action
         case _:
@@ -165,18 +187,18 @@ def _origin(node: Node, runbook: Runbook) -> str:
     return f"{source} {'.'.join(map(str, path))}".rstrip()
 
 
-def _value(node: Node, runbook: Runbook) -> str:
-    match _bare(node):
+def _value_in_words(node: Node, runbook: Runbook) -> str:
+    match _without_normalising(node):
         case Literal(value):
             return f"'{value}'" if isinstance(value, str) else str(value).lower()
         case Reference(["steps", name, "outputs", *path]):
             return f"the {' '.join(map(str, path)) or 'output'} from step {name}"
         case Reference([root, *path]):
             owner = "input" if root == "inputs" else f"the {root}'s"
-            return _LISTS.get(_origin(node, runbook), f"{owner} {'.'.join(map(str, path))}")
+            return _LISTS.get(_meaning_key(node, runbook), f"{owner} {'.'.join(map(str, path))}")
         case Call(name, arguments) if name != "contains":
-            values = [_value(each, runbook) for each in arguments]
-            is_list = _origin(arguments[0], runbook) in _LISTS
+            values = [_value_in_words(argument, runbook) for argument in arguments]
+            is_list = _meaning_key(arguments[0], runbook) in _LISTS
             return {
                 "len": f"the {'number' if is_list else 'length'} of {values[0]}",
                 "host": f"the host name of {values[0]}",

@@ -55,15 +55,15 @@ def looks_secret(text: str) -> bool:
 
 
 def typed_value(spec: InputSpec, value: Json, *, now: str, allow_lab_names: bool) -> Json:
-    """Return what is in the plan for `value`.
+    """Convert the value of an input to the form that the plan stores.
 
     Raises:
-        MistypedInput: when it does not fit the type or the choices.
+        MistypedInput: the value does not fit the input's type or its choices.
     """
     if spec.type is InputType.HSM_NAME:
-        typed = _hsm_name(value, allow_lab_names=allow_lab_names)
+        typed = _read_hsm_name(value, allow_lab_names=allow_lab_names)
     elif spec.type is InputType.TIME and value == "now":
-        typed = _time(now)
+        typed = _read_time(now)
     else:
         typed = _READERS[spec.type](value)
     if spec.type is not InputType.SECRET:
@@ -74,6 +74,7 @@ def typed_value(spec: InputSpec, value: Json, *, now: str, allow_lab_names: bool
 
 
 def _check_texts(value: Json) -> None:
+    """Refuse any text or key in a value that is too long, has a control character or a secret."""
     if isinstance(value, str):
         if len(value) > MAX_TEXT:
             raise MistypedInput(f"a text of {len(value):,} characters is too long")
@@ -82,23 +83,25 @@ def _check_texts(value: Json) -> None:
         if looks_secret(value):
             raise MistypedInput("the text looks like a secret; only an input of type secret may")
     elif isinstance(value, Mapping):
-        for key, item in value.items():
+        for key, child in value.items():
             _check_texts(key)
-            _check_texts(item)
+            _check_texts(child)
     elif isinstance(value, (list, tuple)):
-        for item in value:
-            _check_texts(item)
+        for child in value:
+            _check_texts(child)
 
 
 def _check_choices(spec: InputSpec, value: Json) -> None:
-    for item in value if isinstance(value, (list, tuple)) else (value,):
-        text = ("true" if item else "false") if isinstance(item, bool) else str(item)
+    selected = value if isinstance(value, (list, tuple)) else (value,)
+    for choice in selected:
+        text = str(choice).lower() if isinstance(choice, bool) else str(choice)
         if text not in spec.choices:
-            close = did_you_mean(text, spec.choices)
-            raise MistypedInput(f"{_shown(item)} is not one of the choices{close}")
+            suggestion = did_you_mean(text, spec.choices)
+            raise MistypedInput(f"{_describe_value(choice)} is not one of the choices{suggestion}")
 
 
-def _shown(value: Json) -> str:
+def _describe_value(value: Json) -> str:
+    """Return a value for a message, or only its type if it may be a secret or is no scalar."""
     if isinstance(value, str) and not looks_secret(value):
         return shown(value)
     return kind_of(value) if not isinstance(value, int) else str(value)
@@ -106,31 +109,32 @@ def _shown(value: Json) -> str:
 
 def wrong_type(expected: str, value: Json) -> MistypedInput:
     """Return the error for a value of another type."""
-    return MistypedInput(f"expected {expected}, found {_shown(value)}")
+    return MistypedInput(f"expected {expected}, found {_describe_value(value)}")
 
 
-def _text(expected: str, value: Json) -> str:
+def _require_text(expected: str, value: Json) -> str:
     if isinstance(value, str):
         return value
     raise wrong_type(expected, value)
 
 
-def _matching(pattern: re.Pattern[str], expected: str, value: Json) -> str:
-    text = _text(expected, value)
+def _require_match(pattern: re.Pattern[str], expected: str, value: Json) -> str:
+    text = _require_text(expected, value)
     if not pattern.fullmatch(text):
         raise wrong_type(expected, value)
     return text
 
 
-def _string(value: Json) -> Json:
-    # No one sees what copying from a chat or a web page leaves at the ends.
-    return _text("text", value).strip("\u200b\u2060\ufeff")
+def _read_string(value: Json) -> Json:
+    # Copying from a chat or a web page can leave invisible characters at the ends.
+    return _require_text("text", value).strip("\u200b\u2060\ufeff")
 
 
 def read_bool(value: Json) -> Json:
     """Read true or false; `yes`, `no` and capital letters count, too."""
-    if isinstance(found := truth_of(value), bool):
-        return found
+    truth = truth_of(value)
+    if isinstance(truth, bool):
+        return truth
     raise wrong_type("true or false", value)
 
 
@@ -139,58 +143,58 @@ def read_int(value: Json) -> Json:
     if isinstance(value, int) and not isinstance(value, bool):
         return value
     expected = "a whole number"
-    return int(_matching(_INTEGER, expected, unquoted(_text(expected, value))))
+    return int(_require_match(_INTEGER, expected, unquoted(_require_text(expected, value))))
 
 
 def read_duration(value: Json) -> Json:
-    """Read duration text; a plan's own form, milliseconds, comes in from a parent run."""
+    """Read a duration such as `4h`, or the milliseconds that a parent run passes on."""
     if isinstance(value, int) and not isinstance(value, bool) and value >= 0:
         return value
     expected = f"a duration {durations.EXAMPLES}"
-    text = unquoted(_text(expected, value))
+    text = unquoted(_require_text(expected, value))
     if text.isdecimal():
-        raise _without_unit(text)
+        raise _missing_unit_error(text)
     try:
         return durations.parse_duration(text)
     except ValueError:
         raise wrong_type(expected, value) from None
 
 
-def _without_unit(number: object) -> MistypedInput:
+def _missing_unit_error(number: object) -> MistypedInput:
     return MistypedInput(f"{number} has no unit: write {number}m, {number}s or {number}h")
 
 
 def require_unit(spec: InputSpec, value: Json, *, strict: bool = False) -> None:
-    """Refuse a bare number that a person wrote for a duration.
+    """Refuse a number without a unit that a person wrote for a duration.
 
-    Plans hold milliseconds, and people and follow-up runs copy them from there: whole seconds of
-    them are taken, and any number where the input's own name ends in `_ms`. With `strict`, only
-    whole minutes are, because 3000 or 2592000 in a person's file probably means seconds.
+    Plans hold milliseconds, and people and follow-up runs copy them from there. So a multiple of a
+    second is accepted, and any number if the input's name ends in `_ms`. With `strict`, it must be
+    a multiple of a minute, because 3000 or 2592000 in a person's file probably means seconds.
 
     Raises:
-        MistypedInput: it is one.
+        MistypedInput: the value is a number that needs a unit.
     """
     unit = 60_000 if strict else 1000
     is_bare = spec.type is InputType.DURATION and type(value) is int and value % unit != 0
     if is_bare and not spec.name.endswith("_ms"):
-        raise _without_unit(value)
+        raise _missing_unit_error(value)
 
 
-def _time(value: Json) -> Json:
+def _read_time(value: Json) -> Json:
     expected = "a UTC time such as 2026-11-22T03:00:00Z, or now"
-    text = unquoted(_text(expected, value))
+    text = unquoted(_require_text(expected, value))
     try:
         typed = typed_time(text)
     except ValueError as error:
-        raise MistypedInput(f"{error}; found {_shown(value)}") from None
+        raise MistypedInput(f"{error}; found {_describe_value(value)}") from None
     # A text in the plan's own form stays as it is, with the digits that it has.
     return text if _TIME.fullmatch(text) else typed
 
 
-def _hsm_name(value: Json, *, allow_lab_names: bool) -> Json:
+def _read_hsm_name(value: Json, *, allow_lab_names: bool) -> Json:
     expected = "an HSM name: 3 to 24 letters, digits and single hyphens, a letter first"
     pattern = LAB_HSM_NAME if allow_lab_names else HSM_NAME
-    text = hsm_name(_text(expected, value))
+    text = hsm_name(_require_text(expected, value))
     if not pattern.fullmatch(text):
         raise wrong_type(expected, value)
     if len(text) > MAX_HSM_NAME:
@@ -198,23 +202,24 @@ def _hsm_name(value: Json, *, allow_lab_names: bool) -> Json:
     return text
 
 
-def _location(value: Json) -> Json:
-    """Read a region; Azure takes `West Europe` for `westeurope`, the plan holds one form."""
-    text = unquoted(_text("a region such as westeurope", value))
-    if not _LOCATION.fullmatch(name := region_key(text)):
+def _read_location(value: Json) -> Json:
+    """Read a region. Azure accepts `West Europe` for `westeurope`; the plan stores one form."""
+    text = unquoted(_require_text("a region such as westeurope", value))
+    name = region_key(text)
+    if not _LOCATION.fullmatch(name):
         raise wrong_type("a region such as westeurope", value)
     return name
 
 
-def _guid(value: Json) -> Json:
-    text = unquoted(_text("a GUID", value)).strip("{}").lower()
+def _read_guid(value: Json) -> Json:
+    text = unquoted(_require_text("a GUID", value)).strip("{}").lower()
     if not GUID.fullmatch(text):
         raise wrong_type("a GUID", value)
     return text
 
 
-def _resource_id(value: Json) -> Json:
-    text = unquoted(_text("an Azure resource id", value)).rstrip("/")
+def _read_resource_id(value: Json) -> Json:
+    text = unquoted(_require_text("an Azure resource id", value)).rstrip("/")
     if not _RESOURCE_ID.fullmatch(text):
         raise wrong_type(
             "an Azure resource id (/subscriptions/…/resourceGroups/…/providers/…)", value
@@ -222,29 +227,29 @@ def _resource_id(value: Json) -> Json:
     return text
 
 
-def _url(value: Json) -> Json:
-    text = _text("an https URL", value)
+def _read_url(value: Json) -> Json:
+    text = _require_text("an https URL", value)
     try:
         text = web_address(text)
         parts = urlsplit(text)
-        is_good = parts.scheme == "https" and bool(parts.hostname) and parts.port != 0
+        is_https = parts.scheme == "https" and bool(parts.hostname) and parts.port != 0
         has_signature = "sig" in {key.lower() for key in parse_qs(parts.query)}
     except ValueError:
-        is_good, has_signature = False, "sig=" in text
+        is_https, has_signature = False, "sig=" in text
     if has_signature:
         raise MistypedInput("the URL carries a signature; give it as an input of type secret")
-    if not is_good or not text.isascii() or re.search(r"[\s\\@#\x00-\x1f]", text):
+    if not is_https or not text.isascii() or re.search(r"[\s\\@#\x00-\x1f]", text):
         raise MistypedInput("expected an https URL without user, fragment or spaces")
     return text
 
 
-def _folder(value: Json) -> Json:
+def _read_folder(value: Json) -> Json:
     expected = "latest or the name of a backup folder"
-    return _matching(_FOLDER, expected, backup_folder(_text(expected, value)))
+    return _require_match(_FOLDER, expected, backup_folder(_require_text(expected, value)))
 
 
-def _file(value: Json) -> Json:
-    """Take what a file was read as; a path is turned into that by `inputs`."""
+def _read_file(value: Json) -> Json:
+    """Read a file's `{path, sha256, size}`. The module `inputs` converts a path to that form."""
     keys = {"path", "sha256", "size"}
     if isinstance(value, Mapping) and value.keys() == keys:
         path, sha256, size = value["path"], value["sha256"], value["size"]
@@ -256,8 +261,8 @@ def _file(value: Json) -> Json:
     raise wrong_type("a file: {path, sha256, size}", value)
 
 
-def _secret(value: Json) -> Json:
-    """Take a reference; what is not one may be the secret itself and is not repeated."""
+def _read_secret(value: Json) -> Json:
+    """Read a reference to a secret. Errors never show the value, which may be the secret itself."""
     reference = SecretRef.parse(value) if isinstance(value, str) else None
     if isinstance(value, str) and value.lower().startswith("mint:") and reference is None:
         raise MistypedInput(f"one thing only is made: {USER_DELEGATION}, a SAS of the container")
@@ -283,29 +288,29 @@ def read_string_list(value: Json) -> Json:
         if value.lstrip().startswith("["):
             value = _from_json_text("a list of texts", value)
         else:
-            value = [item.strip() for item in value.split(",")] if value.strip() else []
-    if isinstance(value, (list, tuple)) and all(isinstance(item, str) for item in value):
-        return [_string(item) for item in value]
+            value = [text.strip() for text in value.split(",")] if value.strip() else []
+    if isinstance(value, (list, tuple)) and all(isinstance(text, str) for text in value):
+        return [_read_string(text) for text in value]
     raise wrong_type("a list of texts", value)
 
 
-def _object(value: Json) -> Json:
+def _read_object(value: Json) -> Json:
     if isinstance(value, str):
         value = _from_json_text("an object", value)
     if isinstance(value, Mapping):
-        return _plain(value)
+        return _to_plain(value)
     raise wrong_type("an object", value)
 
 
-def _object_list(value: Json) -> Json:
+def _read_object_list(value: Json) -> Json:
     if isinstance(value, str):
         value = _from_json_text("a list of objects", value)
-    if isinstance(value, (list, tuple)) and all(isinstance(item, Mapping) for item in value):
-        return _plain(value)
+    if isinstance(value, (list, tuple)) and all(isinstance(member, Mapping) for member in value):
+        return _to_plain(value)
     raise wrong_type("a list of objects", value)
 
 
-def _plain(value: Json) -> Json:
+def _to_plain(value: Json) -> Json:
     try:
         return plain(value)
     except ValueError as error:
@@ -313,27 +318,27 @@ def _plain(value: Json) -> Json:
 
 
 def read_json(text: str, limit: int = MAX_JSON) -> Any:
-    """Return the JSON in `text`: no fractions, no repeated key, no more than `limit` characters."""
+    """Parse JSON; raise ValueError for fractions, repeated keys or more than `limit` characters."""
     if len(text) > limit:
         raise ValueError(f"{len(text):,} characters are more than {limit:,}")
     return parse_strict(text)
 
 
 _READERS: Final[Mapping[InputType, Callable[[Json], Json]]] = {
-    InputType.STRING: _string,
+    InputType.STRING: _read_string,
     InputType.BOOL: read_bool,
     InputType.INT: read_int,
     InputType.DURATION: read_duration,
-    InputType.TIME: _time,
-    InputType.LOCATION: _location,
-    InputType.GUID: _guid,
-    InputType.RESOURCE_ID: _resource_id,
-    InputType.URL: _url,
-    InputType.FILE: _file,
-    InputType.DOCUMENT: _file,
-    InputType.BACKUP_FOLDER: _folder,
-    InputType.SECRET: _secret,
+    InputType.TIME: _read_time,
+    InputType.LOCATION: _read_location,
+    InputType.GUID: _read_guid,
+    InputType.RESOURCE_ID: _read_resource_id,
+    InputType.URL: _read_url,
+    InputType.FILE: _read_file,
+    InputType.DOCUMENT: _read_file,
+    InputType.BACKUP_FOLDER: _read_folder,
+    InputType.SECRET: _read_secret,
     InputType.STRING_LIST: read_string_list,
-    InputType.OBJECT: _object,
-    InputType.OBJECT_LIST: _object_list,
+    InputType.OBJECT: _read_object,
+    InputType.OBJECT_LIST: _read_object_list,
 }

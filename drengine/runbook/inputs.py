@@ -20,7 +20,7 @@ _MAX_LISTED: Final = 50
 
 
 @dataclass(frozen=True, slots=True)
-class _Reader:
+class _InputReader:
     read_file: ReadFile | None
     now: str
     allow_lab_names: bool
@@ -32,26 +32,27 @@ class _Reader:
             MistypedInput: when `given` does not fit.
         """
         if spec.type in FILES and self.read_file is not None:
-            return self._file(spec, given, self.read_file)
+            return self._read_file_input(spec, given, self.read_file)
         return typed_value(spec, given, now=self.now, allow_lab_names=self.allow_lab_names)
 
-    def _file(self, spec: InputSpec, given: Json, read_file: ReadFile) -> Json:
+    def _read_file_input(self, spec: InputSpec, given: Json, read_file: ReadFile) -> Json:
+        """Read a file that is given as a path, or as a `{path, sha256, size}` that must match."""
         expected = None
-        if not isinstance(given, str):
+        if isinstance(given, str):
+            path = given
+        else:
             expected = typed_value(spec, given, now=self.now, allow_lab_names=False)
-            given = expected["path"] if isinstance(expected, Mapping) else ""
+            path = str(expected["path"]) if isinstance(expected, Mapping) else ""
         try:
-            found: Json = read_file(str(given))
+            file = read_file(path)
         except InputError as error:
             raise MistypedInput(error.message) from error
-        found = typed_value(spec, found, now=self.now, allow_lab_names=False)
-        if expected is not None and found != expected:
-            raise MistypedInput(f"file {shown(str(given))} is not the one that was named by digest")
-        return found
+        actual = typed_value(spec, file, now=self.now, allow_lab_names=False)
+        if expected is not None and actual != expected:
+            raise MistypedInput(f"file {shown(path)} is not the one that was named by digest")
+        return actual
 
 
-# Null means no value: the default is used, or an optional input stays null. If a digest comes
-# with a file, the file must have it.
 def resolve_inputs(
     runbook: Runbook,
     given: Mapping[str, Json],
@@ -62,22 +63,25 @@ def resolve_inputs(
     deferred: Collection[str] = (),
     written: Collection[str] = (),
 ) -> dict[str, Json]:
-    """Return input name -> the value that is in the plan.
+    """Return the value that the plan stores for each input, by name.
+
+    Null means no value: the default is used, or an optional input stays null. If a file is given
+    with a digest, the file must have that digest.
 
     Parameters:
-        given: text as from `--input name=value`, or JSON of the input's kind.
+        given: text as from `--input name=value`, or JSON of the input's type.
         read_file: path -> {path, sha256, size}; without it, files must come in that form.
         now: what `now` means for an input of type time.
-        allow_lab_names: whether HSM names may be such as only the lab takes.
-        deferred: inputs that only a running parent knows; they are absent from the answer.
-        written: the names of those in `given` that a person wrote as they are.
+        allow_lab_names: whether to accept HSM names that are valid only in the lab.
+        deferred: inputs that only a running parent knows; they are left out of the result.
+        written: the names in `given` whose values a person wrote literally.
 
     Raises:
         InputError: names every input that is missing, unknown or mistyped.
     """
-    reader = _Reader(read_file, now, allow_lab_names)
+    reader = _InputReader(read_file, now, allow_lab_names)
     values: dict[str, Json] = {}
-    wrong = [
+    problems = [
         f"unknown input {shown(name)}{did_you_mean(name, runbook.inputs)}"
         for name in (*given, *deferred)
         if name not in runbook.inputs
@@ -89,11 +93,11 @@ def resolve_inputs(
             value = given.get(name)
             if value is None or name in written:
                 require_unit(spec, spec.default if value is None else value)
-            values[name] = _bound(spec, value, reader)
+            values[name] = _value_or_default(spec, value, reader)
         except MistypedInput as error:
-            wrong.append(f"input '{name}' ({spec.type}): {error}")
-    if wrong:
-        raise _refusal(runbook, wrong)
+            problems.append(f"input '{name}' ({spec.type}): {error}")
+    if problems:
+        raise _inputs_error(runbook, problems)
     return _with_known_names(runbook, values)
 
 
@@ -104,12 +108,16 @@ def _with_known_names(runbook: Runbook, values: dict[str, Json]) -> dict[str, Js
 
 
 def with_own_names(runbook: Runbook, given: Mapping[str, Json]) -> dict[str, Json]:
-    """Return given values under the runbook's names of its inputs; known names are taken, too."""
+    """Replace known input names in `given` with the names that the runbook uses for them.
+
+    Raises:
+        InputError: an input is given under both of its names.
+    """
     named = {runbook.name_of(name) or name: value for name, value in given.items()}
     if len(named) < len(given):
-        twice = next(name for name in given if runbook.name_of(name) not in ("", name))
+        alias = next(name for name in given if runbook.name_of(name) not in ("", name))
         raise InputError(
-            f"input '{runbook.name_of(twice)}' was given twice: it is also called '{twice}'",
+            f"input '{runbook.name_of(alias)}' was given twice: it is also called '{alias}'",
             hint="Give it once.",
         )
     return named
@@ -118,25 +126,25 @@ def with_own_names(runbook: Runbook, given: Mapping[str, Json]) -> dict[str, Jso
 def typed_inputs(
     runbook: Runbook, values: Mapping[str, Json], *, now: str = "", allow_lab_names: bool = False
 ) -> dict[str, Json]:
-    """Return the values of some inputs, typed; inputs that are not in `values` stay out.
+    """Convert the given inputs to their types. Inputs that are not in `values` are left out.
 
     Raises:
         InputError: names every value that does not fit.
     """
-    reader = _Reader(None, now, allow_lab_names)
+    reader = _InputReader(None, now, allow_lab_names)
     typed: dict[str, Json] = {}
-    wrong: list[str] = []
+    problems: list[str] = []
     for name, value in values.items():
         spec = runbook.inputs.get(name)
         if spec is None:
-            wrong.append(f"unknown input {shown(name)}{did_you_mean(name, runbook.inputs)}")
+            problems.append(f"unknown input {shown(name)}{did_you_mean(name, runbook.inputs)}")
             continue
         try:
-            typed[name] = _bound(spec, value, reader)
+            typed[name] = _value_or_default(spec, value, reader)
         except MistypedInput as error:
-            wrong.append(f"input '{name}' ({spec.type}): {error}")
-    if wrong:
-        raise _refusal(runbook, wrong)
+            problems.append(f"input '{name}' ({spec.type}): {error}")
+    if problems:
+        raise _inputs_error(runbook, problems)
     return _with_known_names(runbook, typed)
 
 
@@ -146,35 +154,35 @@ def bind_child_inputs(
     """Return all inputs of a child run: those of its plan part and the deferred ones.
 
     Raises:
-        InputError: when a deferred input is not in `values`, one that is not deferred is, or a
-            value does not fit.
+        InputError: `values` lacks a deferred input, has an input that is not deferred, or has a
+            value that does not fit.
     """
     missing = sorted(set(part.deferred) - values.keys())
-    foreign = sorted(values.keys() - set(part.deferred))
-    if missing or foreign:
-        wrong = [f"input '{name}' was deferred and is not there now" for name in missing]
-        wrong += [f"input {shown(name)} is already fixed by the plan" for name in foreign]
-        raise _refusal(runbook, wrong)
+    unexpected = sorted(values.keys() - set(part.deferred))
+    if missing or unexpected:
+        problems = [f"input '{name}' was deferred and is not there now" for name in missing]
+        problems += [f"input {shown(name)} is already fixed by the plan" for name in unexpected]
+        raise _inputs_error(runbook, problems)
     bound = typed_inputs(runbook, values, allow_lab_names=allow_lab_names)
     return {**part.inputs, **bound}
 
 
-def _bound(spec: InputSpec, given: Json, reader: _Reader) -> Json:
+def _value_or_default(spec: InputSpec, given: Json, reader: _InputReader) -> Json:
     if given is not None:
         return reader.value(spec, given)
     if spec.default is not None:
         return reader.value(spec, spec.default)
     if spec.optional or spec.has_default:
         return None
-    what = f": {spec.description}" if spec.description else ""
-    raise MistypedInput(f"is missing{what}")
+    description = f": {spec.description}" if spec.description else ""
+    raise MistypedInput(f"is missing{description}")
 
 
-def _refusal(runbook: Runbook, wrong: list[str]) -> InputError:
-    count = len(wrong)
+def _inputs_error(runbook: Runbook, problems: list[str]) -> InputError:
+    count = len(problems)
     if count == 1:
-        message = f"an input of runbook '{runbook.name}' does not fit: {wrong[0]}"
+        message = f"an input of runbook '{runbook.name}' does not fit: {problems[0]}"
         return InputError(message, hint="Give it with --input NAME=VALUE.")
-    text = "".join(f"\n  {line}" for line in wrong[:_MAX_LISTED])
+    text = "".join(f"\n  {line}" for line in problems[:_MAX_LISTED])
     message = f"{count} inputs of runbook '{runbook.name}' do not fit:{text}"
     return InputError(message, hint="Give each with --input NAME=VALUE.")

@@ -28,7 +28,7 @@ class IrreversibleAction:
 
 
 def literal_truth(value: Json) -> bool | None:
-    """Evaluate a value without inputs: the result of an expression is unknown."""
+    """Return a literal value as a boolean; None if it contains an expression."""
     return None if any("${" in text for text in texts(value)) else bool(truth_of(value))
 
 
@@ -43,42 +43,53 @@ def irreversible_actions(
     Parameters:
         children: the steps whose child runbook does something irreversible.
     """
-    found: dict[str, tuple[Irreversible, str]] = {}
+    candidates: dict[str, tuple[Irreversible, str]] = {}
     for step in runbook.steps:
         spec = catalogue.actions.get(step.action)
-        if spec is None or spec.irreversible is None or _runs(step, truth) is False:
+        if spec is None or spec.irreversible is None or _will_run(step, truth) is False:
             continue
         if step.clean_up:  # it removes the run's own effects, and must never wait for an approval
             continue
-        if condition := _condition(step, spec.irreversible, truth):
-            found[step.id] = (spec.irreversible, condition)
-    if not found:
+        if condition := _irreversible_condition(step, spec.irreversible, truth):
+            candidates[step.id] = (spec.irreversible, condition)
+    if not candidates:
         return {}
     above = upstream(runbook)
-    lasting = [name for name, (rule, _) in found.items() if not rule.unless_disposable]
-    lasting += children
+    # Deleting a new HSM does not undo these steps.
+    permanent = [name for name, (rule, _) in candidates.items() if not rule.unless_disposable]
+    permanent += children
+
+    def is_irreversible(name: str) -> bool:
+        if name in permanent:
+            return True
+        if not _has_new_target(runbook.step(name), runbook, above, catalogue, truth):
+            return True  # the HSM may not be this run's own, so it isn't disposable
+        # After purge protection, for example, deleting the new HSM no longer undoes the step.
+        return any(name not in above[other] for other in permanent)
+
     return {
         name: IrreversibleAction(rule.reason, condition)
-        for name, (rule, condition) in found.items()
-        if name in lasting
-        or not _has_new_target(runbook.step(name), runbook, above, catalogue, truth)
-        # After purge protection, for example, deleting the new HSM no longer undoes the step.
-        or any(name not in above[other] for other in lasting)
+        for name, (rule, condition) in candidates.items()
+        if is_irreversible(name)
     }
 
 
-def _runs(step: Step, truth: Truth) -> bool | None:
+def _will_run(step: Step, truth: Truth) -> bool | None:
+    """Return whether a step's `when` is true or absent; None if that isn't known yet."""
     return True if step.when is None else truth(step.when)
 
 
-def _condition(step: Step, rule: Irreversible, truth: Truth) -> str | None:
+def _irreversible_condition(step: Step, rule: Irreversible, truth: Truth) -> str | None:
+    """Return an expression that is true when a step's action can't be undone; None if it can."""
     if not rule.when:
         return ALWAYS
-    value = step.with_.get(rule.when)
-    known = truth(value)
-    if known is None:
-        return value if isinstance(value, str) else ALWAYS
-    return ALWAYS if rule.applies({rule.when: known}) else None
+    parameter = step.with_.get(rule.when)
+    is_set = truth(parameter)
+    if is_set is None:  # only the run knows
+        return parameter if isinstance(parameter, str) else ALWAYS
+    if rule.applies({rule.when: is_set}):
+        return ALWAYS
+    return None
 
 
 def _has_new_target(
@@ -89,17 +100,19 @@ def _has_new_target(
     truth: Truth,
 ) -> bool:
     """Return whether an earlier step has certainly created the target HSM when `step` runs."""
-    return any(
-        "target_hsm" in spec.creates
-        and not earlier.optional
-        and (earlier.when == step.when or _runs(earlier, truth))
-        for earlier in map(runbook.step, above[step.id])
-        if (spec := catalogue.actions.get(earlier.action))
-    )
+    for earlier in map(runbook.step, above[step.id]):
+        spec = catalogue.actions.get(earlier.action)
+        if spec is None or "target_hsm" not in spec.creates:
+            continue
+        if earlier.optional:
+            continue  # the run may have continued without it
+        if earlier.when == step.when or _will_run(earlier, truth):
+            return True
+    return False
 
 
 def missing_gate(path: str, action: IrreversibleAction) -> str:
-    """Return the warning for such a step without a gate."""
+    """Return the warning for a step that has an irreversible action but no gate."""
     certainty = "is" if action.condition == ALWAYS else "may be"
     return (
         f"step '{path}' {certainty} a point of no return, but has no gate right before it:"

@@ -27,26 +27,26 @@ from drengine.runbook.needs import could_mean, lacks
 from drengine.shell import command
 
 _READ_AT_GATES: Final = frozenset({"folder", "group"})
-"""What facts take from the `with` of a gate."""
+"""The keys in the `with` of a gate that facts read."""
 
-_NO_FIGURES: Final = ActionSpec("", "", repeat=Repeat.READ)
+_DEFAULT_SPEC: Final = ActionSpec("", "", repeat=Repeat.READ)
 """The defaults of an action that doesn't say how long it takes."""
 
 _VARIABLE: Final = re.compile(r"\$[A-Z_]\w+|^env:\w+$")
 _SCRIPT: Final = re.compile(r"[\w.][\w./-]*\.(sh|ps1|py)")
 _SHELL: Final = re.compile(r"(.*[/\\])?((ba|da|k|z|s)?sh|pwsh|powershell)(\.exe)?")
 
-_ALIKE: Final = 0.85
-"""From this similarity on, two names of roles are probably meant to be one."""
+_ROLE_SIMILARITY: Final = 0.85
+"""Two role names that are at least this similar are probably meant to be the same."""
 
 
 @dataclass(frozen=True, slots=True)
 class Advice:
-    """One thing to do better.
+    """A suggestion for improving a runbook.
 
     Attributes:
-        code: a stable word (`no-expected-duration`).
-        position: its place, None for the whole runbook.
+        code: a stable identifier, such as `no-expected-duration`.
+        position: where it applies; None for the whole runbook.
     """
 
     code: str
@@ -59,38 +59,54 @@ class Advice:
 
 
 def lint(runbook: Runbook, catalogue: Catalogue, original: Runbook | None = None) -> list[Advice]:
-    """Return advice on `runbook`, from top to bottom; it extends or copies `original`."""
-    found = [*_of_runbook(runbook), *_unused(runbook, catalogue), *_ungated(runbook, catalogue)]
-    found += _not_awaited(runbook, catalogue)
+    """Return the advice on `runbook`, sorted by position.
+
+    Parameters:
+        original: the runbook that it extends or was copied from. An extension gets no advice that
+            also applies to the original.
+    """
+    suggestions = [
+        *_lint_runbook(runbook),
+        *_lint_unused(runbook, catalogue),
+        *_lint_missing_gates(runbook, catalogue),
+    ]
+    suggestions += _lint_order(runbook, catalogue)
     for step in runbook.steps:
-        found += _of_text(step)
-        found += _of_duration(step, catalogue)
-        found += _of_gate(runbook, step)
-        found += _of_roles(step, catalogue)
-        found += _of_action(step, catalogue)
-        found += _of_command(step)
-        found += _of_skipped(runbook, step)
-        found += [
+        suggestions += _lint_title(step)
+        suggestions += _lint_duration(step, catalogue)
+        suggestions += _lint_gate(runbook, step)
+        suggestions += _lint_roles(step, catalogue)
+        suggestions += _lint_action(step, catalogue)
+        suggestions += _lint_command(step)
+        suggestions += _lint_skipped_outputs(runbook, step)
+        suggestions += [
             Advice("missing-input", f"{lack}: {lack.hint}", step.position)
             for lack in lacks(runbook, step, catalogue)
         ]
     if original and runbook.extends:
         inherited = {advice.message for advice in lint(original, catalogue)}
-        found = [advice for advice in found if advice.message not in inherited]
+        suggestions = [advice for advice in suggestions if advice.message not in inherited]
     elif original:
-        found += _of_copy(runbook, original)
-    return sorted(found, key=_place)
+        suggestions += _lint_copy(runbook, original)
+    return sorted(suggestions, key=_line_and_column)
 
 
-def _of_copy(copy: Runbook, original: Runbook) -> Iterator[Advice]:
-    digest = copy.copy_of[1]
-    is_same = original.sha256.startswith(digest) if digest else _body(original) in _body(copy)
-    if is_same or not copy.copy_of[0]:
+def _lint_copy(copy: Runbook, original: Runbook) -> Iterator[Advice]:
+    """Warn if the original of a copied runbook has changed since it was copied."""
+    copied_from, digest = copy.copy_of
+    if not copied_from:
         return
-    own = {step.id for step in copy.steps}
-    missing = ", ".join(step.id for step in original.steps if step.id not in own)
+    if digest:
+        is_same = original.sha256.startswith(digest)
+    else:
+        is_same = _text_without_name(original) in _text_without_name(copy)
+    if is_same:
+        return
+    copied_ids = {step.id for step in copy.steps}
+    missing = ", ".join(step.id for step in original.steps if step.id not in copied_ids)
     message = f"{original.name} {'has' if digest else 'may have'} changed since it was copied"
-    message += f"; the copy lacks the steps {missing}" if missing else ""
+    if missing:
+        message += f"; the copy lacks the steps {missing}"
     yield Advice(
         "original-changed",
         f"{message}. An extension gets such changes: "
@@ -99,15 +115,15 @@ def _of_copy(copy: Runbook, original: Runbook) -> Iterator[Advice]:
     )
 
 
-def _body(runbook: Runbook) -> str:
+def _text_without_name(runbook: Runbook) -> str:
     return "\n".join(line for line in runbook.text.splitlines() if not line.startswith("name:"))
 
 
-def _place(advice: Advice) -> tuple[int, int]:
+def _line_and_column(advice: Advice) -> tuple[int, int]:
     return (advice.position.line, advice.position.column) if advice.position else (0, 0)
 
 
-def _of_runbook(runbook: Runbook) -> Iterator[Advice]:
+def _lint_runbook(runbook: Runbook) -> Iterator[Advice]:
     if not runbook.description:
         yield Advice("no-description", "the runbook has no description")
     if runbook.objectives.rto_ms is None:
@@ -119,38 +135,41 @@ def _of_runbook(runbook: Runbook) -> Iterator[Advice]:
             yield Advice("group-of-one", message, step.position)
 
 
-def _unused(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
-    used = {path[:2] for value in _values(runbook) for path in references_in(value)}
+def _lint_unused(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
+    used = {path[:2] for text in _runbook_texts(runbook) for path in references_in(text)}
     for name, spec in runbook.inputs.items():
         if ("inputs", name) not in used and (spec.means or name) not in KNOWN_INPUTS:
             message = f"nothing uses input '{name}'"
-            if known := could_mean(runbook, spec, catalogue):
-                message += f"; steps would read it with `means: {'` or `means: '.join(known)}`"
+            if meanings := could_mean(runbook, spec, catalogue):
+                message += f"; steps would read it with `means: {'` or `means: '.join(meanings)}`"
             yield Advice("unused-input", message, spec.position)
         if not spec.description:
             message = f"input '{name}' has no description; it is shown where the input is missing"
             yield Advice("no-description", message, spec.position)
-    for item in runbook.discovery:
-        if ("plan", item.name) not in used and item.source not in KNOWN_DISCOVERIES:
-            message = f"nothing uses discovery '{item.name}'"
-            yield Advice("unused-discovery", message, item.position)
+    for discovery in runbook.discovery:
+        if ("plan", discovery.name) not in used and discovery.source not in KNOWN_DISCOVERIES:
+            message = f"nothing uses discovery '{discovery.name}'"
+            yield Advice("unused-discovery", message, discovery.position)
 
 
-def _ungated(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
+def _lint_missing_gates(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
     for name, action in irreversible_actions(runbook, catalogue).items():
         step = runbook.step(name)
-        unmarked = replace(step, irreversible=action.condition)
-        if not (has_gate(runbook, step) or has_gate(runbook, unmarked)):
+        marked = replace(step, irreversible=action.condition)
+        if not (has_gate(runbook, step) or has_gate(runbook, marked)):
             yield Advice("no-gate", missing_gate(name, action), step.position)
 
 
-def _not_awaited(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
-    """Warn of a step that relies on the file's order where a point of no return doesn't."""
-    above, unmarked = upstream(runbook), irreversible_actions(runbook, catalogue)
+def _lint_order(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
+    """Warn of a step without `needs` that a point of no return below it doesn't wait for."""
+    above = upstream(runbook)
+    irreversible = irreversible_actions(runbook, catalogue)
     steps = [step for step in runbook.steps if not step.clean_up]
-    for place, step in enumerate(steps):
-        for later in () if step.has_needs else steps[place + 1 :]:
-            is_final = later.irreversible is not None or later.id in unmarked
+    for index, step in enumerate(steps):
+        if step.has_needs:
+            continue
+        for later in steps[index + 1 :]:
+            is_final = later.irreversible is not None or later.id in irreversible
             if is_final and step.id not in above[later.id] and later.id not in above[step.id]:
                 message = (
                     f"step '{later.id}' can't be undone and doesn't wait for '{step.id}' above it;"
@@ -161,15 +180,15 @@ def _not_awaited(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
                 break
 
 
-def _values(runbook: Runbook) -> Iterator[str]:
-    for item in runbook.discovery:
-        yield from (text for _, text in walk_texts(item.with_, ()))
-        yield item.when or ""
+def _runbook_texts(runbook: Runbook) -> Iterator[str]:
+    for discovery in runbook.discovery:
+        yield from (text for _, text in walk_texts(discovery.with_, ()))
+        yield discovery.when or ""
     for step in runbook.steps:
-        yield from _texts(step)
+        yield from _step_texts(step)
 
 
-def _texts(step: Step) -> Iterator[str]:
+def _step_texts(step: Step) -> Iterator[str]:
     yield from (text for _, text in walk_texts(step.with_, ()))
     yield from (step.when or "", step.irreversible or "")
     if step.foreach:
@@ -181,7 +200,7 @@ def _texts(step: Step) -> Iterator[str]:
         yield step.gate.ask
 
 
-def _of_text(step: Step) -> Iterator[Advice]:
+def _lint_title(step: Step) -> Iterator[Advice]:
     if not step.title:
         yield Advice("no-title", f"step '{step.id}' has no title", step.position)
     if "${" in step.title:
@@ -189,37 +208,37 @@ def _of_text(step: Step) -> Iterator[Advice]:
         yield Advice("expression-in-title", message, step.position)
 
 
-def _of_command(step: Step) -> Iterator[Advice]:
+def _lint_command(step: Step) -> Iterator[Advice]:
     """Warn of what works when it is typed in a terminal, but not in a step."""
     if step.action not in COMMANDS:
         return
     variables = step.with_.get("environment")
-    literal = [*map(str, variables.values())] if isinstance(variables, dict) else []
-    for given in (step.with_.get("run"), step.with_.get("check")):
-        words = [*map(str, given)] if isinstance(given, list) else []
+    plain_texts = [*map(str, variables.values())] if isinstance(variables, dict) else []
+    for arguments in (step.with_.get("run"), step.with_.get("check")):
+        words = [*map(str, arguments)] if isinstance(arguments, list) else []
         if not any(map(_SHELL.fullmatch, words)):
-            literal += [word for word in words if "$" in word]
+            plain_texts += [word for word in words if "$" in word]
         for script in filter(_SCRIPT.fullmatch, words[1:]):
             message = (
                 f"step '{step.id}' starts in an empty folder, where {script} doesn't exist; give"
                 " its full path, or make it an input of type file"
             )
             yield Advice("relative-script", message, step.position)
-    for found in filter(None, map(_VARIABLE.search, literal)):
+    for variable in filter(None, map(_VARIABLE.search, plain_texts)):
         message = (
-            f"step '{step.id}' passes {found[0]} as plain text; put an input of type secret in"
+            f"step '{step.id}' passes {variable[0]} as plain text; put an input of type secret in"
             " `environment`, and read the variable in a script or with [sh, -c, …]"
         )
         yield Advice("literal-variable", message, step.position)
 
 
-def _of_duration(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
+def _lint_duration(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
     spec = catalogue.actions.get(step.action)
-    is_planned = spec is not None and (
-        spec.expected_ms != _NO_FIGURES.expected_ms
-        or spec.expected_source not in ("", _NO_FIGURES.expected_source)
+    has_estimate = spec is not None and (
+        spec.expected_ms != _DEFAULT_SPEC.expected_ms
+        or spec.expected_source not in ("", _DEFAULT_SPEC.expected_source)
     )
-    if step.expected_ms is None and not is_planned and step.kind is not StepKind.RUNBOOK:
+    if step.expected_ms is None and not has_estimate and step.kind is not StepKind.RUNBOOK:
         message = f"step '{step.id}' has no expected duration; the plan's total is a guess there"
         yield Advice("no-expected-duration", message, step.position)
     if step.expected_ms is not None and not step.expected_source:
@@ -227,7 +246,7 @@ def _of_duration(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
         yield Advice("no-source", message, step.position)
 
 
-def _of_gate(runbook: Runbook, step: Step) -> Iterator[Advice]:
+def _lint_gate(runbook: Runbook, step: Step) -> Iterator[Advice]:
     gate = step.gate
     if gate is None:
         return
@@ -239,22 +258,28 @@ def _of_gate(runbook: Runbook, step: Step) -> Iterator[Advice]:
     for name in sorted(step.with_.keys() - _READ_AT_GATES):
         message = f"nothing reads `with.{name}` of gate '{step.id}'"
         yield Advice("unused-with", message, step.position)
-    guards = [s for s in runbook.steps if s.irreversible is not None and step.id in s.needs]
-    if guards and gate.approvals == 1:
-        message = f"gate '{step.id}' lets one person decide on irreversible step '{guards[0].id}'"
+    irreversible = [
+        later
+        for later in runbook.steps
+        if later.irreversible is not None and step.id in later.needs
+    ]
+    if irreversible and gate.approvals == 1:
+        message = (
+            f"gate '{step.id}' lets one person decide on irreversible step '{irreversible[0].id}'"
+        )
         yield Advice("one-approval", message, step.position)
 
 
-def _of_roles(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
+def _lint_roles(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
     """Find role names that are probably misspelled names of roles that other gates use."""
     for role in step.gate.roles if step.gate else ():
-        close = get_close_matches(role, catalogue.roles, n=1, cutoff=_ALIKE)
-        if close and close[0] != role:
-            message = f"gate '{step.id}' asks for the role '{role}'; did you mean '{close[0]}'?"
+        similar = get_close_matches(role, catalogue.roles, n=1, cutoff=_ROLE_SIMILARITY)
+        if similar and similar[0] != role:
+            message = f"gate '{step.id}' asks for the role '{role}'; did you mean '{similar[0]}'?"
             yield Advice("similar-role", message, step.position)
 
 
-def _of_action(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
+def _lint_action(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
     spec = catalogue.actions.get(step.action)
     if spec is None:
         return
@@ -280,32 +305,34 @@ def _of_action(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
         yield Advice("not-irreversible", message, step.position)
 
 
-def _of_skipped(runbook: Runbook, step: Step) -> Iterator[Advice]:
-    """Find outputs that are not there when the step before was skipped."""
+def _lint_skipped_outputs(runbook: Runbook, step: Step) -> Iterator[Advice]:
+    """Warn if a step uses an output of a step that may be skipped, without a fallback."""
     conditional = {other.id for other in runbook.steps if other.when not in (None, step.when)}
-    conditional |= {one.id for one in runbook.steps if one.optional and one.action in COMMANDS}
-    for text in _texts(step):
+    conditional |= {
+        other.id for other in runbook.steps if other.optional and other.action in COMMANDS
+    }
+    for text in _step_texts(step):
         for part in parse_template(text):
             if isinstance(part, str):
                 continue
-            for path in sorted(_bare_outputs(part) & conditional):
+            for source_id in sorted(_steps_read_without_fallback(part) & conditional):
                 message = (
-                    f"step '{step.id}' uses an output of '{path}', which may be skipped; "
+                    f"step '{step.id}' uses an output of '{source_id}', which may be skipped; "
                     "use coalesce() or the same `when`"
                 )
                 yield Advice("output-of-skipped", message, step.position)
 
 
-def _bare_outputs(node: Node) -> set[str]:
-    """Return the steps whose outputs `node` reads outside `coalesce`."""
+def _steps_read_without_fallback(node: Node) -> set[str]:
+    """Return the ids of the steps whose outputs `node` reads outside `coalesce`."""
     covered = {
-        id(below)
-        for item in walk(node)
-        if isinstance(item, Call) and item.name == "coalesce"
-        for below in walk(item)
+        id(argument)
+        for call in walk(node)
+        if isinstance(call, Call) and call.name == "coalesce"
+        for argument in walk(call)
     }
     return {
-        str(item.segments[1])
-        for item in walk(node)
-        if isinstance(item, Reference) and item.segments[0] == "steps" and id(item) not in covered
+        str(part.segments[1])
+        for part in walk(node)
+        if isinstance(part, Reference) and part.segments[0] == "steps" and id(part) not in covered
     }

@@ -57,10 +57,13 @@ _NAME: Final = re.compile(NAME)
 _ID_RULE: Final = "lower-case letters, digits and hyphens, a letter first, at most 63"
 _NAME_RULE: Final = "lower-case letters, digits and underscores, a letter first, at most 63"
 
-_EXPECTS: Final[Mapping[str, frozenset[str]]] = {"file": frozenset({"sha256"}), "note": frozenset()}
-"""What of the deliveries that need no code can be compared."""
+_ALLOWED_EXPECTS: Final[Mapping[str, frozenset[str]]] = {
+    "file": frozenset({"sha256"}),
+    "note": frozenset(),
+}
+"""The keys that `expects` may have, for the kinds of delivery that have no checks of their own."""
 
-_ONLY_FOR: Final[Mapping[str, tuple[StepKind, ...]]] = {
+_KINDS_BY_KEY: Final[Mapping[str, tuple[StepKind, ...]]] = {
     "foreach": (StepKind.RUNBOOK,),
     "rollback": (StepKind.ACTION,),
     "clean_up": (StepKind.ACTION,),
@@ -75,13 +78,13 @@ def load_runbook(
 ) -> Runbook:
     """Return the runbook that `text` describes; `file` is only named in messages.
 
-    A sub-runbook is only a name here. The planner reads it. With `shipped`, the text is a user's
+    Child runbooks are not loaded here; the planner does that. With `shipped`, the text is a user's
     file and may be an extension.
 
     Raises:
-        RunbookError: the first problem from the top; its hint has the number of others.
+        RunbookError: the first problem in the file. Its hint says how many more there are.
     """
-    return _or_raise(*_load(text, file, catalogue, shipped=shipped), file)
+    return _require_no_errors(*_load(text, file, catalogue, shipped=shipped), file)
 
 
 def load_planned(text: str, derived: Sequence[DerivedStep], catalogue: Catalogue) -> Runbook:
@@ -95,19 +98,22 @@ def load_planned(text: str, derived: Sequence[DerivedStep], catalogue: Catalogue
     # The rule that a marked step needs a gate applies to the text, so only the order is checked.
     order = [DerivedStep(step.id, step.needs) for step in derived]
     try:
-        return with_derived(_or_raise(*_load(text, file, catalogue, order=order), file), derived)
+        return with_derived(
+            _require_no_errors(*_load(text, file, catalogue, order=order), file), derived
+        )
     except ValueError as error:
         raise InputFileError(f"not a plan: {error}") from error
 
 
-def _or_raise(runbook: Runbook | None, found: list[RunbookError], file: str) -> Runbook:
-    if runbook is not None and not found:
+def _require_no_errors(runbook: Runbook | None, errors: list[RunbookError], file: str) -> Runbook:
+    """Return the runbook, or raise the first error with the number of the others in its hint."""
+    if runbook is not None and not errors:
         return runbook
-    first, others = found[0], len(found) - 1
+    first = errors[0]
+    others = len(errors) - 1
     if others:
-        more = f"{others} more problem{'s' if others > 1 else ''}: " + command(
-            "drengine validate {}", file
-        )
+        more = f"{others} more problem{'s' if others > 1 else ''}: "
+        more += command("drengine validate {}", file)
         first.hint = f"{first.hint} {more}".strip()
     raise first
 
@@ -115,12 +121,17 @@ def _or_raise(runbook: Runbook | None, found: list[RunbookError], file: str) -> 
 def check(
     text: str | bytes, file: str, catalogue: Catalogue, shipped: Shipped | None = None
 ) -> list[RunbookError]:
-    """Return everything that is wrong with `text`, from top to bottom; empty when it loads."""
+    """Return every problem of a runbook, in the order of the file; empty if it is valid.
+
+    This is stricter than `load_runbook`, which must still accept runbooks of existing plans.
+    """
     return _load(text, file, catalogue, is_new=True, shipped=shipped)[1]
 
 
-def _read(text: str | bytes, file: str, catalogue: Catalogue, shipped: Shipped | None) -> Problems:
-    """Parse a document, and merge it if it is an extension."""
+def _parse_and_merge(
+    text: str | bytes, file: str, catalogue: Catalogue, shipped: Shipped | None
+) -> Problems:
+    """Parse a document, and merge it if it is an extension. The result holds its tree."""
     problems = Problems(parse_yaml(text, file))
     value = problems.tree.value
     if shipped is None or not isinstance(value, dict):
@@ -128,11 +139,14 @@ def _read(text: str | bytes, file: str, catalogue: Catalogue, shipped: Shipped |
     if "merged_from" in value:  # readers would trust that the shipped gates are unchanged
         hint = "Use the file that has `extends`, or remove this key to keep a full copy."
         problems.add(("merged_from",), "only a plan can have `merged_from`", hint=hint, at_key=True)
-    elif "extends" in value and (merged := merge(problems, shipped, catalogue)):
-        return Problems(merged)
-    elif "extends" not in value:  # every other error would only follow from this one
-        for key in (one for one in value if str(one).lower().startswith("exten")):
-            problems.add((key,), f"unknown key {shown(key)}; did you mean 'extends'?", at_key=True)
+    elif "extends" in value:
+        if merged := merge(problems, shipped, catalogue):
+            return Problems(merged)
+    else:  # report only a misspelled `extends`: every other error would follow from it
+        for key in value:
+            if str(key).lower().startswith("exten"):
+                message = f"unknown key {shown(key)}; did you mean 'extends'?"
+                problems.add((key,), message, at_key=True)
     return problems
 
 
@@ -145,8 +159,14 @@ def _load(
     shipped: Shipped | None = None,
     order: Sequence[DerivedStep] | None = None,
 ) -> tuple[Runbook | None, list[RunbookError]]:
+    """Run the three stages. Return the runbook, or None if it can't be built, and the errors.
+
+    Parameters:
+        is_new: also run the checks that runbooks in existing plans may fail.
+        order: the `needs` that a plan has frozen; None to derive them from the file's order.
+    """
     try:
-        problems = _read(text, file, catalogue, shipped)
+        problems = _parse_and_merge(text, file, catalogue, shipped)
     except RunbookError as error:
         return None, [error]
     doc = None if problems else read_as(RunbookDoc, problems)
@@ -159,7 +179,7 @@ def _load(
     _check_inputs(runbook, problems, is_new=is_new)
     _check_secrets(problems)
     _check_catalogue(runbook, catalogue, problems)
-    if is_new:  # a plan that was made before must still load; its step refuses the value
+    if is_new:  # an existing plan must still load; its step refuses the value when it runs
         _check_types(runbook, catalogue, problems)
     if order is None:  # a frozen plan must still resume
         check_comparisons(runbook, problems)
@@ -167,20 +187,22 @@ def _load(
     for index, step in enumerate(runbook.steps):
         _check_keys(doc.steps[index], step, ("steps", index), problems)
     if check_needs(runbook, problems):
-        chained = runbook
+        chained = runbook  # here a step without `needs` waits only for the step right above it
         runbook = in_file_order(chained) if order is None else with_derived(chained, order)
-        if runbook.steps == chained.steps or (
-            check_needs(runbook, problems) and not _is_sound(chained, catalogue, problems)
-        ):
+        if runbook.steps == chained.steps:
             _check_order(runbook, catalogue, problems)
-    found = problems.in_order()
-    if is_new and not found:
-        found = [
+        elif check_needs(runbook, problems):
+            is_valid = _is_valid_as_chain(chained, catalogue, problems)
+            if not is_valid:
+                _check_order(runbook, catalogue, problems)
+    errors = problems.in_order()
+    if is_new and not errors:
+        errors = [
             *_misread_names(runbook, catalogue),
             *_missing_inputs(runbook, catalogue),
-            *_blobs_for_any_key(runbook),
+            *_blobs_without_exchange_key(runbook),
         ]
-    return runbook, found
+    return runbook, errors
 
 
 def _check_order(runbook: Runbook, catalogue: Catalogue, problems: Problems) -> None:
@@ -191,19 +213,19 @@ def _check_order(runbook: Runbook, catalogue: Catalogue, problems: Problems) -> 
     check_expressions(runbook, catalogue, above, problems)
 
 
-def _is_sound(chained: Runbook, catalogue: Catalogue, problems: Problems) -> bool:
+def _is_valid_as_chain(chained: Runbook, catalogue: Catalogue, problems: Problems) -> bool:
     """Return whether a runbook is valid even if steps wait only for the step right above them.
 
     Then further waiting does no harm. It may put a step between two steps of a group, but the
     group can't use that step's result.
     """
-    found = Problems(problems.tree)
-    _check_order(chained, catalogue, found)
-    return not found
+    chain_problems = Problems(problems.tree)
+    _check_order(chained, catalogue, chain_problems)
+    return not chain_problems
 
 
 def _misread_names(runbook: Runbook, catalogue: Catalogue) -> list[RunbookError]:
-    """Return what has a known name and is something else, each for the first step that reads it.
+    """Return the errors of `misread` and `other_targets`, one for each position in the file.
 
     A step with `when`, and an input that may have no value, are left to the planner.
     """
@@ -212,53 +234,59 @@ def _misread_names(runbook: Runbook, catalogue: Catalogue) -> list[RunbookError]
         for name, spec in runbook.inputs.items()
         if spec.default is None and (spec.optional or spec.has_default)
     }
-    found: dict[tuple[int, int], RunbookError] = {}
+    by_position: dict[tuple[int, int], RunbookError] = {}
     for step in runbook.steps:
-        if step.when is None:
-            of = (runbook, step, catalogue)
-            for error in (*misread(*of, empty), *other_targets(*of)):
-                found.setdefault((error.line, error.column), error)
-    return [found[place] for place in sorted(found)]
+        if step.when is not None:
+            continue
+        errors = [
+            *misread(runbook, step, catalogue, empty),
+            *other_targets(runbook, step, catalogue),
+        ]
+        for error in errors:
+            by_position.setdefault((error.line, error.column), error)
+    return [by_position[position] for position in sorted(by_position)]
 
 
 def _missing_inputs(runbook: Runbook, catalogue: Catalogue) -> list[RunbookError]:
-    """Return what steps always need and the runbook lacks, each at the first step that needs it.
+    """Return an error for each missing input or discovery, at the first step that always needs it.
 
     A step with `when` may never run: `lint` reports what it lacks.
     """
     missing: dict[str, Lack] = {}
     for step in runbook.steps:
-        for lack in lacks(runbook, step, catalogue) if step.when is None else ():
+        if step.when is not None:
+            continue
+        for lack in lacks(runbook, step, catalogue):
             if lack.is_certain:
                 missing.setdefault(lack.name, lack)
     return [lack.to_error() for lack in missing.values()]
 
 
-def _blobs_for_any_key(runbook: Runbook) -> Iterator[RunbookError]:
-    """Yield deliveries of a restore blob that do not say for which exchange key it must be."""
+def _blobs_without_exchange_key(runbook: Runbook) -> Iterator[RunbookError]:
+    """Yield an error for each delivery of a restore blob that names no exchange key."""
     for step in runbook.steps:
-        blob = step.delivery
-        if blob and blob.kind == "restore_blob" and "exchange" not in blob.expects:
+        delivery = step.delivery
+        if delivery and delivery.kind == "restore_blob" and "exchange" not in delivery.expects:
             yield error_at(step.position, f"step '{step.id}' needs `exchange` in `expects`")
 
 
 def _check_names(doc: RunbookDoc, problems: Problems) -> None:
     if not STEP_ID.fullmatch(doc.name):
         problems.add(("name",), f"runbook name {shown(doc.name)} must be {_ID_RULE}")
-    for section, known in (("inputs", doc.inputs), ("discovery", doc.discovery)):
-        for name in known:
+    for section, declared in (("inputs", doc.inputs), ("discovery", doc.discovery)):
+        for name in declared:
             if not _NAME.fullmatch(name):
                 message = f"name {shown(name)} must be {_NAME_RULE}"
                 problems.add((section, name), message, at_key=True)
-    seen: dict[str, int] = {}
+    first_index: dict[str, int] = {}
     for index, step in enumerate(doc.steps):
         path = ("steps", index)
         if not STEP_ID.fullmatch(step.id):
             problems.add((*path, "id"), f"step id {shown(step.id)} must be {_ID_RULE}")
-        elif step.id in seen:
-            line = problems.tree.place(("steps", seen[step.id], "id")).value[0]
+        elif step.id in first_index:
+            line = problems.tree.place(("steps", first_index[step.id], "id")).value[0]
             problems.add((*path, "id"), f"step id '{step.id}' is there twice; also at line {line}")
-        seen.setdefault(step.id, index)
+        first_index.setdefault(step.id, index)
         _check_kind(step, path, problems)
 
 
@@ -266,8 +294,10 @@ def _check_phases(doc: RunbookDoc, problems: Problems) -> None:
     for index, step in enumerate(doc.steps):
         path = ("steps", index)
         if step.phase is not None and step.phase not in doc.phases:
-            close = did_you_mean(step.phase, doc.phases)
-            problems.add((*path, "phase"), f"phase {shown(step.phase)} is not in `phases`{close}")
+            suggestion = did_you_mean(step.phase, doc.phases)
+            problems.add(
+                (*path, "phase"), f"phase {shown(step.phase)} is not in `phases`{suggestion}"
+            )
     for name, title in doc.phases.items():
         if not STEP_ID.fullmatch(name):
             problems.add(("phases", name), f"phase {shown(name)} must be {_ID_RULE}", at_key=True)
@@ -278,10 +308,10 @@ def _check_phases(doc: RunbookDoc, problems: Problems) -> None:
 def _check_kind(step: StepDoc, path: Path, problems: Problems) -> None:
     kinds = kinds_of(step)
     if len(kinds) != 1:
-        found = " and ".join(kinds) or "none of them"
+        listed = " and ".join(kinds) or "none of them"
         message = (
             f"step {shown(step.id)} must have exactly one of action, gate, delivery, runbook and "
-            f"work; it has {found}"
+            f"work; it has {listed}"
         )
         problems.add(path, message)
     if step.work and "with_" in step.model_fields_set:
@@ -306,19 +336,21 @@ def _check_inputs(runbook: Runbook, problems: Problems, *, is_new: bool) -> None
         elif spec.type not in (InputType.FILE, InputType.DOCUMENT):
             try:
                 typed_value(spec, spec.default, now="2000-01-01T00:00:00Z", allow_lab_names=True)
-                if is_new:  # plans that were made before may hold a runbook with a bare number
+                if is_new:  # an existing plan may hold a runbook with a number without a unit
                     require_unit(spec, spec.default, strict=True)
             except MistypedInput as error:
                 problems.add(path, f"default of input '{name}': {error}")
 
 
 def _check_meaning(runbook: Runbook, spec: InputSpec, problems: Problems) -> None:
-    known, path = KNOWN_INPUTS.get(spec.means), ("inputs", spec.name, "means")
+    """Check that `means` names a known input of the same type, which no other input stands for."""
+    known = KNOWN_INPUTS.get(spec.means)
+    path = ("inputs", spec.name, "means")
     same = [
         other.name for other in runbook.inputs.values() if spec.means in (other.name, other.means)
     ]
     if known is None:
-        _unknown(problems, path, "input", spec.means, KNOWN_INPUTS)
+        _report_unknown(problems, path, "input", spec.means, KNOWN_INPUTS)
     elif spec.name in KNOWN_INPUTS:
         problems.add(path, f"input '{spec.name}' has a known name; it cannot mean '{spec.means}'")
     elif len(same) > 1:
@@ -339,16 +371,19 @@ def _check_secrets(problems: Problems) -> None:
 
 
 def _check_catalogue(runbook: Runbook, catalogue: Catalogue, problems: Problems) -> None:
-    for item in runbook.discovery:
-        path: Path = ("discovery", item.name)
-        if item.source not in catalogue.discoveries:
-            _unknown(problems, (*path, "source"), "discovery", item.source, catalogue.discoveries)
+    """Check discoveries and steps against the catalogue of actions, facts and rules."""
+    for discovery in runbook.discovery:
+        path: Path = ("discovery", discovery.name)
+        if discovery.source not in catalogue.discoveries:
+            _report_unknown(
+                problems, (*path, "source"), "discovery", discovery.source, catalogue.discoveries
+            )
             continue
-        parameters = catalogue.discoveries[item.source]
-        _check_with(item.with_, parameters, item.source, path, problems)
+        parameters = catalogue.discoveries[discovery.source]
+        _check_with(discovery.with_, parameters, discovery.source, path, problems)
     for index, step in enumerate(runbook.steps):
         path = ("steps", index)
-        _check_listed(step, catalogue, path, problems)
+        _check_rules_facts_and_roles(step, catalogue, path, problems)
         match step.kind:
             case StepKind.ACTION:
                 _check_action(runbook, step, catalogue, path, problems)
@@ -364,16 +399,18 @@ def _check_catalogue(runbook: Runbook, catalogue: Catalogue, problems: Problems)
 def _check_delivery(
     delivery: Delivery, catalogue: Catalogue, path: Path, problems: Problems
 ) -> None:
-    known = catalogue.delivery_kinds
-    if delivery.kind not in known:
-        _unknown(problems, (*path, "kind"), "delivery kind", delivery.kind, known)
-    elif delivery.kind in _EXPECTS:
-        for name in delivery.expects.keys() - _EXPECTS[delivery.kind]:
+    kinds = catalogue.delivery_kinds
+    if delivery.kind not in kinds:
+        _report_unknown(problems, (*path, "kind"), "delivery kind", delivery.kind, kinds)
+    elif delivery.kind in _ALLOWED_EXPECTS:
+        for name in delivery.expects.keys() - _ALLOWED_EXPECTS[delivery.kind]:
             message = f"nothing of a {delivery.kind} is compared with {shown(name)}"
             problems.add((*path, "expects", name), message, at_key=True)
 
 
-def _check_listed(step: Step, catalogue: Catalogue, path: Path, problems: Problems) -> None:
+def _check_rules_facts_and_roles(
+    step: Step, catalogue: Catalogue, path: Path, problems: Problems
+) -> None:
     lists: list[tuple[Path, str, Iterable[str], Collection[str]]] = [
         (("guards", "before"), "rule", step.guards_before, catalogue.rules),
         (("guards", "after"), "rule", step.guards_after, catalogue.rules),
@@ -387,27 +424,29 @@ def _check_listed(step: Step, catalogue: Catalogue, path: Path, problems: Proble
             if not STEP_ID.fullmatch(role):
                 at = (*path, "gate", "roles", position)
                 problems.add(at, f"role {shown(role)} must be {_ID_RULE}")
-    for below, what, names, known in lists:
+    for subpath, kind, names, known in lists:
         for position, name in enumerate(names):
-            at = (*path, *below, position)
-            if name not in known and (why := catalogue.unusable.get(name)):
-                problems.add(at, f"{what} {shown(name)} cannot be used: {why}")
-            elif name not in known:
-                _unknown(problems, at, what, name, known)
+            if name in known:
+                continue
+            at = (*path, *subpath, position)
+            if reason := catalogue.unusable.get(name):
+                problems.add(at, f"{kind} {shown(name)} cannot be used: {reason}")
+            else:
+                _report_unknown(problems, at, kind, name, known)
 
 
 def _check_action(
     runbook: Runbook, step: Step, catalogue: Catalogue, path: Path, problems: Problems
 ) -> None:
     if step.rollback is not None and step.rollback not in catalogue.actions:
-        _unknown(problems, (*path, "rollback"), "action", step.rollback, catalogue.actions)
+        _report_unknown(problems, (*path, "rollback"), "action", step.rollback, catalogue.actions)
     spec = catalogue.actions.get(step.action)
     if spec is None:
         at = (*path, "action")
-        if why := catalogue.unusable.get(step.action):
-            problems.add(at, f"action {shown(step.action)} cannot be used: {why}")
+        if reason := catalogue.unusable.get(step.action):
+            problems.add(at, f"action {shown(step.action)} cannot be used: {reason}")
         else:
-            _unknown(problems, at, "action", step.action, catalogue.actions)
+            _report_unknown(problems, at, "action", step.action, catalogue.actions)
         return
     _check_with(step.with_, spec.parameters, spec.name, path, problems)
     if step.action in COMMANDS:
@@ -422,45 +461,59 @@ def _check_action(
 
 def _check_work(doc: RunbookDoc, catalogue: Catalogue, problems: Problems) -> None:
     for index, step in enumerate(doc.steps):
-        for position, work in enumerate(step.work or ()):
+        for position, task in enumerate(step.work or ()):
             path = ("steps", index, WORK, position)
-            if work.check and work.check not in catalogue.work_checks:
-                _unknown(problems, (*path, "check"), "check", work.check, catalogue.work_checks)
-            elif work.wait and not work.check:
+            if task.check and task.check not in catalogue.work_checks:
+                _report_unknown(
+                    problems, (*path, "check"), "check", task.check, catalogue.work_checks
+                )
+            elif task.wait and not task.check:
                 problems.add(path, "work that the run waits for needs a `check`")
 
 
 def _check_with(
-    given: Mapping[str, Json],
+    values: Mapping[str, Json],
     parameters: tuple[Parameter, ...],
-    what: str,
+    owner: str,
     path: Path,
     problems: Problems,
 ) -> None:
-    known = {parameter.name for parameter in parameters}
-    for name in given:
-        if name not in known:
-            close = did_you_mean(name, known) or f" (it takes {'none' if not known else 'others'})"
-            message = f"{what} has no parameter {shown(name)}{close}"
+    """Report unknown and missing parameters in the `with` of the action or discovery `owner`."""
+    accepted = {parameter.name for parameter in parameters}
+    for name in values:
+        if name not in accepted:
+            suggestion = (
+                did_you_mean(name, accepted)
+                or f" (it takes {'none' if not accepted else 'others'})"
+            )
+            message = f"{owner} has no parameter {shown(name)}{suggestion}"
             problems.add((*path, "with", name), message, at_key=True)
-    missing = [p.name for p in parameters if p.required and p.name not in given]
+    missing = [
+        parameter.name
+        for parameter in parameters
+        if parameter.required and parameter.name not in values
+    ]
     if missing:
         names = ", ".join(f"'{name}'" for name in missing)
-        problems.add((*path, "with"), f"{what} needs {names} in `with`", at_key=True)
+        problems.add((*path, "with"), f"{owner} needs {names} in `with`", at_key=True)
 
 
 def _check_types(runbook: Runbook, catalogue: Catalogue, problems: Problems) -> None:
-    """Add the literal values that don't fit their parameters; `check_command` has its own rules."""
-    found: list[tuple[Path, Mapping[str, Json], tuple[Parameter, ...]]] = [
-        (("discovery", item.name), item.with_, catalogue.discoveries.get(item.source, ()))
-        for item in runbook.discovery
+    """Report literal values that don't fit their parameters. Commands are checked separately."""
+    calls: list[tuple[Path, Mapping[str, Json], tuple[Parameter, ...]]] = [
+        (
+            ("discovery", discovery.name),
+            discovery.with_,
+            catalogue.discoveries.get(discovery.source, ()),
+        )
+        for discovery in runbook.discovery
     ]
     for index, step in enumerate(runbook.steps):
         if step.action in catalogue.actions and step.action not in COMMANDS:
-            found.append((("steps", index), step.with_, catalogue.actions[step.action].parameters))
-    for path, given, parameters in found:
+            calls.append((("steps", index), step.with_, catalogue.actions[step.action].parameters))
+    for path, values, parameters in calls:
         for parameter in parameters:
-            value = given.get(parameter.name)
+            value = values.get(parameter.name)
             if any("${" in text for _, text in walk_texts(value, ())):
                 continue
             try:
@@ -470,7 +523,8 @@ def _check_types(runbook: Runbook, catalogue: Catalogue, problems: Problems) -> 
 
 
 def _check_keys(doc: StepDoc, step: Step, path: Path, problems: Problems) -> None:
-    for key, kinds in _ONLY_FOR.items():
+    """Report keys that don't apply to a step's kind, and an invalid group, retry or variable."""
+    for key, kinds in _KINDS_BY_KEY.items():
         if key in doc.model_fields_set and step.kind not in kinds:
             allowed = " or ".join(str(kind) for kind in kinds)
             message = f"`{key}` is only for a step with {allowed}; '{step.id}' is a {step.kind}"
@@ -486,5 +540,7 @@ def _check_keys(doc: StepDoc, step: Step, path: Path, problems: Problems) -> Non
             problems.add((*path, "foreach", "as"), message)
 
 
-def _unknown(problems: Problems, path: Path, what: str, name: str, known: Iterable[str]) -> None:
-    problems.add(path, f"unknown {what} {shown(name)}{did_you_mean(name, known)}")
+def _report_unknown(
+    problems: Problems, path: Path, kind: str, name: str, known: Iterable[str]
+) -> None:
+    problems.add(path, f"unknown {kind} {shown(name)}{did_you_mean(name, known)}")

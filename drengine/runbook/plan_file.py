@@ -14,7 +14,7 @@ from drengine.text import UnknownEncoding, decode_text
 
 MAX_BYTES: Final = 16 * 1024 * 1024
 
-_PLAN: Final[Mapping[str, type]] = {
+_PLAN_TYPES: Final[Mapping[str, type]] = {
     "class": str,
     "created_at": str,
     "tool_version": str,
@@ -22,15 +22,15 @@ _PLAN: Final[Mapping[str, type]] = {
     "root": dict,
     "summary": dict,
 }
-_PART: Final[Mapping[str, type]] = {
+_PART_TYPES: Final[Mapping[str, type]] = {
     "runbook": dict,
     "inputs": dict,
     "deferred": list,
     "discovery": dict,
     "children": dict,
 }
-_RUNBOOK: Final[Mapping[str, type]] = {"name": str, "sha256": str, "text": str}
-_CLOUD: Final[Mapping[str, type]] = {
+_RUNBOOK_TYPES: Final[Mapping[str, type]] = {"name": str, "sha256": str, "text": str}
+_CLOUD_TYPES: Final[Mapping[str, type]] = {
     "name": str,
     "tenant": str,
     "subscription": str,
@@ -43,32 +43,34 @@ _HINT: Final = "Make a plan with: drengine plan RUNBOOK --class CLASS --out plan
 
 
 def read_plan(text: bytes) -> Plan:
-    """Return the plan that `text` holds.
+    """Parse and verify the content of a plan file.
 
     Raises:
-        LimitExceeded: when it is larger than a plan can be.
-        InputFileError: when it is not a plan.
-        PlanStale: when it is not what was planned: a digest does not agree.
+        LimitExceeded: it is larger than `MAX_BYTES`.
+        InputFileError: it is not a plan.
+        PlanStale: it was changed: the digest of the plan or of a runbook doesn't match.
     """
     if len(text) > MAX_BYTES:
         raise LimitExceeded(f"the plan has {len(text):,} bytes; at most {MAX_BYTES:,} are read")
-    doc = _json_object(text)
+    doc = _parse_object(text)
     if doc.get("schema") != PLAN_SCHEMA:
-        found = shown(str(doc.get("schema")))
-        raise InputFileError(f"not a plan: schema is {found}, expected {PLAN_SCHEMA!r}", hint=_HINT)
+        schema = shown(str(doc.get("schema")))
+        raise InputFileError(
+            f"not a plan: schema is {schema}, expected {PLAN_SCHEMA!r}", hint=_HINT
+        )
     _check_digest(doc)
     try:
-        _check_kinds(doc, _PLAN, "the plan")
-        _check_kinds(doc["cloud"], _CLOUD, "the cloud")
+        _check_types(doc, _PLAN_TYPES, "the plan")
+        _check_types(doc["cloud"], _CLOUD_TYPES, "the cloud")
         _check_part(doc["root"])
         plan = Plan.from_json(doc)
     except (ValueError, KeyError, TypeError) as error:
         raise InputFileError(f"not a plan: {_reason(error)}", hint=_HINT) from error
-    _check_texts(plan.root)
+    _check_runbook_digests(plan.root)
     return plan
 
 
-def _json_object(text: bytes) -> dict[str, Any]:
+def _parse_object(text: bytes) -> dict[str, Any]:
     try:
         doc = read_json(decode_text(text), MAX_BYTES)
         plain(doc)  # refuses what is nested beyond the canonical form
@@ -86,45 +88,45 @@ def _check_digest(doc: dict[str, Any]) -> None:
     if not isinstance(recorded, str):
         raise InputFileError("not a plan: it has no digest", hint=_HINT)
     try:
-        found = digest({key: value for key, value in doc.items() if key != "digest"})
+        actual = digest({key: value for key, value in doc.items() if key != "digest"})
     except ValueError as error:
         raise InputFileError(f"not a plan: {error}", hint=_HINT) from error
-    if found != recorded:
+    if actual != recorded:
         raise PlanStale(
             f"the plan was changed after it was made: it says its digest is {shown(recorded)}, but"
-            f" it is {found}; nothing was started",
+            f" it is {actual}; nothing was started",
             hint=_HINT,
         )
 
 
-def _check_texts(part: PlanPart) -> None:
-    found = sha256_hex(part.runbook_text.encode())
-    if found != part.runbook_sha256:
+def _check_runbook_digests(part: PlanPart) -> None:
+    actual = sha256_hex(part.runbook_text.encode())
+    if actual != part.runbook_sha256:
         raise PlanStale(
             f"runbook {shown(part.runbook_name)} in the plan is not the one that was planned: "
-            f"SHA-256 is {found}, expected {shown(part.runbook_sha256)}; nothing was started",
+            f"SHA-256 is {actual}, expected {shown(part.runbook_sha256)}; nothing was started",
             hint=_HINT,
         )
     for child in part.children.values():
-        _check_texts(child)
+        _check_runbook_digests(child)
 
 
 def _check_part(doc: Any) -> None:
     """Raise ValueError or KeyError where a part is not of the shape that `PlanPart` takes."""
-    _check_kinds(doc, _PART, "a part")
-    _check_kinds(doc["runbook"], _RUNBOOK, "a runbook")
+    _check_types(doc, _PART_TYPES, "a part")
+    _check_types(doc["runbook"], _RUNBOOK_TYPES, "a runbook")
     if not all(isinstance(name, str) for name in doc["deferred"]):
         raise ValueError("deferred is not a list of names")
     for child in doc["children"].values():
         _check_part(child)
 
 
-def _check_kinds(doc: Any, kinds: Mapping[str, type], what: str) -> None:
+def _check_types(doc: Any, types: Mapping[str, type], label: str) -> None:
     if not isinstance(doc, dict):
-        raise ValueError(f"{what} is not an object")
-    for name, kind in kinds.items():
-        if type(doc[name]) is not kind:
-            raise ValueError(f"{name} of {what} is not of type {kind.__name__}")
+        raise ValueError(f"{label} is not an object")
+    for name, expected in types.items():
+        if type(doc[name]) is not expected:
+            raise ValueError(f"{name} of {label} is not of type {expected.__name__}")
 
 
 def _reason(error: Exception) -> str:

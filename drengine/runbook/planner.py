@@ -39,7 +39,7 @@ Load = Callable[[str], Runbook]
 
 MAX_ITEMS: Final = 5_000
 MAX_ITEM_NAME: Final = 128
-_ANSWER_DEPTH: Final = 20  # an answer starts this deep, so that the plan stays canonical
+_RESULT_DEPTH: Final = 20  # a discovery result starts this deep, so that the plan stays canonical
 
 
 async def make_plan(
@@ -69,7 +69,9 @@ async def make_plan(
         LimitExceeded: for too many or too deeply nested sub-runbooks.
         DrError: whatever `load`, `discover` and `read_file` raise.
     """
-    planner = _Planner(run_class, created_at, load, discover, read_file, allow_lab_names, catalogue)
+    planner = _PlanBuilder(
+        run_class, created_at, load, discover, read_file, allow_lab_names, catalogue
+    )
     root = await planner.branch(runbook, given, frozenset(), given.keys(), ())
     is_recovery = recovers(runbook, catalogue, planner.child_runbook)
     derive_steps(root, catalogue)
@@ -89,7 +91,7 @@ async def make_plan(
 
 
 @dataclass(slots=True)
-class _Planner:
+class _PlanBuilder:
     run_class: RunClass
     created_at: str
     load: Load
@@ -106,15 +108,16 @@ class _Planner:
         given: Mapping[str, Json],
         deferred: frozenset[str],
         written: Collection[str],
-        above: tuple[str, ...],
+        callers: tuple[str, ...],
     ) -> Branch:
-        """Plan one runbook and everything under it.
+        """Plan one runbook and its children.
 
         Parameters:
-            written: the names in `given` whose values a person wrote as they are.
-            above: the runbooks it is in.
+            deferred: the inputs that only the running parent will know.
+            written: the names in `given` whose values a person wrote literally.
+            callers: the names of the runbooks that call it, from the root down.
         """
-        self._count(runbook, above)
+        self._check_nesting(runbook, callers)
         inputs = resolve_inputs(
             runbook,
             given,
@@ -136,7 +139,7 @@ class _Planner:
             if self.run_class is not RunClass.TABLETOP:  # sends nothing, reports what is missing
                 self._check_inputs(branch, step)
             if step.kind is StepKind.RUNBOOK:
-                await self._child(branch, step, (*above, runbook.name))
+                await self._plan_child(branch, step, (*callers, runbook.name))
         return branch
 
     def _check_types(self, branch: Branch, step: Step) -> None:
@@ -148,86 +151,101 @@ class _Planner:
             if branch.is_late(value) or (may_be_skipped and references_in(value)):
                 continue
             with suppress(ExpressionError):  # the step reports that, if it runs
-                known = {parameter.name: resolve(value, branch.scope)}
-                typed_values([parameter], known, f"step '{step.id}'")
+                resolved = {parameter.name: resolve(value, branch.scope)}
+                typed_values([parameter], resolved, f"step '{step.id}'")
 
     def _check_inputs(self, branch: Branch, step: Step) -> None:
         """Refuse a step that lacks or misreads an input, or works on another HSM than its facts."""
-        of = (branch.runbook, step, self.catalogue)
-        wrong = [*misread(*of, branch.inputs)]
+        runbook = branch.runbook
+        errors = [*misread(runbook, step, self.catalogue, branch.inputs)]
         if not branch.is_late(step.when):
-            wrong += [lack.to_error() for lack in lacks(*of) if lack.is_certain]
-            wrong += without_value(*of, branch.inputs, branch.discovery)
-        if wrong:
-            raise wrong[0]
+            lacking = lacks(runbook, step, self.catalogue)
+            errors += [lack.to_error() for lack in lacking if lack.is_certain]
+            errors += without_value(runbook, step, self.catalogue, branch.inputs, branch.discovery)
+        if errors:
+            raise errors[0]
         spec = self.catalogue.actions.get(step.action)
         for parameter in spec.parameters if spec else ():
-            known, value = parameter.is_input, step.with_.get(parameter.name)
-            if known not in branch.inputs or branch.is_late(value):
+            known_name = parameter.is_input
+            value = step.with_.get(parameter.name)
+            if known_name not in branch.inputs or branch.is_late(value):
                 continue
             where = f"`with.{parameter.name}` of step '{step.id}'"
-            found, expected = branch.value(value, where), branch.inputs[known]
-            if str(found).lower() != str(expected).lower():
+            actual = branch.value(value, where)
+            expected = branch.inputs[known_name]
+            if str(actual).lower() != str(expected).lower():
                 raise InputError(
-                    f"{where} is {found}, but input '{branch.runbook.name_of(known)}' is"
+                    f"{where} is {actual}, but input '{branch.runbook.name_of(known_name)}' is"
                     f" {expected}, which facts and rules check",
                     hint="Give both the same value.",
                 )
 
-    def _count(self, runbook: Runbook, above: tuple[str, ...]) -> None:
-        if runbook.name in above:
-            circle = " -> ".join((*above, runbook.name))
+    def _check_nesting(self, runbook: Runbook, callers: tuple[str, ...]) -> None:
+        """Count one more runbook in the plan; refuse a cycle, and too many or too deep children."""
+        if runbook.name in callers:
+            circle = " -> ".join((*callers, runbook.name))
             raise InputError(f"sub-runbooks call each other in a circle: {circle}")
         self.parts += 1
-        if len(above) > MAX_NESTING or self.parts > MAX_PARTS:
+        if len(callers) > MAX_NESTING or self.parts > MAX_PARTS:
             raise LimitExceeded(TOO_MANY, hint=USE_FEWER)
 
-    # Each discovery is made once, and its result is frozen in the plan. If its `when` is false,
-    # the result is null.
     async def _discover(self, branch: Branch) -> None:
-        """Run the discoveries, those that do not refer to each other together."""
+        """Run each discovery once, concurrently where they don't refer to each other.
+
+        The results are frozen in the plan.
+        """
         branch.scope["plan"] = branch.discovery
-        by_name = {item.name: item for item in branch.runbook.discovery}
+        by_name = {discovery.name: discovery for discovery in branch.runbook.discovery}
         sorter = TopologicalSorter(discovery_order(branch.runbook))
         sorter.prepare()
         while sorter.is_active():
             names = sorted(sorter.get_ready(), key=list(by_name).index)
-            answers = await gather(*(self._discovered(branch, by_name[name]) for name in names))
-            branch.discovery.update(zip(names, answers, strict=True))
+            results = await gather(*(self._run_discovery(branch, by_name[name]) for name in names))
+            branch.discovery.update(zip(names, results, strict=True))
             sorter.done(*names)
 
-    async def _discovered(self, branch: Branch, item: Discovery) -> Json:
-        where = f"discovery '{item.name}'"
-        for value in (item.when, dict(item.with_)):
+    async def _run_discovery(self, branch: Branch, discovery: Discovery) -> Json:
+        """Return the result of a discovery; None if its `when` is false.
+
+        Raises:
+            InputError: it needs a value that only the run knows, or its result can't be stored.
+        """
+        where = f"discovery '{discovery.name}'"
+        for value in (discovery.when, dict(discovery.with_)):
             if branch.is_late(value):
-                names = ", ".join(sorted(".".join(p) for p in references_in(value)))
+                names = ", ".join(sorted(".".join(path) for path in references_in(value)))
                 raise InputError(
                     f"{where} of runbook '{branch.runbook.name}' cannot be planned: it needs "
                     f"{names}, and not all of it is known before the run",
                     hint="Discover in the parent runbook and pass the answer to the child.",
                 )
-        if item.when is not None and not branch.truth(item.when, f"`when` of {where}"):
+        if discovery.when is not None and not branch.truth(discovery.when, f"`when` of {where}"):
             return None
-        parameters = branch.value(dict(item.with_), f"`with` of {where}")
-        known = self.catalogue.discoveries.get(item.source, ())
-        answer = await self.discover(item.source, typed_values(known, _object(parameters), where))
+        parameters = branch.value(dict(discovery.with_), f"`with` of {where}")
+        declared = self.catalogue.discoveries.get(discovery.source, ())
+        response = await self.discover(
+            discovery.source, typed_values(declared, _as_object(parameters), where)
+        )
         try:
-            found = plain(answer, _ANSWER_DEPTH)
+            frozen = plain(response, _RESULT_DEPTH)
         except ValueError as error:
             raise InputError(f"{where}: the answer cannot be part of a plan: {error}") from error
-        if any(looks_secret(text) for text in texts(found)):
+        if any(looks_secret(text) for text in texts(frozen)):
             raise InputError(
                 f"{where}: the answer contains what looks like a secret, and a plan must not"
             )
-        return found
+        return frozen
 
-    # Inputs that are known now are fixed. The parent run sets the others when it starts the child.
-    async def _child(self, branch: Branch, step: Step, above: tuple[str, ...]) -> None:
+    async def _plan_child(self, branch: Branch, step: Step, callers: tuple[str, ...]) -> None:
+        """Plan the child runbook of a step.
+
+        Inputs that are known now are fixed. The parent run sets the others when the child starts.
+        """
         runbook = load_child(branch.runbook, step, self.child_runbook, self.catalogue)
         extra: dict[str, Json] = {}
         variable = ""
         if step.foreach:
-            items = self._items(branch, step, step.foreach)
+            items = self._foreach_items(branch, step, step.foreach)
             branch.items[step.id] = items
             if len(items) == 1:
                 extra[step.foreach.variable] = items[0]
@@ -244,7 +262,7 @@ class _Planner:
         if variable and step.foreach and not step.foreach.found_by:
             item_inputs = self._item_inputs(branch, step, runbook, variable)
         written = {name for name, value in step.with_.items() if isinstance(value, int)}
-        child = await self.branch(runbook, given, frozenset(late), written, above)
+        child = await self.branch(runbook, given, frozenset(late), written, callers)
         child.item_inputs = item_inputs
         branch.children[step.id] = child
 
@@ -260,7 +278,10 @@ class _Planner:
             self.loaded[name] = runbook
         return self.loaded[name]
 
-    def _items(self, branch: Branch, step: Step, foreach: Foreach) -> tuple[JsonObject, ...]:
+    def _foreach_items(
+        self, branch: Branch, step: Step, foreach: Foreach
+    ) -> tuple[JsonObject, ...]:
+        """Return the items of a `foreach`; empty if only the run finds them."""
         if foreach.found_by:
             return ()
         where = f"`foreach.in` of step '{step.id}'"
@@ -269,10 +290,12 @@ class _Planner:
                 f"{where} of runbook '{branch.runbook.name}' must be known when the plan is made: "
                 f"{foreach.items}"
             )
-        found = branch.value(foreach.items, where)
-        if not isinstance(found, (list, tuple)) or len(found) > MAX_ITEMS:
+        values = branch.value(foreach.items, where)
+        if not isinstance(values, (list, tuple)) or len(values) > MAX_ITEMS:
             raise InputError(f"{where} must be a list of at most {MAX_ITEMS:,} objects")
-        items = tuple(_item(item, index, where) for index, item in enumerate(found))
+        items = tuple(
+            _require_named_object(value, index, where) for index, value in enumerate(values)
+        )
         _check_unique(items, where)
         return items
 
@@ -280,17 +303,17 @@ class _Planner:
         self, branch: Branch, step: Step, runbook: Runbook, variable: str
     ) -> list[dict[str, Json]]:
         """Return the inputs that each item would give its child, after checking their types."""
-        found = []
-        waiting = {
+        inputs_per_item = []
+        item_dependent = {
             name: value
             for name, value in step.with_.items()
             if branch.is_late(value, variable) and not branch.is_late(value)
         }
-        for item in branch.items[step.id]:
-            where = f"`with` of step '{step.id}', item {shown(str(item['name']))},"
+        for loop_value in branch.items[step.id]:
+            where = f"`with` of step '{step.id}', item {shown(str(loop_value['name']))},"
             values = {
-                name: branch.value(value, where, {variable: item})
-                for name, value in waiting.items()
+                name: branch.value(value, where, {variable: loop_value})
+                for name, value in item_dependent.items()
             }
             try:
                 typed_inputs(
@@ -298,38 +321,36 @@ class _Planner:
                 )
             except InputError as error:
                 raise InputError(f"{where} {error.message}", hint=error.hint) from error
-            found.append(values)
-        return found
+            inputs_per_item.append(values)
+        return inputs_per_item
 
 
-def _object(value: Json) -> JsonObject:
+def _as_object(value: Json) -> JsonObject:
     assert isinstance(value, Mapping)  # noqa: S101 - an object resolves to an object
     return value
 
 
-def _item(item: Json, index: int, where: str) -> JsonObject:
-    name = item.get("name") if isinstance(item, Mapping) else None
-    if (
-        not isinstance(item, Mapping)
-        or not isinstance(name, str)
-        or not name.isprintable()
-        or not 0 < len(name) <= MAX_ITEM_NAME
-    ):
-        raise InputError(
-            f"{where}: item {index} must be an object with a `name` of 1 to {MAX_ITEM_NAME} "
-            "printable characters"
-        )
-    return item
+def _require_named_object(value: Json, index: int, where: str) -> JsonObject:
+    """Return an item of a `foreach`; raise InputError unless it is an object with a valid name."""
+    if isinstance(value, Mapping):
+        name = value.get("name")
+        if isinstance(name, str) and name.isprintable() and 0 < len(name) <= MAX_ITEM_NAME:
+            return value
+    raise InputError(
+        f"{where}: item {index} must be an object with a `name` of 1 to {MAX_ITEM_NAME} "
+        "printable characters"
+    )
 
 
 def _check_unique(items: tuple[JsonObject, ...], where: str) -> None:
     """Refuse names that would give two children one run id, or one file on any file system."""
-    seen: dict[str, str] = {}
-    for item in items:
-        name = str(item["name"])
-        key = child_id(RunId(""), name).casefold()
-        if key in seen:
+    names_by_id: dict[str, str] = {}
+    for loop_value in items:
+        name = str(loop_value["name"])
+        run_id = child_id(RunId(""), name).casefold()
+        if run_id in names_by_id:
             raise InputError(
-                f"{where}: items {shown(seen[key])} and {shown(name)} would get the same run id"
+                f"{where}: items {shown(names_by_id[run_id])} and {shown(name)} would get the"
+                " same run id"
             )
-        seen[key] = name
+        names_by_id[run_id] = name

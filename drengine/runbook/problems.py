@@ -19,30 +19,30 @@ class Problems:
     """The problems of one document; more than `MAX_PROBLEMS` are not kept."""
 
     tree: Tree
-    _found: list[RunbookError] = field(default_factory=list)
+    _errors: list[RunbookError] = field(default_factory=list)
 
     @property
     def is_full(self) -> bool:
-        """Whether no further problem is kept."""
-        return len(self._found) >= MAX_PROBLEMS
+        """Whether the limit is reached, so that further problems are dropped."""
+        return len(self._errors) >= MAX_PROBLEMS
 
     def __bool__(self) -> bool:
-        return bool(self._found)
+        return bool(self._errors)
 
     def add(self, path: Path, message: str, *, hint: str = "", at_key: bool = False) -> None:
-        """Note a problem with the value at `path`, or with its key."""
+        """Record a problem at the value at `path` or, with `at_key`, at its key."""
         if self.is_full:
             return
         place = self.tree.place(path)
         line, column = place.key if at_key else place.value
-        self._found.append(
+        self._errors.append(
             RunbookError(message, file=self.tree.file, line=line, column=column, hint=hint)
         )
 
     def position(self, path: Path) -> Position:
-        """Return the place of the key at `path`, as the model keeps it."""
+        """Return the file, line and column of the key at `path`."""
         return Position(self.tree.file, *self.tree.place(path).key)
 
     def in_order(self) -> list[RunbookError]:
         """Return the problems from top to bottom."""
-        return sorted(self._found, key=lambda error: (error.line, error.column))
+        return sorted(self._errors, key=lambda error: (error.line, error.column))

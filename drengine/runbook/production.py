@@ -30,9 +30,10 @@ def production_changes(
     runbook: Runbook, catalogue: Catalogue, load: Callable[[str], Runbook]
 ) -> list[str]:
     """Return what a runbook and its sub-runbooks can change in production, with any inputs."""
-    steps = (step for each in with_children(runbook, load) for step in each.steps)
-    found = (production_change(step, catalogue) for step in steps)
-    return list(dict.fromkeys(filter(None, found)))
+    runbooks = with_children(runbook, load)
+    steps = (step for reachable in runbooks for step in reachable.steps)
+    changes = (production_change(step, catalogue) for step in steps)
+    return list(dict.fromkeys(filter(None, changes)))
 
 
 def listed_changes(changes: Iterable[str]) -> str:
@@ -42,30 +43,34 @@ def listed_changes(changes: Iterable[str]) -> str:
 
 
 def production_warning(summary: PlanSummary, *, is_lab: bool) -> str:
-    """Return what people must know first about a plan; empty if it is no such drill."""
+    """Return the warning for a drill that changes production; empty for any other plan."""
     if PRODUCTION not in summary:
         return ""
     return _format_warning(summary[PRODUCTION]["changes"], is_lab=is_lab)
 
 
 def _format_warning(changes: Iterable[str], *, is_lab: bool) -> str:
-    begins = "Outside the lab, this drill would change" if is_lab else "This drill changes"
-    return f"{begins} production: {listed_changes(changes)}."
+    opening = "Outside the lab, this drill would change" if is_lab else "This drill changes"
+    return f"{opening} production: {listed_changes(changes)}."
 
 
 def question_at(gate: Sequence[str], ask: str, summary: PlanSummary, *, is_lab: bool) -> str:
-    """Return the question of a gate; the first gate of such a drill begins with the warning.
+    """Return a gate's question, after a warning if it is the first gate of a drill in production.
 
-    It is part of the question and not a finding: every approver sees it, wherever they decide, and
-    a standing approval, which no warning may accompany, still counts.
+    The warning is part of the question and not a finding: every approver sees it, wherever they
+    decide, and a standing approval, which no warning may accompany, still counts.
 
     Parameters:
         gate: the step ids from the root runbook down.
     """
-    if PRODUCTION not in summary or "/".join(gate) not in summary[PRODUCTION]["gates"]:
+    if PRODUCTION not in summary:
         return ask
-    known = summary[PRODUCTION]
-    if not (changes := known.get("by_gate", {}).get("/".join(gate), known["changes"])):
+    production = summary[PRODUCTION]
+    path = "/".join(gate)
+    if path not in production["gates"]:
+        return ask
+    changes = production.get("by_gate", {}).get(path, production["changes"])
+    if not changes:
         return ask
     warning = _format_warning(changes, is_lab=is_lab)
     return f"{warning}{_NO_RETURN}{ask}"
@@ -73,5 +78,5 @@ def question_at(gate: Sequence[str], ask: str, summary: PlanSummary, *, is_lab: 
 
 def question_first(ask: str) -> str:
     """Return a gate's question before its warning, for a line whose end may be cut off."""
-    warning, found, question = ask.partition(_NO_RETURN)
-    return f"{question} {warning}{found}".rstrip() if found else ask
+    warning, separator, question = ask.partition(_NO_RETURN)
+    return f"{question} {warning}{separator}".rstrip() if separator else ask

@@ -16,9 +16,12 @@ def recovers(runbook: Runbook, catalogue: Catalogue, load: Callable[[str], Runbo
     `recovers: false` excludes a runbook together with its children, unless the runbook responds
     to an incident: there it would turn a missing proof into a good result.
     """
-    runbooks, seen = [runbook], {runbook.name}
-    for each in runbooks:
-        for step in each.steps if _may_recover(each) else ():
+    runbooks = [runbook]
+    seen = {runbook.name}
+    for current in runbooks:  # the list grows during the loop
+        if not _may_recover(current):
+            continue
+        for step in current.steps:
             if _step_recovers(step, catalogue):
                 return True
             if step.runbook and step.runbook not in seen:

@@ -41,7 +41,7 @@ NAME: Final = r"[a-z][a-z0-9_]{0,62}"
 _MAX_SHOWN: Final = 40
 
 
-def _duration(value: object) -> int:
+def _validate_duration(value: object) -> int:
     if isinstance(value, str):
         try:
             return durations.parse_duration(value)
@@ -50,7 +50,7 @@ def _duration(value: object) -> int:
     raise PydanticCustomError("expected", f"a duration {durations.EXAMPLES}")
 
 
-def _condition(value: object) -> str | None:
+def _validate_condition(value: object) -> str | None:
     value = truth_of(value)
     if isinstance(value, str):
         return value
@@ -59,14 +59,14 @@ def _condition(value: object) -> str | None:
     raise PydanticCustomError("expected", "true, false or an expression in quotes")
 
 
-def _role(value: str) -> str:
+def _validate_role(value: str) -> str:
     if not STEP_ID.fullmatch(value):
         raise PydanticCustomError("expected", "a role in lower-case letters, digits and hyphens")
     return value
 
 
-def _or_expression(value: object, checked: ValidatorFunctionWrapHandler) -> Any:
-    return value if isinstance(value, str) and is_expression(value) else checked(value)
+def _or_expression(value: object, validate: ValidatorFunctionWrapHandler) -> Any:
+    return value if isinstance(value, str) and is_expression(value) else validate(value)
 
 
 _NAMED: Final[JsonDict] = {"propertyNames": {"pattern": f"^{NAME}$"}}
@@ -75,13 +75,13 @@ _ID: Final[JsonDict] = {"pattern": f"^{STEP_ID.pattern}$"}
 
 Duration = Annotated[
     int,
-    BeforeValidator(_duration),
+    BeforeValidator(_validate_duration),
     WithJsonSchema({"type": "string", "pattern": durations.PATTERN, "examples": ["4h", "1h30m"]}),
 ]
 Flag = Annotated[bool, BeforeValidator(truth_of)]
 Condition = Annotated[
     str | None,
-    BeforeValidator(_condition),
+    BeforeValidator(_validate_condition),
     WithJsonSchema({"anyOf": [{"type": "boolean"}, {"type": "string"}]}),
 ]
 Kind = Annotated[InputType, Field(strict=False)]
@@ -89,7 +89,7 @@ Count = Annotated[int, Field(ge=1, le=MOST)]
 CountOrExpression = Annotated[
     int,
     Field(ge=1, le=MOST),
-    WrapValidator(_or_expression),  # the text stays; the plan says what it comes to
+    WrapValidator(_or_expression),  # an expression stays text; the planner evaluates it
     WithJsonSchema({"anyOf": [{"type": "integer", "minimum": 1}, {"type": "string"}]}),
 ]
 
@@ -245,7 +245,7 @@ class AddedStepDoc(StepDoc):
 
 
 class _ChangesDoc(_Doc):
-    roles: dict[str, Annotated[str, AfterValidator(_role)]] = Field(
+    roles: dict[str, Annotated[str, AfterValidator(_validate_role)]] = Field(
         default_factory=dict, description="Your name for each shipped role that you rename."
     )
     approvals: dict[str, Annotated[int, Field(ge=1, le=20)]] = Field(
@@ -301,17 +301,17 @@ class RunbookDoc(_Doc):
     merged_from: MergedFromDoc | None = None
 
 
-_OF_COMMANDS = ("run", "check", "read_only", "environment", "outputs")
+_COMMAND_PARAMETERS = ("run", "check", "read_only", "environment", "outputs")
 _Root = TypeVar("_Root", RunbookDoc, ExtensionDoc)
 
 
 def read_as(root: type[_Root], problems: Problems) -> _Root | None:
-    """Return the document that the tree holds, or None after adding what is wrong with it."""
+    """Return `problems.tree` as a document of type `root`; None after reporting its problems."""
     try:
         return root.model_validate(problems.tree.value)
     except ValidationError as error:
         for details in error.errors(include_url=False, include_context=True):
-            _add(problems, details, root)
+            _report(problems, details, root)
             if problems.is_full:
                 break
     return None
@@ -328,30 +328,34 @@ def json_schema(*, extension: bool = False) -> dict[str, Any]:
     }
 
 
-def _add(problems: Problems, details: ErrorDetails, root: type[BaseModel]) -> None:
+def _report(problems: Problems, details: ErrorDetails, root: type[BaseModel]) -> None:
     path: Path = details["loc"]
     if details["type"] == "extra_forbidden":
         key = str(path[-1])
-        close = did_you_mean(key, _keys(root, path[:-1]))
-        is_parameter = path[0] == "steps" and not path[3:] and key in _OF_COMMANDS
-        close = "; it belongs under `with`" if is_parameter else close
-        problems.add(path, f"unknown key {shown(key)}{_inside(path)}{close}", at_key=True)
+        is_step_key = path[0] == "steps" and not path[3:]
+        if is_step_key and key in _COMMAND_PARAMETERS:
+            suggestion = "; it belongs under `with`"
+        else:
+            suggestion = did_you_mean(key, _allowed_keys(root, path[:-1]))
+        message = f"unknown key {shown(key)}{_format_parent(path)}{suggestion}"
+        problems.add(path, message, at_key=True)
     elif details["type"] == "missing":
-        problems.add(path[:-1], f"key '{path[-1]}' is missing{_inside(path)}")
+        problems.add(path[:-1], f"key '{path[-1]}' is missing{_format_parent(path)}")
     else:
-        problems.add(path, _mismatch(path, details))
+        problems.add(path, _mismatch_message(path, details))
 
 
-def _mismatch(path: Path, details: ErrorDetails) -> str:
+def _mismatch_message(path: Path, details: ErrorDetails) -> str:
     label = ".".join(str(part) for part in path[-2:] if isinstance(part, str)) or "the document"
-    value, context = details["input"], details.get("ctx", {})
+    value = details["input"]
+    context = details.get("ctx", {})
     match details["type"]:
         case "expected":
             expected = details["msg"]
         case "enum":
-            known = [str(kind) for kind in InputType]
-            close = did_you_mean(value, known) if isinstance(value, str) else ""
-            return f"{label}: {_found(value)} is not an input type{close}"
+            input_types = [str(kind) for kind in InputType]
+            suggestion = did_you_mean(value, input_types) if isinstance(value, str) else ""
+            return f"{label}: {_describe_value(value)} is not an input type{suggestion}"
         case "literal_error":
             expected = str(context["expected"])
         case "greater_than_equal":
@@ -364,7 +368,7 @@ def _mismatch(path: Path, details: ErrorDetails) -> str:
             return f"{label} has more than {context['max_length']} entries"
         case kind:
             expected = _EXPECTED.get(kind, details["msg"])
-    return f"{label}: expected {expected}, found {_found(value)}"
+    return f"{label}: expected {expected}, found {_describe_value(value)}"
 
 
 _EXPECTED: Final[Mapping[str, str]] = {
@@ -378,8 +382,8 @@ _EXPECTED: Final[Mapping[str, str]] = {
 }
 
 
-def _found(value: Any) -> str:
-    """Name a value for a message; long text and text with `=` (a signature?) is not repeated."""
+def _describe_value(value: Any) -> str:
+    """Describe a value for a message. Long text and text with `=` (a signature?) is not shown."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, int):
@@ -391,27 +395,31 @@ def _found(value: Any) -> str:
     return "nothing" if value is None else kind_of(value)
 
 
-def _inside(path: Path) -> str:
+def _format_parent(path: Path) -> str:
     names = [str(part) for part in path[:-1] if isinstance(part, str)]
     return f" in {names[-1]}" if names else ""
 
 
-def _keys(root: type[BaseModel], path: Path) -> list[str]:
+def _allowed_keys(root: type[BaseModel], path: Path) -> list[str]:
     """Return the keys that the mapping at `path` may have."""
-    at: Any = root
+    current: Any = root
     for part in path:
-        if isinstance(at, type) and issubclass(at, BaseModel):
-            fields = {field.alias or name: field for name, field in at.model_fields.items()}
-            at = _bare(fields[str(part)].annotation) if part in fields else None
+        if isinstance(current, type) and issubclass(current, BaseModel):
+            fields = {field.alias or name: field for name, field in current.model_fields.items()}
+            current = _without_none(fields[str(part)].annotation) if part in fields else None
         else:
-            at = _bare(get_args(at)[-1]) if get_origin(at) in (list, dict) else None
-    if isinstance(at, type) and issubclass(at, BaseModel):
-        return [field.alias or name for name, field in at.model_fields.items()]
+            current = (
+                _without_none(get_args(current)[-1])
+                if get_origin(current) in (list, dict)
+                else None
+            )
+    if isinstance(current, type) and issubclass(current, BaseModel):
+        return [field.alias or name for name, field in current.model_fields.items()]
     return []
 
 
-def _bare(annotation: Any) -> Any:
-    """Return the one type of `X | None`."""
+def _without_none(annotation: Any) -> Any:
+    """Return `X` for the annotation `X | None`, and any other annotation as it is."""
     kinds = [kind for kind in get_args(annotation) if kind is not type(None)]
     is_optional = type(None) in get_args(annotation)
     return kinds[0] if is_optional else annotation

@@ -13,7 +13,7 @@ _DOUBLE: Final = '"'
 _BACKTICK: Final = "`"
 _BRACKET: Final = ")"
 _COMMENT: Final = "\n"
-"""Each part of a command is named by the character that ends it."""
+"""A quoted part, bracket or comment is identified by the character that ends it."""
 
 
 class ShellText:
@@ -30,7 +30,7 @@ class ShellText:
             if self._escapes:
                 self._escapes = False
             else:
-                self._follow(character)
+                self._track_quotes(character)
             self.text += character
 
     def add_words(self, words: Sequence[str]) -> None:
@@ -55,9 +55,10 @@ class ShellText:
 
     @property
     def _inside(self) -> str:
+        """The character that closes the innermost open part; empty if none is open."""
         return self._open[-1] if self._open else ""
 
-    def _follow(self, character: str) -> None:
+    def _track_quotes(self, character: str) -> None:
         inside, before = self._inside, self.text[-1:]
         if character == inside:
             self._open.pop()
@@ -74,6 +75,7 @@ class ShellText:
 
 
 def _is_group_id(text: str) -> bool:
+    """Return whether a text has the form of a resource group's id."""
     match text.split("/"):
         case ["", "subscriptions", _, _, _]:
             return True

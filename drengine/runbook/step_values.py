@@ -32,7 +32,7 @@ def step_values(
     *,
     may_refuse: bool,
 ) -> dict[str, Json]:
-    """Return the values of a step that is running.
+    """Evaluate the `with` of a running step, and convert its values to their parameters' types.
 
     Parameters:
         may_refuse: if false, a value that doesn't fit its type stays as it is.
@@ -92,67 +92,70 @@ def _manual_tasks(
 ) -> list[Json]:
     """Return the tasks of a `work` step, with commands that are safe to paste into a shell."""
     quoted = {
-        ("steps", each.id, "outputs", name)
-        for each in runbook.steps
-        if each.action in specs
-        for name in specs[each.action].quoted_outputs
+        ("steps", other.id, "outputs", name)
+        for other in runbook.steps
+        if other.action in specs
+        for name in specs[other.action].quoted_outputs
     }
     tasks: Any = step.with_[WORK]
-    return [
-        {
-            key: evaluate_command(text, scope, quoted) if key == "command" else resolve(text, scope)
-            for key, text in task.items()
-        }
-        for task in tasks
-    ]
+    evaluated: list[Json] = []
+    for task in tasks:
+        fields: dict[str, Json] = {}
+        for key, text in task.items():
+            if key == "command":
+                fields[key] = evaluate_command(text, scope, quoted)
+            else:
+                fields[key] = resolve(text, scope)
+        evaluated.append(fields)
+    return evaluated
 
 
-def _string(value: Json) -> Json:
+def _read_string(value: Json) -> Json:
     if isinstance(value, (str, int)) and not isinstance(value, bool):
         return str(value)  # YAML reads a name such as 2024 as a number
     raise wrong_type("text", value)
 
 
-def _bool(value: Json) -> Json:
+def _read_flag(value: Json) -> Json:
     return bool(value) if value in (0, 1) else read_bool(value)
 
 
-def _duration(value: Json) -> Json:
+def _read_duration_or_ms(value: Json) -> Json:
     is_milliseconds = isinstance(value, str) and value.isdecimal()
     return read_int(value) if is_milliseconds else read_duration(value)
 
 
-def _string_list(value: Json) -> Json:
+def _read_strings(value: Json) -> Json:
     if isinstance(value, (list, tuple)):
-        return [_string(item) for item in value]
+        return [_read_string(member) for member in value]
     return read_string_list(value)
 
 
-def _list(value: Json) -> Json:
+def _read_list(value: Json) -> Json:
     if isinstance(value, (list, tuple)):
         return value
     raise wrong_type("a list", value)
 
 
-def _object(value: Json) -> Json:
+def _read_object(value: Json) -> Json:
     if isinstance(value, Mapping):
         return value
     raise wrong_type("an object", value)
 
 
-def _object_list(value: Json) -> Json:
-    if isinstance(value, (list, tuple)) and all(isinstance(item, Mapping) for item in value):
+def _read_object_list(value: Json) -> Json:
+    if isinstance(value, (list, tuple)) and all(isinstance(member, Mapping) for member in value):
         return value
     raise wrong_type("a list of objects", value)
 
 
 _READERS: Final[Mapping[ParameterType, Callable[[Json], Json]]] = {
-    "string": _string,
-    "bool": _bool,
+    "string": _read_string,
+    "bool": _read_flag,
     "int": read_int,
-    "duration": _duration,
-    "string_list": _string_list,
-    "list": _list,
-    "object": _object,
-    "object_list": _object_list,
+    "duration": _read_duration_or_ms,
+    "string_list": _read_strings,
+    "list": _read_list,
+    "object": _read_object,
+    "object_list": _read_object_list,
 }

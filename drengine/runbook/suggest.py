@@ -12,17 +12,20 @@ MAX_LISTED: Final = 12
 
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
-    """Return `; did you mean 'x'?`, or a short list of what is known, or nothing."""
-    names = sorted(item for item in known if item.isprintable())[:MAX_KNOWN]
-    close = get_close_matches(name, names, n=1, cutoff=0.6) if len(name) <= MAX_NAME else []
-    if close:
-        return f"; did you mean {close[0]!r}?"
+    """Return a suffix for a message: `; did you mean 'x'?`, or else the known names if few.
+
+    It is empty if no name is similar and there are too many to list.
+    """
+    names = sorted(candidate for candidate in known if candidate.isprintable())[:MAX_KNOWN]
+    similar = get_close_matches(name, names, n=1, cutoff=0.6) if len(name) <= MAX_NAME else []
+    if similar:
+        return f"; did you mean {similar[0]!r}?"
     if 0 < len(names) <= MAX_LISTED:
         return f" (known: {', '.join(names)})"
     return ""
 
 
 def shown(text: str) -> str:
-    """Return `text` quoted for a message, shortened, with nothing a terminal could obey."""
+    """Return `text` quoted and shortened for a message, with control characters escaped."""
     short = text if len(text) <= MAX_NAME else f"{text[: MAX_NAME - 1]}…"
     return ascii(short) if not short.isprintable() else f"'{short}'"

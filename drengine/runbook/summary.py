@@ -36,17 +36,25 @@ from drengine.runbook.graph import in_order, upstream
 from drengine.runbook.irreversible import missing_gate
 from drengine.runbook.production import PRODUCTION, production_change
 
+FOR_PEOPLE: Final = "of waiting for people"
+NO_CHILD_RUN: Final = "it starts no child run"
+SIMULATED: Final = "this incident is simulated in the lab; nothing changes in Azure"
+
+_FASTER_FACTOR: Final = 4
+"""The summary also estimates a `foreach` with this many times as many parallel child runs."""
+
 
 @dataclass(frozen=True, slots=True)
-class _Entry:
-    """A step of the plan in its place.
+class _PlacedStep:
+    """A step that the plan doesn't skip, with its place among the runbook and its children.
 
     Attributes:
         path: ids from the root runbook down, joined by `/`.
-        times: how many children run it.
-        conditions: what must be true for it to run, as far as only the run knows.
+        prefix: the path without the step's own id.
+        times: how many child runs execute it; 0 under a `foreach` without items.
+        conditions: the expressions that must be true for it to run, and that only the run knows.
         gates: the gates that it waits for, directly or not, the nearest last.
-        parent: the step that runs its runbook.
+        parent: the step that runs its runbook; None in the root runbook.
     """
 
     path: str
@@ -55,8 +63,8 @@ class _Entry:
     step: Step
     times: int
     conditions: tuple[str, ...]
-    gates: tuple[_Entry, ...]
-    parent: _Entry | None
+    gates: tuple[_PlacedStep, ...]
+    parent: _PlacedStep | None
 
 
 def summarize(
@@ -67,32 +75,35 @@ def summarize(
     Raises:
         InputError: when an `irreversible` is neither true nor false.
     """
-    entries = list(_entries(root, None))
-    running = [entry for entry in entries if entry.times]
+    steps = list(_place_steps(root, None))
+    running = [placed for placed in steps if placed.times]
     legs = critical_path(root, catalogue)
-    total_ms = length_ms(legs)
     objectives = root.runbook.objectives
-    commands = [_command(entry) for entry in running if entry.step.action in COMMANDS]
+    commands = [_describe_command(placed) for placed in running if placed.step.action in COMMANDS]
     changes = _production_changes(running, catalogue) if run_class is RunClass.DRILL else {}
+    skipped = [f"{prefix}{step_id}" for prefix, step_id in _skipped_steps(root, "")]
+    points = list(_points_of_no_return(running, changes))
+    gate_steps = [placed for placed in running if placed.step.gate]
+    gates = [_describe_gate(gate) for gate in gate_steps]
+    effects = {gate.path: [*_gate_effects(gate, running, catalogue)] for gate in gate_steps}
+    deliveries = [_describe_delivery(placed) for placed in running if placed.step.delivery]
+    fan_outs = {
+        placed.path: _describe_fan_out(placed.branch, placed.step, placed.step.foreach, catalogue)
+        for placed in steps
+        if placed.step.foreach
+    }
+    step_count = sum(placed.times for placed in steps)
     summary: PlanSummary = {
         "title": root.runbook.title,
         "objectives": {"rto_ms": objectives.rto_ms, "rpo_ms": objectives.rpo_ms},
-        "steps": sum(entry.times for entry in entries),
-        "skipped": [f"{prefix}{step}" for prefix, step in _skipped(root, "")],
-        "points_of_no_return": list(_points(running, changes)),
-        "gates": [_gate(entry) for entry in running if entry.step.gate],
-        EFFECTS: {
-            gate.path: [*_effects(gate, running, catalogue)] for gate in running if gate.step.gate
-        },
-        "deliveries": [
-            _delivery(entry) for entry in entries if entry.step.delivery and entry.times
-        ],
-        "foreach": {
-            entry.path: _fan_out(entry.branch, entry.step, entry.step.foreach, catalogue)
-            for entry in entries
-            if entry.step.foreach
-        },
-        "expected_ms": total_ms,
+        "steps": step_count,
+        "skipped": skipped,
+        "points_of_no_return": points,
+        "gates": gates,
+        EFFECTS: effects,
+        "deliveries": deliveries,
+        "foreach": fan_outs,
+        "expected_ms": length_ms(legs),
         "critical_path": [leg.to_json() for leg in legs],
         "key_path": [leg.to_json() for leg in key_path(root, catalogue)],
         "runbooks": dict(sorted(_digests(root))),
@@ -100,227 +111,286 @@ def summarize(
             *_class_warnings(run_class, is_lab=is_lab),
             *_gate_warnings(running),
             *_early_warnings(running, catalogue, run_class),
-            *_time_warnings(root, entries, legs),
+            *_time_warnings(root, steps, legs),
         ],
     }
     if changes:
-        summary[PRODUCTION] = _production(running, [*changes], catalogue)
+        summary[PRODUCTION] = _summarize_production(running, [*changes], catalogue)
     if commands:
         summary["commands"] = commands
     return summary
 
 
-def _entries(branch: Branch, parent: _Entry | None) -> Iterator[_Entry]:
+def _place_steps(branch: Branch, parent: _PlacedStep | None) -> Iterator[_PlacedStep]:
     """Yield the steps of a branch in the order of its file, each followed by those of its child."""
-    prefix, times = (f"{parent.path}/", parent.times) if parent else ("", 1)
-    conditions, outer_gates = (parent.conditions, parent.gates) if parent else ((), ())
-    fan_out = parent.step.foreach if parent else None
-    if fan_out and fan_out.found_by:
-        # What only the run finds counts as one item, so that the plan shows what may be done to it.
-        finder, output = fan_out.found_by
-        conditions += (f"${{len(steps.{finder}.outputs.{output}) > 0}}",)
-    elif parent and fan_out:
-        times *= len(parent.branch.items[parent.step.id])
+    prefix = ""
+    times = 1
+    outer_conditions: tuple[str, ...] = ()
+    outer_gates: tuple[_PlacedStep, ...] = ()
+    if parent:
+        prefix = f"{parent.path}/"
+        times = parent.times
+        outer_conditions = parent.conditions
+        outer_gates = parent.gates
+        foreach = parent.step.foreach
+        if foreach and foreach.found_by:
+            # Items that only the run finds count as one, so that the plan shows what may be done.
+            finder, output = foreach.found_by
+            outer_conditions += (f"${{len(steps.{finder}.outputs.{output}) > 0}}",)
+        elif foreach:
+            times *= len(parent.branch.items[parent.step.id])
     above = upstream(branch.runbook)
-    found: dict[str, _Entry] = {}
+    by_id: dict[str, _PlacedStep] = {}
     for step in in_order(branch.runbook):
-        if step.id not in branch.skipped:
-            late = (step.when,) if step.when is not None and branch.is_late(step.when) else ()
-            gates = (one for name, one in found.items() if one.step.gate and name in above[step.id])
-            path, before = f"{prefix}{step.id}", (*outer_gates, *gates)
-            found[step.id] = _Entry(
-                path, prefix, branch, step, times, conditions + late, before, parent
-            )
-    for entry in (found[step.id] for step in branch.runbook.steps if step.id in found):
-        yield entry
-        if child := branch.children.get(entry.step.id):
-            yield from _entries(child, entry)
+        if step.id in branch.skipped:
+            continue
+        conditions = outer_conditions
+        if step.when is not None and branch.is_late(step.when):
+            conditions += (step.when,)
+        gates = outer_gates + tuple(
+            earlier
+            for earlier_id, earlier in by_id.items()
+            if earlier.step.gate and earlier_id in above[step.id]
+        )
+        path = f"{prefix}{step.id}"
+        by_id[step.id] = _PlacedStep(path, prefix, branch, step, times, conditions, gates, parent)
+    for step in branch.runbook.steps:
+        if step.id not in by_id:
+            continue
+        yield by_id[step.id]
+        if child := branch.children.get(step.id):
+            yield from _place_steps(child, by_id[step.id])
 
 
-def _production_changes(entries: list[_Entry], catalogue: Catalogue) -> dict[str, _Entry]:
+def _production_changes(steps: list[_PlacedStep], catalogue: Catalogue) -> dict[str, _PlacedStep]:
     """Return what the steps change in production, each change with the first step that makes it."""
-    found: dict[str, _Entry] = {}
-    for entry in entries:
-        if change := production_change(entry.step, catalogue):
-            found.setdefault(change, entry)
-    return found
+    changes: dict[str, _PlacedStep] = {}
+    for placed in steps:
+        if change := production_change(placed.step, catalogue):
+            changes.setdefault(change, placed)
+    return changes
 
 
-def _production(
-    entries: list[_Entry], changes: list[str], catalogue: Catalogue
+def _summarize_production(
+    steps: list[_PlacedStep], changes: list[str], catalogue: Catalogue
 ) -> ProductionChanges:
     """Return a drill's changes to production, and the gates that must name them."""
-    gates = {entry.path: entry for entry in entries if _is_first_gate(entry)}
+    gates = {placed.path: placed for placed in steps if _is_first_gate(placed)}
     by_gate: dict[str, list[str]] = {}
     for gate in gates:
-        approved = [entry for entry in entries if _is_named_at(gate, entry, gates)]
-        if (own := _production_changes(approved, catalogue)).keys() != set(changes):
-            by_gate[gate] = [*own]
+        approved = [placed for placed in steps if _is_named_at(gate, placed, gates)]
+        approved_changes = _production_changes(approved, catalogue)
+        if approved_changes.keys() != set(changes):
+            by_gate[gate] = [*approved_changes]
     production: ProductionChanges = {"changes": [*changes], "gates": [*gates]}
     if by_gate:
         production["by_gate"] = by_gate
     return production
 
 
-def _is_named_at(gate: str, entry: _Entry, first_gates: dict[str, _Entry]) -> bool:
-    """Whether a first gate names a step's change: yes, unless an independent gate approves it."""
-    before = _gates_before(entry, seen_from=first_gates[gate])
-    nearest = [one for one in before if one.path in first_gates][-1:]
-    return all(gate in (each.path for each in (one, *one.gates)) for one in nearest)
+def _is_named_at(gate: str, placed: _PlacedStep, first_gates: dict[str, _PlacedStep]) -> bool:
+    """Return whether a first gate must name a step's change to production.
+
+    It must, unless the step's nearest first gate is another one that doesn't wait for this gate.
+    """
+    before = _gates_before(placed, seen_from=first_gates[gate])
+    first_before = [earlier for earlier in before if earlier.path in first_gates]
+    if not first_before:
+        return True
+    nearest = first_before[-1]
+    return gate == nearest.path or any(gate == earlier.path for earlier in nearest.gates)
 
 
-def _is_first_gate(entry: _Entry) -> bool:
-    """Whether it is a gate, and the run may skip every gate before it."""
-    own = set(entry.conditions)
-    return bool(entry.step.gate) and all(
-        set(gate.conditions) - own for gate in _gates_before(entry, seen_from=entry)
-    )
+def _is_first_gate(placed: _PlacedStep) -> bool:
+    """Return whether a step is a gate that the run can reach while it skips every earlier gate."""
+    if not placed.step.gate:
+        return False
+    conditions = set(placed.conditions)
+    earlier_gates = _gates_before(placed, seen_from=placed)
+    # An earlier gate may be skipped if it has a condition that this gate doesn't share.
+    return all(set(gate.conditions) - conditions for gate in earlier_gates)
 
 
-def _gates_before(entry: _Entry, *, seen_from: _Entry) -> list[_Entry]:
-    """Return a step's gates. An added gate never takes anything out of a shipped gate's request."""
-    return [one for one in entry.gates if _is_added(seen_from) or not _is_added(one)]
+def _gates_before(placed: _PlacedStep, *, seen_from: _PlacedStep) -> list[_PlacedStep]:
+    """Return the gates that a step waits for, as they count for the gate `seen_from`.
+
+    A shipped gate ignores added gates, so that an extension never shortens its request.
+    """
+    if _is_added(seen_from):
+        return list(placed.gates)
+    return [gate for gate in placed.gates if not _is_added(gate)]
 
 
-def _is_added(entry: _Entry) -> bool:
-    is_own = entry.step.id in entry.branch.runbook.added
-    return is_own or (entry.parent is not None and _is_added(entry.parent))
+def _is_added(placed: _PlacedStep) -> bool:
+    """Return whether an extension added the step, or a step that runs its runbook."""
+    is_own = placed.step.id in placed.branch.runbook.added
+    return is_own or (placed.parent is not None and _is_added(placed.parent))
 
 
-def _points(entries: list[_Entry], changes: dict[str, _Entry]) -> Iterator[PlannedPoint]:
+def _points_of_no_return(
+    steps: list[_PlacedStep], changes: dict[str, _PlacedStep]
+) -> Iterator[PlannedPoint]:
     """Yield the points of no return: irreversible steps, and changes to production."""
-    in_production = {entry.path: change for change, entry in changes.items()}
-    for entry in entries:
-        point = _point(entry)
-        if change := in_production.get(entry.path):
-            gate = entry.gates[-1].path if entry.gates else None
-            yield {**(point or _described(entry, gate, entry.conditions)), PRODUCTION: change}
+    in_production = {placed.path: change for change, placed in changes.items()}
+    for placed in steps:
+        point = _point_of_no_return(placed)
+        if change := in_production.get(placed.path):
+            gate = placed.gates[-1].path if placed.gates else None
+            point = point or _describe_point(placed, gate, placed.conditions)
+            yield {**point, PRODUCTION: change}
         elif point:
             yield point
 
 
-def _skipped(branch: Branch, prefix: str) -> Iterator[tuple[str, str]]:
+def _skipped_steps(branch: Branch, prefix: str) -> Iterator[tuple[str, str]]:
     for step in branch.runbook.steps:
         if step.id in branch.skipped:
             yield prefix, step.id
         if child := branch.children.get(step.id):
-            yield from _skipped(child, f"{prefix}{step.id}/")
+            yield from _skipped_steps(child, f"{prefix}{step.id}/")
 
 
-def _point(entry: _Entry) -> PlannedPoint | None:
-    step, branch, conditions = entry.step, entry.branch, entry.conditions
+def _point_of_no_return(placed: _PlacedStep) -> PlannedPoint | None:
+    """Return a step as a point of no return; None if it is certain not to be one."""
+    step = placed.step
+    branch = placed.branch
+    conditions = placed.conditions
     if step.irreversible is None:
         return None
-    if step.is_unmarked:
-        late = () if branch.known_truth(step.irreversible) else (step.irreversible,)
-        return _described(entry, _direct_gate(entry), (*conditions, *late))
+    if step.is_unmarked:  # the action is irreversible, although the runbook doesn't say so
+        if not branch.known_truth(step.irreversible):
+            conditions = (*conditions, step.irreversible)
+        return _describe_point(placed, _direct_gate(placed), conditions)
     if branch.is_late(step.irreversible):
         conditions = (*conditions, step.irreversible)
     elif not branch.truth(step.irreversible, f"`irreversible` of step '{step.id}'"):
         return None
     gates = [need for need in step.needs if branch.runbook.step(need).kind is StepKind.GATE]
-    return _described(entry, f"{entry.prefix}{gates[0]}" if gates else None, conditions)
+    return _describe_point(placed, f"{placed.prefix}{gates[0]}" if gates else None, conditions)
 
 
-def _direct_gate(entry: _Entry) -> str | None:
-    """Return a gate that the step directly needs, or else the step that runs its runbook."""
-    for need in entry.step.needs:
-        if entry.branch.runbook.step(need).gate and need not in entry.branch.skipped:
-            return f"{entry.prefix}{need}"
-    return _direct_gate(entry.parent) if entry.parent else None
+def _direct_gate(placed: _PlacedStep) -> str | None:
+    """Return the path of a gate that the step, or else its parent step, directly needs.
+
+    Skipped gates don't count. Return None if there is no such gate.
+    """
+    for need in placed.step.needs:
+        if placed.branch.runbook.step(need).gate and need not in placed.branch.skipped:
+            return f"{placed.prefix}{need}"
+    return _direct_gate(placed.parent) if placed.parent else None
 
 
-def _gate_warnings(entries: list[_Entry]) -> Iterator[str]:
-    for entry in entries:
-        if entry.step.is_unmarked and _direct_gate(entry) is None:
-            yield missing_gate(entry.path, entry.branch.irreversible[entry.step.id])
+def _gate_warnings(steps: list[_PlacedStep]) -> Iterator[str]:
+    for placed in steps:
+        if placed.step.is_unmarked and _direct_gate(placed) is None:
+            yield missing_gate(placed.path, placed.branch.irreversible[placed.step.id])
 
 
-def _described(entry: _Entry, gate: str | None, conditions: tuple[str, ...]) -> PlannedPoint:
+def _describe_point(
+    placed: _PlacedStep, gate: str | None, conditions: tuple[str, ...]
+) -> PlannedPoint:
     return {
-        "step": entry.path,
-        "title": entry.step.title,
+        "step": placed.path,
+        "title": placed.step.title,
         "gate": gate,
         "when": " and ".join(conditions) or None,
-        "times": entry.times,
+        "times": placed.times,
     }
 
 
-def _gate(entry: _Entry) -> PlannedGate:
-    gate = entry.step.gate
-    assert gate is not None  # noqa: S101 - asked for by the caller
+def _describe_gate(placed: _PlacedStep) -> PlannedGate:
+    gate = placed.step.gate
+    assert gate is not None  # noqa: S101 - the caller passes only gates
     return {
-        "step": entry.path,
-        "title": entry.step.title,
+        "step": placed.path,
+        "title": placed.step.title,
         "approvals": gate.approvals,
         "roles": list(gate.roles),
         "facts": list(gate.facts),
         "rules": list(gate.rules),
-        "ask": _ask(entry, gate.ask),
-        "when": " and ".join(entry.conditions) or None,
-        "times": entry.times,
+        "ask": _evaluate_question(placed, gate.ask),
+        "when": " and ".join(placed.conditions) or None,
+        "times": placed.times,
     }
 
 
-def _effects(gate: _Entry, entries: list[_Entry], catalogue: Catalogue) -> Iterator[GateEffect]:
-    """Yield the steps that a gate's approver must be told about."""
-    for entry in entries:
-        step = entry.step
-        if step.clean_up or not _is_last_gate(gate, entry):
+def _gate_effects(
+    gate: _PlacedStep, steps: list[_PlacedStep], catalogue: Catalogue
+) -> Iterator[GateEffect]:
+    """Yield a gate's steps that grant access, run a command or can't be undone."""
+    for placed in steps:
+        step = placed.step
+        if step.clean_up or not _is_last_gate(gate, placed):
             continue
-        command = _command_line(entry) if step.action in COMMANDS else {}
-        found: StepEffects = {}
+        command = _command_line(placed) if step.action in COMMANDS else {}
+        effects: StepEffects = {}
         spec = catalogue.actions.get(step.action)
-        if spec and any(one.name == "admins" for one in spec.parameters):
-            admins, branch = step.with_.get("admins"), entry.branch
-            admins = admins if branch.is_late(admins) else branch.value(admins, entry.path)
-            found["admins"] = cast("list[str] | str | None", admins)
+        if spec and any(parameter.name == "admins" for parameter in spec.parameters):
+            admins = step.with_.get("admins")
+            if not placed.branch.is_late(admins):
+                admins = placed.branch.value(admins, placed.path)
+            effects["admins"] = cast("list[str] | str | None", admins)
         if ".grant" in step.action or (spec and spec.changes_roles):
-            found["grants"] = True
-        if _point(entry):
-            found["irreversible"] = True
-        if command or found:
-            yield {"action": step.action, "title": step.title or step.id, **command, **found}
+            effects["grants"] = True
+        if _point_of_no_return(placed):
+            effects["irreversible"] = True
+        if command or effects:
+            yield {"action": step.action, "title": step.title or step.id, **command, **effects}
 
 
-def _is_last_gate(gate: _Entry, entry: _Entry) -> bool:
-    """Whether no other gate is sure to ask before a step. First gates name the ungated steps."""
-    if not (gates := _gates_before(entry, seen_from=gate)):
+def _is_last_gate(gate: _PlacedStep, placed: _PlacedStep) -> bool:
+    """Return whether a step waits for `gate`, and no later gate is sure to ask before the step.
+
+    A step that waits for no gate counts for each first gate.
+    """
+    gates = _gates_before(placed, seen_from=gate)
+    if not gates:
         return _is_first_gate(gate)
-    certain = (one for one in gates if set(one.conditions) <= set(entry.conditions))
-    earlier = {each.path for one in certain for each in one.gates}
-    return gate.path in {one.path for one in gates} - earlier
+    if not any(other.path == gate.path for other in gates):
+        return False
+    for later in gates:
+        is_sure_to_ask = set(later.conditions) <= set(placed.conditions)
+        if is_sure_to_ask and any(earlier.path == gate.path for earlier in later.gates):
+            return False
+    return True
 
 
-def _command(entry: _Entry) -> PlannedCommand:
-    return {"step": entry.path, **_command_line(entry)}
+def _describe_command(placed: _PlacedStep) -> PlannedCommand:
+    return {"step": placed.path, **_command_line(placed)}
 
 
-def _command_line(entry: _Entry) -> CommandLine:
-    """Show a command and its check as far as they are known."""
-    found: CommandLine = {}
-    for name in ("run", "check"):
-        arguments = entry.step.with_.get(name)
+def _command_line(placed: _PlacedStep) -> CommandLine:
+    """Return a command, its check and its environment, evaluated as far as the plan knows them."""
+    branch = placed.branch
+    command: CommandLine = {}
+    for key in ("run", "check"):
+        arguments = placed.step.with_.get(key)
         if isinstance(arguments, (list, tuple)):
-            found[name] = [
-                each if entry.branch.is_late(each) else entry.branch.value(each, entry.path)
-                for each in arguments
+            command[key] = [
+                argument if branch.is_late(argument) else branch.value(argument, placed.path)
+                for argument in arguments
             ]
-    variables = entry.step.with_.get("environment")
+    variables = placed.step.with_.get("environment")
     if variables and isinstance(variables, Mapping):
-        found["environment"] = [_variable(entry, *each) for each in variables.items()]
-    return found
+        command["environment"] = [
+            _describe_variable(placed, name, value) for name, value in variables.items()
+        ]
+    return command
 
 
-def _variable(entry: _Entry, name: str, value: Json) -> CommandVariable:
-    """Show a variable of a command: its value, or the reference to its secret."""
-    is_secret = name in entry.step.secrets
-    if not entry.branch.is_late(value):
+def _describe_variable(placed: _PlacedStep, name: str, value: Json) -> CommandVariable:
+    """Return an environment variable with its value, or with the reference to its secret.
+
+    Raises:
+        InputError: only the run would know which secret it is.
+    """
+    is_secret = name in placed.step.secrets
+    if not placed.branch.is_late(value):
         with suppress(InputError):  # the step reports that, if it runs
-            value = entry.branch.value(value, entry.path)
+            value = placed.branch.value(value, placed.path)
     elif is_secret:
         raise InputError(
-            f"the secret for {name} of step '{entry.path}' must be chosen when the plan is made",
+            f"the secret for {name} of step '{placed.path}' must be chosen when the plan is made",
             hint="Pass a secret input of the parent runbook, not an output or a loop variable.",
         )
     if is_secret:  # the value of a secret input is a reference, or None
@@ -328,49 +398,54 @@ def _variable(entry: _Entry, name: str, value: Json) -> CommandVariable:
     return {"name": name, "value": value}
 
 
-def _delivery(entry: _Entry) -> PlannedDelivery:
-    delivery = entry.step.delivery
-    assert delivery is not None  # noqa: S101 - asked for by the caller
+def _describe_delivery(placed: _PlacedStep) -> PlannedDelivery:
+    delivery = placed.step.delivery
+    assert delivery is not None  # noqa: S101 - the caller passes only deliveries
     return {
-        "step": entry.path,
-        "title": entry.step.title,
+        "step": placed.path,
+        "title": placed.step.title,
         "kind": delivery.kind,
-        "ask": _ask(entry, delivery.ask),
-        "when": " and ".join(entry.conditions) or None,
-        "times": entry.times,
+        "ask": _evaluate_question(placed, delivery.ask),
+        "when": " and ".join(placed.conditions) or None,
+        "times": placed.times,
     }
 
 
-def _ask(entry: _Entry, ask: str) -> Json:
-    """Show the question as far as it is known; what only the run knows stays an expression."""
-    if entry.branch.is_late(ask):
+def _evaluate_question(placed: _PlacedStep, ask: str) -> Json:
+    """Evaluate a question, unless it needs a value that only the run knows."""
+    if placed.branch.is_late(ask):
         return ask
-    return entry.branch.value(ask, f"`ask` of step '{entry.step.id}'")
+    return placed.branch.value(ask, f"`ask` of step '{placed.step.id}'")
 
 
-def _fan_out(branch: Branch, step: Step, foreach: Foreach, catalogue: Catalogue) -> PlannedFanOut:
+def _describe_fan_out(
+    branch: Branch, step: Step, foreach: Foreach, catalogue: Catalogue
+) -> PlannedFanOut:
     child = branch.children.get(step.id)
-    if step.expected_ms is not None:  # the runbook's author knows better
-        one_ms = step.expected_ms + step.then_ms
+    if step.expected_ms is not None:  # the author's estimate overrides the child's steps
+        round_ms = step.expected_ms + step.then_ms
+    elif child:
+        round_ms = length_ms(critical_path(child, catalogue))
     else:
-        one_ms = length_ms(critical_path(child, catalogue)) if child else 0
+        round_ms = 0
     items = branch.items[step.id]
     parallel = branch.count(foreach.parallel, f"`foreach.parallel` of step '{step.id}'")
-    more = min(_MORE * parallel, len(items))
+    more_parallel = min(_FASTER_FACTOR * parallel, len(items))
     fan_out: PlannedFanOut = {
-        "expected_ms": one_ms * rounds(items, foreach.canary, parallel),
+        "expected_ms": round_ms * rounds(items, foreach.canary, parallel),
         "runbook": step.runbook,
-        "items": [item["name"] for item in items],
+        "items": [loop_value["name"] for loop_value in items],
         "first": [*leading(items)],
         "parallel": parallel,
-        "faster": {"parallel": more, "expected_ms": one_ms * rounds(items, foreach.canary, more)}
-        if more > parallel
-        else None,
+        "faster": None,
         "canary": foreach.canary,
         "stop_after_failures": branch.count(
             foreach.stop_after_failures, f"`foreach.stop_after_failures` of step '{step.id}'"
         ),
     }
+    if more_parallel > parallel:
+        faster_ms = round_ms * rounds(items, foreach.canary, more_parallel)
+        fan_out["faster"] = {"parallel": more_parallel, "expected_ms": faster_ms}
     if foreach.found_by:
         fan_out["found_by"] = {"step": foreach.found_by.step, "output": foreach.found_by.output}
     return fan_out
@@ -382,58 +457,55 @@ def _digests(branch: Branch) -> Iterator[tuple[str, str]]:
         yield from _digests(child)
 
 
-FOR_PEOPLE: Final = "of waiting for people"
-NO_CHILD_RUN: Final = "it starts no child run"
-SIMULATED: Final = "this incident is simulated in the lab; nothing changes in Azure"
-
-_MORE: Final = 4
-"""So many times as many children at once are shown as the faster way."""
-
-
 def _class_warnings(run_class: RunClass, *, is_lab: bool) -> Iterator[str]:
     if is_lab and run_class is RunClass.INCIDENT:
         yield SIMULATED
 
 
 def _early_warnings(
-    entries: list[_Entry], catalogue: Catalogue, run_class: RunClass
+    steps: list[_PlacedStep], catalogue: Catalogue, run_class: RunClass
 ) -> Iterator[str]:
-    """Yield what is changed while people still decide, where a runbook asks them at all."""
+    """Warn of each step that changes something before any approval, in a runbook with gates."""
     if run_class is RunClass.TABLETOP:
         return
-    for entry in entries:
-        step, asks = entry.step, any(one.gate for one in entry.branch.runbook.steps)
+    for placed in steps:
+        step = placed.step
+        asks = any(other.gate for other in placed.branch.runbook.steps)
         spec = catalogue.actions.get(step.action)
         changes = spec is not None and spec.repeat is not Repeat.READ
-        if asks and changes and not step.clean_up_until and not _follows_gate(entry):
+        if asks and changes and not step.clean_up_until and not _follows_gate(placed):
             yield f"this step starts before anyone has approved: {step.title}"
 
 
-def _follows_gate(entry: _Entry) -> bool:
+def _follows_gate(placed: _PlacedStep) -> bool:
     """Whether a step or its parent comes after a gate, even one that this plan skips."""
-    runbook = entry.branch.runbook
-    if entry.gates or any(runbook.step(one).gate for one in upstream(runbook)[entry.step.id]):
+    runbook = placed.branch.runbook
+    if placed.gates or any(
+        runbook.step(step_id).gate for step_id in upstream(runbook)[placed.step.id]
+    ):
         return True
-    return entry.parent is not None and _follows_gate(entry.parent)
+    return placed.parent is not None and _follows_gate(placed.parent)
 
 
-def _time_warnings(root: Branch, entries: list[_Entry], legs: list[Leg]) -> Iterator[str]:
-    for entry in entries:
-        step = entry.step
-        if entry.parent is not None:
+def _time_warnings(root: Branch, steps: list[_PlacedStep], legs: list[Leg]) -> Iterator[str]:
+    for placed in steps:
+        step = placed.step
+        if placed.parent is not None:
             continue  # the user has chosen the runbook, not its children
-        if step.foreach and not step.foreach.found_by and not entry.branch.items[step.id]:
-            yield f"step '{entry.path}' has no items; {NO_CHILD_RUN}"
-    unknown = [
-        entry.path
-        for entry in entries
-        if entry.step.kind in (StepKind.GATE, StepKind.DELIVERY) and entry.step.expected_ms is None
+        if step.foreach and not step.foreach.found_by and not placed.branch.items[step.id]:
+            yield f"step '{placed.path}' has no items; {NO_CHILD_RUN}"
+    untimed = [
+        placed.path
+        for placed in steps
+        if placed.step.kind in (StepKind.GATE, StepKind.DELIVERY)
+        and placed.step.expected_ms is None
     ]
-    if unknown:
-        yield f"how long people take is not counted for: {', '.join(unknown)}"
+    if untimed:
+        yield f"how long people take is not counted for: {', '.join(untimed)}"
     if people_ms := length_ms([leg for leg in legs if leg.who]):
         yield f"the expected time includes {format_duration(people_ms)} {FOR_PEOPLE}"
-    total_ms, rto_ms = length_ms(legs), root.runbook.objectives.rto_ms
+    total_ms = length_ms(legs)
+    rto_ms = root.runbook.objectives.rto_ms
     if rto_ms is not None and total_ms > rto_ms:
         yield (
             f"the expected duration {format_duration(total_ms)} is longer than the objective "

@@ -1,7 +1,7 @@
 """Read strict YAML, and remember where each value is.
 
-People read a runbook on their worst day, and often did not write it. So YAML that could
-surprise them is refused instead of interpreted.
+People read a runbook during an outage, and often did not write it. So YAML that could surprise
+them is refused instead of interpreted.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Place(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Tree:
-    """A document: plain JSON values, the place of each path in it, and the text as it was."""
+    """A parsed document: plain JSON values, the place of each path in it, and the original text."""
 
     value: Json
     places: Mapping[Path, Place]
@@ -84,19 +84,22 @@ class Tree:
     """Valid texts that were probably meant differently. Not raised: frozen plans may have them."""
 
     def place(self, path: Path) -> Place:
-        """Return the place of `path`, or of the nearest thing around it that exists."""
+        """Return the place of `path`, or of its nearest ancestor that exists."""
         while path not in self.places:
             path = path[:-1]
         return self.places[path]
 
 
-# Refused are tags, anchors, aliases, merge keys, directives, repeated keys, a second document,
-# fractions, byte-order marks, and characters that are invisible or change the direction of text,
-# escaped or not. Only `true` and `false` are booleans and only `null`, `~` and nothing are null;
-# `no`, `0755`, `1e3` and dates stay text. Size, depth and number of nodes are limited while
-# reading.
 def parse_yaml(text: str | bytes, file: str) -> Tree:
-    """Return the tree of the one document in `text`.
+    """Parse the single document in `text`.
+
+    These are refused: tags, anchors, aliases, merge keys, directives, repeated keys, a second
+    document, fractions, byte-order marks after the start, and characters that are invisible or
+    change the direction of text, escaped or not. Size, depth and number of nodes are limited while
+    reading.
+
+    Only `true` and `false` are booleans, and only `null`, `~` and an empty value are null. `no`,
+    `0755`, `1e3` and dates stay text.
 
     Raises:
         RunbookError: for everything that is refused, with its place.
@@ -104,7 +107,7 @@ def parse_yaml(text: str | bytes, file: str) -> Tree:
     original = _decode(text, file)
     readable = json_as_yaml(plain_blanks(original.removeprefix(BYTE_ORDER_MARK)))
     _require_safe(readable, file)
-    return _Reader(readable, original, file).read()
+    return _TreeBuilder(readable, original, file).read()
 
 
 def to_yaml(value: Json) -> str:
@@ -150,9 +153,9 @@ def _decode(text: str | bytes, file: str) -> str:
 
 
 def _require_safe(text: str, file: str) -> None:
-    if found := _UNSAFE.search(text):
-        line, column = _line_column(text, found.start())
-        message = f"character U+{ord(found[0]):04X} is not allowed in a runbook"
+    if unsafe := _UNSAFE.search(text):
+        line, column = _line_column(text, unsafe.start())
+        message = f"character U+{ord(unsafe[0]):04X} is not allowed in a runbook"
         hint = "Remove it; it is a control character or changes how the text around it is shown."
         raise RunbookError(message, file=file, line=line, column=column, hint=hint)
 
@@ -162,7 +165,7 @@ def _line_column(text: str, offset: int) -> tuple[int, int]:
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenContainer:
     """A mapping or list that is being filled."""
 
     path: Path
@@ -172,22 +175,22 @@ class _Open:
 
 
 @dataclass(slots=True)
-class _Reader:
-    """Builds the tree from events with a stack of its own, so that no depth exhausts Python's."""
+class _TreeBuilder:
+    """Builds the tree from parser events, with its own stack so that nesting needs no recursion."""
 
     text: str
     original: str
     file: str
     places: dict[Path, Place] = field(default_factory=dict)
     ambiguous: dict[Path, RunbookError] = field(default_factory=dict)
-    stack: list[_Open] = field(default_factory=list)
+    stack: list[_OpenContainer] = field(default_factory=list)
     root: Json = None
     documents: int = 0
     nodes: int = 0
 
     def read(self) -> Tree:
         for event in self._events():
-            self._take(event)
+            self._handle_event(event)
         if not self.documents:
             raise RunbookError("the document is empty", file=self.file, line=1, column=1)
         return Tree(self.root, self.places, self.file, self.original, self.ambiguous)
@@ -206,14 +209,15 @@ class _Reader:
         line, column = (mark.line, mark.column) if mark else (0, 0)
         context = f" ({error.context})" if error.context else ""
         lines = self.text.split("\n")
+        source_line = lines[line] if line < len(lines) else ""
         hint = ""
         if re.search("escape|hexa?decimal", error.problem or ""):
             hint = BACKSLASH_HINT
-        elif line < len(lines) and "${" in lines[line]:
+        elif "${" in source_line:
             hint = 'Put an expression in double quotes: "${…}".'
-        elif line < len(lines) and "\t" in lines[line]:
+        elif "\t" in source_line:
             hint = "Indent with spaces; YAML does not allow tabs."
-        elif line < len(lines) and lines[line].startswith("```"):
+        elif source_line.startswith("```"):
             hint = "Remove the lines with ```: they were copied along from a chat or a wiki."
         return RunbookError(
             f"not valid YAML: {error.problem}{context}",
@@ -223,83 +227,89 @@ class _Reader:
             hint=hint,
         )
 
-    def _refuse(self, event: yaml.Event, message: str, hint: str = "") -> RunbookError:
-        line, column = _mark(event)
+    def _error_at(self, event: yaml.Event, message: str, hint: str = "") -> RunbookError:
+        line, column = _start_of(event)
         return RunbookError(message, file=self.file, line=line, column=column, hint=hint)
 
-    def _take(self, event: yaml.Event) -> None:
+    def _handle_event(self, event: yaml.Event) -> None:
         if isinstance(event, (yaml.MappingEndEvent, yaml.SequenceEndEvent)):
             self.stack.pop()
         elif isinstance(event, yaml.AliasEvent):
-            raise self._refuse(event, "an alias (`*name`) is not allowed; write the value out")
+            raise self._error_at(event, "an alias (`*name`) is not allowed; write the value out")
         elif isinstance(event, yaml.NodeEvent):
-            self._node(event)
+            self._handle_node(event)
         elif isinstance(event, yaml.DocumentStartEvent):
             self._start_document(event)
 
     def _start_document(self, event: yaml.DocumentStartEvent) -> None:
         self.documents += 1
         if self.documents > 1:
-            raise self._refuse(event, "a second document (`---`) is not allowed in one file")
+            raise self._error_at(event, "a second document (`---`) is not allowed in one file")
         if event.version or event.tags:
-            raise self._refuse(event, "a directive (`%…`) is not allowed")
+            raise self._error_at(event, "a directive (`%…`) is not allowed")
 
-    def _node(self, event: yaml.NodeEvent) -> None:
+    def _handle_node(self, event: yaml.NodeEvent) -> None:
         self.nodes += 1
         if self.nodes > MAX_NODES:
-            raise self._refuse(event, f"the document has more than {MAX_NODES:,} nodes")
+            raise self._error_at(event, f"the document has more than {MAX_NODES:,} nodes")
         if event.anchor is not None:
-            raise self._refuse(event, "an anchor (`&name`) is not allowed; write the value out")
+            raise self._error_at(event, "an anchor (`&name`) is not allowed; write the value out")
         if getattr(event, "tag", None) is not None:
-            raise self._refuse(event, "a tag (`!…`) is not allowed; write a plain value")
+            raise self._error_at(event, "a tag (`!…`) is not allowed; write a plain value")
         top = self.stack[-1] if self.stack else None
         if top is not None and isinstance(top.value, dict) and top.key is None:
-            self._key(event, top)
+            self._handle_key(event, top)
         elif isinstance(event, yaml.ScalarEvent):
-            self._note_ambiguity(event, self._place(event, self._scalar(event)))
+            path = self._store(event, self._scalar(event))
+            self._note_ambiguity(event, path)
         else:
             value: dict[str, Json] | list[Json] = (
                 {} if isinstance(event, yaml.MappingStartEvent) else []
             )
-            path = self._place(event, value)
+            path = self._store(event, value)
             if len(self.stack) >= MAX_DEPTH:
-                raise self._refuse(event, f"nested deeper than {MAX_DEPTH} levels")
-            self.stack.append(_Open(path, value))
+                raise self._error_at(event, f"nested deeper than {MAX_DEPTH} levels")
+            self.stack.append(_OpenContainer(path, value))
 
     def _note_ambiguity(self, event: yaml.ScalarEvent, path: Path) -> None:
-        start, end = (mark.index if mark else 0 for mark in (event.start_mark, event.end_mark))
-        if not event.style and (cut_off := _find_cut_off_text(event.value, self.text, end)):
+        """Record a value that a comment cuts short, or a Windows path that loses a backslash."""
+        start = event.start_mark.index if event.start_mark else 0
+        end = event.end_mark.index if event.end_mark else 0
+        is_plain = not event.style
+        cut_off = _find_cut_off_text(event.value, self.text, end) if is_plain else ""
+        if cut_off:
             message = f"{shown(cut_off)} starts a YAML comment, so it is not part of the value"
             hint = "Put the whole text in quotes. If it is a comment, add a space after the #."
-            self.ambiguous[path] = self._refuse(event, message, hint)
+            self.ambiguous[path] = self._error_at(event, message, hint)
         elif _loses_backslash(self.text[start:end]):
             message = "this path would lose its backslash"
-            self.ambiguous[path] = self._refuse(event, message, BACKSLASH_HINT)
+            self.ambiguous[path] = self._error_at(event, message, BACKSLASH_HINT)
 
-    def _key(self, event: yaml.NodeEvent, top: _Open) -> None:
+    def _handle_key(self, event: yaml.NodeEvent, top: _OpenContainer) -> None:
         if not isinstance(event, yaml.ScalarEvent):
-            raise self._refuse(event, "a key must be plain text, not a list or mapping")
+            raise self._error_at(event, "a key must be plain text, not a list or mapping")
         key = self._text(event)
         if not event.style and key == "<<":
-            raise self._refuse(event, "a merge key (`<<`) is not allowed; write the keys out")
+            raise self._error_at(event, "a merge key (`<<`) is not allowed; write the keys out")
         if not key:
-            raise self._refuse(event, "an empty key is not allowed")
+            raise self._error_at(event, "an empty key is not allowed")
         if key in top.value:
             line, column = self.places[(*top.path, key)].key
-            raise self._refuse(
+            raise self._error_at(
                 event, f"key {shown(key)} is there twice; it is already at line {line}:{column}"
             )
-        top.key, top.key_mark = key, _mark(event)
+        top.key, top.key_mark = key, _start_of(event)
 
-    def _place(self, event: yaml.Event, value: Json) -> Path:
-        mark = _mark(event)
+    def _store(self, event: yaml.Event, value: Json) -> Path:
+        """Add a value to the open mapping or list, or make it the root; return its path."""
+        mark = _start_of(event)
         if not self.stack:
             self.root = value
             self.places[()] = Place(mark, mark)
             return ()
         top = self.stack[-1]
         if isinstance(top.value, dict):
-            assert top.key is not None  # noqa: S101 - `_node` sends a mapping's first half to `_key`
+            assert top.key is not None  # noqa: S101 - `_handle_key` has read the key before its value
             path: Path = (*top.path, top.key)
             top.value[top.key] = value
             self.places[path] = Place(top.key_mark, mark)
@@ -312,10 +322,12 @@ class _Reader:
 
     def _text(self, event: yaml.ScalarEvent) -> str:
         text: str = event.value
-        # The document as a whole has been searched; only an escape can bring one in here.
-        if event.style == '"' and (found := _UNSAFE.search(text)):
-            message = f"the text contains character U+{ord(found[0]):04X}"
-            raise self._refuse(event, message, BACKSLASH_HINT)
+        # The whole document has been searched, so only an escape can add an unsafe character.
+        if event.style != '"':
+            return text
+        if unsafe := _UNSAFE.search(text):
+            message = f"the text contains character U+{ord(unsafe[0]):04X}"
+            raise self._error_at(event, message, BACKSLASH_HINT)
         return text
 
     def _scalar(self, event: yaml.ScalarEvent) -> Json:
@@ -333,14 +345,14 @@ class _Reader:
     def _number(self, event: yaml.ScalarEvent, text: str) -> Json:
         if _INTEGER.fullmatch(text):
             if len(text) > _MAX_DIGITS:
-                raise self._refuse(
+                raise self._error_at(
                     event,
                     f"a number of {len(text)} digits is too large",
                     "Put it in quotes if it is a name and not a number.",
                 )
             return int(text)
         if _FLOAT.fullmatch(text) or _SPECIAL_FLOAT.fullmatch(text):
-            raise self._refuse(
+            raise self._error_at(
                 event,
                 f"{shown(text)} is a decimal fraction; a plan holds none",
                 "Write a whole number, or put it in quotes if it is text (a version, say).",
@@ -349,7 +361,10 @@ class _Reader:
 
 
 def _find_cut_off_text(value: str, document: str, end: int) -> str:
-    """Return the ticket, extension or channel that follows a plain value; empty for a comment."""
+    """Return a ticket, phone extension or channel after a plain value that YAML reads as a comment.
+
+    The result is empty if a real comment, or none, follows the value.
+    """
     if _VARIABLE.fullmatch(value):
         return ""
     patterns = [_TICKET]
@@ -362,6 +377,7 @@ def _find_cut_off_text(value: str, document: str, end: int) -> str:
 
 
 def _loses_backslash(written: str) -> bool:
+    """Return whether a double-quoted Windows path has a backslash that YAML reads as an escape."""
     if not written.startswith('"'):
         return False
     is_path = _QUOTED_WINDOWS_PATH.match(written) is not None
@@ -369,6 +385,6 @@ def _loses_backslash(written: str) -> bool:
     return any(not _LOST_LETTERS.isdisjoint(_ESCAPE.findall(path)) for path in paths)
 
 
-def _mark(event: yaml.Event) -> tuple[int, int]:
+def _start_of(event: yaml.Event) -> tuple[int, int]:
     mark = event.start_mark
     return (mark.line + 1, mark.column + 1) if mark else (1, 1)
