@@ -1,16 +1,19 @@
 """Find what would fail later in a runbook that is valid by itself.
 
-That is what its sub-runbooks do not get, and what a drill would leave behind.
+These are child runbooks that can't be planned, resources that a drill would leave behind, and
+inputs and discoveries that a step needs but lacks, or would take for something else.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Final
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
 
 from drengine.errors import InputError, RunbookError
-from drengine.model.canonical import Json
-from drengine.model.catalogue import COMMANDS, Catalogue
+from drengine.model.canonical import Json, JsonObject
+from drengine.model.catalogue import COMMANDS, WORK, WORK_ACTION, Catalogue, Needs
+from drengine.model.known_inputs import KNOWN_DISCOVERIES, KNOWN_INPUTS, can_be_read_as
 from drengine.model.runbook import InputSpec, InputType, Position, Runbook, Step, StepKind
 from drengine.runbook.input_types import MistypedInput, require_unit, typed_value
 from drengine.runbook.suggest import did_you_mean, shown
@@ -147,3 +150,212 @@ def error_at(at: Position | None, message: str, hint: str = "") -> RunbookError:
     """Return an error at a place in a runbook."""
     at = at or Position("", 0, 0)
     return RunbookError(message, file=at.file, line=at.line, column=at.column, hint=hint)
+
+
+@dataclass(frozen=True, slots=True)
+class Lack:
+    """An input or discovery that a step needs and its runbook doesn't declare.
+
+    Attributes:
+        reader: the action, fact or rule that reads it, such as `fact target-hsm`.
+        name: the name of the input, or the source of the discovery, which contains a dot.
+        is_certain: the step always needs it, not only in some cases.
+    """
+
+    step: Step
+    reader: str
+    name: str
+    is_certain: bool
+
+    def __str__(self) -> str:
+        needed = (
+            f"a discovery of source '{self.name}'" if "." in self.name else f"input '{self.name}'"
+        )
+        at_times = "" if self.is_certain else " at times"
+        return f"step '{self.step.id}' needs {needed}{at_times}, for {self.reader}"
+
+    @property
+    def hint(self) -> str:
+        """How to correct the runbook."""
+        if "." in self.name:
+            return "Add it to `discovery`."
+        return f"Add it; or say `means: {self.name}` where it has another name."
+
+    def to_error(self) -> RunbookError:
+        """Return the error, at the position of the step."""
+        return error_at(self.step.position, str(self), self.hint)
+
+
+def lacks(runbook: Runbook, step: Step, catalogue: Catalogue) -> Iterator[Lack]:
+    """Yield each input or discovery that a step lacks, once. The certain ones come first."""
+    sources = {discovery.source for discovery in runbook.discovery}
+    readers = [reader for reader in _readers(step, catalogue) if reader in catalogue.needs]
+    needed = [(reader, name, True) for reader in readers for name in catalogue.needs[reader].always]
+    needed += [
+        (reader, name, False) for reader in readers for name in catalogue.needs[reader].at_times
+    ]
+    covered = _provided_inputs(runbook, catalogue)
+    for reader, name, is_certain in needed:
+        if name not in sources and not runbook.name_of(name) and name not in covered:
+            covered.add(name)
+            yield Lack(step, reader, name, is_certain)
+
+
+def misread(
+    runbook: Runbook, step: Step, catalogue: Catalogue, values: JsonObject
+) -> Iterator[RunbookError]:
+    """Yield an error for each input or discovery that a step would take for something else.
+
+    That is an input with a known name and another type, or a discovery with a known name and
+    another source.
+
+    Parameters:
+        values: the inputs, as far as they are known. An input that is None can't be misread.
+    """
+    for name, spec in runbook.inputs.items():
+        if name not in KNOWN_INPUTS or can_be_read_as(name, spec.type):
+            continue
+        if name in values and values[name] is None:
+            continue
+        if reader := _find_reader(name, step, catalogue):
+            known = KNOWN_INPUTS[name]
+            yield error_at(
+                spec.position,
+                f"input '{name}' is of type {spec.type}, but step '{step.id}' reads it as"
+                f" {known.type}, for {reader}",
+                f"Give it the type {known.type} if it is this: {known.description}."
+                " Otherwise rename it.",
+            )
+    sources = {name: source for source, name in KNOWN_DISCOVERIES.items()}
+    for discovery in runbook.discovery:
+        source = sources.get(discovery.name, discovery.source)
+        if source == discovery.source:
+            continue
+        if reader := _find_reader(source, step, catalogue):
+            yield error_at(
+                discovery.position,
+                f"discovery '{discovery.name}' is of source '{discovery.source}', but step"
+                f" '{step.id}' reads it as '{source}', for {reader}",
+                "Rename the discovery.",
+            )
+
+
+def other_targets(runbook: Runbook, step: Step, catalogue: Catalogue) -> Iterator[RunbookError]:
+    """Yield an error for each parameter that adds text to the input that it must equal.
+
+    Facts and rules check the input itself, so the step would work on another resource than they do.
+    """
+    spec = catalogue.actions.get(step.action)
+    if spec is None:
+        return
+    for parameter in spec.parameters:
+        name = parameter.is_input and runbook.name_of(parameter.is_input)
+        value = step.with_.get(parameter.name)
+        plain = f"${{inputs.{name}}}"
+        if name and isinstance(value, str) and plain in value and value != plain:
+            yield error_at(
+                step.position,
+                f"`with.{parameter.name}` of step '{step.id}' differs from input '{name}', which"
+                " facts and rules check",
+                f"Write {plain} there, and give the whole name as that input.",
+            )
+
+
+def could_mean(runbook: Runbook, spec: InputSpec, catalogue: Catalogue) -> list[str]:
+    """Return the known inputs that an input could stand for with `means`.
+
+    These have the same type, are read by some step, and aren't declared in the runbook.
+    """
+    return [
+        name
+        for name, known in KNOWN_INPUTS.items()
+        if known.type == spec.type
+        and not runbook.name_of(name)
+        and any(_find_reader(name, step, catalogue) for step in runbook.steps)
+    ]
+
+
+def without_value(
+    runbook: Runbook, step: Step, catalogue: Catalogue, inputs: JsonObject, discoveries: JsonObject
+) -> Iterator[RunbookError]:
+    """Yield an error for each declared input or discovery that a step needs but has no value.
+
+    Only what the step always needs counts.
+
+    Parameters:
+        inputs: the plan's inputs, without those that only a running parent knows.
+        discoveries: the plan's discovery results, also under their known names.
+    """
+    provided = _provided_inputs(runbook, catalogue)
+    for reader in _readers(step, catalogue):
+        needs = catalogue.needs.get(reader, Needs())
+        for name in needs.always:
+            if name in provided or name in needs.may_be_empty:
+                continue
+            subject = f"step '{step.id}' of runbook '{runbook.name}' needs"
+            declared = [
+                f"'{discovery.name}'" for discovery in runbook.discovery if discovery.source == name
+            ]
+            if name in inputs and inputs[name] in (None, ""):
+                input_name = runbook.name_of(name)
+                message = f"{subject} input '{input_name}', for {reader}, and it has no value"
+                hint = "Give it with --input NAME=VALUE; to a sub-runbook, in `with`."
+                yield error_at(step.position, message, hint)
+            elif declared and KNOWN_DISCOVERIES[name] not in discoveries:
+                message = f"{subject} one discovery of source '{name}', for {reader}"
+                hint = f"Name the one that it shall read '{KNOWN_DISCOVERIES[name]}'."
+                yield error_at(step.position, f"{message}; {' and '.join(declared)} differ", hint)
+            elif declared and discoveries[KNOWN_DISCOVERIES[name]] is None:
+                message = (
+                    f"{subject} a discovery of source '{name}', for {reader}, and none was made"
+                )
+                hint = "Give the inputs that its `when` asks for, or the step the same `when`."
+                yield error_at(step.position, message, hint)
+
+
+def known_answers(runbook: Runbook, results: Mapping[str, Json]) -> dict[str, Json]:
+    """Return discovery results under their known names, where the runbook uses other names.
+
+    If several discoveries have the same source, skipped ones are ignored. If the results of the
+    others differ, the known name is left out.
+    """
+    by_known_name: dict[str, Json] = {}
+    for source, name in KNOWN_DISCOVERIES.items():
+        of_source = [
+            results[discovery.name] for discovery in runbook.discovery if discovery.source == source
+        ]
+        candidates = [result for result in of_source if result is not None] or of_source
+        if not candidates or name in results:
+            continue
+        if all(candidate == candidates[0] for candidate in candidates):
+            by_known_name[name] = candidates[0]
+    return by_known_name
+
+
+def _provided_inputs(runbook: Runbook, catalogue: Catalogue) -> set[str]:
+    """Return the known inputs that actions of the runbook supply to later steps."""
+    specs = (catalogue.actions.get(step.action) for step in runbook.steps)
+    return {spec.provides for spec in specs if spec}
+
+
+def _find_reader(name: str, step: Step, catalogue: Catalogue) -> str:
+    """Return a step's first action, fact or rule that reads an input or source; empty if none."""
+    for reader in _readers(step, catalogue):
+        needs = catalogue.needs.get(reader, Needs())
+        is_needed = name in (*needs.always, *needs.at_times)
+        if is_needed or reader in catalogue.read_if_given.get(name, ()):
+            return reader
+    return ""
+
+
+def _readers(step: Step, catalogue: Catalogue) -> Iterator[str]:
+    """Yield the action, facts and rules of a step, and the facts that its rules need."""
+    tasks: Any = step.with_.get(WORK, ())
+    if step.action != WORK_ACTION or any(task.get("check") for task in tasks):
+        yield f"action {step.action}"
+    if step.gate:
+        yield from (f"fact {fact}" for fact in step.gate.facts)
+    gate_rules = step.gate.rules if step.gate else ()
+    for rule in (*step.guards_before, *step.guards_after, *gate_rules):
+        yield f"rule {rule}"
+        yield from (f"fact {fact}" for fact in catalogue.facts_of.get(rule, ()))

@@ -10,9 +10,9 @@ from drengine.model.catalogue import Catalogue
 from drengine.model.runbook import Runbook, Step
 from drengine.runbook.durations import parse_duration
 from drengine.runbook.extension_gates import with_gates_of
-from drengine.runbook.extension_limits import EARLY_LIMIT, is_urgent, rolls_back_on_failure
 from drengine.runbook.graph import upstream
 from drengine.runbook.loader import load_runbook
+from drengine.runbook.recovery import EARLY_LIMIT, is_urgent, rolls_back_on_failure
 from drengine.runbook.yaml import parse_yaml, to_yaml
 
 

@@ -1,12 +1,14 @@
 """Evaluate `${…}` expressions over plain JSON values.
 
 A value is never searched for expressions again, so text from a service or a person cannot run
-one. Error messages contain names and types, never values, which may be secret.
+one. In a shell command, values are quoted so that they never become shell code. Error messages
+contain names and types, never values, which may be secret.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+import shlex
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from drengine.errors import ExpressionError
@@ -24,11 +26,18 @@ from drengine.runbook.expression_syntax import (
     parse_template,
     walk,
 )
-from drengine.runbook.shell_text import ShellText
 from drengine.runbook.suggest import did_you_mean
+from drengine.shell import command
 
 MAX_TEXT: Final = 256 * 1024
 MAX_DEPTH: Final = 30
+
+_SINGLE_QUOTE: Final = "'"
+_DOUBLE_QUOTE: Final = '"'
+_BACKTICK: Final = "`"
+_BRACKET: Final = ")"
+_COMMENT: Final = "\n"
+"""A quoted part, bracket or comment of a shell command is named by the character that ends it."""
 
 
 def evaluate(text: str, scope: Mapping[str, Json]) -> Json:
@@ -64,7 +73,7 @@ def evaluate_command(
     """
     if is_expression(text):
         return evaluate(text, scope)
-    shell = ShellText()
+    shell = _ShellText()
     for part in parse_template(text):
         if isinstance(part, str):
             shell.add_code(part)
@@ -281,3 +290,72 @@ def _format_path(node: Reference, count: int) -> str:
     for segment in node.segments[:count]:
         path += f"[{segment}]" if isinstance(segment, int) else f".{segment}"
     return path.removeprefix(".")
+
+
+class _ShellText:
+    """A command that is built from left to right, and knows which quotes are open at its end."""
+
+    def __init__(self) -> None:
+        self.text = ""
+        self._open: list[str] = []
+        self._escapes = False
+
+    def add_code(self, code: str) -> None:
+        """Append text that the shell is meant to interpret."""
+        for character in code:
+            if self._escapes:
+                self._escapes = False
+            else:
+                self._track_quotes(character)
+            self.text += character
+
+    def add_words(self, words: Sequence[str]) -> None:
+        """Append values: one argument each, or separated by spaces inside quotes."""
+        inside = self._inside
+        joined = " ".join(words)
+        if inside == _COMMENT:
+            quoted = " ".join(joined.splitlines())
+        elif inside in (_SINGLE_QUOTE, _DOUBLE_QUOTE):
+            # Leave the author's quotes: between double quotes nothing escapes `!` in every shell.
+            is_plain = not joined or shlex.quote(joined) == joined
+            quoted = joined if is_plain else f"{inside}{shlex.quote(joined)}{inside}"
+        elif self.text.endswith(" -g ") and len(words) == 1 and _is_group_id(joined):
+            quoted = command("-g {}", joined).removeprefix("-g ")
+        else:
+            quoted = shlex.join(words)
+        if self._escapes:  # the author's backslash must not cancel the first quote
+            self.add_code("\\")
+        for _ in range(self._open.count(_BACKTICK)):
+            quoted = quoted.replace("\\", "\\\\").replace("`", "\\`")
+        self.text += quoted
+
+    @property
+    def _inside(self) -> str:
+        """The character that closes the innermost open part; empty if none is open."""
+        return self._open[-1] if self._open else ""
+
+    def _track_quotes(self, character: str) -> None:
+        inside, before = self._inside, self.text[-1:]
+        if character == inside:
+            self._open.pop()
+        elif inside in (_SINGLE_QUOTE, _COMMENT):
+            return
+        elif character == "\\":
+            self._escapes = True
+        elif character == "(" and (inside != _DOUBLE_QUOTE or before == "$"):
+            self._open.append(_BRACKET)
+        elif character == _BACKTICK or (
+            inside != _DOUBLE_QUOTE and character in (_SINGLE_QUOTE, _DOUBLE_QUOTE)
+        ):
+            self._open.append(character)
+        elif character == "#" and inside != _DOUBLE_QUOTE and not before.strip():
+            self._open.append(_COMMENT)
+
+
+def _is_group_id(text: str) -> bool:
+    """Return whether a text has the form of a resource group's id."""
+    match text.split("/"):
+        case ["", "subscriptions", _, _, _]:
+            return True
+        case _:
+            return False

@@ -19,11 +19,11 @@ from drengine.model.catalogue import (
 from drengine.model.known_inputs import KNOWN_DISCOVERIES, KNOWN_INPUTS
 from drengine.model.runbook import Position, Runbook, Step, StepKind
 from drengine.runbook.check_expressions import walk_texts
+from drengine.runbook.check_whole import could_mean, lacks
 from drengine.runbook.expression_syntax import Call, Node, Reference, parse_template, walk
 from drengine.runbook.expressions import references_in
 from drengine.runbook.graph import has_gate, upstream
 from drengine.runbook.irreversible import irreversible_actions, missing_gate
-from drengine.runbook.needs import could_mean, lacks
 from drengine.shell import command
 
 _READ_AT_GATES: Final = frozenset({"folder", "group"})

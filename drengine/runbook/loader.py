@@ -1,7 +1,8 @@
 """Load a runbook from YAML text, after every check that needs no inputs.
 
 There are three stages: strict YAML, the structure of a runbook, and its names and expressions.
-Each reports all its problems at once, and the next begins only if there are none.
+Each reports all its problems at once, and the next begins only if there are none. `_load` lists
+the checks in the order in which they run.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from drengine.errors import InputFileError, RunbookError
+from drengine.errors import ExpressionError, InputFileError, RunbookError
 from drengine.model.canonical import Json
 from drengine.model.catalogue import (
     CHECKED_COMMAND,
@@ -25,16 +26,15 @@ from drengine.model.ids import STEP_ID
 from drengine.model.known_inputs import KNOWN_INPUTS
 from drengine.model.plan import DerivedStep, with_derived
 from drengine.model.runbook import Delivery, InputSpec, InputType, Runbook, Step, StepKind
-from drengine.runbook.build import build_runbook, kinds_of
-from drengine.runbook.check_command import check_command
 from drengine.runbook.check_expressions import (
     ROOTS,
     check_comparisons,
     check_expressions,
     walk_texts,
 )
-from drengine.runbook.check_whole import error_at
+from drengine.runbook.check_whole import Lack, error_at, lacks, misread, other_targets
 from drengine.runbook.expression_syntax import RESERVED
+from drengine.runbook.expressions import references
 from drengine.runbook.extension import Shipped, merge
 from drengine.runbook.graph import (
     check_clean_up,
@@ -45,13 +45,13 @@ from drengine.runbook.graph import (
     upstream,
 )
 from drengine.runbook.input_types import MistypedInput, looks_secret, require_unit, typed_value
-from drengine.runbook.needs import Lack, lacks, misread, other_targets
 from drengine.runbook.problems import Problems
-from drengine.runbook.schema import NAME, RunbookDoc, StepDoc, read_as
+from drengine.runbook.schema import NAME, RunbookDoc, StepDoc, build_runbook, kinds_of, read_as
 from drengine.runbook.step_values import typed_parameter
 from drengine.runbook.suggest import did_you_mean, shown
 from drengine.runbook.yaml import Path, parse_yaml
 from drengine.shell import command
+from drengine.text import truth_of
 
 _NAME: Final = re.compile(NAME)
 _ID_RULE: Final = "lower-case letters, digits and hyphens, a letter first, at most 63"
@@ -71,6 +71,17 @@ _KINDS_BY_KEY: Final[Mapping[str, tuple[StepKind, ...]]] = {
     "irreversible": (StepKind.ACTION, StepKind.RUNBOOK),
     "retry": (StepKind.ACTION, StepKind.RUNBOOK),
 }
+
+_OUTPUT_NAME: Final = re.compile(NAME)
+_VARIABLE_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,62}")
+_RESERVED_OUTPUTS: Final = ("output", "exit_code")
+_FILE_TYPES: Final = (InputType.FILE, InputType.DOCUMENT)
+_NON_TEXT_TYPES: Final = (
+    *_FILE_TYPES,
+    InputType.STRING_LIST,
+    InputType.OBJECT,
+    InputType.OBJECT_LIST,
+)
 
 
 def load_runbook(
@@ -333,7 +344,7 @@ def _check_inputs(runbook: Runbook, problems: Problems, *, is_new: bool) -> None
             continue
         if any("${" in text for _, text in walk_texts(spec.default, ())):
             problems.add(path, f"default of input '{name}' is a literal; expressions stay text")
-        elif spec.type not in (InputType.FILE, InputType.DOCUMENT):
+        elif spec.type not in _FILE_TYPES:
             try:
                 typed_value(spec, spec.default, now="2000-01-01T00:00:00Z", allow_lab_names=True)
                 if is_new:  # an existing plan may hold a runbook with a number without a unit
@@ -450,7 +461,7 @@ def _check_action(
         return
     _check_with(step.with_, spec.parameters, spec.name, path, problems)
     if step.action in COMMANDS:
-        check_command(runbook, step, (*path, "with"), problems)
+        _check_command(runbook, step, (*path, "with"), problems)
     elif spec.changes and not step.guards_after and step.action not in catalogue.others:
         message = (
             f"step '{step.id}' changes something ({spec.name}) but does not say how that is "
@@ -544,3 +555,91 @@ def _report_unknown(
     problems: Problems, path: Path, kind: str, name: str, known: Iterable[str]
 ) -> None:
     problems.add(path, f"unknown {kind} {shown(name)}{did_you_mean(name, known)}")
+
+
+def _check_command(runbook: Runbook, step: Step, path: Path, problems: Problems) -> None:
+    """Report problems in the `with` of a command: its arguments, outputs and environment."""
+    for name in ("run", "check"):
+        if name in step.with_:
+            _check_arguments(runbook, step.with_[name], (*path, name), problems)
+    _check_outputs(step.with_.get("outputs", []), (*path, "outputs"), problems)
+    read_only = truth_of(step.with_.get("read_only", False))
+    if not isinstance(read_only, bool):
+        problems.add((*path, "read_only"), "expected true or false, without an expression")
+    elif read_only and ("check" in step.with_ or step.irreversible):
+        problems.add((*path, "read_only"), "a read-only command has no `check` or `irreversible`")
+    variables = step.with_.get("environment", {})
+    if not isinstance(variables, Mapping):
+        problems.add((*path, "environment"), "expected a mapping of names to texts")
+        return
+    for name, value in variables.items():
+        place = (*path, "environment", name)
+        if not _VARIABLE_NAME.fullmatch(name):
+            problems.add(place, f"{shown(name)} cannot be the name of a variable", at_key=True)
+        if name not in step.secrets:
+            _check_command_text(runbook, value, place, problems)
+        elif step.secrets[name] == runbook.name_of("storage_sas"):
+            hint = "Declare another input of type secret for the command."
+            problems.add(place, "no command gets the SAS of the backups", hint=hint)
+
+
+def _check_arguments(runbook: Runbook, arguments: Json, path: Path, problems: Problems) -> None:
+    if not isinstance(arguments, list) or not arguments:
+        hint = "No shell reads it: write the program and each argument as one entry of the list."
+        problems.add(path, "expected a list such as [az, group, show]", hint=hint)
+        return
+    for index, argument in enumerate(arguments):
+        _check_command_text(runbook, argument, (*path, index), problems)
+    program = str(arguments[0])
+    if "/" in program and not program.startswith(("/", "${")):
+        problems.add(
+            (*path, 0),
+            f"the program {shown(program)} is looked for in an empty folder",
+            hint="Name a program on the PATH, a whole path, or ${inputs.NAME.path} of a file.",
+        )
+
+
+def _check_command_text(runbook: Runbook, value: Json, path: Path, problems: Problems) -> None:
+    """Check an argument or environment variable: it must give text and contain no secret input."""
+    if isinstance(value, (bool, int)):
+        return
+    if not isinstance(value, str):
+        problems.add(path, "expected text")
+        return
+    if "${" not in value:
+        return
+    for root, *names in _valid_references(value):
+        spec = runbook.inputs.get(names[0]) if root == "inputs" and names else None
+        if spec is None:
+            continue
+        if spec.type is InputType.SECRET:
+            problems.add(
+                path,
+                f"input '{spec.name}' is a secret, which can only be the whole value of a variable",
+                hint=f'Write environment: {{TOKEN: "${{inputs.{spec.name}}}"}}, and let the command'
+                " read $TOKEN.",
+            )
+        elif spec.optional and spec.default is None and "coalesce(" not in value:
+            hint = f"Write ${{coalesce(inputs.{spec.name}, '')}}, or give the input a default."
+            problems.add(path, f"input '{spec.name}' may have no value", hint=hint)
+        elif spec.type in _NON_TEXT_TYPES and value == f"${{inputs.{spec.name}}}":
+            hint = f"${{inputs.{spec.name}.path}}" if spec.type in _FILE_TYPES else ""
+            problems.add(path, f"input '{spec.name}' is no text but {spec.type}", hint=hint)
+
+
+def _valid_references(text: str) -> Iterable[tuple[str, ...]]:
+    try:
+        return sorted(references(text))
+    except ExpressionError:
+        return ()  # `check_expressions` reports the syntax error
+
+
+def _check_outputs(outputs: Json, path: Path, problems: Problems) -> None:
+    if not isinstance(outputs, list):
+        problems.add(path, "expected a list of names")
+        return
+    for index, name in enumerate(outputs):
+        if not isinstance(name, str) or not _OUTPUT_NAME.fullmatch(name):
+            problems.add((*path, index), "expected a name of lower-case letters and underscores")
+        elif name in _RESERVED_OUTPUTS:
+            problems.add((*path, index), f"every command has the output '{name}' already")

@@ -1,14 +1,15 @@
 """Make a plan from a runbook, its inputs, and what is found in Azure.
 
 Everything that can be decided before the run is decided here, so that an error shows up before
-the disaster and not during it.
+the disaster and not during it. `make_plan` resolves the inputs, discoveries and child runbooks,
+derives what their text leaves open about the steps, and adds the summary.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from graphlib import TopologicalSorter
 from typing import Final
 
@@ -17,25 +18,34 @@ from drengine.model.canonical import Json, JsonObject, plain
 from drengine.model.catalogue import Catalogue
 from drengine.model.gather import gather
 from drengine.model.ids import RunId, child_id
-from drengine.model.plan import CloudIdentity, Plan
+from drengine.model.plan import CloudIdentity, DerivedStep, Plan, with_derived
+from drengine.model.plan_summary import RecoveryOrigin
 from drengine.model.runbook import Discovery, Foreach, Runbook, RunClass, Step, StepKind
 from drengine.runbook.check_expressions import discovery_order
-from drengine.runbook.check_whole import MAX_NESTING, MAX_PARTS, TOO_MANY, USE_FEWER
+from drengine.runbook.check_whole import (
+    MAX_NESTING,
+    MAX_PARTS,
+    TOO_MANY,
+    USE_FEWER,
+    Load,
+    known_answers,
+    lacks,
+    misread,
+    without_value,
+)
 from drengine.runbook.child import load_child
-from drengine.runbook.derive_steps import derive_steps
+from drengine.runbook.critical_path import action_ms
 from drengine.runbook.draft_plan import Branch
 from drengine.runbook.expressions import references_in, resolve, texts
 from drengine.runbook.input_types import looks_secret
 from drengine.runbook.inputs import ReadFile, resolve_inputs, typed_inputs
-from drengine.runbook.needs import known_answers, lacks, misread, without_value
+from drengine.runbook.irreversible import ALWAYS, IrreversibleAction, irreversible_actions
 from drengine.runbook.recovery import recovers
 from drengine.runbook.step_values import typed_values
 from drengine.runbook.suggest import shown
 from drengine.runbook.summary import summarize
-from drengine.runbook.wrapper import inherit_from_recovery
 
 Discover = Callable[[str, JsonObject], Awaitable[Json]]
-Load = Callable[[str], Runbook]
 
 MAX_ITEMS: Final = 5_000
 MAX_ITEM_NAME: Final = 128
@@ -74,8 +84,8 @@ async def make_plan(
     )
     root = await planner.branch(runbook, given, frozenset(), given.keys(), ())
     is_recovery = recovers(runbook, catalogue, planner.child_runbook)
-    derive_steps(root, catalogue)
-    origin = inherit_from_recovery(root, catalogue)
+    _derive_steps(root, catalogue)
+    origin = _inherit_from_recovery(root, catalogue)
     return Plan(
         run_class=run_class,
         created_at=created_at,
@@ -354,3 +364,108 @@ def _check_unique(items: tuple[JsonObject, ...], where: str) -> None:
                 " same run id"
             )
         names_by_id[run_id] = name
+
+
+def _derive_steps(branch: Branch, catalogue: Catalogue, *, is_marked: bool = False) -> None:
+    """Add order, points of no return and durations to a branch and its children.
+
+    Parameters:
+        is_marked: a parent's step is marked `irreversible`. That step is the point of no return
+            for everything below it, and it has the gate.
+    """
+    if not is_marked:
+        branch.irreversible = _irreversible_in(branch, catalogue)
+    for name, child in branch.children.items():
+        mark = branch.runbook.step(name).irreversible
+        marks_child = mark is not None and branch.known_truth(mark) is not False
+        _derive_steps(child, catalogue, is_marked=is_marked or marks_child)
+    branch.derived = tuple(_derived_steps(branch, catalogue))
+    # The summary takes durations from the actions, together with their sources.
+    untimed = [replace(step, expected_ms=None) for step in branch.derived]
+    branch.runbook = with_derived(branch.runbook, untimed)
+
+
+def _irreversible_in(branch: Branch, catalogue: Catalogue) -> dict[str, IrreversibleAction]:
+    """Return a branch's irreversible actions by step id, given what its children do."""
+    children = [
+        name
+        for name, child in branch.children.items()
+        if _has_irreversible_action(child, catalogue)
+    ]
+    return irreversible_actions(branch.runbook, catalogue, branch.known_truth, children)
+
+
+def _has_irreversible_action(branch: Branch, catalogue: Catalogue) -> bool:
+    """Return whether a branch or one of its children does something irreversible."""
+    if irreversible_actions(branch.runbook, catalogue, branch.known_truth):
+        return True
+    return any(_has_irreversible_action(child, catalogue) for child in branch.children.values())
+
+
+def _derived_steps(branch: Branch, catalogue: Catalogue) -> Iterator[DerivedStep]:
+    """Yield the order, condition and estimate of each step whose text doesn't state them."""
+    for step in branch.runbook.steps:
+        spec = catalogue.actions.get(step.action)
+        needs = None
+        if not step.has_needs and len(step.needs) > 1:
+            needs = step.needs
+        condition = _derived_condition(branch, step)
+        expected_ms = None
+        if spec and step.expected_ms is None:
+            expected_ms = action_ms(branch, step, spec)
+        derived = DerivedStep(step.id, needs=needs, irreversible=condition, expected_ms=expected_ms)
+        if derived != DerivedStep(step.id):
+            yield derived
+
+
+def _derived_condition(branch: Branch, step: Step) -> str | None:
+    """Return the condition under which the plan makes a step a point of no return.
+
+    None means that the action can be undone, or that the step's own `irreversible` covers it.
+    """
+    action = branch.irreversible.get(step.id)
+    if action is None or step.irreversible == action.condition:
+        return None
+    if step.irreversible is None:
+        return action.condition
+    is_marked = branch.known_truth(step.irreversible)
+    if is_marked is None:
+        return ALWAYS  # two conditions that only the run knows: assume that one is true
+    if is_marked:
+        return None
+    return action.condition
+
+
+def _inherit_from_recovery(root: Branch, catalogue: Catalogue) -> RecoveryOrigin:
+    """Make a root runbook that only adds steps around a child recovery count as that recovery.
+
+    The root gets the child's inputs and discoveries, because the auto-heal clock, the report and
+    the follow-up run read these from the root of a plan. Return the keys to add to the summary.
+    """
+    origin = root.runbook.origin
+    additions = RecoveryOrigin()
+    if child := _wrapped_recovery(root, catalogue):
+        root.inputs = {**child.inputs, **root.inputs}
+        root.discovery.update(child.discovery | root.discovery)
+        origin = child.runbook.origin
+        additions["child_actions"] = [step.action for step in child.runbook.steps if step.action]
+    if origin != root.runbook.name:
+        additions["origin"] = origin
+    return additions
+
+
+def _wrapped_recovery(root: Branch, catalogue: Catalogue) -> Branch | None:
+    """Return the only child that responds to an incident, if the root recovers nothing itself."""
+    children = [
+        child
+        for step_id, child in root.children.items()
+        if step_id not in root.items and "incident_at" in child.inputs
+    ]
+    if len(children) != 1:
+        return None
+    specs = (catalogue.actions.get(step.action) for step in root.runbook.steps)
+    if any(spec and spec.recovers for spec in specs):
+        return None
+    if "target_hsm" not in children[0].inputs:
+        return None  # only the run knows what the child recovers
+    return children[0]

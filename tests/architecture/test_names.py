@@ -53,7 +53,7 @@ EXCEPTIONS = {
         "evidence/report/outcome.py": "a kind of resource that has the same name as a step",
         "evidence/facts/earlier_plans.py": "the frozen lists for runs of earlier releases",
         "runbook/extension_gates.py": "an extension's approvals also cover a later shipped gate",
-        "runbook/extension_order.py": "an extension's steps also hold back later shipped steps",
+        "runbook/extension.py": "an extension's steps also hold back later shipped steps",
     },
 }
 """Kind of name -> file below `drengine/` -> why it may contain such names."""

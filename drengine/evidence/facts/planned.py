@@ -22,9 +22,8 @@ from drengine.model.plan import DerivedStep, Plan, PlanPart, with_derived
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import Runbook, Step
-from drengine.runbook.build import build_runbook
 from drengine.runbook.problems import Problems
-from drengine.runbook.schema import RunbookDoc, read_as
+from drengine.runbook.schema import RunbookDoc, build_runbook, read_as
 from drengine.runbook.yaml import parse_yaml
 
 

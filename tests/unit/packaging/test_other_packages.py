@@ -129,7 +129,7 @@ VALIDATE = """\
 import sys
 from drengine.actions.registry import CATALOGUE
 from drengine.runbook.loader import load_runbook
-from drengine.runbook.needs import lacks
+from drengine.runbook.check_whole import lacks
 
 runbook = load_runbook(sys.argv[1], "tell.yaml", CATALOGUE)
 print([(lack.reader, lack.name) for lack in lacks(runbook, runbook.steps[-1], CATALOGUE)])

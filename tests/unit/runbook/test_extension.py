@@ -15,8 +15,8 @@ from drengine.cli.runbooks.commands import new_command
 from drengine.errors import InputError
 from drengine.model.runbook import Runbook
 from drengine.runbook.child import load_child
+from drengine.runbook.extension import Misplaced, find_slot
 from drengine.runbook.extension_gates import with_children, with_gates_of
-from drengine.runbook.extension_order import Misplaced, find_slot
 from drengine.runbook.graph import upstream
 from drengine.runbook.lint import lint
 from drengine.runbook.loader import check, load_planned
