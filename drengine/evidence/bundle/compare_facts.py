@@ -1,9 +1,9 @@
 """Compare facts in a bundle with those that the journals give, in this build or another.
 
-Evidence is kept for many years. A later build writes other sentences and knows more than the one
-that sealed. So only the build that sealed compares facts to the letter; another compares numbers,
-times, ids and people. A build that measures something otherwise must continue measuring old bundles
-as before.
+Evidence is kept for many years, and a later build words its sentences differently and has more
+fields than the build that sealed a bundle. So only the sealing build compares the facts exactly.
+Any other build compares numbers, times, ids and people. A build that changes how something is
+measured must keep measuring old bundles as before.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from drengine.installation import build_name
 from drengine.model.canonical import canonical
 from drengine.model.facts import DeviationFacts, EvidenceFacts, Moment, json_of
 
-_MOST: Final = 20
-_LONG: Final = 60
+_MAX_DIFFERENCES: Final = 20
+_MAX_QUOTED: Final = 60
 
 
 def _words(text: str) -> frozenset[str]:
@@ -32,7 +32,7 @@ _PROSE: Final = _words(
     title to_what verdict_reasons why
     """
 )
-"""Fields that hold sentences, or a judgement that a later build may make otherwise."""
+"""Fields that hold sentences, or a judgement that a later build may make differently."""
 
 _FIRST_FIELDS: Final = _words(
     """
@@ -50,7 +50,7 @@ _FIRST_FIELDS: Final = _words(
     tool transcripts verdict version wait_ms waiting_for wall_ms work_ms
     """
 )
-"""What the facts of the first bundles have. A bundle may lack any other field: it came later."""
+"""The fields that the first release's facts have. Any other is newer, and a bundle may lack it."""
 
 _FIRST_NUMBERS: Final = _words(
     """
@@ -59,7 +59,7 @@ _FIRST_NUMBERS: Final = _words(
     version
     """
 )
-"""The same for the numbers that a report holds."""
+"""The numbers that the first release's reports have. A report may lack any other."""
 
 _FIRST_CRITERIA: Final = _words("D1 D2 D3 F1 G1 K1 K2 P1 R1")
 _FIRST_DEVIATIONS: Final = frozenset(
@@ -75,12 +75,12 @@ _FIRST_DEVIATIONS: Final = frozenset(
 
 
 def is_this_build(made_by: str | None) -> bool:
-    """Whether this very code and these templates made something; also where nothing says who."""
+    """Whether `made_by` names this build's code and templates; also true if it is None."""
     return made_by is None or made_by == build_name()
 
 
 def other_build(made_by: str) -> str:
-    """Say how the build that made something differs from this one."""
+    """Return the start of a note that names the other build that made a file."""
     version = made_by.partition("+")[0][:20]
     if version == drengine.__version__:
         return f"Made by another build of drengine {version}"
@@ -88,21 +88,22 @@ def other_build(made_by: str) -> str:
 
 
 def as_known_then(facts: EvidenceFacts, stated: Mapping[str, Any]) -> EvidenceFacts:
-    """Leave out criteria and deviations of kinds that the build which sealed did not know.
+    """Return the facts without the criteria and kinds of deviation unknown to the sealing build.
 
-    A build that did not know people's notes listed them as deviations.
+    `stated` is the bundle's `facts.json`. A build that had no field for people's notes listed them
+    as deviations.
     """
-    listed = facts.deviations if "notes" in stated else _with_notes(facts)
-    criteria = _FIRST_CRITERIA | _named(stated, "criteria", "id")
-    kinds = _FIRST_DEVIATIONS | _named(stated, "deviations", "kind")
+    deviations = facts.deviations if "notes" in stated else _deviations_with_notes(facts)
+    known_ids = _FIRST_CRITERIA | _stated_values(stated, "criteria", "id")
+    known_kinds = _FIRST_DEVIATIONS | _stated_values(stated, "deviations", "kind")
     return replace(
         facts,
-        criteria=tuple(each for each in facts.criteria if each.id in criteria),
-        deviations=tuple(each for each in listed if each.kind in kinds),
+        criteria=tuple(criterion for criterion in facts.criteria if criterion.id in known_ids),
+        deviations=tuple(deviation for deviation in deviations if deviation.kind in known_kinds),
     )
 
 
-def _with_notes(facts: EvidenceFacts) -> tuple[DeviationFacts, ...]:
+def _deviations_with_notes(facts: EvidenceFacts) -> tuple[DeviationFacts, ...]:
     notes = (
         DeviationFacts(
             kind="note",
@@ -116,78 +117,72 @@ def _with_notes(facts: EvidenceFacts) -> tuple[DeviationFacts, ...]:
         )
         for note in facts.notes
     )
-    found = (*facts.deviations, *notes)
-    return tuple(sorted(found, key=lambda each: (each.at.at_ms, each.run, each.seq)))
+    deviations = [*facts.deviations, *notes]
+    deviations.sort(key=lambda deviation: (deviation.at.at_ms, deviation.run, deviation.seq))
+    return tuple(deviations)
 
 
-def _named(stated: Mapping[str, Any], field: str, name: str) -> set[str]:
+def _stated_values(stated: Mapping[str, Any], field: str, key: str) -> set[str]:
+    """Return the values that `key` has in the rows of the list `field`."""
     rows = stated.get(field)
-    return {
-        str(row.get(name))
-        for row in (rows if isinstance(rows, list) else ())
-        if isinstance(row, Mapping)
-    }
+    if not isinstance(rows, list):
+        return set()
+    return {str(row.get(key)) for row in rows if isinstance(row, Mapping)}
 
 
 def differences_but_prose(stated: Mapping[str, Any], facts: EvidenceFacts) -> list[str]:
-    """Return where facts of another build differ in more than sentences, at most 20 places."""
+    """Return up to 20 differences from another build's facts, ignoring the fields in `_PROSE`."""
     return differences(*_without_prose({**stated}, facts))
 
 
-def _without_prose(stated: Any, found: Any) -> tuple[Any, Any]:
-    if is_dataclass(found) and isinstance(stated, Mapping):
-        names = [each.name for each in fields(found) if each.name not in _PROSE]
-        known = [name for name in names if name in stated or name in _FIRST_FIELDS]
-        pairs = {
-            name: _without_prose(stated.get(name, _NOTHING), getattr(found, name)) for name in known
-        }
-        return (
-            {name: left for name, (left, _) in pairs.items()},
-            {name: right for name, (_, right) in pairs.items()},
-        )
-    if isinstance(found, tuple) and isinstance(stated, list) and len(stated) == len(found):
-        both = [_without_prose(*each) for each in zip(stated, found, strict=True)]
-        return [left for left, _ in both], [right for _, right in both]
-    return stated, json_of(found)
+def _without_prose(stated: Any, computed: Any) -> tuple[Any, Any]:
+    """Return both as JSON, without prose and without the newer fields that `stated` lacks."""
+    if is_dataclass(computed) and isinstance(stated, Mapping):
+        stated_fields, computed_fields = {}, {}
+        for field in fields(computed):
+            name = field.name
+            if name not in _PROSE and (name in stated or name in _FIRST_FIELDS):
+                stated_fields[name], computed_fields[name] = _without_prose(
+                    stated.get(name, _NOTHING), getattr(computed, name)
+                )
+        return stated_fields, computed_fields
+    if isinstance(computed, tuple) and isinstance(stated, list) and len(stated) == len(computed):
+        pairs = [_without_prose(*pair) for pair in zip(stated, computed, strict=True)]
+        return [left for left, _ in pairs], [right for _, right in pairs]
+    return stated, json_of(computed)
 
 
 def numbers_then(
-    stated: Mapping[str, str], found: Mapping[str, str]
+    stated: Mapping[str, str], computed: Mapping[str, str]
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Return the numbers of a page, and those expected, without what only one build knows."""
-    known = [name for name in found if name in stated or name in _FIRST_NUMBERS]
+    """Return a report's stated and computed numbers, without those that only one build knows."""
+    names = [name for name in computed if name in stated or name in _FIRST_NUMBERS]
     return (
-        {name: stated[name] for name in known if name in stated},
-        {name: found[name] for name in known},
+        {name: stated[name] for name in names if name in stated},
+        {name: computed[name] for name in names},
     )
 
 
-def shared(stated: Mapping[str, Any], found: Mapping[str, Any], first: frozenset[str]) -> bool:
-    """Whether two documents agree in all that both have, and the first fields are there."""
-    return first <= stated.keys() and all(
-        stated[name] == found[name] for name in stated.keys() & found.keys()
-    )
+def differences(stated: Mapping[str, Any], computed: Mapping[str, Any]) -> list[str]:
+    """Return a line for each place in which two JSON objects differ, for at most 20 places."""
+    lines = []
+    for where, left, right in _unequal_values("", stated, computed):
+        lines.append(f"{where}: says {shown(left)}, found {shown(right)}")
+        if len(lines) == _MAX_DIFFERENCES:
+            return [*lines, "and more"]
+    return lines
 
 
-def differences(stated: Mapping[str, Any], found: Mapping[str, Any]) -> list[str]:
-    """Return where two JSON objects differ, at most 20 places."""
-    out = []
-    for where, left, right in _compared("", stated, found):
-        out.append(f"{where}: says {shown(left)}, found {shown(right)}")
-        if len(out) == _MOST:
-            return [*out, "and more"]
-    return out
-
-
-def _compared(where: str, left: Any, right: Any) -> Iterator[tuple[str, Any, Any]]:
+def _unequal_values(where: str, left: Any, right: Any) -> Iterator[tuple[str, Any, Any]]:
+    """Yield the path and both values of each difference below the path `where`."""
     if isinstance(left, Mapping) and isinstance(right, Mapping):
         for key in sorted(left.keys() | right.keys(), key=str):
             inside = f"{where}.{key}" if where else str(key)
-            yield from _compared(inside, left.get(key, _NOTHING), right.get(key, _NOTHING))
+            yield from _unequal_values(inside, left.get(key, _NOTHING), right.get(key, _NOTHING))
     elif isinstance(left, list) and isinstance(right, list) and len(left) == len(right):
-        for place, (one, other) in enumerate(zip(left, right, strict=True)):
-            yield from _compared(f"{where}[{place}]", one, other)
-    elif left is _NOTHING or right is _NOTHING or _form(left) != _form(right):
+        for index, pair in enumerate(zip(left, right, strict=True)):
+            yield from _unequal_values(f"{where}[{index}]", *pair)
+    elif left is _NOTHING or right is _NOTHING or _comparable_form(left) != _comparable_form(right):
         yield where, left, right
 
 
@@ -201,7 +196,7 @@ class _Nothing:
 _NOTHING: Final = _Nothing()
 
 
-def _form(value: Any) -> object:
+def _comparable_form(value: Any) -> object:
     try:
         return canonical(value)
     except ValueError:
@@ -209,5 +204,5 @@ def _form(value: Any) -> object:
 
 
 def shown(value: object) -> str:
-    """Return a value as messages show it."""
-    return cut(repr(value), _LONG)
+    """Return a value's `repr`, shortened for a message."""
+    return cut(repr(value), _MAX_QUOTED)

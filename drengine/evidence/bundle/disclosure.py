@@ -1,4 +1,4 @@
-"""Show some records of a sealed run and withhold the others, so that they can still be verified.
+"""Disclose some records of a sealed run, so that they can be verified without the others.
 
 A disclosure contains the signed Merkle root over all records and, for each record shown, its
 path to that root. It proves that these records are in the sealed run, not that nothing else is.
@@ -48,22 +48,32 @@ PROFILES: Final = {"regulator": _REGULATOR, "auditor": _AUDITOR, "internal": Non
 
 
 def disclose(bundle: Path, profile: str, out: Path, only: Iterable[str] = ()) -> Path:
-    """Write what a profile shows of a sealed bundle into a new folder.
+    """Write the records that a profile selects from a sealed bundle into a new folder.
 
     Parameters:
         only: `RUN:SEQ` of the records to show, instead of those of the profile.
+
+    Raises:
+        InputError: the profile or a record doesn't exist, or `bundle` is not a sealed bundle.
     """
     if profile not in PROFILES:
         raise InputError(f"there is no profile '{profile}': {', '.join(PROFILES)}")
-    chosen, shown = frozenset(only), PROFILES[profile]
+    chosen = frozenset(only)
+    record_types = PROFILES[profile]
     missing = set(chosen)
-    lines = list(_lines(bundle))
+    lines = list(_journal_lines(bundle))
     proofs = Proofs([leaf_hash(content_of(line)) for _, line in lines])
     records = []
     for index, (run, line) in enumerate(lines):
         doc = parse_canonical(line[:-1])
         name = f"{run}:{doc['seq']}"
-        if name in chosen if chosen else shown is None or doc["type"] in shown:
+        if chosen:
+            is_shown = name in chosen
+        elif record_types is None:
+            is_shown = True
+        else:
+            is_shown = doc["type"] in record_types
+        if is_shown:
             missing.discard(name)
             path = proofs.of(index)
             records.append({"index": index, "line": line[:-1].decode(), "path": path})
@@ -72,29 +82,30 @@ def disclose(bundle: Path, profile: str, out: Path, only: Iterable[str] = ()) ->
             f"there is no record {', '.join(sorted(missing))} in {bundle}; nothing was written",
             hint="--record RUN:SEQ, as the report and 'journals/' name them.",
         )
-    named = None if chosen else profile
-    doc = {"schema": SCHEMA, "profile": named, "size": len(lines), "records": records}
+    profile_name = None if chosen else profile
+    doc = {"schema": SCHEMA, "profile": profile_name, "size": len(lines), "records": records}
     attestation = read_file(bundle / ATTESTATION, "the attestation", max_bytes=MAX_DOCUMENT_BYTES)
     files = {DISCLOSURE: canonical(doc) + b"\n", ATTESTATION: attestation}
     files[VERIFIER] = (template_folder() / VERIFIER).read_bytes()
-    files[README] = _readme(doc, read_envelope(parse_json(attestation)))
-    # They show when it was sealed, should the key be revoked one day.
-    stamped = [file for file in bundle.glob("*.tsr") if is_stamp(file.name)]
-    stamps = {file.name: read_file(file, "the time stamp") for file in stamped}
+    files[README] = _render_readme(doc, read_envelope(parse_json(attestation)))
+    # The time stamps show when the bundle was sealed, which matters if the key is revoked later.
+    stamp_files = [file for file in bundle.glob("*.tsr") if is_stamp(file.name)]
+    stamps = {file.name: read_file(file, "the time stamp") for file in stamp_files}
     return write_files(out, {**files, **stamps})
 
 
-def _readme(doc: Mapping[str, Any], envelope: Envelope) -> bytes:
+def _render_readme(doc: Mapping[str, Any], envelope: Envelope) -> bytes:
     predicate = parse_canonical(envelope.payload)["predicate"]
     keyid = envelope.signatures[0].keyid
-    return disclosure_readme(predicate, keyid, _count(doc), doc["size"]).encode()
+    return disclosure_readme(predicate, keyid, _shown_count(doc), doc["size"]).encode()
 
 
-def _count(doc: Mapping[str, Any]) -> int:
+def _shown_count(doc: Mapping[str, Any]) -> int:
     return len({row["index"] for row in doc["records"]})
 
 
-def _lines(bundle: Path) -> Iterable[tuple[str, bytes]]:
+def _journal_lines(bundle: Path) -> Iterable[tuple[str, bytes]]:
+    """Yield (run, line) for every record of a bundle, in the order of the Merkle tree."""
     files = {
         file.name.removesuffix(".jsonl").replace("~", "/"): file
         for file in (bundle / "journals").glob("*.jsonl")
@@ -109,23 +120,27 @@ def _lines(bundle: Path) -> Iterable[tuple[str, bytes]]:
 
 
 def check_disclosure(folder: Path, trust: Trust) -> dict[str, Any]:
-    """Verify a disclosure and return how much of which run it shows."""
+    """Verify a disclosure and return which records of which run it shows.
+
+    Raises:
+        VerificationError: a check failed.
+    """
     try:
-        return _checked(folder, trust)
+        return _verify_disclosure(folder, trust)
     except (OSError, ValueError, KeyError, TypeError) as error:
         message = f"it lacks {error}" if isinstance(error, KeyError) else str(error)
         raise VerificationError(f"checking {folder}: {message}; do not rely on it") from None
 
 
-def _checked(folder: Path, trust: Trust) -> dict[str, Any]:
+def _verify_disclosure(folder: Path, trust: Trust) -> dict[str, Any]:
     check = _require_files(folder)
     doc = parse_line((folder / DISCLOSURE).read_bytes())
     if doc["schema"] != SCHEMA:
         raise ValueError(f"{DISCLOSURE} is not of the kind {SCHEMA}")
     envelope = read_envelope(parse_json(read_bounded(folder / ATTESTATION, MAX_DOCUMENT_BYTES)))
-    predicate = _sealed_statement(envelope, trust, check)
+    predicate = _verified_predicate(envelope, trust, check)
     for row in doc["records"]:
-        _require_part(row, doc["size"], predicate["merkle_root"])
+        _require_in_tree(row, doc["size"], predicate["merkle_root"])
     if doc["size"] != sum(journal["records"] for journal in predicate["journals"]):
         raise ValueError("its number of records differs from the sealed one")
     _require_readme(folder / README, predicate, doc, envelope)
@@ -133,16 +148,16 @@ def _checked(folder: Path, trust: Trust) -> dict[str, Any]:
         "run": predicate["run"],
         "class": predicate["class"],
         "lab": predicate["lab"],
-        "shown": _count(doc),
+        "shown": _shown_count(doc),
         "of": doc["size"],
         "profile": doc["profile"],
-        "records": [_row(row["line"]) for row in doc["records"]],
-        "notes": list(_notes(folder, _readme(doc, envelope))),
+        "records": [_summarize_record(row["line"]) for row in doc["records"]],
+        "notes": list(_notes_on_unsigned_files(folder, _render_readme(doc, envelope))),
     }
 
 
-def _notes(folder: Path, readme: bytes) -> Iterator[str]:
-    """Say what another build wrote, or someone else."""
+def _notes_on_unsigned_files(folder: Path, readme: bytes) -> Iterator[str]:
+    """Yield a note if the README or the verifier differs from the one this build writes."""
     if (folder / README).exists() and (folder / README).read_bytes() != readme:
         yield f"its {README} has other words than in this version: it proves nothing"
     shipped = (template_folder() / VERIFIER).read_bytes()
@@ -153,56 +168,60 @@ def _notes(folder: Path, readme: bytes) -> Iterator[str]:
 def _require_readme(
     file: Path, predicate: Mapping[str, Any], doc: Mapping[str, Any], envelope: Envelope
 ) -> None:
-    """Refuse a README about something else; its sentences differ from build to build."""
+    """Raise `ValueError` if the README describes another disclosure.
+
+    Only the facts in it are compared, because its wording differs between builds.
+    """
     if not file.exists():
         return
     text = " ".join(file.read_text(encoding="utf-8", errors="replace").split())
-    named = (
+    required = (
         predicate["run"],
-        f"{_count(doc)} of {doc['size']} ",
+        f"{_shown_count(doc)} of {doc['size']} ",
         spaced(envelope.signatures[0].keyid),
     )
     if (
         not text.startswith(f"{str(predicate['class']).upper()} ")
-        or not all(value in text for value in named)
+        or not all(phrase in text for phrase in required)
         or ("LAB: " in text) != predicate["lab"]
     ):
         raise ValueError(f"its {README} is not the one of this disclosure")
 
 
 def _require_files(folder: Path) -> FolderCheck:
-    """Refuse whatever a disclosure does not have: it would be read as if it were proved."""
+    """List the files; raise `ValueError` for any extra one, which a reader might take as proved."""
     if folder.is_symlink():
         raise ValueError("it is a symbolic link; name the folder itself")
     check = FolderCheck(folder)
     check.list_files()
     for name in sorted(name for name in check.files.keys() - _FILES if not is_stamp(name)):
         check.problem(name, "is not a file that a disclosure has")
-    _require_good(check)
+    _require_no_problems(check)
     return check
 
 
-def _require_good(check: FolderCheck) -> None:
+def _require_no_problems(check: FolderCheck) -> None:
     if check.problems:
         raise ValueError("; ".join(str(problem) for problem in check.problems))
 
 
-def _row(line: str) -> dict[str, Any]:
-    """Return what names a record in a list."""
+def _summarize_record(line: str) -> dict[str, Any]:
+    """Return the fields that identify a record in a list."""
     doc = parse_canonical(line.encode())
-    named = {key: doc[key] for key in ("run", "seq", "at", "type", "actor")}
-    return {**named, "step": doc["body"].get("step")}
+    summary = {key: doc[key] for key in ("run", "seq", "at", "type", "actor")}
+    return {**summary, "step": doc["body"].get("step")}
 
 
-def _sealed_statement(envelope: Envelope, trust: Trust, check: FolderCheck) -> dict[str, Any]:
+def _verified_predicate(envelope: Envelope, trust: Trust, check: FolderCheck) -> dict[str, Any]:
+    """Return what the seal states; raise `ValueError` unless a trusted key signed it in time."""
     (signature,) = envelope.signatures
-    by = [key for key in trust.sealers if key.keyid == signature.keyid]
-    if not by or not verify_with(by[0], signature.sig, envelope.covered):
+    sealers = [key for key in trust.sealers if key.keyid == signature.keyid]
+    if not sealers or not verify_with(sealers[0], signature.sig, envelope.covered):
         raise ValueError("the seal is not by a key of the trust folder")
     stamping = StampCheck(check, trust.tsa)
     stamping.run(None)
-    _require_good(check)
-    if why := why_revoked(by[0], stamping.sealed_ms):
+    _require_no_problems(check)
+    if why := why_revoked(sealers[0], stamping.sealed_ms):
         raise ValueError(f"the seal {why}")
     statement = parse_canonical(envelope.payload)
     if statement["predicateType"] != PREDICATE:
@@ -211,7 +230,8 @@ def _sealed_statement(envelope: Envelope, trust: Trust, check: FolderCheck) -> d
     return predicate
 
 
-def _require_part(row: dict[str, Any], size: int, root: str) -> None:
+def _require_in_tree(row: dict[str, Any], size: int, root: str) -> None:
+    """Raise `ValueError` unless a record's audit path leads to the sealed Merkle root."""
     content = content_of(row["line"].encode() + b"\n")
     if root_from(content, row["index"], size, row["path"]) != root:
         raise ValueError(f"the record at place {row['index']} is not part of what was sealed")

@@ -38,10 +38,10 @@ JOURNALS: Final = "journals"
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """What evidence is made from: the plan's document and the lines of every chain.
+    """The inputs of a run's evidence: the plan's document and the lines of every chain.
 
     Attributes:
-        register: of the approvers, where the run was started with one.
+        register: the register of approvers, if the run was started with one.
         load: returns the document of a SHA-256 that is kept next to the journal.
     """
 
@@ -54,16 +54,16 @@ class Sources:
         """Return the records of each chain, every hash checked.
 
         Raises:
-            JournalDamaged: names the first record that does not follow.
+            JournalDamaged: a chain is broken; the message names the first bad record.
         """
         return {run: list(records_of(lines, RunId(run))) for run, lines in self.lines.items()}
 
     def facts(self) -> EvidenceFacts:
-        """Return what the sources amount to."""
+        """Check the chains and compute the facts from them."""
         return self.facts_of(self.records())
 
     def facts_of(self, records: Mapping[str, list[Record]]) -> EvidenceFacts:
-        """Return what the records amount to."""
+        """Compute the facts from records that `records` has already returned."""
         return collect(self.plan, records, self.register, self.load)
 
 
@@ -71,7 +71,7 @@ def read_sources(store: JournalStore, run: RunId, family: Sequence[RunId] | None
     """Read the plan and the chains of a run and its children from a store.
 
     Parameters:
-        family: the run and its children; found among all runs if not given.
+        family: the ids of the run and its children; looked up in the store if not given.
 
     Raises:
         InputError: `run` is a child.
@@ -86,7 +86,9 @@ def read_sources(store: JournalStore, run: RunId, family: Sequence[RunId] | None
     if family is None:
         family = [row.run for row in store.runs(run) if root_of(row.run) == run]
     plan = store.get_document(run, "plan")
-    lines: dict[str, list[bytes]] = {each: list(store.lines(each)) for each in family or [run]}
+    lines: dict[str, list[bytes]] = {
+        member: list(store.lines(member)) for member in family or [run]
+    }
     has_register = "approvers" in store.documents(run)
     register = store.get_document(run, "approvers") if has_register else None
     return Sources(plan, lines, register, store.get_object)
@@ -104,7 +106,7 @@ def read_sources(store: JournalStore, run: RunId, family: Sequence[RunId] | None
 def files_of(
     sources: Sources, facts: EvidenceFacts, actions: JsonObject | None = None
 ) -> dict[str, bytes]:
-    """Return the name and content of every file that evidence is made of, but the sums."""
+    """Return name -> content for every file of an evidence folder except SHA256SUMS."""
     files = {
         f"{JOURNALS}/{run_file_name(RunId(run))}": b"".join(lines)
         for run, lines in sources.lines.items()
@@ -124,7 +126,7 @@ def files_of(
 
 
 def facts_bytes(facts: EvidenceFacts) -> bytes:
-    """Return the facts as `facts.json` holds them, laid out for people."""
+    """Return the content of `facts.json`, indented for people to read."""
     text = json.dumps(facts.to_json(), indent=2, sort_keys=True, ensure_ascii=False)
     return f"{text}\n".encode()
 
@@ -136,15 +138,15 @@ def write_evidence(
 
     Parameters:
         out: the folder; must not exist, or be empty.
-        actions: the corrective actions that are kept, to be shown in the report.
+        actions: the stored corrective actions, to be shown in the report.
 
     Raises:
-        InputError: `out` is not free.
+        InputError: `out` exists and is not an empty folder.
         JournalDamaged: a chain of the run does not verify.
     """
     sources = read_sources(store, run)
     files = files_of(sources, sources.facts(), actions)
-    files |= _instructions(store, run)
+    files |= _terraform_instructions(store, run)
     files[SUMS] = write_sums({name: sha256_hex(data) for name, data in files.items()})
     return write_files(out, files)
 
@@ -152,45 +154,61 @@ def write_evidence(
 TERRAFORM: Final = "terraform.md"
 
 
-def _instructions(store: JournalStore, run: RunId) -> dict[str, bytes]:
+def _terraform_instructions(store: JournalStore, run: RunId) -> dict[str, bytes]:
     """Return the run's instructions for Terraform and Bicep as a file, if it has stored any."""
-    if not (steps := steps_that(as_first_record(next(store.read(run))), WRITES_INSTRUCTIONS)):
+    steps = steps_that(as_first_record(next(store.read(run))), WRITES_INSTRUCTIONS)
+    if not steps:
         return {}
     sha256 = str(fold(store.read(run)).steps[steps[-1]].outputs.get("sha256") or "")
-    return {TERRAFORM: store.get_object(sha256)} if sha256 and store.has_object(sha256) else {}
+    if not sha256 or not store.has_object(sha256):
+        return {}
+    return {TERRAFORM: store.get_object(sha256)}
 
 
-_ROOM: Final = "Free some space there, or choose another --out."
+_FREE_SPACE_HINT: Final = "Free some space there, or choose another --out."
+
+
+def _is_absent_or_empty(folder: Path) -> bool:
+    if folder.is_symlink():
+        return False
+    if not folder.exists():
+        return True
+    return folder.is_dir() and not any(folder.iterdir())
 
 
 def write_files(out: Path, files: Mapping[str, bytes]) -> Path:
-    """Write a complete folder of evidence, or none."""
-    if out.is_symlink() or (out.exists() and not (out.is_dir() and not any(out.iterdir()))):
+    """Write all files into the new folder `out`, or none of them.
+
+    Raises:
+        InputError: `out` exists and is not an empty folder, or can't be written.
+    """
+    if not _is_absent_or_empty(out):
         raise InputError(
             f"writing evidence to {out}: it is there already; nothing was written",
             hint="Choose a folder that does not exist yet.",
         )
     try:
         out.parent.mkdir(parents=True, exist_ok=True)
-        beside = Path(tempfile.mkdtemp(prefix=".evidence-", dir=out.parent))
+        draft = Path(tempfile.mkdtemp(prefix=".evidence-", dir=out.parent))
     except OSError as error:
         raise InputError(
-            f"writing evidence to {out}: {error.strerror or error}; nothing was written", hint=_ROOM
+            f"writing evidence to {out}: {error.strerror or error}; nothing was written",
+            hint=_FREE_SPACE_HINT,
         ) from error
     try:
         for name in sorted(files):
-            (beside / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            write_whole(beside / name, files[name])
+            (draft / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_whole(draft / name, files[name])
         # Renaming a folder onto an empty one replaces it, and fails on any other.
-        os.replace(beside, out)  # noqa: PTH105 - Path.replace is the same call
+        os.replace(draft, out)  # noqa: PTH105 - Path.replace is the same call
     except OSError as error:
         raise InputError(
             f"writing evidence to {out}: {error.strerror or error}; nothing was left there",
-            hint=_ROOM,
+            hint=_FREE_SPACE_HINT,
         ) from error
     finally:
         with suppress(OSError):
-            shutil.rmtree(beside)
+            shutil.rmtree(draft)
     sync_folder(out.parent)
     return out
 

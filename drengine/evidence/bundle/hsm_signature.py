@@ -32,7 +32,7 @@ SCHEMA: Final = "drengine/hsm-signature/v1"
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """What the recovered HSM is asked to sign, and with what.
+    """The digest that the recovered HSM is asked to sign, and the key to sign it with.
 
     Attributes:
         target: the recovered HSM's name, as the plan has it.
@@ -49,38 +49,47 @@ class Question:
 
     @property
     def path(self) -> str:
-        """The key's place on the HSM."""
+        """The key's path on the HSM."""
         return f"keys/{self.key['name']}/{self.key['version']}"
 
 
 def question_of(bundle: Path, named: str) -> Question:
-    """Return what to ask of the HSM for a sealed bundle.
+    """Choose the key with which the recovered HSM is to sign a sealed bundle's manifest.
 
     Parameters:
-        named: a key's name, or `name/version`; by default its newest version that may sign.
+        named: `name/version`, or a key's name to use its newest version that may sign.
+
+    Raises:
+        InputFileError: the folder is not a sealed bundle with an inventory.
+        InputError: the inventory has no such key, or the key can't sign.
     """
     try:
         manifest = read_bounded(bundle / MANIFEST, MAX_DOCUMENT_BYTES)
-        before = read_bounded(bundle / INVENTORY, MAX_FILE_BYTES)
+        inventory = read_bounded(bundle / INVENTORY, MAX_FILE_BYTES)
         plan = Plan.from_json(parse_json(read_bounded(bundle / BUNDLE.plan, MAX_DOCUMENT_BYTES)))
-        keys = _keys_of(before)
+        keys = _keys_of(inventory)
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise InputFileError(
             f"reading {bundle}: it is not a sealed bundle with the inventory from before ({error})",
             hint="drengine evidence seal RUN   # the plan must have had an inventory",
         ) from None
     name, _, version = named.partition("/")
-    found = [key for (its, of), key in keys.items() if its == name and version in ("", of)]
-    able = [(key, algorithm) for key in found for algorithm in _able(key)]
-    if not able:
-        reason = "holds no such key" if not found else "does not let it sign by RSA or P-256"
+    matching = [
+        key
+        for (key_name, key_version), key in keys.items()
+        if key_name == name and version in ("", key_version)
+    ]
+    usable = [key for key in matching if _signing_algorithm(key)]
+    if not usable:
+        reason = "does not let it sign by RSA or P-256" if matching else "holds no such key"
         raise InputError(
             f"signing with the key {named!r}: the inventory from before {reason}",
             hint="Name a key that signed before the disaster: its public half must be on record.",
         )
-    key, algorithm = max(able, key=lambda pair: pair[0].get("created") or 0)
+    key = max(usable, key=lambda key: key.get("created") or 0)
+    algorithm = _signing_algorithm(key)
     target = str(plan.root.inputs.get("target_hsm"))
-    return Question(plan, target, key, algorithm, sha256_hex(manifest), sha256_hex(before))
+    return Question(plan, target, key, algorithm, sha256_hex(manifest), sha256_hex(inventory))
 
 
 def _keys_of(inventory: bytes) -> dict[tuple[str, str], KeyEntry]:
@@ -88,60 +97,73 @@ def _keys_of(inventory: bytes) -> dict[tuple[str, str], KeyEntry]:
     return {(key["name"], key["version"]): key for key in parsed["keys"]}
 
 
-def _able(key: KeyEntry) -> tuple[str, ...]:
+def _signing_algorithm(key: KeyEntry) -> str:
+    """Return the algorithm to sign with; empty if the key can't be used."""
     if "sign" not in key.get("key_ops", ()) or key.get("enabled") is not True:
-        return ()
+        return ""
     if key.get("crv") == "P-256":
-        return ("ES256",)
-    return ("PS256",) if str(key.get("kty")).startswith("RSA") else ()
+        return "ES256"
+    if str(key.get("kty")).startswith("RSA"):
+        return "PS256"
+    return ""
 
 
-def keep_signature(bundle: Path, question: Question, signature: bytes) -> bytes:
-    """Return the document to be put into the bundle."""
-    if not is_signed_by(
-        question.key, question.algorithm, bytes.fromhex(question.sha256), signature
-    ):
+def keep_signature(bundle: Path, request: Question, signature: bytes) -> bytes:
+    """Return the content of `hsm-signature.json`.
+
+    Raises:
+        InputError: the public key in the inventory doesn't verify the signature.
+    """
+    if not is_signed_by(request.key, request.algorithm, bytes.fromhex(request.sha256), signature):
         raise InputError(
-            f"{question.target} signed with {question.path}, but not with the key that was there"
+            f"{request.target} signed with {request.path}, but not with the key that was there"
             f" before: the recorded public half does not verify it; {bundle} was left as it is",
             hint="drengine verify BUNDLE --trust FOLDER   # and compare the proof of the keys",
         )
     doc = {
         "schema": SCHEMA,
-        "hsm": question.target,
-        "key": str(question.key["name"]),
-        "version": str(question.key["version"]),
-        "algorithm": question.algorithm,
-        "manifest_sha256": question.sha256,
-        "inventory_sha256": question.inventory_sha256,
+        "hsm": request.target,
+        "key": str(request.key["name"]),
+        "version": str(request.key["version"]),
+        "algorithm": request.algorithm,
+        "manifest_sha256": request.sha256,
+        "inventory_sha256": request.inventory_sha256,
         "signature": base64.b64encode(signature).decode(),
     }
     return canonical(doc) + b"\n"
 
 
-def signature_problem(data: bytes, plan: Plan, inventory: bytes, manifest: str) -> tuple[str, str]:
-    """Return what is wrong with a signature of the HSM, and the key that made it."""
+def signature_problem(
+    data: bytes, plan: Plan, inventory: bytes, manifest_sha256: str
+) -> tuple[str, str]:
+    """Check `hsm-signature.json` against the inventory and the digest of the manifest.
+
+    Return the problem, which is empty if the signature is valid, and the key as `hsm/name/version`.
+    """
     try:
         doc = parse_line(data)
         signature = base64.b64decode(doc["signature"], validate=True)
         key = _keys_of(inventory).get((doc["key"], doc["version"]))
-        place = f"{doc['hsm']}/{doc['key']}/{doc['version']}"
+        key_path = f"{doc['hsm']}/{doc['key']}/{doc['version']}"
         expected = {
             "schema": SCHEMA,
             "hsm": str(plan.root.inputs.get("target_hsm")),
-            "manifest_sha256": manifest,
+            "manifest_sha256": manifest_sha256,
             "inventory_sha256": sha256_hex(inventory),
             "signature": base64.b64encode(signature).decode(),
         }
     except (ValueError, KeyError, TypeError) as error:
         return f"cannot be read: {error}", ""
-    named = plan.root.inputs.get("inventory")
-    if not isinstance(named, Mapping) or named.get("sha256") != expected["inventory_sha256"]:
-        return "the inventory here is not the one that the plan names", place
-    if wrong := [name for name, value in expected.items() if doc.get(name) != value]:
-        return f"its {wrong[0]} is not this bundle's", place
+    planned_inventory = plan.root.inputs.get("inventory")
+    if (
+        not isinstance(planned_inventory, Mapping)
+        or planned_inventory.get("sha256") != expected["inventory_sha256"]
+    ):
+        return "the inventory here is not the one that the plan names", key_path
+    if mismatches := [name for name, value in expected.items() if doc.get(name) != value]:
+        return f"its {mismatches[0]} is not this bundle's", key_path
     if doc.keys() != {*expected, "key", "version", "algorithm"} or key is None:
-        return "names a key that the inventory from before does not hold", place
-    if not is_signed_by(key, str(doc["algorithm"]), bytes.fromhex(manifest), signature):
-        return "was not made with the key that was there before", place
-    return "", place
+        return "names a key that the inventory from before does not hold", key_path
+    if not is_signed_by(key, str(doc["algorithm"]), bytes.fromhex(manifest_sha256), signature):
+        return "was not made with the key that was there before", key_path
+    return "", key_path

@@ -35,7 +35,7 @@ class RunEvidence:
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """What the folder of an incident had when its report was written.
+    """The contents of an incident's folder at the time when its report was written.
 
     Attributes:
         runs: the recovery first.
@@ -90,7 +90,7 @@ def file_problems(folder: Path, contents: Contents) -> Iterator[Problem]:
 def run_problems(
     evidence: RunEvidence, report: VerifyReport | BundleReport, recovery: str
 ) -> Iterator[Problem]:
-    """Yield what is wrong with a run's evidence, in itself or as a part of this incident."""
+    """Yield the problems of a run's evidence, and any reason why it isn't this incident's."""
     yield from (Problem(evidence.folder, str(problem)) for problem in report.problems)
     if report.facts is None:
         return

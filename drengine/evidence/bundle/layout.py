@@ -79,7 +79,7 @@ _ROLES: Final = {
 #   facts.json actions.json verify.py
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """Where a folder of evidence keeps what is checked against the journals."""
+    """The names of the files that are checked against the journals, in one kind of folder."""
 
     plan: str
     facts: str
@@ -93,7 +93,7 @@ BUNDLE: Final = Layout("inputs/plan.json", "facts.json", "reports/report.html", 
 
 
 def is_outside(name: str) -> bool:
-    """Whether a file is next to what is sealed: signatures, stamps, reviews, nothing else."""
+    """Whether a file is one that the manifest doesn't list: sums, signatures, stamps, reviews."""
     fixed = (SUMS, ATTESTATION, STAMPS, PAE, SIGNATURE, HSM_SIGNATURE)
     return name in fixed or is_stamp(name) or is_review(name)
 
@@ -124,22 +124,24 @@ def manifest_of(
     previous: JsonObject | None,
     sealed_by: str,
 ) -> bytes:
-    """Return manifest.json for the files of a bundle, itself and what is outside left out.
+    """Return the content of `manifest.json`, which lists `files` but not itself.
 
     Parameters:
-        sealed_by: the build that seals, and so renders the reports.
+        root: the Merkle root of the journals.
+        previous: the run and the manifest digest of the previous bundle; None for the first.
+        sealed_by: the build that seals the bundle and renders its reports.
     """
     listed: list[Json] = [
         row_of(name, sha256_hex(files[name]), len(files[name])) for name in sorted(files)
     ]
-    doc: dict[str, Json] = {"format": FORMAT, **_identity(facts, root), "files": listed}
+    doc: dict[str, Json] = {"format": FORMAT, **_run_identity(facts, root), "files": listed}
     doc["previous_bundle"] = previous
     doc["sealed_by"] = sealed_by
     return canonical(doc) + b"\n"
 
 
 def row_of(name: str, sha256: str, size: int) -> dict[str, Json]:
-    """Return what the manifest says of a file."""
+    """Return the manifest's entry for a file."""
     return {
         "path": name,
         "sha256": sha256,
@@ -150,7 +152,8 @@ def row_of(name: str, sha256: str, size: int) -> dict[str, Json]:
     }
 
 
-def _identity(facts: EvidenceFacts, root: str) -> dict[str, Json]:
+def _run_identity(facts: EvidenceFacts, root: str) -> dict[str, Json]:
+    """Return the fields that the manifest and the signed statement have in common."""
     return {
         "run": facts.run,
         "class": facts.run_class,
@@ -159,7 +162,7 @@ def _identity(facts: EvidenceFacts, root: str) -> dict[str, Json]:
         "plan": facts.plan_digest,
         "journals": [
             {"run": run.run, "records": run.records, "sha256": run.head_sha256}
-            for run in sorted(facts.runs, key=lambda each: each.run)
+            for run in sorted(facts.runs, key=lambda run: run.run)
         ],
         "merkle_root": root,
         "tool": dict(facts.tool),
@@ -169,28 +172,32 @@ def _identity(facts: EvidenceFacts, root: str) -> dict[str, Json]:
 def _media_of(name: str) -> str:
     """Return the media type of a file by its name."""
     suffix = f".{name.rpartition('.')[2]}"
-    known = _MEDIA.get(suffix)
-    return known or mimetypes.types_map.get(suffix, "application/octet-stream")
+    media_type = _MEDIA.get(suffix)
+    return media_type or mimetypes.types_map.get(suffix, "application/octet-stream")
 
 
 def role_of(name: str) -> str:
-    """Return what a file is in the bundle."""
-    return _ROLES.get(name.partition("/")[0], name.rpartition("/")[2].partition(".")[0].lower())
+    """Return a file's role: by its top folder, or else its name without extensions."""
+    top_folder = name.partition("/")[0]
+    if top_folder in _ROLES:
+        return _ROLES[top_folder]
+    file_name = name.rpartition("/")[2]
+    return file_name.partition(".")[0].lower()
 
 
 def predicate_of(facts: EvidenceFacts, root: str, previous: JsonObject | None) -> dict[str, Json]:
     """Return what a bundle's statement says about the run."""
     return {
-        **_identity(facts, root),
+        **_run_identity(facts, root),
         "verdict": str(facts.verdict),
-        "rto": _objective(facts.rto),
-        "rpo": _objective(facts.rpo),
-        "criteria": {each.id: str(each.holds) for each in facts.criteria},
+        "rto": _objective_claim(facts.rto),
+        "rpo": _objective_claim(facts.rpo),
+        "criteria": {criterion.id: str(criterion.holds) for criterion in facts.criteria},
         "previous_bundle": previous,
     }
 
 
-def _objective(objective: ObjectiveFacts) -> dict[str, Json]:
+def _objective_claim(objective: ObjectiveFacts) -> dict[str, Json]:
     return {
         "target_ms": objective.target_ms,
         "actual_ms": objective.actual_ms,
@@ -217,13 +224,13 @@ def in_toto(subjects: Iterable[tuple[str, str]], kind: str, predicate: JsonObjec
 
 
 def approvals_of(records: Iterable[Record]) -> dict[str, bytes]:
-    """Return file name -> signed decision for every one in a chain."""
-    out = {}
+    """Return file name -> envelope for every signed decision in a chain."""
+    files = {}
     for record in records:
         envelope = record.body.get("envelope")
         if isinstance(envelope, Mapping) and record.type in SIGNED:
-            out[approval_name(record)] = canonical(envelope) + b"\n"
-    return out
+            files[approval_name(record)] = canonical(envelope) + b"\n"
+    return files
 
 
 SIGNED: Final = (R.GATE_APPROVED, R.GATE_REJECTED, R.GATE_VOIDED, R.DELIVERY_ACCEPTED)
@@ -239,23 +246,22 @@ def approval_name(record: Record) -> str:
 
 def redacted_inputs(inputs: JsonObject) -> dict[str, Any]:
     """Return inputs without machine paths: a file is named by its digest alone."""
-    out: dict[str, Any] = {}
+    redacted: dict[str, Any] = {}
     for name, value in inputs.items():
         if isinstance(value, Mapping) and value.keys() == {"path", "sha256", "size"}:
-            shown = {"redacted": True, "sha256": value["sha256"], "size": value["size"]}
-            out[name] = shown
+            redacted[name] = {"redacted": True, "sha256": value["sha256"], "size": value["size"]}
         elif isinstance(value, str) and value.partition(":")[0] in _REFERENCES:
-            out[name] = {"redacted": True, "reference": value.partition(":")[0]}
+            redacted[name] = {"redacted": True, "reference": value.partition(":")[0]}
         else:
-            out[name] = value
-    return out
+            redacted[name] = value
+    return redacted
 
 
 _REFERENCES: Final = ("env", "file", "fd", "prompt", "mint")
 
 SUMS: Final = "SHA256SUMS"
 MAX_SUMS_BYTES: Final = 32 << 20
-"""As long as the list of as many files as are verified, with the longest names, can be."""
+"""Large enough for the maximum number of files, each with a name of the maximum length."""
 
 _PART: Final = r"[A-Za-z0-9_~][A-Za-z0-9._~-]*"
 _NAME: Final = re.compile(rf"{_PART}(?:/{_PART})*", re.ASCII)
@@ -271,29 +277,34 @@ def is_safe_name(name: str) -> bool:
 
 
 def write_sums(digests: Mapping[str, str]) -> bytes:
-    """Return the list for name -> SHA-256, in order of names."""
+    """Return the content of SHA256SUMS for name -> SHA-256, sorted by name."""
     return "".join(f"{digests[name]}  {name}\n" for name in sorted(digests)).encode("ascii")
 
 
 def read_sums(data: bytes) -> dict[str, str]:
-    """Return name -> SHA-256."""
+    """Parse SHA256SUMS into name -> SHA-256.
+
+    Raises:
+        ValueError: it has an unsafe or repeated name, or isn't exactly what `write_sums` writes.
+    """
     try:
         text = data.decode("ascii")
     except UnicodeDecodeError:
         raise ValueError("it has bytes that are not ASCII") from None
-    found: dict[str, str] = {}
-    lower: set[str] = set()
+    digests: dict[str, str] = {}
+    lowercase_names: set[str] = set()
     for number, line in enumerate(text.removesuffix("\n").split("\n"), 1):
         match = _LINE.fullmatch(line)
         if match is None or not is_safe_name(match[2]) or match[2] == SUMS:
             raise ValueError(f"line {number} is not `<sha256>  <name>` with a plain name")
-        if match[2].lower() in lower:
-            raise ValueError(f"line {number} names {match[2]!r} a second time")
-        lower.add(match[2].lower())
-        found[match[2]] = match[1]
-    if write_sums(found) != data:
+        sha256, name = match.groups()
+        if name.lower() in lowercase_names:
+            raise ValueError(f"line {number} names {name!r} a second time")
+        lowercase_names.add(name.lower())
+        digests[name] = sha256
+    if write_sums(digests) != data:
         raise ValueError("its lines are not in order of names, or its end is not one newline")
-    return found
+    return digests
 
 
 REDACTED: Final = "inputs/inputs.redacted.json"
@@ -302,13 +313,13 @@ FINGERPRINTS: Final = "artifacts/sd/fingerprints.json"
 KEYS_AFTER: Final = "artifacts/keys/inventory.after.json"
 ATTACHED: Final = "artifacts/attached/"
 PAGES: Final = frozenset({"reports/report.pdf", "reports/executive.pdf"})
-"""Printed pages: not made by every seal, and not made again by a verification."""
+"""The PDF reports. They are optional, and a verification doesn't render them again."""
 
 _CHECKPOINT: Final = re.compile(r"checkpoints/[0-9]{2,3}\.(?:json|tsr)", re.ASCII)
 
 
 def inputs_of(plan: Plan, facts: EvidenceFacts) -> dict[str, bytes]:
-    """Return the runbooks, the inputs without machine paths, and what the run was made with."""
+    """Return name -> content for the runbooks, redacted inputs, environment and fingerprints."""
     texts = _runbooks(plan.root)
     files = {f"inputs/{name}.yaml": text.encode() for name, text in texts.items()}
     files[REDACTED] = canonical(redacted_inputs(plan.root.inputs)) + b"\n"
@@ -320,10 +331,10 @@ def inputs_of(plan: Plan, facts: EvidenceFacts) -> dict[str, bytes]:
 
 
 def _runbooks(part: PlanPart) -> dict[str, str]:
-    out = {part.runbook_name: part.runbook_text}
+    texts = {part.runbook_name: part.runbook_text}
     for child in part.children.values():
-        out |= _runbooks(child)
-    return out
+        texts |= _runbooks(child)
+    return texts
 
 
 def _environment(facts: EvidenceFacts) -> dict[str, object]:
@@ -337,42 +348,44 @@ def _environment(facts: EvidenceFacts) -> dict[str, object]:
 
 
 def probes_of(record: Record) -> dict[str, bytes]:
-    """Return what a step read back, where the record is of one that succeeded."""
+    """Return name -> content for the evidence of a step that succeeded; else no files."""
     evidence = record.body.get("evidence")
     if record.type is not R.STEP_SUCCEEDED or not isinstance(evidence, Mapping):
         return {}
     stem = run_file_name(RunId(record.run)).removesuffix(".jsonl")
     name = f"artifacts/probes/{stem}.{record.seq}.{record.body.get('step')}.json"
-    after = {KEYS_AFTER} if "keys" in evidence else set()
-    return dict.fromkeys({name, *after}, canonical(evidence) + b"\n")
+    keys_after = {KEYS_AFTER} if "keys" in evidence else set()
+    return dict.fromkeys({name, *keys_after}, canonical(evidence) + b"\n")
 
 
 def rows_of(record: Record) -> dict[str, str]:
-    """Return file name -> SHA-256 of each document that a record shows only the first rows of.
+    """Return file name -> SHA-256 for the documents that hold a record's long lists in full.
 
-    A version of the kit counts as one, because the facts name its people.
+    A version of the kit is included too, because the facts name its people.
     """
     if is_version_note(record):
         return {f"{ATTACHED}{attached_of(record)}": attached_of(record)}
-    shown = {name: record.body[name] for name in ("evidence", "facts") if name in record.body}
-    return {f"{ATTACHED}{sha256}": sha256 for sha256 in documents_of(shown)} if shown else {}
+    shortened = {name: record.body[name] for name in ("evidence", "facts") if name in record.body}
+    if not shortened:
+        return {}
+    return {f"{ATTACHED}{sha256}": sha256 for sha256 in documents_of(shortened)}
 
 
 def attached_of(record: Record) -> str:
-    """Return the SHA-256 of a document that a record names and that is kept next to the chain."""
-    body, named = record.body, None
-    if record.type is R.NOTE and "attached" in body:
-        named = body.get("sha256")
+    """Return the SHA-256 of the document that is attached to a record; empty if there is none."""
+    sha256 = None
+    if record.type is R.NOTE and "attached" in record.body:
+        sha256 = record.body.get("sha256")
     elif record.type is R.STEP_MARKED:
-        named = body.get("evidence")
-    return named if isinstance(named, str) else ""
+        sha256 = record.body.get("evidence")
+    return sha256 if isinstance(sha256, str) else ""
 
 
 def inventory_of_plan(plan: Plan) -> str:
-    """Return the SHA-256 of the inventory from before, as the plan names it; empty without one."""
+    """Return the SHA-256 of the inventory that the plan names; empty if it names none."""
     inventory = plan.root.inputs.get("inventory")
-    named = inventory.get("sha256") if isinstance(inventory, Mapping) else None
-    return named if isinstance(named, str) else ""
+    sha256 = inventory.get("sha256") if isinstance(inventory, Mapping) else None
+    return sha256 if isinstance(sha256, str) else ""
 
 
 def is_checkpoint(name: str) -> bool:

@@ -9,16 +9,15 @@ import hashlib
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-_AT_ONCE: Final = 1024
+_BATCH_SIZE: Final = 1024
 
 
 def content_of(line: bytes) -> bytes:
-    """Return what the leaf of a record holds: the 32 bytes of its line's SHA-256."""
+    """Return the content of a record's leaf: the 32 bytes of its line's SHA-256."""
     return hashlib.sha256(line).digest()
 
 
-# A zero byte before a leaf and a one byte before an inner node keep one from being passed off as
-# the other.
+# Leaves are prefixed with 0x00 and inner nodes with 0x01, so that neither can pass for the other.
 def leaf_hash(data: bytes) -> bytes:
     """Return the hash of a leaf."""
     return hashlib.sha256(b"\x00" + data).digest()
@@ -29,42 +28,43 @@ def _node(left: bytes, right: bytes) -> bytes:
 
 
 class Tree:
-    """A tree that grows leaf by leaf, and of what it has read holds one hash per level only.
+    """A Merkle tree that grows leaf by leaf and keeps only one hash per level.
 
-    It takes leaves in many at a time, which is faster than one by one.
+    Leaves are hashed in batches, which is faster than one at a time.
     """
 
     def __init__(self, leaves: Iterable[bytes] = ()) -> None:
-        self._new: list[bytes] = []
-        self._halves: list[bytes | None] = []  # of each level, the node that waits for another
+        self._new_leaves: list[bytes] = []
+        self._unpaired: list[bytes | None] = []  # per level, the node that has no sibling yet
         for leaf in leaves:
             self.add(leaf)
 
     def add(self, data: bytes) -> None:
         """Add the next leaf."""
-        self._new.append(data)
-        if len(self._new) == _AT_ONCE:
-            self._take_in()
+        self._new_leaves.append(data)
+        if len(self._new_leaves) == _BATCH_SIZE:
+            self._hash_new_leaves()
 
-    def _take_in(self) -> None:
+    def _hash_new_leaves(self) -> None:
         sha256 = hashlib.sha256
-        row = [sha256(b"\x00" + leaf).digest() for leaf in self._new]
-        self._new.clear()
+        row = [sha256(b"\x00" + leaf).digest() for leaf in self._new_leaves]
+        self._new_leaves.clear()
         level = 0
         while row:
-            if level == len(self._halves):
-                self._halves.append(None)
-            if (half := self._halves[level]) is not None:
-                row.insert(0, half)
-            self._halves[level] = row.pop() if len(row) % 2 else None
+            if level == len(self._unpaired):
+                self._unpaired.append(None)
+            left_sibling = self._unpaired[level]
+            if left_sibling is not None:
+                row.insert(0, left_sibling)
+            self._unpaired[level] = row.pop() if len(row) % 2 else None
             pairs = iter(row)
             row = [sha256(b"\x01" + left + next(pairs)).digest() for left in pairs]
             level += 1
 
     def root(self) -> str:
         """Return the root of the leaves so far as hex digits."""
-        self._take_in()
-        peaks = [half for half in self._halves if half is not None]
+        self._hash_new_leaves()
+        peaks = [node for node in self._unpaired if node is not None]
         if not peaks:
             return hashlib.sha256(b"").hexdigest()
         top = peaks[0]
@@ -73,7 +73,8 @@ class Tree:
         return top.hex()
 
 
-def _split(size: int) -> int:
+def _left_size(size: int) -> int:
+    """Return the number of leaves in the left subtree: the largest power of two below `size`."""
     return 1 << ((size - 1).bit_length() - 1)
 
 
@@ -89,7 +90,7 @@ class Proofs:
         path: list[str] = []
         begin, end = 0, len(self._hashes)
         while end - begin > 1:
-            cut = begin + _split(end - begin)
+            cut = begin + _left_size(end - begin)
             if index < cut:
                 path.append(self._root(cut, end).hex())
                 end = cut
@@ -102,7 +103,7 @@ class Proofs:
         if end - begin == 1:
             return self._hashes[begin]
         if (begin, end) not in self._roots:
-            cut = begin + _split(end - begin)
+            cut = begin + _left_size(end - begin)
             self._roots[begin, end] = _node(self._root(begin, cut), self._root(cut, end))
         return self._roots[begin, end]
 
@@ -111,18 +112,19 @@ def root_from(data: bytes, index: int, size: int, path: Sequence[str]) -> str:
     """Return the root that a leaf and its audit path lead to (RFC 9162, 2.1.3.2)."""
     if not 0 <= index < size:
         raise ValueError(f"there is no leaf {index} among {size}")
-    here, last, top = index, size - 1, leaf_hash(data)
-    for text in path:
+    position, last = index, size - 1
+    node = leaf_hash(data)
+    for sibling_hex in path:
         if last == 0:
             raise ValueError("the path is too long")
-        other = bytes.fromhex(text)
-        if here & 1 or here == last:
-            top = _node(other, top)
-            while not here & 1 and here:
-                here, last = here >> 1, last >> 1
+        sibling = bytes.fromhex(sibling_hex)
+        if position & 1 or position == last:
+            node = _node(sibling, node)
+            while not position & 1 and position:
+                position, last = position >> 1, last >> 1
         else:
-            top = _node(top, other)
-        here, last = here >> 1, last >> 1
+            node = _node(node, sibling)
+        position, last = position >> 1, last >> 1
     if last != 0:
         raise ValueError("the path is too short")
-    return top.hex()
+    return node.hex()

@@ -23,7 +23,10 @@ SCHEMA: Final = "drengine/missing/v1"
 
 @dataclass(frozen=True, slots=True)
 class Without:
-    """What a bundle is sealed without: digests of lost documents, who says so, and why."""
+    """The digests of lost documents that a bundle is sealed without, who declared that, and why.
+
+    Such a bundle proves less, so every verification repeats the declaration.
+    """
 
     digests: tuple[str, ...] = ()
     by: str = ""
@@ -35,7 +38,7 @@ NOTHING: Final = Without()
 
 
 def named_documents(plan: Plan, records: Mapping[str, Sequence[Record]]) -> dict[str, str]:
-    """Return the SHA-256 of each document that belongs into the bundle -> where it is named."""
+    """Return SHA-256 -> description for each document that the plan or a record names."""
     named = {inventory_of_plan(plan): "the inventory from before, which the plan names"}
     for run in sorted(records):
         for record in records[run]:
@@ -48,35 +51,41 @@ def named_documents(plan: Plan, records: Mapping[str, Sequence[Record]]) -> dict
 def read_documents(
     store: JournalStore, run: str, named: Mapping[str, str], without: Without
 ) -> dict[str, bytes]:
-    """Return SHA-256 -> content of every document that is here."""
-    found, lost = {}, {}
-    for sha256, what in named.items():
+    """Return SHA-256 -> content for each named document that the store has.
+
+    Raises:
+        InputError: `without` doesn't list exactly the documents that are absent or damaged.
+    """
+    documents, lost = {}, {}
+    for sha256, description in named.items():
         try:
             if store.has_object(sha256):
-                found[sha256] = store.get_object(sha256)
+                documents[sha256] = store.get_object(sha256)
             else:
-                lost[sha256] = f"{what} ({sha256}) is not in this home"
+                lost[sha256] = f"{description} ({sha256}) is not in this home"
         except JournalError:
-            lost[sha256] = f"{what} ({sha256}) is damaged in this home"
-    if wrong := [each for each in without.digests if each not in lost]:
+            lost[sha256] = f"{description} ({sha256}) is damaged in this home"
+    if not_lost := [sha256 for sha256 in without.digests if sha256 not in lost]:
         raise InputError(
-            f"sealing {run}: {', '.join(wrong)} is not a document that this run names and that is"
-            " missing here; nothing was sealed",
+            f"sealing {run}: {', '.join(not_lost)} is not a document that this run names and that"
+            " is missing here; nothing was sealed",
             hint="--without takes a complete SHA-256: the same command without it names them.",
         )
-    if left := [sha256 for sha256 in lost if sha256 not in without.digests]:
-        again = "".join(f"--without {sha256} " for sha256 in lost)
+    if undeclared := [sha256 for sha256 in lost if sha256 not in without.digests]:
+        options = "".join(f"--without {sha256} " for sha256 in lost)
+        reasons = "; ".join(lost[sha256] for sha256 in undeclared)
+        first = undeclared[0]
         raise InputError(
-            f"sealing {run}: {'; '.join(lost[sha256] for sha256 in left)}; nothing was sealed",
+            f"sealing {run}: {reasons}; nothing was sealed",
             hint="Copy the file into the home folder, as"
-            f" objects/{left[0][:2]}/{left[0]}. If it is lost for good, give the same command"
-            f" with {again}--reason TEXT",
+            f" objects/{first[:2]}/{first}. If it is lost for good, give the same command"
+            f" with {options}--reason TEXT",
         )
-    return found
+    return documents
 
 
 def missing_file(named: Mapping[str, str], without: Without) -> dict[str, bytes]:
-    """Return the file that says what a bundle lacks; none if it lacks nothing."""
+    """Return name -> content for `missing.json`; no file if no document is lost."""
     if not without.digests:
         return {}
     rows = [{"sha256": sha256, "what": named[sha256]} for sha256 in sorted({*without.digests})]
@@ -85,7 +94,7 @@ def missing_file(named: Mapping[str, str], without: Without) -> dict[str, bytes]
 
 
 def read_missing(data: bytes) -> Without:
-    """Return what a bundle says it lacks."""
+    """Parse `missing.json`; raise `ValueError` unless it has documents, a name and a reason."""
     doc: Any = parse_canonical(data.removesuffix(b"\n"))
     try:
         digests = tuple(str(row["sha256"]) for row in doc["documents"])
@@ -98,7 +107,7 @@ def read_missing(data: bytes) -> Without:
 
 
 def missing_note(without: Without, named: Collection[str]) -> str:
-    """Say what everyone who relies on such a bundle has to know."""
+    """Return the note that tells a verifier which documents are lost, who said so and why."""
     return (
         f"SEALED WITHOUT {len(without.digests)} document(s) that the run names"
         f" ({', '.join(sorted(named))}), by {without.by}: {without.reason}"

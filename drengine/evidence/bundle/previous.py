@@ -30,8 +30,8 @@ from drengine.trust.register import Trust
 
 
 @dataclass(frozen=True, slots=True)
-class Earlier:
-    """A sealed bundle that is believed."""
+class EarlierBundle:
+    """An earlier sealed bundle that `read_earlier` has checked."""
 
     path: Path
     manifest: Mapping[str, Any]
@@ -40,37 +40,48 @@ class Earlier:
 
     @property
     def previous(self) -> object:
-        """The digest by which it names the bundle before it."""
-        named = self.manifest.get("previous_bundle")
-        return named.get("manifest_sha256") if isinstance(named, Mapping) else None
+        """The manifest digest of this bundle's own predecessor; None if it names none."""
+        return _previous_digest(self.manifest)
 
 
-def read_earlier(path: Path, trust: Trust | None) -> Earlier:
-    """Read a bundle from before: its files are those that were sealed.
+def _previous_digest(manifest: Mapping[str, Any]) -> Any:
+    previous = manifest.get("previous_bundle")
+    return previous.get("manifest_sha256") if isinstance(previous, Mapping) else None
+
+
+def read_earlier(path: Path, trust: Trust | None) -> EarlierBundle:
+    """Read an earlier bundle, and check that its files are those that were sealed.
 
     Parameters:
-        trust: whose seals are accepted; None if seals are not checked.
+        trust: the keys whose seals are accepted; None to skip the check of the signature.
+
+    Raises:
+        ValueError: the folder is not an intact bundle, or its seal is not trusted.
     """
     if path.is_symlink() or not path.is_dir():
         raise ValueError("is not a folder of evidence")
     check = FolderCheck(path, BUNDLE, notes=[])
     check.list_files()
     with check.sums_beside(is_outside):
-        data, sealed, actions = (check.document(name) for name in (MANIFEST, ATTESTATION, ACTIONS))
-    if check.problems or data is None or sealed is None or actions is None:
+        manifest_data, attestation, actions = (
+            check.document(name) for name in (MANIFEST, ATTESTATION, ACTIONS)
+        )
+    if check.problems or manifest_data is None or attestation is None or actions is None:
         raise ValueError(str(check.problems[0]))
-    manifest = parse_canonical(data.removesuffix(b"\n"))
+    manifest = parse_canonical(manifest_data.removesuffix(b"\n"))
     if manifest.get("format") != FORMAT:
         raise ValueError(f"{MANIFEST} is not of format {FORMAT}")
-    envelope = read_envelope(parse_line(sealed))
+    envelope = read_envelope(parse_line(attestation))
     if _subjects(envelope) != {name: check.digest(name) for name in (MANIFEST, SUMS)}:
         raise ValueError(f"what is signed does not name its {MANIFEST} and {SUMS}")
-    if trust is not None and (why := _why_not_believed(check, envelope, trust)):
-        raise ValueError(f"{ATTESTATION} {why}")
-    return Earlier(path, manifest, check.digest(MANIFEST), actions)
+    if trust is not None:
+        why = _why_seal_not_trusted(check, envelope, trust)
+        if why:
+            raise ValueError(f"{ATTESTATION} {why}")
+    return EarlierBundle(path, manifest, check.digest(MANIFEST), actions)
 
 
-def _why_not_believed(check: FolderCheck, envelope: Envelope, trust: Trust) -> str:
+def _why_seal_not_trusted(check: FolderCheck, envelope: Envelope, trust: Trust) -> str:
     if why := why_not_sealed(envelope, trust.sealers):
         return why
     (key,) = (key for key in trust.sealers if key.keyid == envelope.signatures[0].keyid)
@@ -82,6 +93,7 @@ def _why_not_believed(check: FolderCheck, envelope: Envelope, trust: Trust) -> s
 
 
 def _subjects(envelope: Envelope) -> dict[str, str]:
+    """Return name -> SHA-256 for the files that a seal signs; empty if it is malformed."""
     statement = parse_canonical(envelope.payload)
     rows = statement.get("subject")
     if statement.get("predicateType") != PREDICATE or not isinstance(rows, list):
@@ -95,52 +107,55 @@ def _subjects(envelope: Envelope) -> dict[str, str]:
 def history_problems(
     path: Path, manifest: Mapping[str, Any], others: Sequence[Path], trust: Trust
 ) -> list[Problem]:
-    """Return what is wrong between a bundle and those listed as its predecessors."""
-    out: list[Problem] = []
-    known: dict[str, Earlier] = {}
+    """Return the problems between the bundle at `path` and the earlier bundles in `others`."""
+    problems: list[Problem] = []
+    earlier_by_digest: dict[str, EarlierBundle] = {}
     for other in others:
         try:
-            found = read_earlier(other, trust)
-            known[found.manifest_sha256] = found
+            earlier = read_earlier(other, trust)
+            earlier_by_digest[earlier.manifest_sha256] = earlier
         except (OSError, ValueError) as error:
-            out.append(Problem(str(other), f"is not a sealed bundle to compare with: {error}"))
-    mine = FolderCheck(path, BUNDLE, notes=[])
-    mine.list_files()
-    named = manifest.get("previous_bundle")
-    before = named.get("manifest_sha256") if isinstance(named, Mapping) else None
-    if before is None:
+            problems.append(Problem(str(other), f"is not a sealed bundle to compare with: {error}"))
+    check = FolderCheck(path, BUNDLE, notes=[])
+    check.list_files()
+    previous = _previous_digest(manifest)
+    if previous is None:
         where = ", ".join(str(other) for other in others)
-        return [*out, Problem(MANIFEST, f"names no bundle before it, but there is {where}")]
-    if before not in known:
-        out.append(Problem(MANIFEST, f"names a bundle before it ({str(before)[:16]}) not given"))
-    out += [
-        Problem(MANIFEST, f"is a fork: {other.path} names the same bundle before it")
-        for other in known.values()
-        if other.manifest_sha256 != mine.digest(MANIFEST) and other.previous == before
-    ]
-    if before in known:
-        out += _dropped(mine, known[before])
-    return out
+        return [*problems, Problem(MANIFEST, f"names no bundle before it, but there is {where}")]
+    if previous not in earlier_by_digest:
+        reason = f"names a bundle before it ({str(previous)[:16]}) not given"
+        problems.append(Problem(MANIFEST, reason))
+    for earlier in earlier_by_digest.values():
+        if earlier.manifest_sha256 != check.digest(MANIFEST) and earlier.previous == previous:
+            reason = f"is a fork: {earlier.path} names the same bundle before it"
+            problems.append(Problem(MANIFEST, reason))
+    if previous in earlier_by_digest:
+        problems += _dropped_action_problems(check, earlier_by_digest[previous])
+    return problems
 
 
 def open_actions(doc: Any) -> dict[str, Mapping[str, Any]]:
     """Return id -> corrective action that is not closed."""
     rows = doc.get("actions") if isinstance(doc, dict) else None
+    if not isinstance(rows, list):
+        return {}
     return {
         str(row["id"]): row
-        for row in (rows if isinstance(rows, list) else [])
+        for row in rows
         if isinstance(row, dict) and "id" in row and row.get("status") != "closed"
     }
 
 
-def _dropped(mine: FolderCheck, before: Earlier) -> list[Problem]:
+def _dropped_action_problems(check: FolderCheck, previous: EarlierBundle) -> list[Problem]:
+    """Return a problem for each action that was open in the previous bundle and is absent now."""
     try:
-        was, now = parse_json(before.actions), parse_json(mine.document(ACTIONS) or b"")
+        previous_doc = parse_json(previous.actions)
+        current_doc = parse_json(check.document(ACTIONS) or b"")
     except ValueError as error:
-        return [Problem(ACTIONS, f"cannot be compared with {before.path}: {error}")]
-    rows = now.get("actions", []) if isinstance(now, dict) else []
-    kept = {str(row.get("id")) for row in rows if isinstance(row, dict)}
+        return [Problem(ACTIONS, f"cannot be compared with {previous.path}: {error}")]
+    rows = current_doc.get("actions", []) if isinstance(current_doc, dict) else []
+    current_ids = {str(row.get("id")) for row in rows if isinstance(row, dict)}
     return [
-        Problem(ACTIONS, f"lacks corrective action {name}, which was open in {before.path}")
-        for name in sorted(open_actions(was).keys() - kept)
+        Problem(ACTIONS, f"lacks corrective action {name}, which was open in {previous.path}")
+        for name in sorted(open_actions(previous_doc).keys() - current_ids)
     ]

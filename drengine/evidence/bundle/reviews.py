@@ -38,7 +38,7 @@ from drengine.trust.signatures import Signer, signed
 REVIEW: Final = "urn:drengine:review:v1"
 FINDING: Final = "finding"
 _MAX_BYTES: Final = 100_000
-_SHORT: Final = 16
+_DIGEST_DIGITS: Final = 16
 _LONGEST_NAME: Final = 100
 
 
@@ -63,7 +63,8 @@ class Review:
     def to_bytes(self) -> bytes:
         """Return the statement that is signed."""
         subjects = [(MANIFEST, self.manifest_sha256)]
-        subjects += [self.attached] if self.attached else []
+        if self.attached:
+            subjects.append(self.attached)
         predicate: dict[str, Json] = {
             "kind": self.kind,
             "by": self.by,
@@ -79,7 +80,7 @@ class FoundReview:
     """A statement in a bundle, and whether it is trusted.
 
     Attributes:
-        why: why no one vouches for it by the trust folder; empty if its signer does.
+        why: why the trust folder doesn't vouch for the signer; empty if it does.
     """
 
     file: str
@@ -108,21 +109,21 @@ def draft_review(bundle: Path, review: Review, attach: Path | None = None) -> tu
     """Bind a statement to a sealed bundle; return it with the content of the attached file.
 
     Parameters:
-        review: its digest of the manifest and its attached file are filled in here.
+        review: the statement. The result has its `manifest_sha256` and `attached` filled in.
         attach: the file that the statement is about.
 
     Raises:
         InputError: the statement has no usable name or text.
         InputFileError: the folder is no sealed bundle, or the file cannot be read.
     """
-    _require_sayable(review)
-    review = replace(review, manifest_sha256=_sealed_manifest(bundle))
+    _require_valid_text(review)
+    review = replace(review, manifest_sha256=_sealed_manifest_digest(bundle))
     if attach is None:
         return review, b""
     data = read_file(attach, "the file to attach", max_bytes=MAX_DOCUMENT_BYTES)
     sha256 = sha256_hex(data)
     plain_name = re.sub(r"[^A-Za-z0-9._-]", "-", attach.name)[-_LONGEST_NAME:]
-    name = f"{REVIEWS}{sha256[:_SHORT]}-{plain_name}"
+    name = f"{REVIEWS}{sha256[:_DIGEST_DIGITS]}-{plain_name}"
     return replace(review, attached=(name, sha256)), data
 
 
@@ -136,7 +137,7 @@ def sign_review(bundle: Path, review: Review, attached: bytes, signer: Signer) -
     name = _name_of(envelope)
     line = canonical(envelope.to_json()) + b"\n"
     try:
-        with _kept(bundle, review, attached):
+        with _write_attachment(bundle, review, attached):
             write_new(bundle / name, line, "the statement", make_folder=True)
     except BaseException:
         with suppress(OSError):
@@ -145,7 +146,8 @@ def sign_review(bundle: Path, review: Review, attached: bytes, signer: Signer) -
     return name
 
 
-def _require_sayable(review: Review) -> None:
+def _require_valid_text(review: Review) -> None:
+    """Raise `InputError` if the name is invalid, or the finding is empty, too long or not UTF-8."""
     if not NAME.fullmatch(review.by):
         raise InputError(
             f"--as {not_a_name(review.by)}; nothing was signed",
@@ -164,8 +166,8 @@ def _require_sayable(review: Review) -> None:
         )
 
 
-def _sealed_manifest(bundle: Path) -> str:
-    """Return the digest of the manifest that was sealed."""
+def _sealed_manifest_digest(bundle: Path) -> str:
+    """Return the manifest's digest; raise `InputFileError` unless the seal names that digest."""
     hint = "Name the folder that 'drengine evidence seal' wrote."
     data = read_file(bundle / ATTESTATION, "the bundle's seal", max_bytes=MAX_ENVELOPE_BYTES)
     manifest = read_file(bundle / MANIFEST, "the manifest", max_bytes=MAX_DOCUMENT_BYTES)
@@ -184,24 +186,25 @@ def _sealed_manifest(bundle: Path) -> str:
 
 
 def knows_reviews(bundle: Path) -> bool:
-    """Whether the verifier that ships in a bundle knows of statements next to the seal."""
+    """Whether the bundle's own `verify.py` accepts reviews; also true if it can't be read."""
     file = bundle / VERIFIER
     is_readable = file.is_file() and file.stat().st_size <= MAX_DOCUMENT_BYTES
     return not is_readable or REVIEWS.encode() in file.read_bytes()
 
 
 def _name_of(envelope: Envelope) -> str:
-    return f"{REVIEWS}{sha256_hex(envelope.payload)[:_SHORT]}{REVIEW_SUFFIX}"
+    return f"{REVIEWS}{sha256_hex(envelope.payload)[:_DIGEST_DIGITS]}{REVIEW_SUFFIX}"
 
 
 @contextmanager
-def _kept(bundle: Path, review: Review, data: bytes) -> Iterator[None]:
-    """Write the attached file, if there is one; take it away again where the block fails."""
-    file = bundle / review.attached[0] if review.attached else None
-    if file is None or (
-        file.is_file() and read_file(file, "the file", max_bytes=MAX_DOCUMENT_BYTES) == data
-    ):
-        yield  # someone has attached the same file
+def _write_attachment(bundle: Path, review: Review, data: bytes) -> Iterator[None]:
+    """Write the review's attached file, if it has one, and delete it again if the block fails."""
+    if not review.attached:
+        yield
+        return
+    file = bundle / review.attached[0]
+    if file.is_file() and read_file(file, "the file", max_bytes=MAX_DOCUMENT_BYTES) == data:
+        yield  # someone has already attached the same file
         return
     write_new(file, data, "the attached file", make_folder=True)
     try:
@@ -212,22 +215,22 @@ def _kept(bundle: Path, review: Review, data: bytes) -> Iterator[None]:
 
 
 def read_review(data: bytes) -> tuple[Envelope, Review]:
-    """Return envelope and statement of a file, the signature not yet checked."""
+    """Parse a review's file without checking its signature; raise `ValueError` if malformed."""
     envelope = read_envelope(parse_line(data))
     if len(envelope.signatures) != 1:
         raise ValueError(f"has {len(envelope.signatures)} signatures, expected one")
     doc = parse_json(envelope.payload)
     try:
-        review = _review(doc)
+        review = _parse_statement(doc)
     except (KeyError, TypeError, AttributeError):
         raise ValueError("is not a statement about a sealed bundle") from None
-    # Also checks types and keys: the same values give the same bytes and no others.
+    # This also checks the types and keys, because a statement has only one serialized form.
     if review.to_bytes() != envelope.payload:
         raise ValueError("is not a statement about a sealed bundle in its one form")
     return envelope, review
 
 
-def _review(doc: Any) -> Review:
+def _parse_statement(doc: Any) -> Review:
     predicate = doc["predicate"]
     subjects = [(str(row["name"]), str(row["digest"]["sha256"])) for row in doc["subject"]]
     return Review(
@@ -252,29 +255,34 @@ def check_reviews(
     is_simulated = bool(
         manifest and manifest.get("lab") is True and manifest.get("class") == "drill"
     )
-    here = [name for name in sorted(check.files) if is_review(name)]
-    found, attached = [], set()
-    for name in (name for name in here if name.endswith(REVIEW_SUFFIX)):
+    review_files = [name for name in sorted(check.files) if is_review(name)]
+    statement_files = [name for name in review_files if name.endswith(REVIEW_SUFFIX)]
+    reviews = []
+    attached = set()
+    for name in statement_files:
         data = check.document(name, MAX_ENVELOPE_BYTES)
         try:
             envelope, review = read_review(data or b"")
-            _require_bound(check, name, envelope, review)
+            _require_about_this_bundle(check, name, envelope, review)
             why = why_not_trusted(envelope, review, register, is_simulated=is_simulated)
         except ValueError as error:
             check.problem(name, str(error))
             continue
-        attached |= {review.attached[0]} if review.attached else set()
-        found.append(FoundReview(name, review, envelope.signatures[0].keyid, why))
-    for name in here:
+        if review.attached:
+            attached.add(review.attached[0])
+        reviews.append(FoundReview(name, review, envelope.signatures[0].keyid, why))
+    for name in review_files:
         if not name.endswith(REVIEW_SUFFIX) and name not in attached:
             check.problem(
                 name, "is attached by no statement that holds; attach it again, or delete it"
             )
-    return tuple(sorted(found, key=lambda each: (each.review.at_ms, each.file)))
+    return tuple(sorted(reviews, key=lambda checked: (checked.review.at_ms, checked.file)))
 
 
-def _require_bound(check: FolderCheck, name: str, envelope: Envelope, review: Review) -> None:
-    """Refuse a statement about something else than what is here."""
+def _require_about_this_bundle(
+    check: FolderCheck, name: str, envelope: Envelope, review: Review
+) -> None:
+    """Raise `ValueError` unless a statement fits its file name, this bundle and its attachment."""
     if name != _name_of(envelope):
         raise ValueError("is not the statement that was written under this name")
     if review.manifest_sha256 != check.digest(MANIFEST):
@@ -294,7 +302,11 @@ def _require_bound(check: FolderCheck, name: str, envelope: Envelope, review: Re
 def why_not_trusted(
     envelope: Envelope, review: Review, register: Register, *, is_simulated: bool
 ) -> str:
-    """Say why the trust folder does not vouch for a statement; empty if it does."""
+    """Say why the trust folder does not vouch for a statement; empty if it does.
+
+    Raises:
+        ValueError: the key is known, but the signature is invalid or the key is someone else's.
+    """
     (signature,) = envelope.signatures
     owner = register.owner_of(signature.keyid)
     if owner is None:

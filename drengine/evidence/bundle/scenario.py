@@ -1,4 +1,4 @@
-"""Find the last test of a scenario among the runs of a home."""
+"""Find the last test of a scenario among the runs of a state directory."""
 
 from __future__ import annotations
 
@@ -14,34 +14,39 @@ from drengine.model.runbook import RunClass
 
 
 def scenario_document(store: JournalStore, run: RunId, every_ms: int | None) -> JsonObject:
-    """Return what `actions.json` says of a run's scenario: its last test, and how often it is due.
+    """Return the part of `actions.json` with a scenario's last test and the interval of its tests.
 
-    A test is an earlier drill of the same runbook that came to its end. A child run has that of its
-    root.
+    A test is an earlier drill of the same runbook that has ended. For a child run, the scenario
+    is that of its root run.
     """
     run = root_of(run)
     rows = {row.run: row for row in store.roots(routine=False)}
     if run not in rows:  # a routine run tests no scenario
         return {"every_ms": every_ms, "last": None}
-    before = [
+    earlier_drills = [
         row
         for row in rows.values()
         if row.run_class == RunClass.DRILL and row.created_at_ms < rows[run].created_at_ms
     ]
-    before.sort(key=lambda row: row.created_at_ms, reverse=True)
+    earlier_drills.sort(key=lambda row: row.created_at_ms, reverse=True)
     scenario = _runbook_of(store, run)
-    found = (_test(store, row) for row in before if _runbook_of(store, row.run) == scenario)
-    return {"every_ms": every_ms, "last": next((each for each in found if each), None)}
+    for drill in earlier_drills:
+        if _runbook_of(store, drill.run) != scenario:
+            continue
+        if last_test := _describe_test(store, drill):
+            return {"every_ms": every_ms, "last": last_test}
+    return {"every_ms": every_ms, "last": None}
 
 
 def _runbook_of(store: JournalStore, run: RunId) -> str:
     try:
         return origin_of(as_first_record(next(iter(store.read(run)))))
     except DrError:
-        return ""  # a damaged run is no test; reading it says so
+        return ""  # a damaged run is not a test; the commands that read it report the damage
 
 
-def _test(store: JournalStore, row: RunRow) -> JsonObject | None:
+def _describe_test(store: JournalStore, row: RunRow) -> JsonObject | None:
+    """Return the summary of a drill; None if it is damaged or hasn't ended."""
     try:
         facts = read_sources(store, row.run).facts()
     except DrError:

@@ -74,7 +74,7 @@ class SealRequest:
         actions: deviations, lessons and corrective actions as `actions.json` holds them.
         checkpoints: file name below `checkpoints/` -> content.
         without: lost documents that the run names, and who seals without them.
-        pdf: which pages are printed too, as in `reports_of`.
+        pdf: the reports to render as PDF too, as in `reports_of`.
     """
 
     run: RunId
@@ -98,11 +98,11 @@ def seal(store: JournalStore, request: SealRequest) -> Path:
     sources = read_sources(store, request.run)
     records = sources.records()
     plan = Plan.from_json(sources.plan)
-    require_whole(request.run, plan, records)
+    require_all_children(request.run, plan, records)
     named = named_documents(plan, records)
     documents = read_documents(store, request.run, named, request.without)
     facts = replace(sources, load=lambda sha256: documents.get(sha256, b"")).facts_of(records)
-    files = _content(store, sources, records, facts) | _artifacts(documents, plan, records)
+    files = _run_files(store, sources, records, facts) | _artifact_files(documents, plan, records)
     files |= missing_file(named, request.without)
     actions = request.actions or {"schema": "drengine/actions/v1"}
     reports = reports_of(facts, actions, pdf=request.pdf)
@@ -117,12 +117,12 @@ def seal(store: JournalStore, request: SealRequest) -> Path:
     predicate = predicate_of(facts, root, request.previous)
     digests = (sha256_hex(manifest), sha256_hex(sums))
     envelope = signed(statement_of(digests, predicate), request.signer)
-    whole = {**sealed, SUMS: sums, **_attested(envelope)}
-    require_verifiable(request.run, whole)
-    return write_files(request.out, whole)
+    bundle_files = {**sealed, SUMS: sums, **_signature_files(envelope)}
+    require_verifiable(request.run, bundle_files)
+    return write_files(request.out, bundle_files)
 
 
-def _attested(envelope: Envelope) -> dict[str, bytes]:
+def _signature_files(envelope: Envelope) -> dict[str, bytes]:
     return {
         ATTESTATION: canonical(envelope.to_json()) + b"\n",
         PAE: envelope.covered,
@@ -130,13 +130,13 @@ def _attested(envelope: Envelope) -> dict[str, bytes]:
     }
 
 
-def _content(
+def _run_files(
     store: JournalStore,
     sources: Sources,
     records: Mapping[str, Sequence[Record]],
     facts: EvidenceFacts,
 ) -> dict[str, bytes]:
-    """Return the files made from the journals and from the documents next to them."""
+    """Return the files with the journals, decisions, plan, facts, inputs and the verifier."""
     plan = Plan.from_json(sources.plan)
     files = {
         f"journals/{run_file_name(RunId(run))}": b"".join(lines)
@@ -154,19 +154,21 @@ def _content(
     return files
 
 
-def _artifacts(
+def _artifact_files(
     documents: Mapping[str, bytes], plan: Plan, records: Mapping[str, Sequence[Record]]
 ) -> dict[str, bytes]:
-    """Return what steps read back, and the documents that plan and records name."""
-    out: dict[str, bytes] = {}
+    """Return the files with the steps' evidence, and the documents that plan and records name."""
+    probes: dict[str, bytes] = {}
     named = {INVENTORY: inventory_of_plan(plan)}
     for chain in records.values():
         for record in chain:
-            out |= probes_of(record)
+            probes |= probes_of(record)
             named |= rows_of(record)
             named[f"{ATTACHED}{attached_of(record)}"] = attached_of(record)
-    kept = {name: documents[sha256] for name, sha256 in named.items() if sha256 in documents}
-    return {**out, **kept}
+    document_files = {
+        name: documents[sha256] for name, sha256 in named.items() if sha256 in documents
+    }
+    return {**probes, **document_files}
 
 
 _LIMITS: Final = {
@@ -174,16 +176,16 @@ _LIMITS: Final = {
     ATTESTATION: MAX_ENVELOPE_BYTES,
     **dict.fromkeys((MANIFEST, BUNDLE.plan, BUNDLE.report), MAX_DOCUMENT_BYTES),
 }
-"""File name -> how many bytes of it a verifier reads; others have one limit."""
+"""File name -> the most bytes that a verifier reads of it. Other files have `MAX_FILE_BYTES`."""
 
 
-def require_whole(run: str, plan: Plan, records: Mapping[str, Sequence[Record]]) -> None:
-    """Refuse a run whose chains would not pass as a whole."""
+def require_all_children(run: str, plan: Plan, records: Mapping[str, Sequence[Record]]) -> None:
+    """Raise `InputError` if a child run's journal is missing or doesn't fit its parent."""
     planned = PlannedRuns(plan)
     for chain in sorted(records):
         for record in records[chain]:
             if record.type in KIN:
-                list(planned.take(record))  # what is wrong at a record is the verifier's to say
+                list(planned.take(record))  # only the verifier reports problems of single records
     for child, why in planned.problems():
         raise InputError(
             f"sealing {run}: child run {child}: {why}; nothing was sealed",
@@ -192,16 +194,20 @@ def require_whole(run: str, plan: Plan, records: Mapping[str, Sequence[Record]])
 
 
 def require_verifiable(run: str, files: Mapping[str, bytes]) -> None:
-    """Refuse a bundle that is larger than what is read when it is verified."""
-    for why in _excesses(files):
+    """Raise `InputError` if a verifier would refuse the number, names or sizes of the files."""
+    for why in _exceeded_limits(files):
         raise InputError(f"sealing {run}: {why}; nothing was sealed")
 
 
-def _excesses(files: Mapping[str, bytes]) -> Iterator[str]:
+def _exceeded_limits(files: Mapping[str, bytes]) -> Iterator[str]:
     if len(files) > MAX_FILES:
         yield f"it has {len(files):,} files, more than {MAX_FILES:,}, which could not be verified"
     for name, data in files.items():
         if not is_safe_name(name):
             yield f"{name[:80]!r} is not a name that evidence uses"
-        if len(data) > (most := _LIMITS.get(name, MAX_FILE_BYTES)):
-            yield (f"{name} would have {len(data):,} bytes; verifying reads at most {most:,} of it")
+        max_bytes = _LIMITS.get(name, MAX_FILE_BYTES)
+        if len(data) > max_bytes:
+            yield (
+                f"{name} would have {len(data):,} bytes;"
+                f" verifying reads at most {max_bytes:,} of it"
+            )

@@ -40,28 +40,28 @@ from drengine.trust.signatures import run
 
 MAX_TOKEN_BYTES: Final = 1 << 20
 ANSWER_SECONDS: Final = 20.0
-"""How long an authority has to take a question or to continue with its answer."""
+"""How long an authority may take to accept a request, or to send more of its response."""
 
 LATE_MS: Final = 15 * 60_000
-"""A stamp that was made so long after a record, or longer, does not cover it."""
+"""A stamp that was made at least this long after a record does not cover the record."""
 
 EARLY_MS: Final = 5 * 60_000
-"""So far an engine's clock may be ahead of an authority's."""
+"""How far the engine's clock may be ahead of an authority's clock."""
 
 _HASH: Final = re.compile(r"^Hash Algorithm: (\S+)$", re.MULTILINE)
 _TIME: Final = re.compile(r"^Time stamp: (.+)$", re.MULTILINE)
 _ACCURACY: Final = re.compile(r"\b(0x[0-9A-Fa-f]+) (seconds|millis)")
 _NONCE: Final = re.compile(rb"^Nonce: (\S+)$", re.MULTILINE)
 _IMPRINT_DIGITS: Final = 64
-_GOOD: Final = ("sha256", "sha384", "sha512")
+_ACCEPTED_HASHES: Final = ("sha256", "sha384", "sha512")
 
 
 @dataclass(frozen=True, slots=True)
 class Stamp:
-    """What became of a token.
+    """The result of checking a time-stamp token.
 
     Attributes:
-        why: why it does not count; empty if it does.
+        why: why the token is not valid; empty if it is.
         time, at_ms: when the authority says it saw the bytes.
         accuracy_ms: how far that may be from the true time, if the authority states it.
     """
@@ -72,56 +72,60 @@ class Stamp:
     accuracy_ms: int = 0
 
 
-# A stamp is accepted only if it verifies against a root in the verifier's own trust folder, over
-# exactly these bytes, with SHA-256 or better. Certificates are checked at the time of the stamp:
-# an authority's run out after a few years, and evidence is kept for longer.
 def check_stamp(data: Path, token: Path, roots: Path) -> Stamp:
-    """Check a token over a file.
+    """Check a time-stamp token over a file.
+
+    A token is accepted only if it verifies against a root in the verifier's own trust folder, over
+    exactly these bytes, with SHA-256 or better. Certificates are checked as of the time of the
+    stamp, because they expire after a few years and evidence is kept for longer.
 
     Raises:
-        InputFileError: openssl is not here.
+        InputFileError: openssl is not installed.
     """
     # `ts` stops without a configuration file, which builds for Windows often lack.
     ts = ["openssl", "ts", "-config", os.devnull]
-    shown = run([*ts, "-reply", "-in", str(token), "-text"], None)
-    output = shown.stdout.decode("utf-8", "replace").replace("\r\n", "\n")
-    algorithm, time = _HASH.search(output), _TIME.search(output)
-    if shown.returncode != 0 or algorithm is None or time is None:
+    dump = run([*ts, "-reply", "-in", str(token), "-text"], None)
+    output = dump.stdout.decode("utf-8", "replace").replace("\r\n", "\n")
+    algorithm = _HASH.search(output)
+    time = _TIME.search(output)
+    if dump.returncode != 0 or algorithm is None or time is None:
         return Stamp("is not a time stamp")
-    if algorithm[1].lower() not in _GOOD:
+    if algorithm[1].lower() not in _ACCEPTED_HASHES:
         return Stamp(f"uses {algorithm[1][:20]}, which can be forged", time[1])
     try:
         at_ms = stamp_ms(time[1])
     except ValueError:
         return Stamp("names a time that cannot be read", time[1])
-    words = [*ts, "-verify", "-data", str(data), "-in", str(token)]
-    words += ["-CAfile", str(roots)]
-    done = run([*words, "-attime", str(at_ms // 1000)], None)
-    if b"Verification:" not in done.stdout + done.stderr:
-        done = run(words, None)  # LibreSSL, which macOS has, knows no other time than now
-    if done.returncode != 0:
-        return Stamp(_reason(done.stderr.decode("utf-8", "replace")), time[1])
+    verify_command = [*ts, "-verify", "-data", str(data), "-in", str(token)]
+    verify_command += ["-CAfile", str(roots)]
+    verification = run([*verify_command, "-attime", str(at_ms // 1000)], None)
+    if b"Verification:" not in verification.stdout + verification.stderr:
+        verification = run(
+            verify_command, None
+        )  # LibreSSL, which macOS has, knows no other time than now
+    if verification.returncode != 0:
+        return Stamp(_explain_failure(verification.stderr.decode("utf-8", "replace")), time[1])
     return Stamp("", time[1], at_ms, _accuracy_ms(output))
 
 
 def _accuracy_ms(output: str) -> int:
     line = output.partition("\nAccuracy: ")[2].partition("\n")[0]
     units = {"seconds": 1000, "millis": 1}
-    return sum(int(n, 16) * units[unit] for n, unit in _ACCURACY.findall(line))
+    return sum(int(amount, 16) * units[unit] for amount, unit in _ACCURACY.findall(line))
 
 
 def stamp_ms(text: str) -> int:
     """Return the milliseconds of a time as openssl writes it: `Dec  1 09:05:30 2026 GMT`.
 
     Raises:
-        ValueError: it is not one.
+        ValueError: the text is not such a time.
     """
-    whole = re.sub(r"\.[0-9]+", "", text)
-    time = datetime.strptime(whole, "%b %d %H:%M:%S %Y GMT").replace(tzinfo=UTC)
+    whole_seconds = re.sub(r"\.[0-9]+", "", text)
+    time = datetime.strptime(whole_seconds, "%b %d %H:%M:%S %Y GMT").replace(tzinfo=UTC)
     return int(time.timestamp()) * 1000
 
 
-def _reason(output: str) -> str:
+def _explain_failure(output: str) -> str:
     if "message imprint mismatch" in output:
         return "is the time stamp of another document"
     if re.search(r"(invalid|unsupported|unsuitable)[a-z ]* certificate purpose", output):
@@ -135,34 +139,34 @@ def request_stamp(url: str, data: bytes, *, seconds: float = ANSWER_SECONDS) -> 
     """Ask an authority to stamp bytes; return its reply, not yet checked against a root.
 
     Raises:
-        InputError: the address is not one; InputFileError: no answer came, or one that is no
-            stamp over these bytes.
+        InputError: the URL is not an http(s) address.
+        InputFileError: there was no response, or it is not a stamp over these bytes.
     """
     check_address(url)
     with tempfile.TemporaryDirectory(prefix="drengine-tsa-") as name:
         file, query = Path(name) / "data", Path(name) / "query"
         file.write_bytes(data)
-        done = run(
+        query_made = run(
             [
                 *("openssl", "ts", "-query", "-data", str(file), "-sha256", "-cert"),
                 *("-out", str(query)),
             ],
             None,
         )
-        if done.returncode != 0:
+        if query_made.returncode != 0:
             raise InputFileError("making a time-stamp query: openssl did not make one")
         reply = _post(url, query.read_bytes(), seconds)
-        answer = Path(name) / "reply"
-        answer.write_bytes(reply)
-        shown = run(["openssl", "ts", "-reply", "-in", str(answer), "-text"], None)
-        if shown.returncode != 0 or b"Status: Granted" not in shown.stdout:
+        reply_file = Path(name) / "reply"
+        reply_file.write_bytes(reply)
+        reply_dump = run(["openssl", "ts", "-reply", "-in", str(reply_file), "-text"], None)
+        if reply_dump.returncode != 0 or b"Status: Granted" not in reply_dump.stdout:
             raise InputFileError(f"the time-stamp authority {url} gave no time stamp")
-        if _imprint(shown.stdout) != hashlib.sha256(data).hexdigest():
+        if _imprint(reply_dump.stdout) != hashlib.sha256(data).hexdigest():
             raise InputFileError(
                 f"the time-stamp authority {url} stamped something else than it was asked for"
             )
-        asked = run(["openssl", "ts", "-query", "-in", str(query), "-text"], None)
-        if _NONCE.findall(shown.stdout) != _NONCE.findall(asked.stdout):
+        query_dump = run(["openssl", "ts", "-query", "-in", str(query), "-text"], None)
+        if _NONCE.findall(reply_dump.stdout) != _NONCE.findall(query_dump.stdout):
             raise InputFileError(
                 f"the time-stamp authority {url} answered another request: the nonce differs"
             )
@@ -170,14 +174,14 @@ def request_stamp(url: str, data: bytes, *, seconds: float = ANSWER_SECONDS) -> 
 
 
 def check_address(url: str) -> None:
-    """Refuse what is not the address of an authority."""
+    """Raise `InputError` unless the URL is an http(s) address."""
     if urlsplit(url).scheme not in ("http", "https"):
         raise InputError(f"the time-stamp authority {url[:200]!r} is not an http(s) address")
 
 
-def _imprint(shown: bytes) -> str:
+def _imprint(reply_dump: bytes) -> str:
     """Return the digest that openssl shows in a reply, as hex digits."""
-    output = shown.decode("utf-8", "replace").partition("Message data:")[2]
+    output = reply_dump.decode("utf-8", "replace").partition("Message data:")[2]
     rows = re.findall(r"^ +[0-9a-f]{4} - ([0-9a-f \-]{47}) ", output, re.MULTILINE)
     return re.sub(r"[^0-9a-f]", "", "".join(rows))[:_IMPRINT_DIGITS]
 
@@ -187,8 +191,8 @@ def _post(url: str, query: bytes, seconds: float) -> bytes:
         url, data=query, headers={"Content-Type": "application/timestamp-query"}, method="POST"
     )
     try:
-        with urllib.request.urlopen(request, timeout=seconds) as answer:  # noqa: S310 - as above
-            reply: bytes = answer.read(MAX_TOKEN_BYTES + 1)
+        with urllib.request.urlopen(request, timeout=seconds) as response:  # noqa: S310 - as above
+            reply: bytes = response.read(MAX_TOKEN_BYTES + 1)
     except (OSError, ValueError, http.client.HTTPException) as error:
         reason = without_proxy_password(str(error))
         raise InputFileError(
@@ -201,14 +205,14 @@ def _post(url: str, query: bytes, seconds: float) -> bytes:
 
 
 SCHEMA: Final = "drengine/checkpoint/v1"
-_PREFIX: Final = "checkpoint-"
-_MOST: Final = 999
-_MOST_STAMPS: Final = 99
+_CHECKPOINT_PREFIX: Final = "checkpoint-"
+_MAX_CHECKPOINTS: Final = 999
+_MAX_STAMPS: Final = 99
 
 
 @dataclass(frozen=True, slots=True)
-class Stamped:
-    """How an attempt to stamp ended.
+class StampOutcome:
+    """The outcome of an attempt to get a time stamp.
 
     Attributes:
         token: the file or document with the stamp; empty if there is none.
@@ -226,66 +230,68 @@ class Stamped:
 # and nothing is appended to a chain for it.
 def stamp_run(
     store: JournalStore, run: RunId, url: str, *, seconds: float = ANSWER_SECONDS
-) -> Stamped:
+) -> StampOutcome:
     """Stamp the heads of a run's chains as they are now.
 
     Raises:
-        InputError: the address is none.
+        InputError: the URL is not an http(s) address.
     """
     root = root_of(run)
-    doc, name = _heads_of(store, root), _next_name(store, root)
+    doc = _heads_of(store, root)
+    name = _next_checkpoint_name(store, root)
     try:
         reply = request_stamp(url, canonical(doc) + b"\n", seconds=seconds)
     except InputFileError as error:
         store.put_document(root, name, {"checkpoint": {**doc, "unstamped": error.message}})
-        return Stamped("", f"{error.message}; recorded as unstamped")
+        return StampOutcome("", f"{error.message}; recorded as unstamped")
     token = base64.b64encode(reply).decode()
     store.put_document(root, name, {"checkpoint": doc, "token": token})
-    return Stamped(name, f"heads of {len(doc['heads'])} chains stamped")
+    return StampOutcome(name, f"heads of {len(doc['heads'])} chains stamped")
 
 
 def record_unstamped(store: JournalStore, run: RunId, why: str) -> None:
     """Record that the heads of a run's chains could not be stamped now."""
     doc = {**_heads_of(store, run), "unstamped": why}
-    store.put_document(run, _next_name(store, run), {"checkpoint": doc})
+    store.put_document(run, _next_checkpoint_name(store, run), {"checkpoint": doc})
 
 
 def _heads_of(store: JournalStore, root: RunId) -> dict[str, Any]:
-    rows = store.runs(root)
-    heads = [
-        {"run": str(row.run), "seq": head.seq, "sha256": head.sha256}
-        for row in sorted(rows, key=lambda row: row.run)
-        for head in (store.head(row.run),)
-    ]
+    heads = []
+    for row in sorted(store.runs(root), key=lambda row: row.run):
+        head = store.head(row.run)
+        heads.append({"run": str(row.run), "seq": head.seq, "sha256": head.sha256})
     return {"schema": SCHEMA, "heads": heads}
 
 
-def _next_name(store: JournalStore, root: RunId) -> str:
-    number = sum(name.startswith(_PREFIX) for name in store.documents(root)) + 1
-    if number > _MOST:
-        raise InputError(f"run {root} has {_MOST} checkpoints already; nothing was stamped")
-    return f"{_PREFIX}{number:02}"
+def _next_checkpoint_name(store: JournalStore, root: RunId) -> str:
+    number = sum(name.startswith(_CHECKPOINT_PREFIX) for name in store.documents(root)) + 1
+    if number > _MAX_CHECKPOINTS:
+        raise InputError(
+            f"run {root} has {_MAX_CHECKPOINTS} checkpoints already; nothing was stamped"
+        )
+    return f"{_CHECKPOINT_PREFIX}{number:02}"
 
 
 def kept_checkpoints(store: JournalStore, run: str) -> dict[str, bytes]:
     """Return file name -> content of every checkpoint next to a run's journal."""
-    out: dict[str, bytes] = {}
+    files: dict[str, bytes] = {}
     for name in sorted(store.documents(RunId(run))):
-        if not name.startswith(_PREFIX):
+        if not name.startswith(_CHECKPOINT_PREFIX):
             continue
         doc = store.get_document(RunId(run), name)
-        stem = name.removeprefix(_PREFIX)
-        out[f"{stem}.json"] = canonical(doc["checkpoint"]) + b"\n"
+        stem = name.removeprefix(_CHECKPOINT_PREFIX)
+        files[f"{stem}.json"] = canonical(doc["checkpoint"]) + b"\n"
         if "token" in doc:
-            out[f"{stem}.tsr"] = base64.b64decode(doc["token"])
-    return out
+            files[f"{stem}.tsr"] = base64.b64decode(doc["token"])
+    return files
 
 
-def stamp_bundle(folder: Path, url: str) -> Stamped:
-    """Stamp a sealed bundle's attestation; a further stamp leaves the earlier ones.
+def stamp_bundle(folder: Path, url: str) -> StampOutcome:
+    """Stamp a sealed bundle's attestation, and keep any earlier stamps.
 
     Raises:
-        InputError: the address is none; InputFileError: the folder is no sealed bundle.
+        InputError: the URL is not an http(s) address.
+        InputFileError: the folder is not a sealed bundle.
     """
     try:
         data = read_bounded(folder / ATTESTATION, MAX_DOCUMENT_BYTES)
@@ -294,23 +300,23 @@ def stamp_bundle(folder: Path, url: str) -> Stamped:
             f"stamping {folder}: it is not a sealed bundle ({error.strerror})",
             hint="drengine evidence seal RUN",
         ) from None
-    # What cannot be recorded afterwards is not asked for: the list is read before.
-    attempts = _attempts(folder / STAMPS)
-    name = _free_name(folder, attempts)
+    # Read the list first, so that no stamp is requested that couldn't be recorded afterwards.
+    attempts = _read_attempts(folder / STAMPS)
+    name = _next_stamp_name(folder, attempts)
     try:
         reply = request_stamp(url, data)
     except InputFileError as error:
-        _record(folder, attempts, {"tsa": url, "token": None, "why": error.message})
-        return Stamped("", f"{error.message}; recorded in {STAMPS}")
+        _record_attempt(folder, attempts, {"tsa": url, "token": None, "why": error.message})
+        return StampOutcome("", f"{error.message}; recorded in {STAMPS}")
     write_new(folder / name, reply, "the time stamp")
     try:
-        _record(folder, attempts, {"tsa": url, "token": name, "why": ""})
+        _record_attempt(folder, attempts, {"tsa": url, "token": name, "why": ""})
     except InputFileError as error:
         raise InputFileError(f"{error.message}; the stamp itself is in {name}") from None
-    return Stamped(name, f"stamped by {url}, {name}")
+    return StampOutcome(name, f"stamped by {url}, {name}")
 
 
-def _attempts(file: Path) -> list[Any]:
+def _read_attempts(file: Path) -> list[Any]:
     if not file.exists():
         return []
     try:
@@ -322,20 +328,22 @@ def _attempts(file: Path) -> list[Any]:
         ) from None
 
 
-def _free_name(folder: Path, attempts: Sequence[Any]) -> str:
-    """Return a name that no stamp has or, by the list, ever had."""
-    known = [row.get("token") for row in attempts if isinstance(row, Mapping)]
-    used = {path.name for path in folder.glob("attestation*.tsr")} | set(map(str, known))
-    for number in range(1, _MOST_STAMPS + 1):
+def _next_stamp_name(folder: Path, attempts: Sequence[Any]) -> str:
+    """Return the first file name after those of all stamps that exist or that `attempts` lists."""
+    listed = [row.get("token") for row in attempts if isinstance(row, Mapping)]
+    used = {path.name for path in folder.glob("attestation*.tsr")} | set(map(str, listed))
+    for number in range(1, _MAX_STAMPS + 1):
         name = "attestation.tsr" if number == 1 else f"attestation.{number}.tsr"
-        later = (f"attestation.{n}.tsr" for n in range(number + 1, _MOST_STAMPS + 1))
+        later = (
+            f"attestation.{later_number}.tsr" for later_number in range(number + 1, _MAX_STAMPS + 1)
+        )
         if name not in used and used.isdisjoint(later):
             return name
-    raise InputError(f"{folder} has {_MOST_STAMPS} time stamps already; nothing was asked for")
+    raise InputError(f"{folder} has {_MAX_STAMPS} time stamps already; nothing was asked for")
 
 
-def _record(folder: Path, attempts: Sequence[Any], attempt: Mapping[str, Json]) -> None:
-    """Add an attempt to the list that is next to what is signed."""
+def _record_attempt(folder: Path, attempts: Sequence[Any], attempt: Mapping[str, Json]) -> None:
+    """Add an attempt to `stamps.json`, which the seal doesn't cover."""
     doc = {"schema": "drengine/stamps/v1", "attempts": [*attempts, dict(attempt)]}
     _write(folder / STAMPS, canonical(doc) + b"\n")
 
@@ -352,7 +360,7 @@ ANSWER_SECONDS_IN_RUN: Final = 10.0
 
 _LAST_SECONDS: Final = 12.0
 _SOON_SECONDS: Final = 0.5
-_ALWAYS: Final = frozenset(
+_ALWAYS_STAMPED: Final = frozenset(
     {
         R.GATE_REQUESTED,
         R.GATE_APPROVED,
@@ -373,8 +381,8 @@ class Stamper:
     """Stamps the heads of a run's chains while the run continues.
 
     Parameters:
-        open_store: opens a store of the thread's own, next to the one that the run writes to.
-        warn: called with what went wrong, from the thread.
+        open_store: opens a separate connection to the run's store, for the stamping thread.
+        warn: called from that thread with a message when a stamp fails.
         last_seconds: how long `close` waits for the last stamp.
     """
 
@@ -387,10 +395,13 @@ class Stamper:
         *,
         last_seconds: float = _LAST_SECONDS,
     ) -> None:
-        self._open_store, self._run, self._url, self._warn = open_store, plan.run_id, url, warn
-        self._irreversible = frozenset(_irreversible(plan, plan.root, ()))
+        self._open_store = open_store
+        self._run = plan.run_id
+        self._url = url
+        self._warn = warn
+        self._irreversible = frozenset(_irreversible_steps(plan, plan.root, ()))
         self._last_seconds = last_seconds
-        self._requests: SimpleQueue[bool] = SimpleQueue()
+        self._requests: SimpleQueue[bool] = SimpleQueue()  # True: stamp; False: stop
         # A daemon: an authority that never answers cannot keep the process alive.
         self._thread = threading.Thread(target=self._work, name="stamps", daemon=True)
         self._thread.start()
@@ -399,21 +410,21 @@ class Stamper:
     def follow(self, record: Record) -> None:
         """Request a stamp if the record is one to stamp; return at once."""
         is_send = record.type in _SENDS and record.body.get("step") in self._irreversible
-        if is_send or record.type in _ALWAYS:
+        if is_send or record.type in _ALWAYS_STAMPED:
             self._requests.put(True)
 
     def close(self, *, soon: bool = False) -> None:
-        """Wait a limited time for the last stamp; record it if there is none by then.
+        """Wait a limited time for the last stamp, and record it as missing if it doesn't come.
 
         Parameters:
-            soon: whether the process was asked to end: then it waits only briefly.
+            soon: the process was asked to end, so wait only briefly.
         """
         self._requests.put(False)
         self._thread.join(min(self._last_seconds, _SOON_SECONDS) if soon else self._last_seconds)
         if self._thread.is_alive():
             why = f"the authority {self._url} had not answered when the command ended"
-            self._safely(lambda store: record_unstamped(store, self._run, why))
-            self._say(why)
+            self._try_with_store(lambda store: record_unstamped(store, self._run, why))
+            self._warn_unstamped(why)
 
     def _work(self) -> None:
         is_open = True
@@ -423,31 +434,31 @@ class Stamper:
                 requests.append(self._requests.get())
             is_open = all(requests)
             if any(requests):
-                self._safely(self._stamp)
+                self._try_with_store(self._stamp)
 
     def _stamp(self, store: JournalStore) -> None:
-        done = stamp_run(store, self._run, self._url, seconds=ANSWER_SECONDS_IN_RUN)
-        if not done.token:
-            self._say(done.result)
+        outcome = stamp_run(store, self._run, self._url, seconds=ANSWER_SECONDS_IN_RUN)
+        if not outcome.token:
+            self._warn_unstamped(outcome.result)
 
-    def _safely(self, action: Callable[[JournalStore], object]) -> None:
+    def _try_with_store(self, action: Callable[[JournalStore], object]) -> None:
         try:
             with self._open_store() as store:
                 action(store)
         except DrError as error:
-            self._say(error.message)
+            self._warn_unstamped(error.message)
         except Exception as error:  # noqa: BLE001 - whatever fails here, the recovery continues
-            self._say(f"{type(error).__name__} {error}")
+            self._warn_unstamped(f"{type(error).__name__} {error}")
 
-    def _say(self, why: str) -> None:
+    def _warn_unstamped(self, why: str) -> None:
         self._warn(
             f"No time stamp: {why}. Later: "
             + command("drengine evidence stamp {} --tsa URL", self._run)
         )
 
 
-def _irreversible(plan: Plan, part: PlanPart, path: tuple[str, ...]) -> Iterator[str]:
-    """Yield the ids of all steps that may not be undone, whatever their condition comes to."""
+def _irreversible_steps(plan: Plan, part: PlanPart, path: tuple[str, ...]) -> Iterator[str]:
+    """Yield the ids of all steps that may be irreversible, without evaluating conditions."""
     yield from (step.id for step in outline_of(plan, path).runbook.steps if step.irreversible)
     for name, child in part.children.items():
-        yield from _irreversible(plan, child, (*path, name))
+        yield from _irreversible_steps(plan, child, (*path, name))

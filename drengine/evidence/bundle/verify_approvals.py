@@ -43,7 +43,7 @@ from drengine.trust.approval import (
 from drengine.trust.check_approval import judge, terms_of
 from drengine.trust.register import Register
 
-_BACK_MS: Final = 5_000
+_SET_BACK_TOLERANCE_MS: Final = 5_000
 _WATCHED: Final = frozenset(
     {
         *(R.GATE_REQUESTED, R.DELIVERY_REQUESTED, R.STEP_SUCCEEDED, R.CHILD_FINISHED, *SIGNED),
@@ -63,21 +63,25 @@ _NEW_PROCESS: Final = (
 
 @dataclass(slots=True)
 class _Request:
+    """A request for a decision or a delivery, and the valid approvals that it has so far."""
+
     body: Mapping[str, Any]
     sha256: str
     approvers: set[str] = field(default_factory=set)
-    urgent: bool = False
+    is_break_glass: bool = False
     signers: set[str] = field(default_factory=set)
     has_second_person: bool = False
     revoked_approvers: set[str] = field(default_factory=set)
 
     @property
     def takes_any_role(self) -> bool:
+        """Whether the next approval may come from a second person, whatever their role."""
         return self.body.get(SECOND_PERSON) is True and not self.has_second_person
 
     def suffices(self) -> bool:
-        required = self.body.get("approvals", 1)
-        return len(self.approvers) >= (1 if self.urgent else int(required))
+        """Whether the request has enough valid approvals. A break-glass needs only one."""
+        required = 1 if self.is_break_glass else int(self.body.get("approvals", 1))
+        return len(self.approvers) >= required
 
     def seemed_to_suffice(self) -> bool:
         """Whether it sufficed for a run that couldn't know that keys were revoked."""
@@ -85,17 +89,30 @@ class _Request:
 
 
 @dataclass(slots=True)
-class _Chain:
+class _WatchedChain:
+    """What the verification keeps of one chain while it reads the records.
+
+    Attributes:
+        records_to_check: the numbers of the records that checkpoints name.
+        heads: record number -> (SHA-256, wall-clock time) for those records.
+        requests: record number -> the request that the record made.
+        newest_request: gate -> the record number of its newest request.
+        last_wall_ms: the wall-clock time of the record `last`.
+        covered_seq: the last record that a signature or a time stamp covers; -1 if none.
+        children: child run -> (the record that reports its end, the child's own last record).
+        versions: the versions of the kit that the chain has recorded, oldest first.
+    """
+
     first_record: FirstRecord
-    first: str
+    first_sha256: str
     runbook: Runbook | None
     records_to_check: set[int]
     requests: dict[int, _Request] = field(default_factory=dict)
-    newest: dict[str, int] = field(default_factory=dict)
+    newest_request: dict[str, int] = field(default_factory=dict)
     heads: dict[int, tuple[str, int]] = field(default_factory=dict)
     last: Record | None = None
-    shown: int = 0
-    anchored: int = -1
+    last_wall_ms: int = 0
+    covered_seq: int = -1
     begun_by: frozenset[str] = frozenset()
     children: dict[str, tuple[int, int]] = field(default_factory=dict)
     versions: tuple[Version, ...] = ()
@@ -109,21 +126,23 @@ class _Chain:
 
 @dataclass(slots=True)
 class BundleWatch:
-    """Watches the chains of one bundle, and takes every record into the Merkle tree.
+    """Checks the decisions in a bundle's chains, and adds every record to the Merkle tree.
 
     Attributes:
-        register: whose keys are believed, by the verifier's own trust folder.
-        then: digest and content of the register in the bundle: who held which role then.
+        register: the trusted approvers, from the verifier's own trust folder.
+        then: digest and content of the register in the bundle, with the roles at the run's start.
         load: returns an attached file by its SHA-256; None if it can't be read.
-        trusts_bundle: there is no trust folder, so the keys of a recorded version are believed.
+        trusts_bundle: there is no trust folder, so the keys of a recorded version are trusted.
         newest_version: the newest version of the kit that a chain has recorded and owners signed.
         envelopes: file name -> digest of the signed decisions that the journals hold.
         signers: (person, run, step, decision) of every accepted decision.
-        artifacts: file name -> digest of what steps read back; attached: digests of documents
-            that records name.
+        nonces: nonce -> the record that used it first.
+        unsigned: the number of decisions without a signature.
+        artifacts: file name -> digest of the evidence that steps read back.
+        attached: the digests of the documents that are attached to records.
         unregistered: runs that asked for decisions without a register of approvers.
         notes: where the machine's clock was set back, and whether the operator was unverified.
-        set_back_ms: by how much at most: a record from before may be dated so far ahead.
+        set_back_ms: the most that the clock was set back. Earlier records may be that far ahead.
     """
 
     plan: Plan
@@ -136,7 +155,7 @@ class BundleWatch:
     tree: Tree = field(default_factory=Tree)
     envelopes: dict[str, str] = field(default_factory=dict)
     signers: list[tuple[str, str, str, str]] = field(default_factory=list)
-    chains: dict[str, _Chain] = field(default_factory=dict)
+    chains: dict[str, _WatchedChain] = field(default_factory=dict)
     nonces: dict[str, str] = field(default_factory=dict)
     unsigned: int = 0
     artifacts: dict[str, str] = field(default_factory=dict)
@@ -144,54 +163,56 @@ class BundleWatch:
     unregistered: set[str] = field(default_factory=set)
     notes: list[str] = field(default_factory=list)
     set_back_ms: int = 0
-    _as_of: Register | None = None
+    _cached_register_at_start: Register | None = None
 
     def take(self, record: Record) -> Iterable[str]:
-        """Return what is wrong with the next record."""
+        """Read the next record and return its problems, which the caller must iterate over."""
         self.tree.add(bytes.fromhex(record.sha256))
         self.artifacts |= rows_of(record)
         chain = self.chains.get(record.run)
         if chain is None:
             records_to_check = self.records_to_check.get(record.run, set())
-            chain = self.chains[record.run] = _Chain(
+            chain = self.chains[record.run] = _WatchedChain(
                 as_first_record(record), record.sha256, self._runbook(record), records_to_check
             )
         if UNVERIFIED in record.body and NOT_INDEPENDENT not in self.notes:
             self.notes.append(NOT_INDEPENDENT)
         if "begun_by" in record.body:
             chain.begun_by = chain.begun_by.union(texts(record.body["begun_by"]))
-        shown = _shown(record)
+        wall_ms = _wall_ms(record)
         if record.seq in chain.records_to_check:
-            chain.heads[record.seq] = (record.sha256, shown)
-        if shown < chain.shown or record.type in _WATCHED or chain.problems_if_used:
-            return self._looked_at(chain, record, shown)
-        chain.last, chain.shown = record, shown  # nearly all of them
+            chain.heads[record.seq] = (record.sha256, wall_ms)
+        if wall_ms < chain.last_wall_ms or record.type in _WATCHED or chain.problems_if_used:
+            return self._check_record(chain, record, wall_ms)
+        # Nearly all records need no further check.
+        chain.last, chain.last_wall_ms = record, wall_ms
         return ()
 
-    def _looked_at(self, chain: _Chain, record: Record, shown: int) -> Iterator[str]:
+    def _check_record(self, chain: _WatchedChain, record: Record, wall_ms: int) -> Iterator[str]:
         if chain.last is not None:
-            yield from self._clock(chain.last, record)
+            yield from self._check_clock(chain.last, record)
         if record.type in (R.GATE_VOIDED, R.GATE_REQUESTED):
             chain.problems_if_used.pop(text(record.body.get("step")), "")
         if record.type in _USES_AN_APPROVAL:
             yield from chain.problems_if_used.values()
             chain.problems_if_used.clear()
         if record.type in _WATCHED:
-            yield from self._heed(chain, record)
-        chain.last, chain.shown = record, shown
+            yield from self._check_by_type(chain, record)
+        chain.last, chain.last_wall_ms = record, wall_ms
 
-    def _clock(self, before: Record, record: Record) -> Iterator[str]:
-        """Compare how far the clocks of a process went from one record to the next.
+    def _check_clock(self, before: Record, record: Record) -> Iterator[str]:
+        """Check whether a clock went back between two records of one process.
 
-        The engine's own clock is set by no one: where it goes back, someone changed the records.
-        The machine's may be set right at any time.
+        No one can set the engine's own clock, so if it goes back, someone changed the records. The
+        machine's clock may be corrected at any time, which only gets a note.
         """
         if record.type in _NEW_PROCESS or before.type in _NEW_PROCESS[1:]:
             return
-        ran, back_ms = record.mono_ms - before.mono_ms, _shown(before) - _shown(record)
-        if back_ms <= _BACK_MS or ran < 0:
+        ran_ms = record.mono_ms - before.mono_ms
+        back_ms = _wall_ms(before) - _wall_ms(record)
+        if back_ms <= _SET_BACK_TOLERANCE_MS or ran_ms < 0:
             return
-        finding = f"the clock was set back by {back_ms} ms while the process ran for {ran} ms"
+        finding = f"the clock was set back by {back_ms} ms while the process ran for {ran_ms} ms"
         if record.at_ms < before.at_ms:
             yield f"record {record.seq}: {finding}"
             return
@@ -201,32 +222,34 @@ class BundleWatch:
             " this is a deviation, and damages nothing."
         )
 
-    def _heed(self, chain: _Chain, record: Record) -> Iterator[str]:
+    def _check_by_type(self, chain: _WatchedChain, record: Record) -> Iterator[str]:
         match record.type:
             case R.GATE_REQUESTED:
                 chain.requests[record.seq] = _Request(record.body, record.sha256)
                 if not chain.first_record.get("approvers"):
                     self.unregistered.add(str(record.run))
-                chain.newest[text(record.body.get("step"))] = record.seq
+                chain.newest_request[text(record.body.get("step"))] = record.seq
             case R.DELIVERY_REQUESTED:
                 chain.requests[record.seq] = _Request(record.body, record.sha256)
             case R.STEP_SUCCEEDED:
-                made = probes_of(record)
-                self.artifacts |= {name: sha256_hex(data) for name, data in made.items()}
+                probes = probes_of(record)
+                self.artifacts |= {name: sha256_hex(data) for name, data in probes.items()}
                 yield from _success_problems(chain, record)
             case R.NOTE | R.STEP_MARKED:
                 self.attached.add(attached_of(record))
                 if record.type is R.NOTE and "envelope" in record.body:
-                    yield from self._note(chain, record)
-                if is_version_note(record) and (why := self._follow_version(chain, record)):
-                    yield f"record {record.seq}: its version of the kit does not count: {why}"
+                    yield from self._check_signed_note(chain, record)
+                if is_version_note(record):
+                    why = self._follow_version(chain, record)
+                    if why:
+                        yield (f"record {record.seq}: its version of the kit does not count: {why}")
             case R.CHILD_FINISHED:
                 end = (record.seq, int(record.body.get("seq", -1)))
                 chain.children[text(record.body.get("run"))] = end
             case _:
-                yield from self._decision(chain, record)
+                yield from self._check_decision(chain, record)
 
-    def _follow_version(self, chain: _Chain, record: Record) -> str:
+    def _follow_version(self, chain: _WatchedChain, record: Record) -> str:
         """Use the people of an attached version from now on, or return why they don't count."""
         try:
             version = read_version(self.load(attached_of(record)) or b"")
@@ -240,7 +263,9 @@ class BundleWatch:
         if self.newest_version is None or version.number > self.newest_version.number:
             self.newest_version = version
         people = version.content.people.register.people
-        revoked = {key.keyid for p in people for key in p.keys if key.revoked_ms is not None}
+        revoked = {
+            key.keyid for person in people for key in person.keys if key.revoked_ms is not None
+        }
         for request in chain.requests.values():
             if request.signers & revoked:  # the gate must ask again
                 request.approvers.clear()
@@ -253,15 +278,15 @@ class BundleWatch:
         except DrError:
             return None
 
-    def _note(self, chain: _Chain, record: Record) -> Iterator[str]:
+    def _check_signed_note(self, chain: _WatchedChain, record: Record) -> Iterator[str]:
         body = record.body
         asked = asked_to_note(
-            record.run, chain.first_record, chain.first, text(body.get("why")), body
+            record.run, chain.first_record, chain.first_sha256, text(body.get("why")), body
         )
-        if why := self._counts(chain, _Request({}, chain.first), asked, record):
+        if why := self._count_if_valid(chain, _Request({}, chain.first_sha256), asked, record):
             yield f"record {record.seq}: the signed note of {record.actor} does not count: {why}"
 
-    def _decision(self, chain: _Chain, record: Record) -> Iterator[str]:
+    def _check_decision(self, chain: _WatchedChain, record: Record) -> Iterator[str]:
         body, envelope = record.body, record.body.get("envelope")
         if record.type in (R.GATE_VOIDED, R.DELIVERY_ACCEPTED) and envelope is None:
             return
@@ -269,53 +294,37 @@ class BundleWatch:
             self.unsigned += 1
             if chain.first_record.get("approvers"):
                 yield f"record {record.seq}: the decision of {record.actor} is not signed"
-            self._count(chain, body.get("request_seq", -1), record)
+            self._count_unsigned(chain, body.get("request_seq", -1), record)
             return
         self.envelopes[approval_name(record)] = sha256_hex(canonical(envelope) + b"\n")
-        named = chain.newest.get(text(body.get("step")), -1)
-        seq = named if record.type is R.GATE_VOIDED else body.get("request_seq", -1)
+        if record.type is R.GATE_VOIDED:
+            seq = chain.newest_request.get(text(body.get("step")), -1)
+        else:
+            seq = body.get("request_seq", -1)
         request = chain.requests.get(seq)
         if request is None:
             yield f"record {record.seq}: a signed decision on a request that is not before it"
             return
-        why = self._judged(chain, request, seq, record)
-        if why:
+        asked = _what_was_asked(chain, request, seq, record)
+        if why := self._count_if_valid(chain, request, asked, record):
             yield f"record {record.seq}: the decision of {record.actor} does not count: {why}"
 
-    def _judged(self, chain: _Chain, request: _Request, seq: int, record: Record) -> str:
-        first_record = chain.first_record
-        if record.type is R.DELIVERY_ACCEPTED:
-            outputs = mapping(record.body.get("outputs"))
-            file = {name: outputs.get(name) for name in ("sha256", "size")}
-            place = (seq, request.sha256)
-            asked = asked_to_deliver(str(record.run), first_record, request.body, place, file)
-            return self._counts(chain, request, asked, record)
-        asked = Asked(
-            run=record.run,
-            plan=text(first_record.get("plan")),
-            run_class=text(first_record.get("class")),
-            lab=first_record.get("cloud", {}).get("lab") is True,
-            step=text(record.body.get("step")),
-            seq=seq,
-            digest=text(request.body.get("digest")),
-            sha256=request.sha256,
-            facts=request.body.get("facts", {}),
-        )
-        return self._counts(chain, request, asked, record)
-
-    def _counts(self, chain: _Chain, request: _Request, asked: Asked, record: Record) -> str:
-        first_record, seq = chain.first_record, asked.seq
-        terms = terms_of(asked, request.body, first_record, record.at_ms)
+    def _count_if_valid(
+        self, chain: _WatchedChain, request: _Request, asked: Asked, record: Record
+    ) -> str:
+        """Verify a signed decision and count it. Return why it is invalid; empty if it isn't."""
+        terms = terms_of(asked, request.body, chain.first_record, record.at_ms)
         terms = replace(terms, begun_by=chain.begun_by, takes_any_role=request.takes_any_role)
         judged = self._judge(chain, record.body["envelope"], terms)
         approval, person = judged.approval, judged.person
         is_revoked = self._is_revoked_unseen(chain, judged, record)
         if (judged.why and not is_revoked) or approval is None or person is None:
-            return judged.why + self._gone(chain, record)
-        if why := self._mismatch(judged, approval, record, person.actor):
+            return judged.why + self._hint_for_unknown_key(chain, record)
+        if why := self._envelope_mismatch(judged, approval, record, person.actor):
             return why
-        if why := _differs(record, judged, approval):
+        if why := _record_mismatch(record, judged, approval):
             return why
+
         if record.type is R.GATE_APPROVED:
             request.signers.add(judged.keyid)
             if terms.roles and approval.role not in terms.roles:
@@ -327,17 +336,19 @@ class BundleWatch:
                 " Its key had been revoked, which the run didn't know yet."
             )
             return ""
-        if not judged.stands:
-            chain.anchored = max(chain.anchored, seq)
-        until = f", for every run until {utc_seconds(approval.expires_ms)}" if judged.stands else ""
-        said = f"{approval.decision}{until}"
-        self.signers.append((person.name, str(record.run), asked.step, said))
+        decision = f"{approval.decision}"
+        if judged.stands:
+            decision += f", for every run until {utc_seconds(approval.expires_ms)}"
+        else:
+            # Unlike a standing approval, this one signs the chain up to its request.
+            chain.covered_seq = max(chain.covered_seq, asked.seq)
+        self.signers.append((person.name, str(record.run), asked.step, decision))
         if record.type is R.GATE_APPROVED:
             request.approvers.add(person.name)
-            request.urgent = request.urgent or approval.break_glass
+            request.is_break_glass = request.is_break_glass or approval.break_glass
         return ""
 
-    def _is_revoked_unseen(self, chain: _Chain, judged: Judged, record: Record) -> bool:
+    def _is_revoked_unseen(self, chain: _WatchedChain, judged: Judged, record: Record) -> bool:
         """Return whether an approval's only fault is a revocation that the run's version lacks."""
         if record.type is not R.GATE_APPROVED or KIT_VERSION not in chain.first_record:
             return False
@@ -354,119 +365,152 @@ class BundleWatch:
         # The key is checked last, so every other condition holds.
         return judged.why == (key.refuses(judged.approval.issued_ms) or key.refuses(record.at_ms))
 
-    def _judge(self, chain: _Chain, envelope: object, terms: Terms) -> Judged:
+    def _judge(self, chain: _WatchedChain, envelope: object, terms: Terms) -> Judged:
         if chain.version is None:
-            return judge(envelope, terms, self._people(chain.first_record))
+            return judge(envelope, terms, self._register_at_start(chain.first_record))
         signed = chain.version.content.people.register
         register = signed if self.trusts_bundle else self.register.as_of(signed)
         return judge_in_version(envelope, terms, chain.version, register)
 
-    def _people(self, first_record: FirstRecord) -> Register:
+    def _register_at_start(self, first_record: FirstRecord) -> Register:
         """Return the approvers with the roles that they had when the run began."""
         if self.then is None or self.then[0] != first_record.get("approvers"):
-            return self.register  # the check of the files reports that it is another one
-        if self._as_of is None:
-            self._as_of = self.register.as_of(self.then[1])
-        return self._as_of
+            return self.register  # `verify_bundle` reports a register that record 0 doesn't name
+        if self._cached_register_at_start is None:
+            self._cached_register_at_start = self.register.as_of(self.then[1])
+        return self._cached_register_at_start
 
-    def _gone(self, chain: _Chain, record: Record) -> str:
-        """Say whose key the run's register has that the trust folder lacks: of one who left?"""
+    def _hint_for_unknown_key(self, chain: _WatchedChain, record: Record) -> str:
+        """Return advice on a signing key that the run knew and the trust folder lacks, or ""."""
         signatures = objects(mapping(record.body["envelope"]).get("signatures"))
-        named = signatures[0] if signatures else {}
-        keyid = text(named.get("keyid"))
-        owner = None if self.then is None else self.then[1].owner_of(keyid)
+        keyid = text(signatures[0].get("keyid")) if signatures else ""
         if self.register.owner_of(keyid) is not None:
             return ""
-        if owner is None:
-            if chain.version and chain.version.content.people.register.owner_of(keyid):
-                return (
-                    "; it was admitted during the run: use the trust folder of version"
-                    f" {chain.version.number} or later, from 'drengine people --export'"
-                )
-            return ""
-        return (
-            f"; by the run's register it is {owner[0].name}'s: if they left since, enter it"
-            " again with 'drengine key trust' and --until"
-        )
+        owner = None if self.then is None else self.then[1].owner_of(keyid)
+        if owner is not None:
+            return (
+                f"; by the run's register it is {owner[0].name}'s: if they left since, enter it"
+                " again with 'drengine key trust' and --until"
+            )
+        if chain.version and chain.version.content.people.register.owner_of(keyid):
+            return (
+                "; it was admitted during the run: use the trust folder of version"
+                f" {chain.version.number} or later, from 'drengine people --export'"
+            )
+        return ""
 
-    def _mismatch(self, judged: Judged, approval: Approval, record: Record, actor: str) -> str:
-        if _KINDS[approval.decision] is not record.type:
+    def _envelope_mismatch(
+        self, judged: Judged, approval: Approval, record: Record, actor: str
+    ) -> str:
+        """Say if an envelope is of another kind or person than its record, or was used before."""
+        if _RECORD_TYPE_BY_DECISION[approval.decision] is not record.type:
             return f"it is signed as {approval.decision}"
         if actor != record.actor:
             return f"it is {actor}'s"
         if judged.stands:
             return ""
-        first = self.nonces.setdefault(approval.nonce, f"{record.run} record {record.seq}")
-        if first != f"{record.run} record {record.seq}":
-            return f"its nonce was used before, in {first}"
+        this_use = f"{record.run} record {record.seq}"
+        first_use = self.nonces.setdefault(approval.nonce, this_use)
+        if first_use != this_use:
+            return f"its nonce was used before, in {first_use}"
         return ""
 
-    def _count(self, chain: _Chain, seq: object, record: Record) -> None:
+    def _count_unsigned(self, chain: _WatchedChain, seq: object, record: Record) -> None:
+        """Count an unsigned approval, but only in a run that has no register of approvers."""
         request = chain.requests.get(seq) if isinstance(seq, int) else None
         if request is None or chain.first_record.get("approvers"):
             return
         if record.type is R.GATE_APPROVED:
             request.approvers.add(record.actor)
-            request.urgent = request.urgent or record.body.get("break_glass") is True
+            request.is_break_glass = (
+                request.is_break_glass or record.body.get("break_glass") is True
+            )
 
     def spans(self) -> list[str]:
-        """Return what no approver's signature and no time stamp covers, chain by chain."""
-        out = []
+        """Return a line for each chain whose last records no signature or time stamp covers."""
+        lines = []
         for run in sorted(self.chains):
-            chain, end = self.chains[run], self._anchored(run)
+            chain = self.chains[run]
+            covered = self._last_covered_seq(run)
             last = chain.last.seq if chain.last else -1
-            if end < last:
-                span = f"{end + 1} to {last}"
-                out.append(f"{run}: {last - end} of {last + 1} records: {span}")
-        return out
+            if covered < last:
+                span = f"{covered + 1} to {last}"
+                lines.append(f"{run}: {last - covered} of {last + 1} records: {span}")
+        return lines
 
-    def _anchored(self, run: str) -> int:
-        """Return the last record of a chain that a signature covers, the parent's included."""
-        found = self.chains[run].anchored
-        for name, chain in self.chains.items():
-            place = chain.children.get(run)
-            if place is not None and name != run and place[0] <= self._anchored(name):
-                found = max(found, place[1])
-        return found
+    def _last_covered_seq(self, run: str) -> int:
+        """Return the last covered record of a chain; -1 if there is none.
+
+        A child's records are also covered if the parent's record of the child's end is covered.
+        """
+        covered = self.chains[run].covered_seq
+        for parent_run, parent in self.chains.items():
+            if parent_run == run or run not in parent.children:
+                continue
+            parent_seq, child_seq = parent.children[run]
+            if parent_seq <= self._last_covered_seq(parent_run):
+                covered = max(covered, child_seq)
+        return covered
 
     def anchor(self, run: str, seq: int, sha256: str, stamped_ms: int) -> tuple[str, int]:
-        """Read a head that a time stamp covers, if it was made soon after it.
+        """Check a record that a time stamp names, and mark it as covered unless the stamp is late.
 
         Returns:
-            What is wrong with it, or nothing; and the time that the record shows.
+            The problem, which is empty if there is none, and the record's wall-clock time.
         """
         chain = self.chains.get(run)
-        known, shown = ("", 0) if chain is None else chain.heads.get(seq, ("", 0))
-        if chain is None or known != sha256:
-            return f"names record {seq} of {run} with a digest that it does not have", shown
-        if shown - stamped_ms > EARLY_MS + self.set_back_ms:
-            early = duration(shown - stamped_ms)
-            return f"was stamped {early} before record {seq} of {run} is said to be made", shown
-        if stamped_ms - shown < LATE_MS:
-            chain.anchored = max(chain.anchored, seq)
-        return "", shown
+        true_sha256, wall_ms = ("", 0) if chain is None else chain.heads.get(seq, ("", 0))
+        if chain is None or true_sha256 != sha256:
+            return f"names record {seq} of {run} with a digest that it does not have", wall_ms
+        if wall_ms - stamped_ms > EARLY_MS + self.set_back_ms:
+            early = duration(wall_ms - stamped_ms)
+            return f"was stamped {early} before record {seq} of {run} is said to be made", wall_ms
+        if stamped_ms - wall_ms < LATE_MS:
+            chain.covered_seq = max(chain.covered_seq, seq)
+        return "", wall_ms
 
     def anchor_ends(self, stamped_ms: int) -> None:
-        """Read a stamp over the seal: what is sealed names the end of every chain."""
+        """Mark each chain as covered to its end by a stamp over the seal, unless that is late."""
         for chain in self.chains.values():
-            if chain.last is not None and stamped_ms - chain.shown < LATE_MS:
-                chain.anchored = chain.last.seq
+            if chain.last is not None and stamped_ms - chain.last_wall_ms < LATE_MS:
+                chain.covered_seq = chain.last.seq
 
     @property
     def newest_ms(self) -> int:
-        """The latest time that the last record of a chain shows."""
-        return max((chain.shown for chain in self.chains.values()), default=0)
+        """The latest wall-clock time among the last records of the chains."""
+        return max((chain.last_wall_ms for chain in self.chains.values()), default=0)
 
 
-_KINDS: Final = {**dict(zip(DECISIONS, SIGNED, strict=True)), NOTE: R.NOTE}
+_RECORD_TYPE_BY_DECISION: Final = {**dict(zip(DECISIONS, SIGNED, strict=True)), NOTE: R.NOTE}
 
 
-def _shown(record: Record) -> int:
+def _wall_ms(record: Record) -> int:
     return record.at_ms if record.wall_ms is None else record.wall_ms
 
 
-def _differs(record: Record, judged: Judged, approval: Approval) -> str:
-    """Return how a record, from which reports are made, contradicts the envelope in it."""
+def _what_was_asked(chain: _WatchedChain, request: _Request, seq: int, record: Record) -> Asked:
+    """Return what the decision in `record` must have signed, given the request in record `seq`."""
+    first_record = chain.first_record
+    if record.type is R.DELIVERY_ACCEPTED:
+        outputs = mapping(record.body.get("outputs"))
+        file = {name: outputs.get(name) for name in ("sha256", "size")}
+        place = (seq, request.sha256)
+        return asked_to_deliver(str(record.run), first_record, request.body, place, file)
+    return Asked(
+        run=record.run,
+        plan=text(first_record.get("plan")),
+        run_class=text(first_record.get("class")),
+        lab=first_record.get("cloud", {}).get("lab") is True,
+        step=text(record.body.get("step")),
+        seq=seq,
+        digest=text(request.body.get("digest")),
+        sha256=request.sha256,
+        facts=request.body.get("facts", {}),
+    )
+
+
+def _record_mismatch(record: Record, judged: Judged, approval: Approval) -> str:
+    """Say how a record contradicts its envelope, since reports show the record; else empty."""
     body = record.body
     if mapping(body.get("page")).get("address") != (judged.page or None):
         return "its record names another page than its signature"
@@ -474,30 +518,32 @@ def _differs(record: Record, judged: Judged, approval: Approval) -> str:
         return "its record names another key than its signature"
     if record.type in (R.GATE_APPROVED, R.GATE_REJECTED):
         # A record without a role claims none.
-        role, is_urgent = body.get("role") or approval.role, body.get("break_glass") is True
-        recorded = (role, body.get("reason", ""), is_urgent)
+        role = body.get("role") or approval.role
+        recorded = (role, body.get("reason", ""), body.get("break_glass") is True)
         if recorded != (approval.role, approval.reason, approval.break_glass):
             return "its record has another role, reason or break-glass than was signed"
     if record.type is R.NOTE:
         # Earlier versions recorded when a note was submitted, at any time after it was issued.
-        noted, latest = body.get(NOTED), record.at_ms + SKEW_MS
-        if type(noted) is not int or not approval.issued_ms - SKEW_MS <= noted <= latest:
+        noted_ms = body.get(NOTED)
+        latest_ms = record.at_ms + SKEW_MS
+        if type(noted_ms) is not int or not approval.issued_ms - SKEW_MS <= noted_ms <= latest_ms:
             return "its time is not between its signature and its record"
     return ""
 
 
-def _success_problems(chain: _Chain, record: Record) -> Iterator[str]:
+def _success_problems(chain: _WatchedChain, record: Record) -> Iterator[str]:
+    """Yield a problem if a gate passed without its approvals, or a step without its checks."""
     step_id = text(record.body.get("step"))
     if chain.runbook is None or step_id not in {step.id for step in chain.runbook.steps}:
         return
     step = chain.runbook.step(step_id)
     if step.gate is not None:
-        request = chain.requests.get(chain.newest.get(step_id, -1))
+        request = chain.requests.get(chain.newest_request.get(step_id, -1))
         if request is None or not request.suffices():
-            have = len(request.approvers) if request else 0
+            valid = len(request.approvers) if request else 0
             needed = request.body.get("approvals", 1) if request else step.gate.approvals
             problem = (
-                f"record {record.seq}: gate {step_id} passed with {have} valid approvals of"
+                f"record {record.seq}: gate {step_id} passed with {valid} valid approvals of"
                 f" {needed} that it needs"
             )
             if request and request.seemed_to_suffice():
@@ -505,15 +551,17 @@ def _success_problems(chain: _Chain, record: Record) -> Iterator[str]:
             else:
                 yield problem
         return
-    found = record.body.get("findings")
-    rules = {str(each.get("rule")) for each in found} if isinstance(found, list) else set()
+    findings = record.body.get("findings")
+    rules = (
+        {str(finding.get("rule")) for finding in findings} if isinstance(findings, list) else set()
+    )
     if missing := [rule for rule in step.guards_after if rule not in rules]:
         yield (
             f"record {record.seq}: step {step_id} is said to have succeeded, but nothing was read"
             f" back for {', '.join(missing)}"
         )
     elif step.action and not rules:
-        # Whatever an action is, its verification says at least one thing of what it saw.
+        # The verification of every action reports at least one finding.
         yield (
             f"record {record.seq}: step {step_id} is said to have succeeded, but nothing was read"
             " back"

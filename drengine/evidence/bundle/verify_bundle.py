@@ -1,8 +1,9 @@
 """Verify a sealed bundle against a trust folder, and list every problem.
 
-Files that follow from the plan and the journals are made again and compared. The report names
-those that cannot be made again, such as PDF pages, corrective actions, and reports of another
-version. Keys inside the bundle are never trusted.
+`_verify` runs all checks in order, and the functions below it follow that order. Files that follow
+from the plan and the journals are built again and compared. The notes name the files that can't be
+built again, such as PDFs, corrective actions and the reports of another build. Keys inside the
+bundle are never trusted.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.evidence.bundle.compare_facts import is_this_build
-from drengine.evidence.bundle.compare_files import Comparison, Documents
+from drengine.evidence.bundle.compare_facts import is_this_build, other_build
 from drengine.evidence.bundle.hsm_signature import signature_problem
 from drengine.evidence.bundle.layout import (
+    ACTIONS,
     APPROVERS,
     ATTACHED,
     ATTESTATION,
@@ -30,27 +31,36 @@ from drengine.evidence.bundle.layout import (
     MAX_DOCUMENT_BYTES,
     MAX_FILE_BYTES,
     PAE,
+    PAGES,
     REVIEWS,
     SIGNATURE,
     STAMPS,
     SUMS,
+    inputs_of,
+    inventory_of_plan,
+    is_checkpoint,
     is_outside,
     manifest_of,
     predicate_of,
     row_of,
     statement_of,
 )
-from drengine.evidence.bundle.missing_documents import MISSING, Without, read_missing
+from drengine.evidence.bundle.missing_documents import MISSING, Without, missing_note, read_missing
 from drengine.evidence.bundle.previous import history_problems
 from drengine.evidence.bundle.reviews import FoundReview, check_reviews
+from drengine.evidence.bundle.seal import VERIFIER
 from drengine.evidence.bundle.verify_approvals import BundleWatch
 from drengine.evidence.bundle.verify_folder import UNFORESEEN, FolderCheck
 from drengine.evidence.bundle.verify_timestamps import StampCheck
+from drengine.evidence.facts.json_fields import mapping, objects
+from drengine.evidence.report.render import README, bundle_readme, reports_beside
 from drengine.evidence.text import utc
 from drengine.files import read_bounded
+from drengine.installation import template_folder
 from drengine.journal.verify import Problem
-from drengine.model.canonical import digest, parse_canonical, parse_line
+from drengine.model.canonical import digest, parse_canonical, parse_line, sha256_hex
 from drengine.model.facts import EvidenceFacts
+from drengine.trust.approvers import TrustedKey
 from drengine.trust.check_approval import why_not_sealed, why_revoked
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope, parse_json, read_envelope
 from drengine.trust.register import Register, Trust
@@ -61,7 +71,8 @@ class BundleReport:
     """What a verification found.
 
     Attributes:
-        problems: everything that does not hold; notes: what could not be checked, and why.
+        problems: every failed check.
+        notes: what could not be checked, and why.
         stamps: (file, time) of every time stamp that verifies.
         hsm_key: the recovered HSM's key that signed the manifest too, if one did.
         unanchored: records that no approver's signature and no time stamp covers.
@@ -84,7 +95,7 @@ class BundleReport:
 
     @property
     def holds(self) -> bool:
-        """Whether nothing was found."""
+        """Whether there are no problems."""
         return not self.problems
 
 
@@ -96,347 +107,432 @@ def is_bundle(path: Path) -> bool:
 def verify_bundle(
     path: Path, trust: Trust, others: Sequence[Path] = (), *, takes_unsigned: bool = False
 ) -> BundleReport:
-    """Check a sealed bundle.
+    """Verify a sealed bundle against a trust folder.
 
     Parameters:
-        others: bundles that came before, for the chain of bundles.
-        takes_unsigned: whether unsigned decisions count though the trust folder names people.
+        others: earlier bundles, to check the chain of bundles.
+        takes_unsigned: accept unsigned decisions although the trust folder names approvers.
     """
     if path.is_symlink() or not path.is_dir():
         return BundleReport((Problem(str(path), "is not a folder of evidence"),), (), None)
-    return _Bundle(path, trust, others, takes_unsigned).run()
+    return _verify(path, trust, others, takes_unsigned=takes_unsigned, has_trust_folder=True)
 
 
 def contradictions(path: Path) -> tuple[Problem, ...]:
-    """Return everything for which a bundle contradicts itself.
+    """Return the problems of a bundle that can be found without a trust folder.
 
-    For a caller without a trust folder: decisions are checked with the register in the bundle, and
-    whose key sealed it is not asked, since nothing in a bundle can say that.
+    Decisions are checked against the register in the bundle. The sealing key is not checked,
+    since nothing in a bundle can show whose it is.
     """
     if path.is_symlink() or not path.is_dir():
         return (Problem(str(path), "is not a folder of evidence"),)
-    trust = Trust(_register_in(path), (), None, path)
-    return _Bundle(path, trust, (), takes_unsigned=True, asks_key=False).run().problems
-
-
-def _register_in(path: Path) -> Register:
     try:
-        return Register.from_json(parse_json(read_bounded(path / APPROVERS, MAX_DOCUMENT_BYTES)))
+        doc = parse_json(read_bounded(path / APPROVERS, MAX_DOCUMENT_BYTES))
+        register = Register.from_json(doc)
     except (OSError, *UNFORESEEN):
-        return Register(())  # the comparison reports a missing or damaged one
+        register = Register(())  # `_verify` reports a missing or damaged register
+    trust = Trust(register, (), None, path)
+    return _verify(path, trust, (), takes_unsigned=True, has_trust_folder=False).problems
 
 
-@dataclass(slots=True)
-class _Bundle:
-    path: Path
-    trust: Trust
-    others: Sequence[Path]
-    takes_unsigned: bool = False
-    asks_key: bool = True
-    sealed_by: str = ""
-    hsm_key: str = ""
+def _verify(
+    path: Path,
+    trust: Trust,
+    others: Sequence[Path],
+    *,
+    takes_unsigned: bool,
+    has_trust_folder: bool,
+) -> BundleReport:
+    """Run every check of a bundle. A check is skipped if its input has been reported as bad."""
+    check = FolderCheck(path, BUNDLE, notes=[])
+    stamps = StampCheck(check, trust.tsa)
 
-    def run(self) -> BundleReport:
-        check = FolderCheck(self.path, BUNDLE, notes=[])
-        check.list_files()
-        stamping = StampCheck(check, self.trust.tsa)
-        with check.sums_beside(is_outside):
-            manifest = self._manifest(check)
-            envelope = self._envelope(check)
-            watch = self._watch(check, stamping)
-            without = self._without(check)
-            facts = check.check_journals()
-        with _listed(check, ATTESTATION):
-            if envelope is not None:
-                self._signature(check, envelope)
-                if facts is None:
-                    self._subjects(check, envelope)
-        check.refuse_without(facts)
-        check.notes += watch.notes if watch else ()
-        with _listed(check, MANIFEST):
-            if facts is not None and watch is not None:
-                self._contents(check, facts, watch, manifest, envelope)
-                Documents(check, watch, without).run()
-        with _listed(check, STAMPS):
-            stamping.run(watch)
-            if self.sealed_by and watch is not None:
-                self._sealed_in_time(check, watch, stamping)
-        with _listed(check, HSM_SIGNATURE):
-            if HSM_SIGNATURE in check.files and watch is not None:
-                self._recovered(check, watch)
-        reviews: tuple[FoundReview, ...] = ()
-        with _listed(check, REVIEWS):
-            reviews = check_reviews(check, self.trust.register, manifest)
-        with _listed(check, "the chain of bundles"):
-            if manifest is not None:
-                self._history(check, manifest)
-        owner = self.trust.register.owner_of(self.sealed_by)
-        return BundleReport(
-            problems=tuple(check.problems),
-            notes=tuple(check.notes),
-            facts=facts,
-            sealed_by=self.sealed_by,
-            signers=tuple(watch.signers) if watch else (),
-            stamps=tuple(stamping.stamps),
-            unanchored=tuple(watch.spans()) if watch else (),
-            manifest_sha256=check.sums_sha256 and check.digest(MANIFEST),
-            sums_sha256=check.sums_sha256,
-            hsm_key=self.hsm_key,
-            reviews=reviews,
-            sealer=owner[0].name if owner else "",
-        )
+    # 1. Compare the files with SHA256SUMS. Meanwhile read the journals once: verify their chains
+    # and signed decisions, compute the facts, and compare `facts.json` and the report with them.
+    check.list_files()
+    with check.sums_beside(is_outside):
+        manifest = _read_manifest(check)
+        envelope = _read_seal(check)
+        watch = _watch_records(check, stamps, trust.register, trusts_bundle=not has_trust_folder)
+        without = _read_lost_documents(check)
+        facts = check.check_journals()
 
-    def _manifest(self, check: FolderCheck) -> dict[str, Any] | None:
-        data = check.document(MANIFEST)
-        if data is None:
-            return None
-        try:
-            doc = parse_canonical(data.removesuffix(b"\n"))
-        except ValueError as error:
-            check.problem(MANIFEST, str(error))
-            return None
-        if doc.get("format") != FORMAT:
-            check.problem(MANIFEST, f"is not of format {FORMAT}")
-            return None
-        self._compare_names(check, doc)
-        return doc
-
-    def _compare_names(self, check: FolderCheck, doc: Mapping[str, Any]) -> None:
-        rows = doc.get("files")
-        if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
-            check.problem(MANIFEST, "has no list of files")
-        named = Counter(str(row.get("path")) for row in _listed_files(doc))
-        for name in sorted(name for name, times in named.items() if times > 1):
-            check.problem(MANIFEST, f"lists {name[:80]!r} twice")
-        here = {name for name in check.files if not is_outside(name) and name != MANIFEST}
-        for name in sorted(set(named) - here):
-            check.problem(MANIFEST, f"lists {name[:80]!r}, which is not a file here")
-        for name in sorted(here - set(named)):
-            check.problem(name, f"is not listed in {MANIFEST}")
-
-    def _envelope(self, check: FolderCheck) -> Envelope | None:
-        data = check.document(ATTESTATION)
-        if data is None:
-            return None
-        try:
-            return read_envelope(parse_line(data))
-        except ValueError as error:
-            check.problem(ATTESTATION, str(error))
-            return None
-
-    def _signature(self, check: FolderCheck, envelope: Envelope) -> None:
-        if not self.asks_key:
-            if (count := len(envelope.signatures)) != 1:
+    # 2. The seal is signed by a key of the trust folder.
+    sealer_keyid = ""
+    with _errors_as_problem(check, ATTESTATION):
+        if envelope is not None:
+            if has_trust_folder:
+                sealer_keyid = _check_sealer(check, envelope, trust)
+            elif len(envelope.signatures) != 1:
+                count = len(envelope.signatures)
                 check.problem(ATTESTATION, f"has {count} signatures, expected one")
-        elif why := why_not_sealed(envelope, self.trust.sealers):
-            check.problem(ATTESTATION, why)
-        else:
-            self.sealed_by = envelope.signatures[0].keyid
-        if (covered := check.document(PAE)) is not None and covered != envelope.covered:
-            check.problem(PAE, "is not what was signed")
-        raw = check.document(SIGNATURE)
-        if raw is not None and raw != envelope.signatures[0].sig:
-            check.problem(SIGNATURE, "is not the signature of the attestation")
+            _check_openssl_files(check, envelope)
+            if facts is None:
+                _check_signed_digests(check, envelope)
+    check.refuse_without(facts)
+    if watch is not None:
+        check.notes += watch.notes
 
-    def _history(self, check: FolderCheck, manifest: Mapping[str, Any]) -> None:
-        named = manifest.get("previous_bundle")
-        if self.others:
-            check.problems += history_problems(self.path, manifest, self.others, self.trust)
-        elif named is not None:
-            run = named.get("run") if isinstance(named, Mapping) else None
-            check.notes.append(
-                f"The bundle before this one, of run {run}, was not given (--history): whether"
-                " this one follows from it, and whether it drops a corrective action, was not"
-                " checked."
-            )
+    # 3. The other files, the manifest and the signed statement follow from the plan and journals.
+    with _errors_as_problem(check, MANIFEST):
+        if facts is not None and watch is not None:
+            _check_decision_files(check, watch)
+            if trust.register.people and not takes_unsigned:
+                _refuse_runs_without_register(check, watch)
+            _check_register(check, watch, facts)
+            _check_derived_files(check, watch, facts)
+            _check_document_digests(check, watch)
+            _check_rendered_files(check, facts, manifest, envelope)
+            _check_corrective_actions(check, facts.run)
+            merkle_root = watch.tree.root()
+            if manifest is not None:
+                _check_manifest_fields(check, facts, merkle_root, manifest)
+                _check_manifest_rows(check, manifest)
+            if envelope is not None:
+                _check_statement(check, facts, merkle_root, manifest, envelope)
+            _check_named_documents(check, watch, without)
 
-    def _subjects(self, check: FolderCheck, envelope: Envelope) -> None:
-        """Compare what is signed with the files where no facts are there to remake all of it."""
-        for name in (MANIFEST, SUMS):
-            if name in check.files and check.digest(name).encode() not in envelope.payload:
-                check.problem(name, "is not the one that was signed")
+    # 4. The time stamps are valid, and so was the sealing key when it sealed.
+    with _errors_as_problem(check, STAMPS):
+        stamps.run(watch)
+        if sealer_keyid and watch is not None:
+            (key,) = (key for key in trust.sealers if key.keyid == sealer_keyid)
+            if why := _why_key_could_not_seal(key, stamps.sealed_ms, watch.newest_ms):
+                sealer_keyid = ""
+                check.problem(ATTESTATION, why)
+            else:
+                _note_unstamped_expiry(check, key, stamps.sealed_ms, watch.newest_ms)
 
-    def _recovered(self, check: FolderCheck, watch: BundleWatch) -> None:
-        data, before = check.document(HSM_SIGNATURE), check.document(INVENTORY, MAX_FILE_BYTES)
-        if data is None or before is None:
-            return
-        why, key = signature_problem(data, watch.plan, before, check.digest(MANIFEST))
-        if why:
-            check.problem(HSM_SIGNATURE, why)
-        else:
-            self.hsm_key = key
+    # 5. What was added after sealing: the recovered HSM's signature, and people's reviews.
+    hsm_key = ""
+    with _errors_as_problem(check, HSM_SIGNATURE):
+        if HSM_SIGNATURE in check.files and watch is not None:
+            hsm_key = _check_hsm_signature(check, watch)
+    reviews: tuple[FoundReview, ...] = ()
+    with _errors_as_problem(check, REVIEWS):
+        reviews = check_reviews(check, trust.register, manifest)
 
-    def _sealed_in_time(self, check: FolderCheck, watch: BundleWatch, stamping: StampCheck) -> None:
-        """Check the sealing key at the time of the newest record and of the stamps.
+    # 6. The bundle continues the chain of earlier bundles.
+    with _errors_as_problem(check, "the chain of bundles"):
+        if manifest is not None and others:
+            check.problems += history_problems(path, manifest, others, trust)
+        elif manifest is not None:
+            _note_unchecked_history(check, manifest)
 
-        A seal is at least as old as any stamp over it, so the first stamp decides.
-        """
-        (key,) = (key for key in self.trust.sealers if key.keyid == self.sealed_by)
-        why = why_revoked(key, stamping.sealed_ms)
-        if not why and (out := replace(key, revoked_ms=None).refuses(watch.newest_ms)):
-            why = f"is sealed at {utc(watch.newest_ms)} or later, but {out}"
-        if why:
-            self.sealed_by = ""
-            check.problem(ATTESTATION, why)
-        elif key.not_after_ms is not None and not any(
-            at_ms <= key.not_after_ms for at_ms in stamping.sealed_ms
-        ):
-            check.notes.append(
-                f"The sealing key is valid until {utc(key.not_after_ms)}. No time stamp shows that"
-                " it sealed before; it was checked at the time of the newest record,"
-                f" {utc(watch.newest_ms)}."
-            )
-
-    def _watch(self, check: FolderCheck, stamping: StampCheck) -> BundleWatch | None:
-        records_to_check = stamping.records_to_check()
-        if (plan := check.plan) is None:
-            return None  # the check of the folder reports why
-        watch = BundleWatch(
-            plan,
-            self.trust.register,
-            records_to_check,
-            self._register_of_run(check),
-            load=lambda sha256: check.document(f"{ATTACHED}{sha256}", MAX_ENVELOPE_BYTES),
-            trusts_bundle=not self.asks_key,
-        )
-        check.watch = watch.take
-        return watch
-
-    def _without(self, check: FolderCheck) -> Without:
-        """Read what the bundle says it lacks."""
-        if MISSING not in check.files:
-            return Without()
-        try:
-            found = read_missing(check.document(MISSING, MAX_ENVELOPE_BYTES) or b"")
-        except ValueError as error:
-            check.problem(MISSING, str(error))
-            return Without()
-        check.lost = found.digests
-        return found
-
-    def _register_of_run(self, check: FolderCheck) -> tuple[str, Register] | None:
-        """Return the register in the bundle with its digest, to be compared with record 0."""
-        try:
-            doc = check.optional(APPROVERS)
-            return None if doc is None else (digest(doc), Register.from_json(doc))
-        except UNFORESEEN as error:
-            check.problem(APPROVERS, f"cannot be read: {error}")
-            return None
-
-    def _contents(
-        self,
-        check: FolderCheck,
-        facts: EvidenceFacts,
-        watch: BundleWatch,
-        manifest: Mapping[str, Any] | None,
-        envelope: Envelope | None,
-    ) -> None:
-        """Make manifest and statement again and compare."""
-        root = watch.tree.root()
-        previous = manifest.get("previous_bundle") if manifest else None
-        self._approvals(check, facts, watch)
-        keyid = envelope.signatures[0].keyid if envelope is not None else ""
-        sealed_by = str(manifest.get("sealed_by", "")) if manifest else ""
-        Comparison(check, watch, facts, keyid, sealed_by).run()
-        if manifest is not None:
-            remade = parse_canonical(manifest_of(facts, root, {}, previous, sealed_by)[:-1])
-            if not is_this_build(check.rendered_by):
-                remade = {key: remade[key] for key in remade if key in {*manifest, *_FIRST_KEYS}}
-            for key in remade.keys() - {"files"}:
-                if manifest.get(key) != remade[key]:
-                    check.problem(MANIFEST, f"{key} is not what the journals give")
-            if is_this_build(check.rendered_by) and manifest.keys() != remade.keys():
-                check.problem(MANIFEST, "has other keys than a manifest has")
-            self._rows(check, manifest)
-        if envelope is None or not {MANIFEST, SUMS} <= check.files.keys():
-            return
-        digests = (check.digest(MANIFEST), check.digest(SUMS))
-        expected = statement_of(digests, predicate_of(facts, root, previous))
-        if expected == envelope.payload:
-            return
-        why = _differs(expected, envelope.payload, to_the_letter=is_this_build(check.rendered_by))
-        if why:
-            check.problem(ATTESTATION, why)
-
-    def _rows(self, check: FolderCheck, manifest: Mapping[str, Any]) -> None:
-        for row in _listed_files(manifest):
-            name = str(row.get("path"))
-            if name not in check.files:
-                continue
-            expected = row_of(name, check.digest(name), check.files[name].stat().st_size)
-            if not is_this_build(check.rendered_by):
-                del expected["media"], expected["role"]  # words of the build that sealed
-            for key, value in expected.items():
-                if row.get(key) != value:
-                    check.problem(MANIFEST, f"{key} of {name} is not what the file has")
-
-    def _approvals(self, check: FolderCheck, facts: EvidenceFacts, watch: BundleWatch) -> None:
-        here = {name for name in check.files if name.startswith("approvals/")}
-        for name in sorted(watch.envelopes.keys() - here):
-            check.problem(name, "is missing: the journal holds this signed decision")
-        for name in sorted(here - watch.envelopes.keys()):
-            check.problem(name, "is a decision that the journals do not hold")
-        for name in sorted(here & watch.envelopes.keys()):
-            if check.digest(name) != watch.envelopes[name]:
-                check.problem(name, "is not the signed decision that the journal holds")
-        if watch.unsigned:
-            check.notes.append(f"{watch.unsigned} decisions are not signed.")
-        self._unregistered(check, watch)
-        if not facts.approvers:
-            return
-        if APPROVERS not in check.files:
-            check.problem(APPROVERS, "is missing")
-        elif watch.then is not None and watch.then[0] != facts.approvers:
-            check.problem(APPROVERS, "is not the register that record 0 names")
-        elif watch.newest_version is not None:
-            check.notes.append(
-                "Owners changed the kit during the run, up to version"
-                f" {watch.newest_version.number}. Each decision was checked with the roles of the"
-                " version that was recorded before it, and by the trust folder's keys."
-            )
-        elif watch.then is not None and self.trust.register.digest != facts.approvers:
-            changed = "; ".join(_changes(watch.then[1], self.trust.register))
-            check.notes.append(
-                "The trust folder's approvers are not exactly those of the run"
-                f" ({changed or 'other people or keys'}). Decisions were checked with the roles and"
-                " accounts that the run began with, and by the trust folder's keys."
-            )
-
-    def _unregistered(self, check: FolderCheck, watch: BundleWatch) -> None:
-        """Refuse unsigned decisions where the verifier knows whose signature to expect."""
-        people = len(self.trust.register.people)
-        if not people or self.takes_unsigned:
-            return
-        for run in sorted(watch.unregistered):
-            check.problem(
-                run,
-                "was asked for decisions with no register of approvers, so that none is signed,"
-                f" but the trust folder names {people} who approve; where that is as it was meant,"
-                " verify with --unsigned-decisions",
-            )
+    owner = trust.register.owner_of(sealer_keyid)
+    sealer = owner[0].name if owner else ""
+    return BundleReport(
+        problems=tuple(check.problems),
+        notes=tuple(check.notes),
+        facts=facts,
+        sealed_by=sealer_keyid,
+        signers=tuple(watch.signers) if watch else (),
+        stamps=tuple(stamps.stamps),
+        unanchored=tuple(watch.spans()) if watch else (),
+        manifest_sha256=check.sums_sha256 and check.digest(MANIFEST),
+        sums_sha256=check.sums_sha256,
+        hsm_key=hsm_key,
+        reviews=reviews,
+        sealer=sealer,
+    )
 
 
 @contextmanager
-def _listed(check: FolderCheck, place: str) -> Iterator[None]:
-    """List what an edited file led to where no check foresaw it."""
+def _errors_as_problem(check: FolderCheck, place: str) -> Iterator[None]:
+    """Report an error that an edited file causes in the block as a problem of `place`."""
     try:
         yield
     except UNFORESEEN as error:
         check.problem(place, f"cannot be checked: {type(error).__name__} {error}")
 
 
-def _changes(then: Register, now: Register) -> Iterator[str]:
-    """Say who has other roles or accounts now than when a run began."""
-    people = {person.name: person for person in now.people}
-    for old in then.people:
+# 1. Reading the bundle
+
+
+def _read_manifest(check: FolderCheck) -> dict[str, Any] | None:
+    """Read the manifest and check that it lists exactly the files here; None if unreadable."""
+    data = check.document(MANIFEST)
+    if data is None:
+        return None
+    try:
+        manifest = parse_canonical(data.removesuffix(b"\n"))
+    except ValueError as error:
+        check.problem(MANIFEST, str(error))
+        return None
+    if manifest.get("format") != FORMAT:
+        check.problem(MANIFEST, f"is not of format {FORMAT}")
+        return None
+
+    rows = manifest.get("files")
+    if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
+        check.problem(MANIFEST, "has no list of files")
+    listed = Counter(str(row.get("path")) for row in objects(rows))
+    for name in sorted(name for name, times in listed.items() if times > 1):
+        check.problem(MANIFEST, f"lists {name[:80]!r} twice")
+    present = {name for name in check.files if not is_outside(name) and name != MANIFEST}
+    for name in sorted(set(listed) - present):
+        check.problem(MANIFEST, f"lists {name[:80]!r}, which is not a file here")
+    for name in sorted(present - set(listed)):
+        check.problem(name, f"is not listed in {MANIFEST}")
+    return manifest
+
+
+def _read_seal(check: FolderCheck) -> Envelope | None:
+    """Return the attestation's envelope; None, and a problem, if it can't be read."""
+    data = check.document(ATTESTATION)
+    if data is None:
+        return None
+    try:
+        return read_envelope(parse_line(data))
+    except ValueError as error:
+        check.problem(ATTESTATION, str(error))
+        return None
+
+
+def _watch_records(
+    check: FolderCheck, stamps: StampCheck, register: Register, *, trusts_bundle: bool
+) -> BundleWatch | None:
+    """Make `check` pass every record to a new `BundleWatch`; None if the plan can't be read."""
+    records_to_check = stamps.records_to_check()
+    plan = check.plan
+    if plan is None:
+        return None  # `check` has reported why
+    watch = BundleWatch(
+        plan,
+        register,
+        records_to_check,
+        _read_run_register(check),
+        load=lambda sha256: check.document(f"{ATTACHED}{sha256}", MAX_ENVELOPE_BYTES),
+        trusts_bundle=trusts_bundle,
+    )
+    check.watch = watch.take
+    return watch
+
+
+def _read_run_register(check: FolderCheck) -> tuple[str, Register] | None:
+    """Return the digest and the content of the bundle's register; None if absent or unreadable."""
+    try:
+        doc = check.optional(APPROVERS)
+        return None if doc is None else (digest(doc), Register.from_json(doc))
+    except UNFORESEEN as error:
+        check.problem(APPROVERS, f"cannot be read: {error}")
+        return None
+
+
+def _read_lost_documents(check: FolderCheck) -> Without:
+    """Return the documents that the bundle declares as lost, and tell `check` about them."""
+    if MISSING not in check.files:
+        return Without()
+    try:
+        without = read_missing(check.document(MISSING, MAX_ENVELOPE_BYTES) or b"")
+    except ValueError as error:
+        check.problem(MISSING, str(error))
+        return Without()
+    check.lost = without.digests
+    return without
+
+
+# 2. The seal
+
+
+def _check_sealer(check: FolderCheck, envelope: Envelope, trust: Trust) -> str:
+    """Return the id of the trusted key that signed the seal; empty, and a problem, if none did."""
+    if why := why_not_sealed(envelope, trust.sealers):
+        check.problem(ATTESTATION, why)
+        return ""
+    return envelope.signatures[0].keyid
+
+
+def _check_openssl_files(check: FolderCheck, envelope: Envelope) -> None:
+    """Check that the copies for openssl have the seal's signed bytes and its signature."""
+    signed_bytes = check.document(PAE)
+    if signed_bytes is not None and signed_bytes != envelope.covered:
+        check.problem(PAE, "is not what was signed")
+    signature = check.document(SIGNATURE)
+    if signature is not None and signature != envelope.signatures[0].sig:
+        check.problem(SIGNATURE, "is not the signature of the attestation")
+
+
+def _check_signed_digests(check: FolderCheck, envelope: Envelope) -> None:
+    """Check only the digests in the statement, which can't be rebuilt without the facts."""
+    for name in (MANIFEST, SUMS):
+        if name in check.files and check.digest(name).encode() not in envelope.payload:
+            check.problem(name, "is not the one that was signed")
+
+
+# 3. The files that follow from the plan and the journals
+
+
+def _check_decision_files(check: FolderCheck, watch: BundleWatch) -> None:
+    """Check that `approvals/` has exactly the signed decisions of the journals."""
+    present = {name for name in check.files if name.startswith("approvals/")}
+    for name in sorted(watch.envelopes.keys() - present):
+        check.problem(name, "is missing: the journal holds this signed decision")
+    for name in sorted(present - watch.envelopes.keys()):
+        check.problem(name, "is a decision that the journals do not hold")
+    for name in sorted(present & watch.envelopes.keys()):
+        if check.digest(name) != watch.envelopes[name]:
+            check.problem(name, "is not the signed decision that the journal holds")
+    if watch.unsigned:
+        check.notes.append(f"{watch.unsigned} decisions are not signed.")
+
+
+def _refuse_runs_without_register(check: FolderCheck, watch: BundleWatch) -> None:
+    """Report each run that had no register of approvers, so that its decisions are unsigned."""
+    people = len(watch.register.people)
+    for run in sorted(watch.unregistered):
+        check.problem(
+            run,
+            "was asked for decisions with no register of approvers, so that none is signed,"
+            f" but the trust folder names {people} who approve; where that is as it was meant,"
+            " verify with --unsigned-decisions",
+        )
+
+
+def _check_register(check: FolderCheck, watch: BundleWatch, facts: EvidenceFacts) -> None:
+    """Check the bundle's register against record 0, and note if the approvers have changed."""
+    if not facts.approvers:
+        return
+    if APPROVERS not in check.files:
+        check.problem(APPROVERS, "is missing")
+    elif watch.then is not None and watch.then[0] != facts.approvers:
+        check.problem(APPROVERS, "is not the register that record 0 names")
+    elif watch.newest_version is not None:
+        check.notes.append(
+            "Owners changed the kit during the run, up to version"
+            f" {watch.newest_version.number}. Each decision was checked with the roles of the"
+            " version that was recorded before it, and by the trust folder's keys."
+        )
+    elif watch.then is not None and watch.register.digest != facts.approvers:
+        changed = "; ".join(_approver_changes(watch.then[1], watch.register))
+        check.notes.append(
+            "The trust folder's approvers are not exactly those of the run"
+            f" ({changed or 'other people or keys'}). Decisions were checked with the roles and"
+            " accounts that the run began with, and by the trust folder's keys."
+        )
+
+
+def _approver_changes(at_start: Register, current: Register) -> Iterator[str]:
+    """Say who has other roles or accounts now than when the run started."""
+    people = {person.name: person for person in current.people}
+    for old in at_start.people:
         new = people.get(old.name, old)
-        for what, had, has in (
+        for attribute, had, has in (
             ("roles", old.roles, new.roles),
             ("accounts", old.accounts, new.accounts),
         ):
             if set(had) != set(has):
-                names = [", ".join(sorted(each)) or "none" for each in (had, has)]
-                yield f"{old.name}: {what} {names[0]}, now {names[1]}"
+                before = ", ".join(sorted(had)) or "none"
+                after = ", ".join(sorted(has)) or "none"
+                yield f"{old.name}: {attribute} {before}, now {after}"
+
+
+_REPORTS: Final = ("executive.html", "report.md", "timeline.svg", "oscal-ar.json", "junit.xml")
+_RENDERED: Final = (README, VERIFIER, *(f"reports/{name}" for name in _REPORTS))
+
+
+def _check_derived_files(check: FolderCheck, watch: BundleWatch, facts: EvidenceFacts) -> None:
+    """Check that the bundle has exactly the files that its plan and journals lead to."""
+    digests = {name: sha256_hex(data) for name, data in inputs_of(watch.plan, facts).items()}
+    digests |= watch.artifacts
+    digests = {name: sha256 for name, sha256 in digests.items() if not _is_lost(check, name)}
+    required = {*digests, *_RENDERED, ACTIONS}
+
+    optional = {*PAGES, MISSING}
+    optional.update(f"{ATTACHED}{sha256}" for sha256 in watch.attached if sha256)
+    if inventory_of_plan(watch.plan):
+        optional.add(INVENTORY)
+    if facts.approvers:
+        optional.add(APPROVERS)
+
+    for name in sorted(required - check.files.keys()):
+        check.problem(name, "is missing: sealing makes it")
+    for name in sorted(check.files.keys() - required - optional):
+        if not _has_own_check(check, name):
+            check.problem(name, "is not a file that a sealed bundle has")
+    for name in sorted(digests.keys() & check.files.keys()):
+        if check.digest(name) != digests[name]:
+            check.problem(name, "is not what plan and journals give")
+
+
+def _is_lost(check: FolderCheck, name: str) -> bool:
+    """Whether a file is absent, and the bundle declares it as lost."""
+    return name.removeprefix(ATTACHED) in check.lost and name not in check.files
+
+
+def _has_own_check(check: FolderCheck, name: str) -> bool:
+    """Whether another check covers the file, as for journals, decisions, the seal and stamps."""
+    if name.endswith(".tsr") and is_checkpoint(name):
+        return f"{name.removesuffix('.tsr')}.json" in check.files
+    if name in (MANIFEST, BUNDLE.plan, BUNDLE.facts, BUNDLE.report):
+        return True
+    return name.startswith(("journals/", "approvals/")) or is_checkpoint(name) or is_outside(name)
+
+
+def _check_document_digests(check: FolderCheck, watch: BundleWatch) -> None:
+    """Check the content of each document that the plan or a record names by its SHA-256."""
+    named = {INVENTORY: inventory_of_plan(watch.plan)}
+    named |= {f"{ATTACHED}{sha256}": sha256 for sha256 in watch.attached}
+    for name in sorted(named.keys() & check.files.keys()):
+        if check.digest(name) != named[name]:
+            check.problem(name, "does not have the digest that the plan or a record names")
+
+
+def _check_rendered_files(
+    check: FolderCheck,
+    facts: EvidenceFacts,
+    manifest: Mapping[str, Any] | None,
+    envelope: Envelope | None,
+) -> None:
+    """Render the reports again and compare them; only add a note if another build rendered them."""
+    keyid = envelope.signatures[0].keyid if envelope is not None else ""
+    sealing_build = str(manifest.get("sealed_by", "")) if manifest else ""
+    rendering_build = check.rendered_by or ""
+    if check.rendered_by is not None and rendering_build != sealing_build:
+        check.problem(
+            BUNDLE.report,
+            f"says that drengine {rendering_build[:40]} made it; manifest.json says that"
+            f" {sealing_build[:40] or 'no build'} sealed it",
+        )
+    if not is_this_build(rendering_build):
+        names = ", ".join(_RENDERED)
+        check.notes.append(f"{other_build(rendering_build)}: not compared were {names}.")
+        return
+    reports = reports_beside(facts, check.optional(ACTIONS))
+    rendered = {
+        README: bundle_readme(facts, keyid).encode(),
+        VERIFIER: (template_folder() / VERIFIER).read_bytes(),
+        **{f"reports/{name}": data for name, data in reports.items()},
+    }
+    for name, data in rendered.items():
+        if name == README and not keyid:
+            continue  # it names the sealing key, which is unknown without a readable seal
+        if name in check.files and check.digest(name) != sha256_hex(data):
+            check.problem(name, "is not what these journals give")
+    if pdfs := sorted(PAGES & check.files.keys()):
+        check.notes.append(f"Not made again and not compared: {', '.join(pdfs)}.")
+
+
+def _check_corrective_actions(check: FolderCheck, run: str) -> None:
+    """Check only the format of `actions.json`, since no journal contains corrective actions."""
+    data = check.document(ACTIONS) if ACTIONS in check.files else None
+    if data is None:
+        return
+    try:
+        doc = parse_json(data)
+    except ValueError as error:
+        check.problem(ACTIONS, str(error))
+        return
+    rows = doc.get("actions", []) if isinstance(doc, dict) else None
+    has_valid_rows = isinstance(rows, list) and all(
+        isinstance(row, dict) and isinstance(row.get("id"), str) for row in rows
+    )
+    if not has_valid_rows or doc.keys() - {"schema", "run", "actions", "reviews", "tests"}:
+        check.problem(ACTIONS, "is not a list of corrective actions")
+    elif doc.get("schema") != "drengine/actions/v1" or doc.get("run", run) != run:
+        check.problem(ACTIONS, "is of another kind or run")
+    elif rows or "protection" in mapping(doc.get("tests")):
+        check.notes.append(f"{ACTIONS} is the sealer's statement: no journal contains it.")
 
 
 _FIRST_KEYS: Final = frozenset(
@@ -445,36 +541,165 @@ _FIRST_KEYS: Final = frozenset(
         *("run", "sealed_by", "status", "tool"),
     }
 )
-"""What the first manifests have; a bundle may lack any other key: it came later."""
+"""The keys of the first release's manifests. Any other is newer, and a bundle may lack it."""
 
 _FIRST_CLAIMS: Final = (_FIRST_KEYS - {"files", "format", "sealed_by"}) | {
     *("criteria", "rpo", "rto", "verdict")
 }
-"""The same for what is signed."""
+"""The keys of the first release's signed statements."""
 
 
-def _listed_files(manifest: Mapping[str, Any]) -> list[dict[str, Any]]:
-    rows = manifest.get("files")
-    return [row for row in rows if isinstance(row, dict)] if isinstance(rows, list) else []
+def _check_manifest_fields(
+    check: FolderCheck, facts: EvidenceFacts, merkle_root: str, manifest: Mapping[str, Any]
+) -> None:
+    """Build the manifest again, and compare everything but its list of files."""
+    previous = manifest.get("previous_bundle")
+    sealing_build = str(manifest.get("sealed_by", ""))
+    expected = parse_canonical(manifest_of(facts, merkle_root, {}, previous, sealing_build)[:-1])
+    if not is_this_build(check.rendered_by):
+        expected = {key: expected[key] for key in expected if key in {*manifest, *_FIRST_KEYS}}
+    for key in expected.keys() - {"files"}:
+        if manifest.get(key) != expected[key]:
+            check.problem(MANIFEST, f"{key} is not what the journals give")
+    if is_this_build(check.rendered_by) and manifest.keys() != expected.keys():
+        check.problem(MANIFEST, "has other keys than a manifest has")
 
 
-def _differs(expected: bytes, found: bytes, *, to_the_letter: bool) -> str:
+def _check_manifest_rows(check: FolderCheck, manifest: Mapping[str, Any]) -> None:
+    """Compare each entry in the manifest's list with its file."""
+    for row in objects(manifest.get("files")):
+        name = str(row.get("path"))
+        if name not in check.files:
+            continue
+        expected = row_of(name, check.digest(name), check.files[name].stat().st_size)
+        if not is_this_build(check.rendered_by):
+            del expected["media"], expected["role"]  # another build may name these differently
+        for key in expected:
+            if row.get(key) != expected[key]:
+                check.problem(MANIFEST, f"{key} of {name} is not what the file has")
+
+
+def _check_statement(
+    check: FolderCheck,
+    facts: EvidenceFacts,
+    merkle_root: str,
+    manifest: Mapping[str, Any] | None,
+    envelope: Envelope,
+) -> None:
+    """Build the statement again, and compare it with the one that the seal signs."""
+    if MANIFEST not in check.files or SUMS not in check.files:
+        return
+    previous = manifest.get("previous_bundle") if manifest else None
+    digests = (check.digest(MANIFEST), check.digest(SUMS))
+    expected = statement_of(digests, predicate_of(facts, merkle_root, previous))
+    if expected == envelope.payload:
+        return
+    exactly = is_this_build(check.rendered_by)
+    if why := _statement_difference(expected, envelope.payload, exactly=exactly):
+        check.problem(ATTESTATION, why)
+
+
+def _statement_difference(expected_bytes: bytes, signed_bytes: bytes, *, exactly: bool) -> str:
+    """Say how two statements with different bytes differ; empty if the difference is accepted.
+
+    Unless `exactly` is set, claims that only one of the two builds knows are ignored.
+    """
     try:
-        stated, true = parse_json(found), parse_json(expected)
+        stated = parse_json(signed_bytes)
+        expected = parse_json(expected_bytes)
     except ValueError as error:
         return f"its statement {error}"
-    if not isinstance(stated, dict) or stated.keys() != true.keys():
+    if not isinstance(stated, dict) or stated.keys() != expected.keys():
         return "its statement has other keys than one of drengine"
     for key in ("_type", "predicateType"):
-        if stated[key] != true[key]:
+        if stated[key] != expected[key]:
             return f"its statement has another {key}"
-    if stated["subject"] != true["subject"]:
+    if stated["subject"] != expected["subject"]:
         return "what is signed names other digests of manifest.json and SHA256SUMS"
-    claims, facts = stated["predicate"], true["predicate"]
-    if not to_the_letter and isinstance(claims, dict):
+    claims, facts = stated["predicate"], expected["predicate"]
+    if not exactly and isinstance(claims, dict):
         facts = {key: facts[key] for key in facts if key in {*claims, *_FIRST_CLAIMS}}
         if all(claims.get(key) == facts[key] for key in facts):
             return ""
     wrong = [key for key in facts if not isinstance(claims, dict) or claims.get(key) != facts[key]]
-    shown = ", ".join(f"{key} {json.dumps(facts[key])[:80]}" for key in wrong)
-    return f"what is signed is not what the journals give: {shown or 'its form'}"
+    details = ", ".join(f"{key} {json.dumps(facts[key])[:80]}" for key in wrong)
+    return f"what is signed is not what the journals give: {details or 'its form'}"
+
+
+def _check_named_documents(check: FolderCheck, watch: BundleWatch, without: Without) -> None:
+    """Report each absent document that the plan or a record names by its SHA-256.
+
+    A document that the bundle declares as lost gets a note instead.
+    """
+    named = {f"{ATTACHED}{sha256}": sha256 for sha256 in watch.attached if sha256}
+    named |= {name: sha256 for name, sha256 in watch.artifacts.items() if name.startswith(ATTACHED)}
+    if inventory := inventory_of_plan(watch.plan):
+        named[INVENTORY] = inventory
+    absent = {name: sha256 for name, sha256 in named.items() if name not in check.files}
+    for sha256 in sorted({*without.digests} - {*absent.values()}):
+        check.problem(MISSING, f"names {sha256[:64]}, which is not missing here")
+    # The first versions had no `+` in their name, and sealed without declaring lost documents.
+    must_declare = not check.rendered_by or "+" in check.rendered_by
+    for name in sorted(name for name in absent if absent[name] not in without.digests):
+        if must_declare:
+            check.problem(name, "is missing: the plan or a record names it")
+        else:
+            check.notes.append(f"{name} is missing, though the plan or a record names it.")
+    if without.digests:
+        declared = [name for name in absent if absent[name] in without.digests]
+        check.notes.insert(0, missing_note(without, declared))
+
+
+# 4. to 6. The time of sealing, later additions, and earlier bundles
+
+
+def _why_key_could_not_seal(key: TrustedKey, stamped_ms: Sequence[int], newest_ms: int) -> str:
+    """Say why the sealing key was revoked or not valid when it sealed; empty if it was valid.
+
+    A seal is at least as old as any stamp over it, so the first stamp decides about a revocation.
+    The key's period of validity is checked at the time of the newest record.
+    """
+    if why := why_revoked(key, stamped_ms):
+        return why
+    if why := replace(key, revoked_ms=None).refuses(newest_ms):
+        return f"is sealed at {utc(newest_ms)} or later, but {why}"
+    return ""
+
+
+def _note_unstamped_expiry(
+    check: FolderCheck, key: TrustedKey, stamped_ms: Sequence[int], newest_ms: int
+) -> None:
+    """Add a note if the sealing key expires, and no time stamp shows that it sealed before."""
+    if key.not_after_ms is None or any(at_ms <= key.not_after_ms for at_ms in stamped_ms):
+        return
+    check.notes.append(
+        f"The sealing key is valid until {utc(key.not_after_ms)}. No time stamp shows that"
+        " it sealed before; it was checked at the time of the newest record,"
+        f" {utc(newest_ms)}."
+    )
+
+
+def _check_hsm_signature(check: FolderCheck, watch: BundleWatch) -> str:
+    """Return the HSM's key that signed the manifest; empty, and a problem, if that isn't shown."""
+    data = check.document(HSM_SIGNATURE)
+    inventory = check.document(INVENTORY, MAX_FILE_BYTES)
+    if data is None or inventory is None:
+        return ""
+    why, key = signature_problem(data, watch.plan, inventory, check.digest(MANIFEST))
+    if why:
+        check.problem(HSM_SIGNATURE, why)
+        return ""
+    return key
+
+
+def _note_unchecked_history(check: FolderCheck, manifest: Mapping[str, Any]) -> None:
+    """Add a note if the manifest names a previous bundle, which the caller didn't provide."""
+    previous = manifest.get("previous_bundle")
+    if previous is None:
+        return
+    run = previous.get("run") if isinstance(previous, Mapping) else None
+    check.notes.append(
+        f"The bundle before this one, of run {run}, was not given (--history): whether"
+        " this one follows from it, and whether it drops a corrective action, was not"
+        " checked."
+    )

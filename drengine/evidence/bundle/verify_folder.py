@@ -57,20 +57,20 @@ from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 
 MAX_FILES: Final = 100_000
-_BLOCK: Final = 8 << 20
-"""So much is read and hashed at once that a thread seldom has to ask for the interpreter."""
+_BLOCK_BYTES: Final = 8 << 20
+"""Large, so that the hashing thread seldom needs the interpreter lock."""
 
 UNFORESEEN: Final = (KeyError, TypeError, ValueError, AttributeError, RecursionError)
-"""An edited body that no check foresaw is a problem to be listed, not a traceback."""
+"""The errors that an edited file can cause. They are listed as problems, not raised."""
 
-_SHOWN: Final = 5
+_MAX_LITTER_NAMES: Final = 5
 _UNSIGNED: Final = (
     "There is no signature: this check shows that the files fit each other, not who made them."
 )
 
 
 Watch: TypeAlias = Callable[[Record], Iterable[str]]
-"""Returns what is wrong with the next record; it gets all of them, chain by chain."""
+"""Returns the problems of the next record. It is called for every record, chain by chain."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ class VerifyReport:
     """What a verification found.
 
     Attributes:
-        problems: everything that does not hold, in order of the checks.
+        problems: every failed check, in the order of the checks.
         notes: what this verification could not check.
         facts: recomputed from the journals; None if they could not be.
         sums_sha256: digest of SHA256SUMS, to be compared with your own copy of it; empty
@@ -92,7 +92,7 @@ class VerifyReport:
 
     @property
     def holds(self) -> bool:
-        """Whether nothing was found."""
+        """Whether there are no problems."""
         return not self.problems
 
 
@@ -101,7 +101,12 @@ def verify_folder(path: Path) -> VerifyReport:
     if path.is_symlink() or not path.is_dir():
         problem = Problem(str(path), "is not a folder of evidence")
         return VerifyReport((problem,), (), None, "")
-    return FolderCheck(path).run()
+    check = FolderCheck(path)
+    check.list_files()
+    with check.sums_beside():
+        facts = check.check_journals()
+    check.refuse_without(facts)
+    return VerifyReport(tuple(check.problems), tuple(check.notes), facts, check.sums_sha256)
 
 
 # Symbolic links are never followed, and nothing above `MAX_FILE_BYTES` is read.
@@ -110,8 +115,11 @@ class FolderCheck:
     """The checks that a folder and a sealed bundle share.
 
     Attributes:
-        rendered_by: the build that the report says made it; None if it says none.
-        lost: digests of documents that the folder says it lacks.
+        files: name -> path of the files that `list_files` accepted. No other file is read.
+        litter: the names of files that file managers and editors left. They are ignored.
+        watch: an additional check for every record.
+        rendered_by: the build that made the report, as the report says; None if it wasn't read.
+        lost: the digests of the documents that the folder declares as lost.
     """
 
     folder: Path
@@ -125,100 +133,104 @@ class FolderCheck:
     rendered_by: str | None = None
     lost: Collection[str] = ()
     _facts_digest: str = ""
-    _is_planned: bool = False
-    _planned: Plan | None = None
+    _has_read_plan: bool = False
+    _plan: Plan | None = None
     _digests: dict[str, str] = field(default_factory=dict)
-    _is_over: Event = field(default_factory=Event)
-
-    def run(self) -> VerifyReport:
-        """Check everything."""
-        self.list_files()
-        with self.sums_beside():
-            facts = self.check_journals()
-        self.refuse_without(facts)
-        return VerifyReport(tuple(self.problems), tuple(self.notes), facts, self.sums_sha256)
+    _is_cancelled: Event = field(default_factory=Event)
 
     def check_journals(self) -> EvidenceFacts | None:
-        """Follow every chain, collect the facts and compare what was made of them."""
-        # A journal that is no plain file is not opened at all.
+        """Verify every chain, compute the facts, and compare `facts.json` and the report with them.
+
+        Return the facts; None if they can't be computed.
+        """
+        # A journal that is not a plain file is not opened at all.
         if not self._has_plain_journals():
             return None
         plan = self.plan
         register = self.optional(self.layout.approvers)
-        taking = None if plan is None else _Taking(plan, self.watch, register, self._beside)
-        self.problems += journal_verify.verify_folder(self.folder, follower=taking)
-        if taking is None:
+        follower = (
+            None if plan is None else _RecordChecks(plan, self.watch, register, self._load_attached)
+        )
+        self.problems += journal_verify.verify_folder(self.folder, follower=follower)
+        if follower is None:
             return None
-        self.problems += taking.problems
-        self.problems += taking.missing()
-        numbers = self._read_report()  # first: it names the build by whose rules facts are taken
-        facts = self._collect(taking, _measure_of(numbers))
-        if facts is not None:
-            facts = self._check_facts(facts)
-            if numbers is not None:
-                self._check_report(facts, numbers)
+        self.problems += follower.problems
+        self.problems += follower.child_problems()
+        # The report is read first, because it says by which rules times were measured.
+        numbers = self._read_report()
+        facts = self._collect(follower, _measure_of(numbers))
+        if facts is None:
+            return None
+        facts = self._check_facts(facts)
+        if numbers is not None:
+            self._check_report(facts, numbers)
         return facts
 
     def refuse_without(self, facts: EvidenceFacts | None) -> None:
-        """See to it that what gave no facts never holds, whatever the reason was."""
+        """Make sure that a folder without facts has a problem, and so never passes."""
         if facts is None and not self.problems:
             self.problem(str(self.folder), "gave no facts, so that nothing was compared")
 
     def problem(self, place: str, reason: str) -> None:
-        """Note something that does not hold."""
+        """Add a problem of a file, a folder or a run."""
         self.problems.append(Problem(place, reason))
 
     # files and digests
 
     def list_files(self) -> None:
-        """Take every plain file with a good name; what is left out is a problem."""
+        """Fill `files` with the plain files that have safe names, and report everything else."""
         listed = self._names_in_sums()
-        for place, folders, names in os.walk(self.folder):
-            here = Path(place)
+        for walked, folders, names in os.walk(self.folder):
+            folder = Path(walked)
             for name in (*folders, *names):
-                self._take(here / name, listed, is_folder=name in folders)
-            short = here.relative_to(self.folder)
-            # One among the journals is reported with them, and none of them is read. Finder makes
-            # `__MACOSX` when it packs or unpacks a folder.
-            if (
-                not folders
-                and all((short / name).as_posix() in self.litter for name in names)
-                and here != self.folder
-                and JOURNALS not in (here.name, here.parent.name)
-                and "__MACOSX" not in short.parts
-            ):
-                self.problem(short.as_posix(), "is an empty folder")
+                self._list_file(folder / name, listed, is_folder=name in folders)
+            relative = folder.relative_to(self.folder)
+            has_only_litter = all((relative / name).as_posix() in self.litter for name in names)
+            if not folders and has_only_litter and not self._may_be_empty(folder):
+                self.problem(relative.as_posix(), "is an empty folder")
             folders[:] = [
                 name
                 for name in folders
-                if not (here / name).is_symlink() and (short / name).as_posix() not in self.litter
+                if not (folder / name).is_symlink()
+                and (relative / name).as_posix() not in self.litter
             ]
             if len(self.files) + len(self.litter) > MAX_FILES:
                 self.problem(str(self.folder), f"holds more than {MAX_FILES} files")
                 break
         if self.litter:
-            more = f" and {len(self.litter) - _SHOWN} more" if len(self.litter) > _SHOWN else ""
+            examples = ", ".join(name.strip() for name in sorted(self.litter)[:_MAX_LITTER_NAMES])
+            if len(self.litter) > _MAX_LITTER_NAMES:
+                examples += f" and {len(self.litter) - _MAX_LITTER_NAMES} more"
             self.notes.append(
-                "Left here by Finder, Explorer, an editor or a sync tool:"
-                f" {', '.join(name.strip() for name in sorted(self.litter)[:_SHOWN])}{more}. They"
+                f"Left here by Finder, Explorer, an editor or a sync tool: {examples}. They"
                 " are no part of the evidence, were not read, and can be deleted."
             )
-        seen: dict[str, str] = {}
+        by_lowercase: dict[str, str] = {}
         for name in sorted(self.files):
-            if (other := seen.setdefault(name.lower(), name)) != name:
-                self.problem(name, f"differs from {other} only in upper and lower case")
+            first = by_lowercase.setdefault(name.lower(), name)
+            if first != name:
+                self.problem(name, f"differs from {first} only in upper and lower case")
+
+    def _may_be_empty(self, folder: Path) -> bool:
+        """Whether `list_files` doesn't report this folder if it is empty."""
+        if folder == self.folder:
+            return True
+        if JOURNALS in (folder.name, folder.parent.name):
+            return True  # it is reported with the journals, and then none of them is read
+        # Finder creates `__MACOSX` when it packs or unpacks a folder.
+        return "__MACOSX" in folder.relative_to(self.folder).parts
 
     def _names_in_sums(self) -> Collection[str]:
-        """Return the names in SHA256SUMS; `_sums` reports what is wrong with it."""
+        """Return the names in SHA256SUMS; `_sums_problems` reports what is wrong with it."""
         try:
             return read_sums(read_file(self.folder / SUMS, SUMS, max_bytes=MAX_SUMS_BYTES))
         except (DrError, ValueError):
             return ()
 
-    def _take(self, file: Path, listed: Collection[str], *, is_folder: bool) -> None:
+    def _list_file(self, file: Path, listed: Collection[str], *, is_folder: bool) -> None:
         name = file.relative_to(self.folder).as_posix()
-        found = file.lstat()
-        if stat.S_ISLNK(found.st_mode):
+        status = file.lstat()
+        if stat.S_ISLNK(status.st_mode):
             self.problem(name, "is a symbolic link; it was not followed")
         elif name not in listed and is_litter(file):
             self.litter.add(name)
@@ -226,12 +238,12 @@ class FolderCheck:
             self.problem(repr(name), "is not a name that evidence uses")
         elif is_folder:
             return
-        elif not stat.S_ISREG(found.st_mode):
+        elif not stat.S_ISREG(status.st_mode):
             self.problem(name, "is not a plain file")
-        elif found.st_nlink > 1:
+        elif status.st_nlink > 1:
             self.problem(name, "has a second name somewhere (a hard link); it may change unseen")
-        elif found.st_size > MAX_FILE_BYTES:
-            self.problem(name, f"has {found.st_size:,} bytes; at most {MAX_FILE_BYTES:,} are read")
+        elif status.st_size > MAX_FILE_BYTES:
+            self.problem(name, f"has {status.st_size:,} bytes; at most {MAX_FILE_BYTES:,} are read")
         else:
             self.files[name] = file
 
@@ -239,66 +251,73 @@ class FolderCheck:
     def sums_beside(
         self, is_outside: Callable[[str], bool] = lambda name: name == SUMS
     ) -> Iterator[None]:
-        """Compare every file but those outside with SHA256SUMS while the block does something else.
+        """Compare the files with SHA256SUMS in a thread, while the `with` block runs.
 
-        Its problems come before those of the block. Reading and hashing of large files
-        leave the interpreter to the block, which is busy with records.
+        Files for which `is_outside` is true must not be listed there. The problems are inserted
+        before those of the block. Hashing releases the interpreter lock, so the block can check
+        records meanwhile.
         """
-        place = len(self.problems)
-        with ThreadPoolExecutor(1) as beside:
-            found = beside.submit(lambda: list(self._sums(is_outside)))
+        position = len(self.problems)
+        with ThreadPoolExecutor(1) as executor:
+            pending = executor.submit(lambda: list(self._sums_problems(is_outside)))
             try:
                 yield
             except BaseException:
-                self._is_over.set()  # no one waits for the rest of a large file
+                self._is_cancelled.set()  # no one waits for the rest of a large file
                 raise
-            self.problems[place:place] = found.result()
+            self.problems[position:position] = pending.result()
 
-    def _sums(self, is_outside: Callable[[str], bool]) -> Iterator[Problem]:
+    def _sums_problems(self, is_outside: Callable[[str], bool]) -> Iterator[Problem]:
         try:
-            data = self._content(SUMS, MAX_SUMS_BYTES)
+            data = self._read_bytes(SUMS, MAX_SUMS_BYTES)
             self.sums_sha256 = hashlib.sha256(data).hexdigest()
-            named = read_sums(data)
+            listed = read_sums(data)
         except ValueError as error:
             yield Problem(SUMS, str(error))
             return
-        for name in sorted(named.keys() - self.files.keys()):
+        for name in sorted(listed.keys() - self.files.keys()):
             yield Problem(name, f"is missing, but {SUMS} names it")
-        unnamed = self.files.keys() - named.keys()
-        for name in sorted(name for name in unnamed if not is_outside(name)):
+        unlisted = self.files.keys() - listed.keys()
+        for name in sorted(name for name in unlisted if not is_outside(name)):
             yield Problem(name, f"is not named in {SUMS}")
-        for name in sorted(named.keys() & self.files.keys()):
-            if self._is_over.is_set():
+        for name in sorted(listed.keys() & self.files.keys()):
+            if self._is_cancelled.is_set():
                 return
             if is_outside(name):
                 yield Problem(name, f"is named in {SUMS}, where it cannot be")
-            elif (found := self.digest(name)) != named[name]:
-                yield Problem(name, f"has the digest {found}, but {SUMS} says {named[name]}")
+                continue
+            actual = self.digest(name)
+            if actual != listed[name]:
+                yield Problem(name, f"has the digest {actual}, but {SUMS} says {listed[name]}")
 
     def digest(self, name: str) -> str:
         """Return a file's SHA-256, computed once; empty if there is no such file."""
         if name in self.files and name not in self._digests:
-            self._digests[name] = file_sha256(self.files[name], self._is_over)
+            self._digests[name] = file_sha256(self.files[name], self._is_cancelled)
         return self._digests.get(name, "")
 
     def document(self, name: str, limit: int = MAX_DOCUMENT_BYTES) -> bytes | None:
         """Return a file's bytes; None, and a problem, if it is missing or too large."""
         try:
-            return self._content(name, limit)
+            return self._read_bytes(name, limit)
         except ValueError as error:
             self.problem(name, str(error))
             return None
 
-    def _beside(self, sha256: str) -> bytes:
-        """Return a document that a record names by its SHA-256."""
+    def _load_attached(self, sha256: str) -> bytes:
+        """Return the document with this SHA-256; empty if it is declared as lost.
+
+        Raises:
+            ValueError: the file is missing, too large, or has another digest.
+        """
         if sha256 in self.lost and f"{ATTACHED}{sha256}" not in self.files:
             return b""
-        data = self._content(f"{ATTACHED}{sha256}", MAX_FILE_BYTES)
+        data = self._read_bytes(f"{ATTACHED}{sha256}", MAX_FILE_BYTES)
         if sha256_hex(data) != sha256:
             raise ValueError(f"{ATTACHED}{sha256} is another document")
         return data
 
-    def _content(self, name: str, limit: int) -> bytes:
+    def _read_bytes(self, name: str, limit: int) -> bytes:
         file = self.files.get(name)
         if file is None:
             raise ValueError("is missing")
@@ -312,21 +331,21 @@ class FolderCheck:
             self.problem(JOURNALS, "is missing")
             return False
         names = sorted(f"{JOURNALS}/{file.name}" for file in journals.iterdir())
-        odd = [name for name in names if name not in self.files and name not in self.litter]
-        message = {problem.place for problem in self.problems}
-        for name in odd:
-            if name not in message:
+        irregular = [name for name in names if name not in self.files and name not in self.litter]
+        already_reported = {problem.place for problem in self.problems}
+        for name in irregular:
+            if name not in already_reported:
                 self.problem(name, "is not a plain file; no journal was read")
-        return not odd
+        return not irregular
 
     # plan, chains, facts
 
     @property
     def plan(self) -> Plan | None:
-        """The plan, read once; None, and a problem, if there is none to be read."""
-        if not self._is_planned:
-            self._is_planned, self._planned = True, self._read_plan()
-        return self._planned
+        """The plan, read once; None, and a problem, if it can't be read."""
+        if not self._has_read_plan:
+            self._has_read_plan, self._plan = True, self._read_plan()
+        return self._plan
 
     def _read_plan(self) -> Plan | None:
         data = self.document(self.layout.plan)
@@ -339,21 +358,21 @@ class FolderCheck:
             return None
 
     def optional(self, name: str) -> Mapping[str, Any] | None:
-        """Return a document that not every folder has; None if it cannot be read either."""
+        """Return an optional JSON document; None if it is absent, or unreadable (a problem)."""
         if name not in self.files:
             return None
         try:
-            data = self._content(name, MAX_DOCUMENT_BYTES)
+            data = self._read_bytes(name, MAX_DOCUMENT_BYTES)
             return parse_canonical(data.removesuffix(b"\n"))
         except ValueError as error:
             self.problem(name, str(error))
             return None
 
-    def _collect(self, taking: _Taking, measure: int) -> EvidenceFacts | None:
-        if not taking.is_whole:
+    def _collect(self, follower: _RecordChecks, measure: int) -> EvidenceFacts | None:
+        if not follower.is_whole:
             return None
         try:
-            return taking.gathering.facts(measure)
+            return follower.collector.facts(measure)
         except DrError as error:
             self.problem(JOURNALS, error.message)
         except UNFORESEEN as error:
@@ -373,12 +392,12 @@ class FolderCheck:
         return numbers
 
     def _check_facts(self, facts: EvidenceFacts) -> EvidenceFacts:
-        """Compare the facts; return them as the build that made the folder knew them."""
+        """Compare `facts.json` with the facts; return them as the folder's build knew them."""
         data = self.document(self.layout.facts, MAX_FILE_BYTES)
         if data is None or data == facts_bytes(facts):
             return facts
         try:
-            stated: Any = _parsed(data)
+            stated: Any = _parse_facts(data)
             self._facts_digest = digest(stated)
         except ValueError as error:
             self.problem(self.layout.facts, str(error))
@@ -387,16 +406,17 @@ class FolderCheck:
             self.problem(self.layout.facts, f"its schema is not {FACTS_SCHEMA}")
             return facts
         if is_this_build(self.rendered_by):
-            found = differences(stated, facts.to_json())
-            found = found or ["it is not laid out as drengine writes it"]
+            mismatches = differences(stated, facts.to_json())
+            mismatches = mismatches or ["it is not laid out as drengine writes it"]
         else:
             facts = as_known_then(facts, stated)
-            found = differences_but_prose(stated, facts)
-        for where in found:
+            mismatches = differences_but_prose(stated, facts)
+        for where in mismatches:
             self.problem(self.layout.facts, f"differs from the journals: {where}")
         return facts
 
     def _check_report(self, facts: EvidenceFacts, stated: Mapping[str, str]) -> None:
+        """Compare the report's numbers with the facts, and its bytes too if this build made it."""
         made_by = self.rendered_by or ""
         expected = numbers_of(facts, made_by)
         if not is_this_build(made_by):
@@ -416,61 +436,64 @@ class FolderCheck:
 
 
 def _measure_of(numbers: Mapping[str, str] | None) -> int:
-    """Return the rules by which the folder's times were measured; the first ones had no number."""
-    measure = FIRST_MEASURE if numbers is None else numbers.get("measure", str(FIRST_MEASURE))
-    return FIRST_MEASURE if measure == str(FIRST_MEASURE) else MEASURE
+    """Return the version of the measuring rules that a report names; the first named none."""
+    if numbers is None:
+        return FIRST_MEASURE
+    if numbers.get("measure", str(FIRST_MEASURE)) == str(FIRST_MEASURE):
+        return FIRST_MEASURE
+    return MEASURE
 
 
 @dataclass(slots=True)
-class _Taking:
-    """Makes facts of the chains while the journal's own check follows them."""
+class _RecordChecks:
+    """Checks each record and collects the facts, while the journal's verification reads them."""
 
     plan: Plan
     watch: Watch | None
     register: Mapping[str, Any] | None
     load: Load
-    gathering: FactCollector = field(init=False)
+    collector: FactCollector = field(init=False)
     planned: PlannedRuns = field(init=False)
     problems: list[Problem] = field(default_factory=list)
     is_whole: bool = True
-    _agreement: Agreement = field(init=False)
+    _agreement: PlanAgreement = field(init=False)
 
     def __post_init__(self) -> None:
-        """Begin with nothing."""
-        self.gathering = FactCollector(self.plan, self.register, self.load)
+        self.collector = FactCollector(self.plan, self.register, self.load)
         self.planned = PlannedRuns(self.plan)
 
     def take(self, record: Record) -> None:
-        """Read a record; after one that fits nowhere, nothing more."""
+        """Check the next record. After a record that can't be processed, ignore all others."""
         if not self.is_whole:
             return
         try:
-            self.gathering.take_one(record)
+            self.collector.take_one(record)
             if record.seq == 0:
-                self._agreement = Agreement(self.plan)
-            if record.type in CHECKED:
-                self._heed(record, self._agreement.take(record))
+                self._agreement = PlanAgreement(self.plan)
+            if record.type in _AGREEMENT_RECORDS:
+                self._add_problems(record, self._agreement.take(record))
             if record.type in KIN:
-                self._heed(record, self.planned.take(record))
+                self._add_problems(record, self.planned.take(record))
             if self.watch is not None:
-                self._heed(record, self.watch(record))
+                self._add_problems(record, self.watch(record))
         except DrError as error:
             self._stop(record, error.message)
         except UNFORESEEN as error:
             self._stop(record, f"record {record.seq}: {type(error).__name__} {error}")
 
-    def missing(self) -> list[Problem]:
-        """Return what is wrong between the chains of a run, if each of them is complete."""
-        found = self.planned.problems() if self.is_whole else ()
-        return [Problem(run, why) for run, why in found]
+    def child_problems(self) -> list[Problem]:
+        """Return the problems between parent and child runs; none if any chain is broken."""
+        if not self.is_whole:
+            return []
+        return [Problem(run, why) for run, why in self.planned.problems()]
 
     def broken(self, run: RunId) -> None:
-        """Learn that a chain cannot be followed to its end."""
+        """Note that a chain cannot be read to its end."""
         del run
         self.is_whole = False
 
-    def _heed(self, record: Record, found: Iterable[str]) -> None:
-        for reason in found:
+    def _add_problems(self, record: Record, reasons: Iterable[str]) -> None:
+        for reason in reasons:
             self.problems.append(Problem(record.run, reason))
 
     def _stop(self, record: Record, reason: str) -> None:
@@ -478,41 +501,47 @@ class _Taking:
         self.is_whole = False
 
 
-def _parsed(data: bytes) -> dict[str, Any]:
-    """Return the object that `facts.json` holds; raises ValueError for anything odd."""
+def _parse_facts(data: bytes) -> dict[str, Any]:
+    """Parse `facts.json`; raise `ValueError` unless it is a JSON object."""
     try:
-        found = json.loads(data)
+        doc = json.loads(data)
     except RecursionError:
         raise ValueError("nested too deep") from None
-    if not isinstance(found, dict):
+    if not isinstance(doc, dict):
         raise ValueError("it is not a JSON object")
-    return found
+    return doc
 
 
-def file_sha256(file: Path, is_over: Event) -> str:
-    """Return the SHA-256 of a file, read in blocks; of its beginning where all is over."""
+def file_sha256(file: Path, is_cancelled: Event) -> str:
+    """Return the SHA-256 of a file. If `is_cancelled` is set, stop early with a partial digest."""
     digest = hashlib.sha256()
     with file.open("rb") as stream:
-        while not is_over.is_set() and (block := stream.read(_BLOCK)):
+        while not is_cancelled.is_set():
+            block = stream.read(_BLOCK_BYTES)
+            if not block:
+                break
             digest.update(block)
     return digest.hexdigest()
 
 
 _NOT_APPROVED: Final = ("digest", "exchanges")
+"""The fields of a gate's request that its digest doesn't cover."""
 
 
-CHECKED: Final = frozenset({R.RUN_CREATED, R.GATE_REQUESTED, R.GATE_APPROVED, R.GATE_REJECTED})
+_AGREEMENT_RECORDS: Final = frozenset(
+    {R.RUN_CREATED, R.GATE_REQUESTED, R.GATE_APPROVED, R.GATE_REJECTED}
+)
 """The types of records that plan and chain can disagree about."""
 
 
 # `journal/codec` has checked the hashes and `engine/core/fold` the order of steps. This compares a
 # chain with the plan, the inputs, and the digests that approvals are bound to.
-class Agreement:
+class PlanAgreement:
     """Compares one chain with its plan, record by record."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
-        self._shown: dict[int, tuple[object, object]] = {}
+        self._gate_requests: dict[int, tuple[object, object]] = {}
 
     def take(self, record: Record) -> Iterator[str]:
         """Yield everything in which the next record disagrees with plan or chain."""
@@ -520,15 +549,15 @@ class Agreement:
         if record.seq == 0:
             yield from _first_record_problems(record, self._plan)
         elif record.type is R.GATE_REQUESTED:
-            self._shown[record.seq] = (body.get("step"), body.get("digest"))
-            rest = {name: value for name, value in body.items() if name not in _NOT_APPROVED}
-            if body.get("digest") != digest(rest):
+            self._gate_requests[record.seq] = (body.get("step"), body.get("digest"))
+            covered = {name: value for name, value in body.items() if name not in _NOT_APPROVED}
+            if body.get("digest") != digest(covered):
                 yield f"record {record.seq}: the digest of what the gate shows is not its own"
         elif record.type in (R.GATE_APPROVED, R.GATE_REJECTED):
-            step, shown = self._shown.get(body.get("request_seq", -1), (None, None))
+            step, shown_digest = self._gate_requests.get(body.get("request_seq", -1), (None, None))
             if step is None or step != body.get("step"):
                 yield f"record {record.seq} decides on a request that is not before it"
-            elif shown != body.get("digest"):
+            elif shown_digest != body.get("digest"):
                 yield f"record {record.seq} decides on other facts than were shown"
 
 
@@ -559,6 +588,7 @@ def _first_record_problems(record: Record, plan: Plan) -> Iterator[str]:
 
 
 def _place_problems(record: Record, plan: Plan, steps: Sequence[str]) -> Iterator[str]:
+    """Yield a problem if a run's id doesn't fit the plan, its parent or its path of steps."""
     body, run = as_first_record(record), record.run
     root = run_id_of(plan.digest)
     if root_of(run) != root:
@@ -568,6 +598,6 @@ def _place_problems(record: Record, plan: Plan, steps: Sequence[str]) -> Iterato
             yield "record 0 is a root's, the run's id is a child's"
         return
     parent = str(body.get("parent"))
-    under = child_id(type(run)(parent), steps[-1])
-    if run != under and not run.startswith(f"{under}/"):
-        yield f"record 0 places it under {shown(under)}"
+    step_id = child_id(type(run)(parent), steps[-1])
+    if run != step_id and not run.startswith(f"{step_id}/"):
+        yield f"record 0 places it under {shown(step_id)}"

@@ -27,18 +27,19 @@ from drengine.trust.dsse import MAX_ENVELOPE_BYTES, parse_json
 
 CHECKPOINT: Final = "drengine/checkpoint/v1"
 STAMPS_SCHEMA: Final = "drengine/stamps/v1"
-_ATTEMPT: Final = {"tsa", "token", "why"}
+_ATTEMPT_FIELDS: Final = {"tsa", "token", "why"}
 
 Head = tuple[str, int, str]
 
 
 @dataclass(slots=True)
 class StampCheck:
-    """Reads checkpoints and stamps of one bundle, and says what they anchor.
+    """Checks the checkpoints and time stamps of one bundle.
 
     Attributes:
+        tsa: the trusted root certificates of time-stamping authorities; None if there are none.
         stamps: (file, time as the authority writes it) of every stamp that verifies.
-        sealed_ms: the times of the stamps over the seal.
+        sealed_ms: the times of the valid stamps over the seal.
     """
 
     check: FolderCheck
@@ -52,13 +53,13 @@ class StampCheck:
         records_to_check: dict[str, set[int]] = {}
         for name in sorted(self.check.files):
             if name.startswith("checkpoints/") and name.endswith(".json"):
-                self._read(name)
+                self._read_checkpoint(name)
         for doc in self._checkpoints.values():
             for run, seq, _ in heads_of(doc):
                 records_to_check.setdefault(run, set()).add(seq)
         return records_to_check
 
-    def _read(self, name: str) -> None:
+    def _read_checkpoint(self, name: str) -> None:
         data = self.check.document(name, MAX_ENVELOPE_BYTES)
         if data is None:
             return
@@ -76,59 +77,72 @@ class StampCheck:
             self._checkpoints[name] = doc
 
     def run(self, watch: BundleWatch | None) -> None:
-        """Check every stamp; let those that count anchor what they cover."""
-        self._attempts()
+        """Verify every stamp, and tell `watch` which records the valid ones cover."""
+        self._check_attempts()
         for name in sorted(name for name in self.check.files if is_stamp(name)):
-            if (stamp := self._stamp(ATTESTATION, name)) is not None:
-                self.sealed_ms.append(stamp.at_ms)
-                if watch is not None:
-                    self._over_the_seal(watch, name, stamp.at_ms)
+            stamp = self._verify_stamp(ATTESTATION, name)
+            if stamp is None:
+                continue
+            self.sealed_ms.append(stamp.at_ms)
+            if watch is not None:
+                self._apply_seal_stamp(watch, name, stamp.at_ms)
         for name, doc in self._checkpoints.items():
             token = f"{name.removesuffix('.json')}.tsr"
             if token not in self.check.files:
                 why = doc.get("unstamped", "no reason")
                 self.check.notes.append(f"{name} was not stamped: {why}")
-            elif (stamp := self._stamp(name, token)) is not None and watch is not None:
-                self._anchor(watch, doc, (name, token), stamp)
+                continue
+            stamp = self._verify_stamp(name, token)
+            if stamp is not None and watch is not None:
+                self._apply_checkpoint_stamp(watch, name, token, stamp)
 
-    def _over_the_seal(self, watch: BundleWatch, name: str, at_ms: int) -> None:
+    def _apply_seal_stamp(self, watch: BundleWatch, name: str, at_ms: int) -> None:
+        """Let a stamp over the seal cover the ends of the chains, unless it predates them."""
         newest_ms = watch.newest_ms
         if newest_ms - at_ms > EARLY_MS:
             self.check.problem(name, f"is from before the newest record, {utc(newest_ms)}")
             return
         watch.anchor_ends(at_ms)
-        if (gap := at_ms - newest_ms) > LATE_MS:
+        delay_ms = at_ms - newest_ms
+        if delay_ms > LATE_MS:
             self.check.notes.append(
-                f"{name} was made {duration(gap)} after the newest record, {utc(newest_ms)}: it"
-                " shows what was sealed by then, not that the records are as they were made."
+                f"{name} was made {duration(delay_ms)} after the newest record,"
+                f" {utc(newest_ms)}: it shows what was sealed by then, not that the records are as"
+                " they were made."
             )
 
-    # A stamp that is older than the record it covers is a problem, too: one of the two clocks was
-    # wrong.
-    def _anchor(
-        self, watch: BundleWatch, doc: Mapping[str, Any], names: tuple[str, str], stamp: Stamp
+    def _apply_checkpoint_stamp(
+        self, watch: BundleWatch, checkpoint: str, token: str, stamp: Stamp
     ) -> None:
-        newest: list[tuple[int, str]] = []
-        for head in heads_of(doc):
-            why, shown_ms = watch.anchor(*head, stamp.at_ms)
+        """Let a stamp over a checkpoint cover the records that the checkpoint names.
+
+        A stamp that is older than such a record is a problem: one of the two clocks was wrong.
+        """
+        records: list[tuple[int, str]] = []
+        for run, seq, sha256 in heads_of(self._checkpoints[checkpoint]):
+            why, wall_ms = watch.anchor(run, seq, sha256, stamp.at_ms)
             if why:
-                self.check.problem(names[0], why)
+                self.check.problem(checkpoint, why)
             else:
-                newest.append((shown_ms, f"record {head[1]} of {head[0]}"))
-        gap = stamp.at_ms - max(newest)[0] if newest else 0
-        if (ahead := -gap - stamp.accuracy_ms) > CLOCK_LIMIT_MS:
+                records.append((wall_ms, f"record {seq} of {run}"))
+        if not records:
+            return
+        newest_ms, newest_record = max(records)
+        delay_ms = stamp.at_ms - newest_ms
+        ahead_ms = -delay_ms - stamp.accuracy_ms
+        if ahead_ms > CLOCK_LIMIT_MS:
             self.check.notes.append(
-                f"{names[1]}: by the authority's time the host's clock was at least"
-                f" {duration(ahead)} ahead."
+                f"{token}: by the authority's time the host's clock was at least"
+                f" {duration(ahead_ms)} ahead."
             )
-        if gap > LATE_MS:
+        if delay_ms > LATE_MS:
             self.check.notes.append(
-                f"{names[1]} was made {duration(gap)} after the newest record that it covers,"
-                f" {max(newest)[1]}: it does not show that these records are as they were made."
+                f"{token} was made {duration(delay_ms)} after the newest record that it covers,"
+                f" {newest_record}: it does not show that these records are as they were made."
             )
 
-    def _stamp(self, data: str, token: str) -> Stamp | None:
-        """Return a stamp where it verifies."""
+    def _verify_stamp(self, data: str, token: str) -> Stamp | None:
+        """Return the stamp in the file `token` if it is valid for the file `data`, else None."""
         check = self.check
         if data not in check.files:
             return None
@@ -138,14 +152,14 @@ class StampCheck:
         if self.tsa is None:
             check.notes.append(f"{token}: the trust folder has no root for time stamps.")
             return None
-        found = check_stamp(check.files[data], check.files[token], self.tsa)
-        if found.why:
-            check.problem(token, found.why)
+        stamp = check_stamp(check.files[data], check.files[token], self.tsa)
+        if stamp.why:
+            check.problem(token, stamp.why)
             return None
-        self.stamps.append((token, found.time))
-        return found
+        self.stamps.append((token, stamp.time))
+        return stamp
 
-    def _attempts(self) -> None:
+    def _check_attempts(self) -> None:
         """Report each missing stamp that the list of attempts names."""
         if STAMPS not in self.check.files:
             return
@@ -166,19 +180,22 @@ class StampCheck:
 
 
 def _is_attempt(row: object) -> bool:
-    if not isinstance(row, dict) or row.keys() != _ATTEMPT:
+    if not isinstance(row, dict) or row.keys() != _ATTEMPT_FIELDS:
         return False
     token = row["token"]
-    texts = isinstance(row["tsa"], str) and isinstance(row["why"], str)
-    return texts and (token is None or (isinstance(token, str) and is_stamp(token)))
+    if not isinstance(row["tsa"], str) or not isinstance(row["why"], str):
+        return False
+    return token is None or (isinstance(token, str) and is_stamp(token))
 
 
 def heads_of(doc: Mapping[str, Any]) -> list[Head]:
-    """Return the heads that a checkpoint names, as far as they are heads."""
+    """Return (run, record number, SHA-256) for each well-formed head in a checkpoint."""
     rows = doc.get("heads")
+    if not isinstance(rows, list):
+        return []
     return [
         (row["run"], row["seq"], row["sha256"])
-        for row in (rows if isinstance(rows, list) else [])
+        for row in rows
         if isinstance(row, dict)
         and isinstance(row.get("run"), str)
         and type(row.get("seq")) is int

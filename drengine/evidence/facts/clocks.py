@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import reduce
 from typing import Final
 
 from drengine.evidence.facts.json_fields import dated_answers, moment
@@ -12,62 +13,70 @@ from drengine.model.facts import CLOCK_LIMIT_MS, ClockFacts, DeviationFacts
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 
-OFF: Final = "clock off"
-"""The kind of the deviation."""
+CLOCK_OFF: Final = "clock off"
+"""The kind of the deviation that a host's clock differed too much from the services' clocks."""
 
 
 @dataclass(slots=True)
 class ClockLog:
-    """The answers' dates in one chain, a `ClockFacts` for each process that drove it."""
+    """The clock offsets that the responses in one chain show.
+
+    Attributes:
+        openings: the records with which a process opened the run.
+        per_process: the offset of each process that received a dated response.
+    """
 
     openings: list[Record] = field(default_factory=list)
-    found: list[ClockFacts] = field(default_factory=list)
-    _is_new: bool = True
+    per_process: list[ClockFacts] = field(default_factory=list)
+    _is_new_process: bool = True
 
     def take(self, record: Record) -> None:
         """Read the next record."""
         if record.type is R.RUN_OPENED:
             self.openings.append(record)
-            self._is_new = True
+            self._is_new_process = True
         for ahead_ms in dated_answers(record):
-            if self._is_new:
-                self.found.append(ClockFacts(moment(record), 0, ahead_ms))
-                self._is_new = False
-            self.found[-1] = _joined(self.found[-1], ClockFacts(moment(record), 1, ahead_ms))
+            if self._is_new_process:
+                self.per_process.append(ClockFacts(moment(record), 0, ahead_ms))
+                self._is_new_process = False
+            response = ClockFacts(moment(record), 1, ahead_ms)
+            self.per_process[-1] = _combine_clocks(self.per_process[-1], response)
 
 
-def _joined(one: ClockFacts, other: ClockFacts) -> ClockFacts:
-    nearest = min(one.ahead_ms, other.ahead_ms, key=abs)
-    return replace(one, answers=one.answers + other.answers, ahead_ms=nearest)
+def _combine_clocks(earlier: ClockFacts, later: ClockFacts) -> ClockFacts:
+    """Add up the responses of two measurements, and keep the smaller offset."""
+    smallest_ms = min(earlier.ahead_ms, later.ahead_ms, key=abs)
+    return replace(earlier, answers=earlier.answers + later.answers, ahead_ms=smallest_ms)
 
 
 def clocks_of(root: ClockLog, logs: Sequence[ClockLog]) -> Iterator[tuple[Record, ClockFacts]]:
-    """Yield, for each process that drove a run, its opening and what all chains say of its clock.
+    """Yield the opening record and the clock offset of each process that drove a run.
+
+    A process that received no dated response is left out.
 
     Parameters:
-        root: that of the run itself; a process opens it before any child.
+        root: the log of the root run, which a process opens before any child run.
+        logs: the logs of all chains.
     """
-    seen = sorted((each for log in logs for each in log.found), key=lambda each: each.at.at_ms)
+    clocks = [clock for log in logs for clock in log.per_process]
+    clocks.sort(key=lambda clock: clock.at.at_ms)
     ends = [*(record.at_ms for record in root.openings[1:]), None]
     for opening, end_ms in zip(root.openings, ends, strict=False):
-        here = [
-            each
-            for each in seen
-            if each.at.at_ms >= opening.at_ms and (end_ms is None or each.at.at_ms < end_ms)
+        of_process = [
+            clock
+            for clock in clocks
+            if clock.at.at_ms >= opening.at_ms and (end_ms is None or clock.at.at_ms < end_ms)
         ]
-        if here:
-            joined = here[0]
-            for each in here[1:]:
-                joined = _joined(joined, each)
-            yield opening, joined
+        if of_process:
+            yield opening, reduce(_combine_clocks, of_process)
 
 
-def off_clocks(found: Sequence[tuple[Record, ClockFacts]]) -> Iterator[DeviationFacts]:
-    """Yield a deviation for each clock that was too far from the services'."""
-    for opening, clock in found:
+def off_clocks(clocks: Sequence[tuple[Record, ClockFacts]]) -> Iterator[DeviationFacts]:
+    """Yield a deviation for each host clock whose offset exceeds `CLOCK_LIMIT_MS`."""
+    for opening, clock in clocks:
         if abs(clock.ahead_ms) > CLOCK_LIMIT_MS:
             yield DeviationFacts(
-                kind=OFF,
+                kind=CLOCK_OFF,
                 run=str(opening.run),
                 step="",
                 seq=opening.seq,
@@ -80,5 +89,6 @@ def off_clocks(found: Sequence[tuple[Record, ClockFacts]]) -> Iterator[Deviation
 
 
 def off(ahead_ms: int) -> str:
-    """Return a difference in words: `2m ahead of`."""
-    return f"{duration(abs(ahead_ms))} {'ahead of' if ahead_ms >= 0 else 'behind'}"
+    """Return a clock offset in words, such as `2m ahead of` or `2m behind`."""
+    direction = "ahead of" if ahead_ms >= 0 else "behind"
+    return f"{duration(abs(ahead_ms))} {direction}"

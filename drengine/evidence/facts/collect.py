@@ -55,6 +55,7 @@ from drengine.model.facts import (
     GateFacts,
     KeyFacts,
     LeftFacts,
+    Moment,
     RunFacts,
 )
 from drengine.model.incident import NoteFacts
@@ -76,21 +77,22 @@ def collect(
     Parameters:
         plan: the plan or its document.
         journals: run id -> its records from record 0 on; one root and its children.
-        register: of the approvers, as the run keeps it; one that record 0 does not name by its
-            digest is not checked.
+        register: the approvers, as stored with the run. It is ignored unless record 0 names its
+            digest.
+        load: returns a document that is stored next to the journal.
 
     Raises:
         InputError: `plan` is not a plan or does not fit the journals.
-        JournalDamaged: the lifecycle has no place for one of the records.
+        JournalDamaged: a record is not allowed in the state that the run was in.
     """
-    gathering = FactCollector(plan, register, load)
+    collector = FactCollector(plan, register, load)
     for records in journals.values():
-        gathering.take(records)
-    return gathering.facts()
+        collector.take(records)
+    return collector.facts()
 
 
 class FactCollector:
-    """Takes records in portions, from any of the chains, and says what they amount to."""
+    """Reads the records of a run's chains in batches of any size, and computes the facts."""
 
     def __init__(
         self,
@@ -118,113 +120,120 @@ class FactCollector:
         """Return the facts of everything taken so far.
 
         Parameters:
-            measure: the rules by which times are measured; a bundle's are those of its day.
+            measure: the version of the rules for measuring times. A bundle is verified with the
+                version that it was sealed with.
 
         Raises:
             InputError: there is not exactly one root run among the chains.
         """
-        traces = self._in_order()
-        root, runs = traces[0], self._runs(traces, measure)
-        points = tuple(p for t in traces for p in t.people.points)
+        traces = self._traces_in_order()
+        root = traces[0]
+        runs = self._run_facts(traces, measure)
+        points = tuple(point for trace in traces for point in trace.people.points)
+
         incident = None if measure == FIRST_MEASURE else incident_of(root, self._plan)
-        began = ObjectiveStart(incident, measure)
-        rto, rpo = recovery_time(root, traces, began), data_age(root, traces, self._plan, began)
+        start = ObjectiveStart(incident, measure)
+        rto = recovery_time(root, traces, start)
+        rpo = data_age(root, traces, self._plan, start)
+
         recovers = is_recovery(self._plan, traces)
         criteria = criteria_of(runs, traces, points, recovers=recovers)
         is_talked = is_talk(traces)
         measured = () if is_talked else (rto, rpo)
         verdict, reasons = verdict_of(runs, criteria, measured, recovers=recovers, measure=measure)
         rto, rpo = shown_objectives(verdict, rto, rpo, is_talked=is_talked, measure=measure)
-        first_record, top, keys = root.state.first_record, runs[0], proofs_of(KEYS, traces)
+
+        first_record = root.state.first_record
+        root_run = runs[0]
+        key_proofs = proofs_of(KEYS, traces)
         clocks = tuple(clocks_of(root.clocks, [trace.clocks for trace in traces]))
-        found = EvidenceFacts(
-            run=top.run,
+        last = max((run.last for run in runs), key=lambda moment: moment.at_ms)
+        gates = tuple(gate for trace in traces for gate in trace.people.gates)
+        deliveries = tuple(delivery for trace in traces for delivery in trace.people.deliveries)
+        key_losses_ms = [trace.key_lost_ms for trace in traces if trace.key_lost_ms]
+        facts = EvidenceFacts(
+            run=root_run.run,
             run_class=str(root.state.run_class),
             is_lab=rto.is_simulated,
-            title=top.title,
+            title=root_run.title,
             plan_digest=text(first_record.get("plan")),
             plan_created_at=self._plan.created_at,
             initiator=text(first_record.get("initiator")),
             tool=mapping(first_record.get("tool")),
             cloud=mapping(first_record.get("cloud")),
             inputs=mapping(first_record.get("inputs")),
-            status=top.status,
-            created=top.created,
-            finished=top.finished,
-            last=max((run.last for run in runs), key=lambda moment: moment.at_ms),
+            status=root_run.status,
+            created=root_run.created,
+            finished=root_run.finished,
+            last=last,
             verdict=verdict,
             verdict_reasons=reasons,
             rto=rto,
             rpo=rpo,
             criteria=criteria,
             runs=runs,
-            gates=tuple(gate for each in traces for gate in each.people.gates),
-            deliveries=tuple(one for each in traces for one in each.people.deliveries),
+            gates=gates,
+            deliveries=deliveries,
             points_of_no_return=points,
-            keys=keys_of(keys),
-            keys_gone=keys_gone(keys),
-            key_inventory=inventory_of(keys),
+            keys=keys_of(key_proofs),
+            keys_gone=keys_gone(key_proofs),
+            key_inventory=inventory_of(key_proofs),
             roles=roles_of(proofs_of(ROLES, traces)),
             databases=databases_of(proofs_of(DATABASES, traces)),
             deviations=deviations_of(traces, off_clocks(clocks)),
-            limits=(),
+            limits=(),  # they depend on the other facts, and are added below
             approvers=text(first_record.get("approvers")),
             custody=custody_of(self._plan, traces),
-            database_looks=looks_of(traces),
+            database_looks=database_status_changes(traces),
             source_location=source_location_of(self._plan),
             without_partner=texts(mapping(self._plan.root.discovery.get("lost")).get("alone")),
             measure=measure,
             incident=incident,
-            left_behind=left_by(traces),
+            left_behind=changes_left_behind(traces),
             work_left=tuple(manual_tasks(_steps_of(traces))),
             lost_listeners=tuple(reported_listeners(_steps_of(traces))),
             reference=text(self._plan.summary.get("reference")),
             purpose=text(self._plan.summary.get("purpose")),
             clocks=tuple(clock for _, clock in clocks),
             times=times_of(root),
-            key_lost_ms=min(filter(None, (each.key_lost_ms for each in traces)), default=None),
+            key_lost_ms=min(key_losses_ms, default=None),
             objectives_by=text(self._plan.summary.get("objectives_by")),
+            users=users_of(traces),
+            lost_copies=lost_copies(proofs_of(DATABASES, traces)),
+            losses=losses_of(traces),
+            missing_instances=missing_instances(traces),
+            protection=protection_in(root.state, self._load),
+            notes=notes_of(traces),
         )
-        return _completed(found, traces, self._load)
+        return replace(facts, limits=limits_of(facts))
 
-    def _in_order(self) -> list[Trace]:
+    def _traces_in_order(self) -> list[Trace]:
+        """Return the traces by the time of their creation, so that the root run comes first."""
         roots = [run for run in self._traces if "/" not in run]
         if len(roots) != 1:
             raise InputError(
                 f"collecting evidence: found {len(roots)} root runs among"
                 f" {len(self._traces)} journals, expected one"
             )
-        return sorted(self._traces.values(), key=lambda t: (t.state.created_ms, t.state.run))
+        return sorted(
+            self._traces.values(), key=lambda trace: (trace.state.created_ms, trace.state.run)
+        )
 
-    def _runs(self, traces: Sequence[Trace], measure: int) -> tuple[RunFacts, ...]:
-        named = {
+    def _run_facts(self, traces: Sequence[Trace], measure: int) -> tuple[RunFacts, ...]:
+        """Return the facts of each run, with the status that its parent recorded for it."""
+        status_by_parent = {
             str(child.run): str(child.status)
-            for trace in traces
-            for step in trace.state.steps.values()
+            for step in _steps_of(traces)
             for child in step.children.values()
         }
+        runs = (trace.facts(measure) for trace in traces)
         return tuple(
-            replace(run, named_by_parent=named.get(run.run, ""))
-            for run in (trace.facts(measure) for trace in traces)
+            replace(run, named_by_parent=status_by_parent.get(run.run, "")) for run in runs
         )
 
 
-def _completed(found: EvidenceFacts, traces: Sequence[Trace], load: Load) -> EvidenceFacts:
-    """Add what is still open or lost, people's notes, and the limits of the evidence."""
-    facts = replace(
-        found,
-        users=users_of(traces),
-        lost_copies=lost_copies(proofs_of(DATABASES, traces)),
-        losses=losses_of(traces),
-        missing_instances=missing_instances(traces),
-        protection=protection_in(traces[0].state, load),
-        notes=notes_of(traces),
-    )
-    return replace(facts, limits=limits_of(facts))
-
-
 def read_plan(doc: Mapping[str, Any]) -> Plan:
-    """Return the plan that a document describes, its own digest checked."""
+    """Parse a plan's document and check its digest. Raise `InputError` if it is invalid."""
     try:
         return Plan.from_json(doc)
     except (ValueError, KeyError, TypeError, AttributeError) as error:
@@ -232,81 +241,101 @@ def read_plan(doc: Mapping[str, Any]) -> Plan:
 
 
 def deviations_of(
-    traces: Sequence[Trace], more: Iterable[DeviationFacts] = ()
+    traces: Sequence[Trace], extra: Iterable[DeviationFacts] = ()
 ) -> tuple[DeviationFacts, ...]:
-    """Return the deviations of all chains, and `more`, in the order of time."""
-    found = [*more, *(each for trace in traces for each in trace.deviations.found)]
-    found.sort(key=lambda each: (each.at.at_ms, each.run, each.seq))
-    return tuple(replace(each, level=level_of(each)) for each in found)
+    """Return the deviations of all chains and `extra`, oldest first, each with its level."""
+    deviations = list(extra)
+    for trace in traces:
+        deviations += trace.deviations.found
+    deviations.sort(key=lambda deviation: (deviation.at.at_ms, deviation.run, deviation.seq))
+    return tuple(replace(deviation, level=level_of(deviation)) for deviation in deviations)
 
 
 def notes_of(traces: Sequence[Trace]) -> tuple[NoteFacts, ...]:
-    """Return what people noted, in the order in which they wrote it."""
-    found = (note for trace in traces for note in trace.notes)
-    return tuple(sorted(found, key=lambda note: note.at_ms))
+    """Return the notes that people added, in the order in which they wrote them."""
+    notes = (note for trace in traces for note in trace.notes)
+    return tuple(sorted(notes, key=lambda note: note.at_ms))
 
 
-def left_by(traces: Sequence[Trace]) -> tuple[LeftFacts, ...]:
-    """Return what cancelled or rolled-back runs leave in the cloud; none if the run continued."""
-    given_up = (RunStatus.CANCELLED, RunStatus.ROLLED_BACK)
-    is_over = traces[0].state.status in given_up
+def changes_left_behind(traces: Sequence[Trace]) -> tuple[LeftFacts, ...]:
+    """Return the changes that cancelled or rolled-back runs left in the cloud.
+
+    If the root run was cancelled or rolled back, the changes of all its children count too.
+    """
+    abandoned = (RunStatus.CANCELLED, RunStatus.ROLLED_BACK)
+    is_root_abandoned = traces[0].state.status in abandoned
     return tuple(
-        left
+        change
         for trace in traces
-        if is_over or trace.state.status in given_up
-        for left in trace.left_behind()
+        if is_root_abandoned or trace.state.status in abandoned
+        for change in trace.left_behind()
     )
 
 
 def custody_of(plan: Plan, traces: Sequence[Trace]) -> CustodyFacts | None:
-    """Return what the plan found in the security-domain file, None if it read none."""
-    for answer in plan.root.discovery.values():
-        found = mapping(answer)
-        if found.keys() >= {"custodians", "required", "sha256"}:
+    """Return the custodians of the security domain, and the ceremonies that they held.
+
+    Return None if the plan read no security-domain file.
+    """
+    for discovered in plan.root.discovery.values():
+        domain = mapping(discovered)
+        if domain.keys() >= {"custodians", "required", "sha256"}:
+            transcripts = tuple(sha256 for trace in traces for sha256 in trace.transcripts)
+            ceremonies = tuple(ceremony for trace in traces for ceremony in trace.ceremonies)
             return CustodyFacts(
-                sha256=text(found["sha256"]),
-                required=count(found["required"]),
-                custodians=texts(found["custodians"]),
-                transcripts=tuple(seen for trace in traces for seen in trace.transcripts),
-                ceremonies=tuple(seen for trace in traces for seen in trace.ceremonies),
+                sha256=text(domain["sha256"]),
+                required=count(domain["required"]),
+                custodians=texts(domain["custodians"]),
+                transcripts=transcripts,
+                ceremonies=ceremonies,
             )
     return None
 
 
 def source_location_of(plan: Plan) -> str:
-    """Return the region of what was lost, by the inventory that the plan read."""
-    for answer in plan.root.discovery.values():
-        found = mapping(answer)
-        if found.keys() >= {"taken_at", "keys", "location"}:
-            return text(found["location"])
+    """Return the region of the lost HSM from the plan's inventory; empty if there is none."""
+    for discovered in plan.root.discovery.values():
+        inventory = mapping(discovered)
+        if inventory.keys() >= {"taken_at", "keys", "location"}:
+            return text(inventory["location"])
     return ""
 
 
-def looks_of(traces: Sequence[Trace]) -> tuple[DatabaseLook, ...]:
-    """Return every change of state in which a database was seen, in the order of time."""
-    rows = [
-        (at, text(row.get("instance")), text(row.get("name")), row)
-        for trace in traces
-        for at, evidence in trace.looks
-        for row in objects(evidence.get("databases"))
-    ]
-    rows.sort(key=lambda row: row[0].at_ms)
-    before = {(mi, name): text(row.get("before")) for _, mi, name, row in reversed(rows)}
-    looks = [look for trace in traces for look in trace.outages]
-    looks += [DatabaseLook(mi, name, at, text(row.get("status"))) for at, mi, name, row in rows]
-    last: dict[tuple[str, str], str] = {}
-    out: list[DatabaseLook] = []
+def database_status_changes(traces: Sequence[Trace]) -> tuple[DatabaseLook, ...]:
+    """Return every observed change of a database's status, oldest first.
 
-    def see(look: DatabaseLook) -> None:
-        if look.status and last.get((look.instance, look.name)) != look.status:
-            last[look.instance, look.name] = look.status
-            out.append(look)
+    A database's status from before the disaster comes first, if it is known, and has no time.
+    """
+    rows: list[tuple[Moment, Mapping[str, Any]]] = []
+    for trace in traces:
+        for at, evidence in trace.looks:
+            rows += [(at, row) for row in objects(evidence.get("databases"))]
+    rows.sort(key=lambda timed_row: timed_row[0].at_ms)
 
-    for look in sorted(looks, key=lambda look: look.at.at_ms if look.at else 0):
-        if (database := (look.instance, look.name)) not in last:
-            see(replace(look, at=None, status=before.get(database, "")))
-        see(look)
-    return tuple(out)
+    observations = [outage for trace in traces for outage in trace.outages]
+    status_before: dict[tuple[str, str], str] = {}
+    for at, row in rows:
+        instance = text(row.get("instance"))
+        name = text(row.get("name"))
+        status_before.setdefault((instance, name), text(row.get("before")))
+        observations.append(DatabaseLook(instance, name, at, text(row.get("status"))))
+    observations.sort(key=lambda observation: observation.at.at_ms if observation.at else 0)
+
+    last_status: dict[tuple[str, str], str] = {}
+    changes: list[DatabaseLook] = []
+
+    def add_if_changed(observation: DatabaseLook) -> None:
+        database = (observation.instance, observation.name)
+        if observation.status and last_status.get(database) != observation.status:
+            last_status[database] = observation.status
+            changes.append(observation)
+
+    for observation in observations:
+        database = (observation.instance, observation.name)
+        if database not in last_status:
+            add_if_changed(replace(observation, at=None, status=status_before.get(database, "")))
+        add_if_changed(observation)
+    return tuple(changes)
 
 
 _UNSIGNED: Final = (
@@ -333,114 +362,113 @@ _NO_DATA_READ: Final = (
 )
 
 
-# Plain sentences on what the evidence does not prove; they are in every report.
 def limits_of(facts: EvidenceFacts) -> tuple[str, ...]:
-    """Return every limit that applies to this run."""
-    return (
-        *_setting(facts.run_class, is_lab=facts.is_lab, sends=facts.sends),
-        *(() if facts.is_talk else _ceremony(facts)),
-        *((NOT_INDEPENDENT,) if has_unverified_operator(facts) else ()),
-        *_people(facts.gates, facts.deliveries),
-        *_proofs(facts.keys, facts.databases),
-        *((_NO_DATA_READ,) if has_checked_consumers(facts) else ()),
-        _UNSIGNED,
-        _OPEN_END,
-        _OWN_CLOCK,
-    )
+    """Return the sentences on what this run's evidence does not prove. Every report has them."""
+    limits = list(_run_class_limits(facts.run_class, is_lab=facts.is_lab, sends=facts.sends))
+    if not facts.is_talk:
+        limits += _ceremony_limits(facts)
+    if has_unverified_operator(facts):
+        limits.append(NOT_INDEPENDENT)
+    limits += _approval_limits(facts.gates, facts.deliveries)
+    limits += _proof_limits(facts.keys, facts.databases)
+    if has_checked_consumers(facts):
+        limits.append(_NO_DATA_READ)
+    return (*limits, _UNSIGNED, _OPEN_END, _OWN_CLOCK)
 
 
-def _setting(run_class: str, *, is_lab: bool, sends: int) -> tuple[str, ...]:
-    out = []
+def _run_class_limits(run_class: str, *, is_lab: bool, sends: int) -> tuple[str, ...]:
+    limits = []
     if is_lab:
-        out.append(
+        limits.append(
             "This run took place in a lab: a local simulation of Azure with virtual time. The"
             " cryptography was real, the cloud was not. It shows that runbook and engine work"
             " together; it does not show how long Azure takes, that a real HSM or database was"
             " recovered, or what people would do."
         )
     if run_class == "tabletop" and sends:
-        out.append(
+        limits.append(
             "This was planned as a tabletop, but an earlier version drove it, which really sent"
             f" its requests: {sends} times something was sent to change the cloud."
         )
     elif run_class == "tabletop":
-        out.append(
+        limits.append(
             "This was a tabletop: people said what they would do; nothing was changed or recovered."
         )
     elif run_class == "routine":
-        out.append("This was a routine run: nothing was lost, and no recovery was tested.")
+        limits.append("This was a routine run: nothing was lost, and no recovery was tested.")
     elif run_class == "drill":
-        out.append(
+        limits.append(
             "This was a drill: it shows what happened under the conditions of the drill, not what"
             " will happen when they differ."
         )
-    return tuple(out)
+    return tuple(limits)
 
 
-def _ceremony(facts: EvidenceFacts) -> tuple[str, ...]:
-    made = {each.ceremony for each in facts.restore_blobs}
-    out = []
-    if "combine" in made:
-        out.append(
+def _ceremony_limits(facts: EvidenceFacts) -> tuple[str, ...]:
+    forms = {blob.ceremony for blob in facts.restore_blobs}
+    limits = []
+    if "combine" in forms:
+        limits.append(
             "The restore blob was made on a single machine (`ceremony combine`): the private keys"
             " of a quorum of custodians met in one process there. This evidence does not show"
             " split knowledge or that no copy of those keys was kept."
         )
-    if any(
-        ceremony.apart is False for ceremony in (facts.custody.ceremonies if facts.custody else ())
-    ):
-        out.append(
+    ceremonies = facts.custody.ceremonies if facts.custody else ()
+    if any(ceremony.apart is False for ceremony in ceremonies):
+        limits.append(
             "Custodians used their private keys on one machine: anyone who controls it may have"
             " copied them. This evidence does not show split knowledge."
         )
-    if "" in made:
-        out.append(
+    if "" in forms:
+        limits.append(
             "The delivery of the restore blob does not say how it was made. This evidence does not"
             " show that the custodians' keys stayed apart."
         )
-    return tuple(out)
+    return tuple(limits)
 
 
-def _people(gates: Sequence[GateFacts], deliveries: Sequence[DeliveryFacts]) -> tuple[str, ...]:
+def _approval_limits(
+    gates: Sequence[GateFacts], deliveries: Sequence[DeliveryFacts]
+) -> tuple[str, ...]:
     decisions = [decision for gate in gates for decision in gate.decisions]
-    simulated = any(d.is_simulated for d in decisions) or any(d.is_simulated for d in deliveries)
-    out = []
-    if simulated:
-        out.append(
+    limits = []
+    has_simulated_decision = any(decision.is_simulated for decision in decisions)
+    if has_simulated_decision or any(delivery.is_simulated for delivery in deliveries):
+        limits.append(
             "People marked “simulated” were simulated by the drill. Their approvals and deliveries"
             " show the way such messages take, not that a person was asked."
         )
     if any(not (decision.is_simulated or decision.signer) for decision in decisions):
-        out.append(
+        limits.append(
             "Not every approval is signed: that a named person gave such a one rests on the"
             " account under which the command ran."
         )
     if any(decision.signer and not decision.is_simulated for decision in decisions):
-        out.append(
+        limits.append(
             "A signature shows whose key approved. That different names are different people rests"
             " on those who admitted the keys."
         )
-    return tuple(out)
+    return tuple(limits)
 
 
-def _proofs(keys: Sequence[KeyFacts], databases: Sequence[DatabaseFacts]) -> tuple[str, ...]:
-    out = []
-    unproved = [k for k in keys if k.canary not in PROVED_BY_USE and k.canary != "failed"]
+def _proof_limits(keys: Sequence[KeyFacts], databases: Sequence[DatabaseFacts]) -> tuple[str, ...]:
+    limits = []
+    unproved = [key for key in keys if key.canary not in PROVED_BY_USE and key.canary != "failed"]
     if unproved:
-        out.append(
+        limits.append(
             f"For {len(unproved)} of {len(keys)} key versions no canary could be opened or signed:"
             " they were found, and their public key compared if they have one. Their private part"
             " was not used."
         )
-    unread = [d for d in databases if d.canary not in ("equal", "different")]
+    unread = [database for database in databases if database.canary not in ("equal", "different")]
     if unread:
-        out.append(
+        limits.append(
             f"Of {len(unread)} of {len(databases)} databases no row was read back; Online is what"
             " the service says of them."
         )
     if databases:
-        out.append("The consistency of the databases (DBCC CHECKDB) was not tested by this run.")
-    return tuple(out)
+        limits.append("The consistency of the databases (DBCC CHECKDB) was not tested by this run.")
+    return tuple(limits)
 
 
 def _steps_of(traces: Iterable[Trace]) -> list[StepState]:

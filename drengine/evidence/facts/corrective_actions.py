@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from drengine.evidence.facts.deviations import VIRTUAL
+from drengine.evidence.facts.deviations import VIRTUAL, is_planned_skip
 from drengine.evidence.facts.json_fields import count, mapping, objects, text, texts
 from drengine.model.facts import EvidenceFacts
 from drengine.model.times import utc_text
@@ -19,12 +19,12 @@ CLOSED: Final = "closed"
 
 
 @dataclass(frozen=True, slots=True)
-class Action:
+class CorrectiveAction:
     """One corrective action as it was when the evidence was written.
 
     Attributes:
-        run: the run that showed what is to be fixed; empty if none is named.
-        last: when its status last changed, and the note made then.
+        run: the run that revealed the problem; empty if none is named.
+        last: the day on which the status last changed, and the note that was made then.
     """
 
     id: str
@@ -39,12 +39,12 @@ class Action:
 
     @property
     def is_done(self) -> bool:
-        """Whether someone closed it."""
+        """Whether the action is closed."""
         return self.status == CLOSED
 
 
 @dataclass(frozen=True, slots=True)
-class Review:
+class NoActionStatement:
     """Someone's statement that a run needs no corrective action."""
 
     run: str
@@ -65,13 +65,13 @@ class LastTest:
 
 @dataclass(frozen=True, slots=True)
 class Since:
-    """What had become of a recovery when the evidence was written.
+    """The state of the estate after a recovery, when the evidence was written.
 
     Attributes:
         state: `protected` or `not protected`.
         lines: when the estate was recovered and protected, or what is missing.
-        reservation: that something is lost or left to do; else empty.
-        closed: manual task -> why it has left the checklist.
+        reservation: says that something is lost or left to do; empty if nothing is.
+        closed: manual task -> why it is no longer open.
         listeners: the lines that say which listeners were still dead.
         key_count: the sentence on how many consumers had their key; empty if no run counted them.
     """
@@ -86,78 +86,88 @@ class Since:
 
 @dataclass(frozen=True, slots=True)
 class FollowUp:
-    """Every action that is kept, those of earlier runs too, and the reviews of this run.
+    """The corrective actions of this and earlier runs, and the tests of this run's scenario.
 
     Attributes:
-        of_run: those that this run showed.
-        review: the statement that this run needs none, None if no one made it.
-        last_test: None if the home has none.
+        of_run: the actions that this run revealed.
+        review: the statement that this run needs no action; None if no one made it.
+        last_test: None if the state directory has no earlier drill.
         next_test: the day on which the scenario is to be tested again; empty if none is planned.
-        since: None unless the run is a recovery or its follow-up.
+        since: None unless the run is a recovery or its follow-up run.
     """
 
-    actions: tuple[Action, ...] = ()
-    of_run: tuple[Action, ...] = ()
-    review: Review | None = None
+    actions: tuple[CorrectiveAction, ...] = ()
+    of_run: tuple[CorrectiveAction, ...] = ()
+    review: NoActionStatement | None = None
     last_test: LastTest | None = None
     next_test: str = ""
     since: Since | None = None
 
     @property
-    def open(self) -> tuple[Action, ...]:
-        """What is still to be done."""
-        return tuple(each for each in self.actions if not each.is_done)
+    def open(self) -> tuple[CorrectiveAction, ...]:
+        """The actions that are not closed."""
+        return tuple(action for action in self.actions if not action.is_done)
 
     # Compared with the day on which the run ended and not with today, so that the same bundle
     # always gives the same page.
     @property
-    def overdue(self) -> tuple[Action, ...]:
-        """What should have been done by the end of the run."""
-        return tuple(each for each in self.actions if each.is_overdue)
+    def overdue(self) -> tuple[CorrectiveAction, ...]:
+        """The open actions that were due before the day on which the run ended."""
+        return tuple(action for action in self.actions if action.is_overdue)
 
     @property
-    def done(self) -> tuple[Action, ...]:
-        """What was closed."""
-        return tuple(each for each in self.actions if each.is_done)
+    def done(self) -> tuple[CorrectiveAction, ...]:
+        """The actions that are closed."""
+        return tuple(action for action in self.actions if action.is_done)
 
     @property
-    def lessons(self) -> tuple[Action, ...]:
-        """Actions that say what was learned."""
-        return tuple(each for each in self.actions if each.lesson)
+    def lessons(self) -> tuple[CorrectiveAction, ...]:
+        """The actions that record a lesson learned."""
+        return tuple(action for action in self.actions if action.lesson)
 
 
 def follow_up_of(doc: Mapping[str, Any] | None, facts: EvidenceFacts) -> FollowUp:
-    """Return what `actions.json` says, taken for what it must be."""
+    """Read `actions.json`. A missing document, or a field of the wrong type, is read as empty."""
     if doc is None:
         return FollowUp()
-    today = utc_text(facts.last.at_ms)[:10]
-    actions = tuple(_action(row, today) for row in objects(doc.get("actions")))
-    reviews = [_review(row) for row in objects(doc.get("reviews"))]
+    last_day = utc_text(facts.last.at_ms)[:10]
+    actions = tuple(_read_action(row, last_day) for row in objects(doc.get("actions")))
+    actions_of_run = tuple(action for action in actions if action.run == facts.run)
+    reviews = [_read_review(row) for row in objects(doc.get("reviews"))]
+    newest_review = next((review for review in reversed(reviews) if review.run == facts.run), None)
+
     tests = mapping(doc.get("tests"))
-    last, every_ms = mapping(tests.get("last")), count(tests.get("every_ms"))
+    last_test = mapping(tests.get("last"))
+    every_ms = count(tests.get("every_ms"))
+    next_test = utc_text(facts.last.at_ms + every_ms)[:10] if every_ms else ""
+    protection = mapping(tests.get("protection"))
     return FollowUp(
         actions=actions,
-        of_run=tuple(each for each in actions if each.run == facts.run),
-        review=next((each for each in reversed(reviews) if each.run == facts.run), None),
-        last_test=_last_test(last) if last else None,
-        next_test=utc_text(facts.last.at_ms + every_ms)[:10] if every_ms else "",
-        since=_since(since) if (since := mapping(tests.get("protection"))) else None,
+        of_run=actions_of_run,
+        review=newest_review,
+        last_test=_read_last_test(last_test) if last_test else None,
+        next_test=next_test,
+        since=_read_aftermath(protection) if protection else None,
     )
 
 
-def _since(doc: Mapping[str, Any]) -> Since:
+def _read_aftermath(doc: Mapping[str, Any]) -> Since:
     closed = {text(row.get("task")): text(row.get("why")) for row in objects(doc.get("closed"))}
-    lines = texts(doc.get("lines"))
-    listeners = texts(doc.get("listeners"))
-    state, reservation = text(doc.get("state")), text(doc.get("reservation"))
-    return Since(state, lines, reservation, closed, listeners, text(doc.get("key_count")))
+    return Since(
+        state=text(doc.get("state")),
+        lines=texts(doc.get("lines")),
+        reservation=text(doc.get("reservation")),
+        closed=closed,
+        listeners=texts(doc.get("listeners")),
+        key_count=text(doc.get("key_count")),
+    )
 
 
-def _action(row: Mapping[str, Any], today: str) -> Action:
+def _read_action(row: Mapping[str, Any], last_day: str) -> CorrectiveAction:
     history = objects(row.get("history"))
-    last = history[-1] if history else {}
+    last_change = history[-1] if history else {}
     status, due = text(row.get("status")), text(row.get("due"))
-    return Action(
+    return CorrectiveAction(
         id=text(row.get("id")),
         title=text(row.get("title")),
         owner=text(row.get("owner")),
@@ -165,12 +175,14 @@ def _action(row: Mapping[str, Any], today: str) -> Action:
         run=text(row.get("run")),
         lesson=text(row.get("lesson")),
         status=status,
-        last=" ".join(filter(None, (text(last.get("at"))[:10], text(last.get("note"))))),
-        is_overdue=bool(due) and status != CLOSED and due < today,
+        last=" ".join(
+            filter(None, (text(last_change.get("at"))[:10], text(last_change.get("note"))))
+        ),
+        is_overdue=bool(due) and status != CLOSED and due < last_day,
     )
 
 
-def _last_test(row: Mapping[str, Any]) -> LastTest:
+def _read_last_test(row: Mapping[str, Any]) -> LastTest:
     return LastTest(
         text(row.get("run")),
         row.get("lab") is True,
@@ -179,16 +191,16 @@ def _last_test(row: Mapping[str, Any]) -> LastTest:
     )
 
 
-def _review(row: Mapping[str, Any]) -> Review:
-    return Review(*(text(row.get(name)) for name in ("run", "by", "note", "at")))
+def _read_review(row: Mapping[str, Any]) -> NoActionStatement:
+    return NoActionStatement(*(text(row.get(name)) for name in ("run", "by", "note", "at")))
 
 
 def real_deviations(facts: EvidenceFacts) -> int:
-    """Return how many deviations are more than a step that its own condition left out.
+    """Count the deviations that may need a corrective action.
 
-    What a lab's virtual time does needs no corrective action either.
+    A step that its own condition skipped doesn't count, nor does a jump of a lab's virtual time.
     """
     return sum(
-        each.kind != VIRTUAL and not (each.kind == "step skipped" and each.actor == "engine")
-        for each in facts.deviations
+        deviation.kind != VIRTUAL and not is_planned_skip(deviation)
+        for deviation in facts.deviations
     )

@@ -1,6 +1,6 @@
 """Follow what people decided and delivered in a run, and find out who they were.
 
-A person began the run if the register of approvers lists them with the account that began it.
+A person started the run if the register of approvers lists them with the account that started it.
 Without a register only names can be compared, and two different names prove nothing.
 """
 
@@ -37,27 +37,32 @@ from drengine.trust.approval import is_standing, read_standing
 from drengine.trust.approvers import Approver
 
 
-def _standing_of(envelope: object) -> str:
-    """Say when a standing approval was signed, and until when it counts; else return nothing."""
+def _describe_standing_approval(envelope: object) -> str:
+    """Say when a standing approval was signed and when it expires; empty for any other envelope."""
     if not is_standing(envelope):
         return ""
     try:
         _, standing = read_standing(envelope)
-    except ValueError:  # a verifier says so
+    except ValueError:  # the verification reports it
         return ""
-    signed, ends = utc_seconds(standing.issued_ms), utc_seconds(standing.expires_ms)
-    return f"signed {signed}, valid until {ends}"
+    signed = utc_seconds(standing.issued_ms)
+    expires = utc_seconds(standing.expires_ms)
+    return f"signed {signed}, valid until {expires}"
 
 
 def _signer_of(record: Record) -> str:
-    """Return the key that signed; without an envelope none did, whatever the record says."""
+    """Return the id of the signing key; empty without an envelope, whatever the record claims."""
     return text(record.body.get("signer")) if "envelope" in record.body else ""
 
 
-def _page_of(record: Record) -> str:
-    """Say where a passkey signed, and which machine served that page; else return nothing."""
-    page = mapping(record.body.get("page") if "envelope" in record.body else None)
-    return f"{page.get('address')}, served by {page.get('served_by')}" if page else ""
+def _describe_signing_page(record: Record) -> str:
+    """Say on which page a passkey signed and which machine served it; empty for other keys."""
+    if "envelope" not in record.body:
+        return ""
+    page = mapping(record.body.get("page"))
+    if not page:
+        return ""
+    return f"{page.get('address')}, served by {page.get('served_by')}"
 
 
 @dataclass(slots=True)
@@ -71,16 +76,16 @@ class PeopleLog:
     points: list[PointOfNoReturn] = field(default_factory=list)
 
     def take(self, before: RunState | None, record: Record) -> None:
-        """Read the next record; `before` is the state it found."""
-        if take := _TAKES.get(record.type):
-            take(self, record)
+        """Read the next record. `before` is the run's state before that record."""
+        if handler := _HANDLERS.get(record.type):
+            handler(self, record)
         if before is not None and record.type in (R.INTENT, R.FANOUT_BEGUN):
-            self._sent(before, record)
+            self._note_point_of_no_return(before, record)
 
     # The facts of a gate are those in its request, because those were approved. A gate that asks
     # again gets a new entry, and the earlier one stays.
-    def gate_requested(self, record: Record) -> None:
-        """Begin a new gate."""
+    def add_gate(self, record: Record) -> None:
+        """Add an open gate."""
         body = record.body
         gate = GateFacts(
             run=str(record.run),
@@ -101,10 +106,10 @@ class PeopleLog:
         )
         self.gates.append(gate)
 
-    def decided(self, record: Record) -> None:
+    def add_decision(self, record: Record) -> None:
         """Add a person's decision to its gate."""
         body = record.body
-        sent = body.get("sent_at")
+        sent_ms = body.get("sent_at")
         decision = DecisionFacts(
             actor=record.actor,
             is_simulated=is_simulated(record.actor),
@@ -112,32 +117,32 @@ class PeopleLog:
             role=text(body.get("role")),
             reason=text(body.get("reason")),
             at=moment(record),
-            sent_ms=sent if isinstance(sent, int) else None,
+            sent_ms=sent_ms if isinstance(sent_ms, int) else None,
             seq=record.seq,
             signer=_signer_of(record),
-            page=_page_of(record),
+            page=_describe_signing_page(record),
             break_glass=body.get("break_glass") is True,
             by_initiator=self.deciders.began(record),
-            standing=_standing_of(body.get("envelope")),
+            standing=_describe_standing_approval(body.get("envelope")),
             operator_unverified=self.deciders.is_operator_unverified,
         )
-        self._change_gate(record, lambda g: replace(g, decisions=(*g.decisions, decision)))
+        self._change_gate(record, lambda gate: replace(gate, decisions=(*gate.decisions, decision)))
         if record.type is R.GATE_REJECTED:
             self._end_gate(record, "rejected", decision.reason)
 
-    def succeeded(self, record: Record) -> None:
-        """Note that the gate of this step is approved, if it is one."""
+    def pass_gate(self, record: Record) -> None:
+        """Mark the gate of a step that succeeded as approved, if the step is a gate."""
         self._end_gate(record, "approved", "")
 
-    def voided(self, record: Record) -> None:
-        """Note that the approvals are no longer valid."""
+    def void_requests(self, record: Record) -> None:
+        """Mark the newest gate or delivery of each step that the record names as voided."""
         why = text(record.body.get("why"))
         for step in texts(record.body.get("steps")) or (text(record.body.get("step")),):
             self._end_gate(record, "voided", why, step)
-            self._change_delivery(step, lambda d: replace(d, outcome="voided"))
+            self._change_delivery(step, lambda delivery: replace(delivery, outcome="voided"))
 
-    def delivery_requested(self, record: Record) -> None:
-        """Begin a new delivery."""
+    def add_delivery(self, record: Record) -> None:
+        """Add an open delivery."""
         body = record.body
         delivery = DeliveryFacts(
             run=str(record.run),
@@ -158,57 +163,62 @@ class PeopleLog:
         )
         self.deliveries.append(delivery)
 
-    def delivered(self, record: Record) -> None:
+    def accept_delivery(self, record: Record) -> None:
         """Complete the newest delivery of the step."""
         outputs = mapping(record.body.get("outputs"))
-        made = text(outputs.get("ceremony") or record.body.get("ceremony"))
+        ceremony = text(outputs.get("ceremony") or record.body.get("ceremony"))
         self._change_delivery(
             text(record.body.get("step")),
-            lambda d: replace(
-                d,
+            lambda delivery: replace(
+                delivery,
                 accepted=moment(record),
                 outcome="accepted",
                 actor=record.actor,
                 is_simulated=is_simulated(record.actor),
                 sha256=text(outputs.get("sha256")),
                 size_bytes=count(outputs.get("size")),
-                ceremony=made,
+                ceremony=ceremony,
                 findings=findings(record.body, "delivery"),
                 opened_by=texts(record.body.get("opened_by")),
                 holders=texts(record.body.get("holders")),
                 keyid=_signer_of(record),
-                page=_page_of(record),
+                page=_describe_signing_page(record),
             ),
         )
 
     def _change_delivery(self, step: str, change: Callable[[DeliveryFacts], DeliveryFacts]) -> None:
-        for place in reversed(range(len(self.deliveries))):
-            if self.deliveries[place].step == step:
-                self.deliveries[place] = change(self.deliveries[place])
+        """Apply `change` to the newest delivery of a step, if it has one."""
+        for index in reversed(range(len(self.deliveries))):
+            if self.deliveries[index].step == step:
+                self.deliveries[index] = change(self.deliveries[index])
                 return
 
     def _end_gate(self, record: Record, outcome: str, why: str, step: str = "") -> None:
         ended = moment(record)
         self._change_gate(
-            record, lambda g: replace(g, outcome=outcome, decided=ended, why=why), step
+            record, lambda gate: replace(gate, outcome=outcome, decided=ended, why=why), step
         )
 
     def _change_gate(
         self, record: Record, change: Callable[[GateFacts], GateFacts], step: str = ""
     ) -> None:
-        found_step = step or text(record.body.get("step"))
-        for place in reversed(range(len(self.gates))):
-            if self.gates[place].step == found_step:
-                self.gates[place] = change(self.gates[place])
+        """Apply `change` to the newest gate of `step`, which defaults to the record's step."""
+        step = step or text(record.body.get("step"))
+        for index in reversed(range(len(self.gates))):
+            if self.gates[index].step == step:
+                self.gates[index] = change(self.gates[index])
                 return
 
-    def _sent(self, before: RunState, record: Record) -> None:
+    def _note_point_of_no_return(self, before: RunState, record: Record) -> None:
+        """Note that an irreversible step began, and whether its gates were approved by then."""
         step = self.outline.runbook.step(text(record.body.get("step")))
         if not is_point_of_no_return(step, before, self.outline):
             return
         needed = gates_of(step, self.outline.runbook)
         if step.is_unmarked:  # such a step may run although its gate is skipped
-            needed = tuple(g for g in needed if before.steps[g.id].status is not StepStatus.SKIPPED)
+            needed = tuple(
+                gate for gate in needed if before.steps[gate.id].status is not StepStatus.SKIPPED
+            )
         point = PointOfNoReturn(
             run=str(record.run),
             step=step.id,
@@ -229,33 +239,35 @@ def is_point_of_no_return(step: Step, state: RunState, outline: Outline) -> bool
 
 
 def _is_approved(gate: Step, state: RunState) -> bool:
-    st = state.steps[gate.id]
+    """Whether a gate has passed with enough approvals."""
+    step_state = state.steps[gate.id]
     required = gate.gate.approvals if gate.gate else 1
-    enough = st.gate is not None and st.gate.suffices(required)
-    return st.status is StepStatus.SUCCEEDED and enough
+    has_enough = step_state.gate is not None and step_state.gate.suffices(required)
+    return step_state.status is StepStatus.SUCCEEDED and has_enough
 
 
-_TAKES: Final[Mapping[R, Callable[[PeopleLog, Record], None]]] = {
-    R.GATE_REQUESTED: PeopleLog.gate_requested,
-    R.GATE_APPROVED: PeopleLog.decided,
-    R.GATE_REJECTED: PeopleLog.decided,
-    R.STEP_SUCCEEDED: PeopleLog.succeeded,
-    R.GATE_VOIDED: PeopleLog.voided,
-    R.GENERATION_ENDED: PeopleLog.voided,
-    R.DELIVERY_REQUESTED: PeopleLog.delivery_requested,
-    R.DELIVERY_ACCEPTED: PeopleLog.delivered,
+_HANDLERS: Final[Mapping[R, Callable[[PeopleLog, Record], None]]] = {
+    R.GATE_REQUESTED: PeopleLog.add_gate,
+    R.GATE_APPROVED: PeopleLog.add_decision,
+    R.GATE_REJECTED: PeopleLog.add_decision,
+    R.STEP_SUCCEEDED: PeopleLog.pass_gate,
+    R.GATE_VOIDED: PeopleLog.void_requests,
+    R.GENERATION_ENDED: PeopleLog.void_requests,
+    R.DELIVERY_REQUESTED: PeopleLog.add_delivery,
+    R.DELIVERY_ACCEPTED: PeopleLog.accept_delivery,
 }
 
 
 class Deciders:
-    """Finds who decided in one chain."""
+    """Identifies the people who decided in one chain, by the keys that they signed with."""
 
     def __init__(self, first_record: FirstRecord, register: JsonObject | None) -> None:
         self.starters = {text(first_record.get("initiator"))}
         self.is_operator_unverified = False
-        named = text(first_record.get("approvers"))
-        is_named = register is not None and named and digest(register) == named
-        self._owners = _people_by_key(register) if is_named and register is not None else {}
+        self._owners: dict[str, Approver] = {}
+        named_digest = text(first_record.get("approvers"))
+        if register is not None and named_digest and digest(register) == named_digest:
+            self._owners = _people_by_key(register)
 
     def follow(self, version_file: bytes) -> None:
         """Use the people of a version of the kit from now on, unless its file is lost."""
@@ -263,21 +275,26 @@ class Deciders:
             self._owners = _people_by_key(register_in(parse_line(version_file)))
 
     def began(self, record: Record) -> bool | None:
-        """Whether the person who decided began the run; None if unknown."""
+        """Whether the person who made a decision also started the run; None if unknown."""
         if person(record.actor) in map(person, self.starters):
             return True
-        who = self._owners.get(text(record.body.get("signer")))
-        if who is not None and who.is_initiator(*self.starters):
+        approver = self._owners.get(text(record.body.get("signer")))
+        if approver is None:
+            return None  # different names alone prove nothing
+        if approver.is_initiator(*self.starters):
             return True
-        return None if who is None or self.is_operator_unverified else False
+        if self.is_operator_unverified:
+            return None  # the operator could be any of the approvers
+        return False
 
     def set_aside(self, record: Record, request: JsonObject) -> Iterator[str]:
-        """Yield which rules a break-glass set aside, each as a part of a sentence."""
-        required, roles = count(request.get("approvals")), texts(request.get("roles"))
+        """Yield a phrase for each of the gate's rules that a break-glass approval bypassed."""
+        required = count(request.get("approvals"))
         if required > 1:
             yield f"{required} people were asked for"
-        who = self._owners.get(text(record.body.get("signer")))
-        if roles and who is not None and not {*roles} & {*who.roles}:
+        roles = texts(request.get("roles"))
+        approver = self._owners.get(text(record.body.get("signer")))
+        if roles and approver is not None and set(roles).isdisjoint(approver.roles):
             yield f"not {' or '.join(roles)}, as the gate asks"
         if self.began(record):
             yield "began the run"

@@ -22,7 +22,7 @@ from drengine.model.run import RunState, RunStatus
 from drengine.model.unverified import unverified_operator
 
 VIRTUAL: Final = "virtual time went back"
-"""The kind of a deviation that only a lab's time has."""
+"""The kind of the deviation that a lab's virtual time jumped back."""
 
 UNVERIFIED_OPERATOR: Final = "unverified operator"
 """The kind of the deviation that someone drove a run without an admitted operator's key."""
@@ -40,12 +40,19 @@ _LOW: Final = frozenset({"handed over", "note", "undone", VIRTUAL})
 
 
 def level_of(deviation: DeviationFacts) -> str:
-    """Return how much a deviation weighs; the report says what the words mean."""
-    is_planned = deviation.kind == "step skipped" and deviation.actor == "engine"
-    if deviation.kind in _HIGH and not is_planned:
+    """Return the severity of a deviation, one of `LEVELS`. The report explains the levels."""
+    if is_planned_skip(deviation):
+        return "low"
+    if deviation.kind in _HIGH:
         return "high"
-    is_resolved = bool(deviation.resolution) or deviation.kind in _LOW
-    return "low" if is_resolved or is_planned else "medium"
+    if deviation.resolution or deviation.kind in _LOW:
+        return "low"
+    return "medium"
+
+
+def is_planned_skip(deviation: DeviationFacts) -> bool:
+    """Whether the deviation is a step that its own condition skipped, and not a person."""
+    return deviation.kind == "step skipped" and deviation.actor == "engine"
 
 
 def has_unverified_operator(facts: EvidenceFacts) -> bool:
@@ -64,34 +71,34 @@ _RUN: Final = ""
 class DeviationLog:
     """The deviations of one chain, in order; each stays open until something resolves it."""
 
-    # It knows no one until `Trace` has read record 0 and replaces it.
+    # A placeholder without people, which `Trace` replaces when it has read record 0.
     deciders: Deciders = field(default_factory=lambda: Deciders(cast("FirstRecord", {}), None))
     found: list[DeviationFacts] = field(default_factory=list)
-    _open: dict[str, list[int]] = field(default_factory=dict)
+    _unresolved_by_step: dict[str, list[int]] = field(default_factory=dict)
     _warned: set[tuple[str, str]] = field(default_factory=set)
-    _asked: dict[str, JsonObject] = field(default_factory=dict)
+    _gate_requests: dict[str, JsonObject] = field(default_factory=dict)
 
     def take(self, before: RunState | None, record: Record, last: Record | None = None) -> None:
-        """Read the next record; `before` is the state it found, `last` the record before it."""
+        """Read the next record. `before` is the state before it, and `last` the previous record."""
         step = text(record.body.get("step"))
         if record.type in _RESOLVES:
             self._resolve(step, _RESOLVES[record.type](record), record)
         if record.type is R.RUN_OPENED:
-            self._opened(before, record)
+            self._note_reopening(before, record)
         elif record.type is R.GATE_REQUESTED:
-            self._asked[step] = record.body
+            self._gate_requests[step] = record.body
         elif record.type is R.GATE_APPROVED:
-            self._approved(step, record)
+            self._note_approval(step, record)
         elif record.type in _KINDS and not record.body.keys() & _NO_DEVIATIONS:
             kind, describe = _KINDS[record.type]
-            resolvable = record.type not in _NOTES
+            resolvable = record.type not in _NEED_NO_RESOLUTION
             self._add(kind, step, record, describe(record), needs_resolution=resolvable)
-        self._warnings(step, record)
-        self._unverified(record)
+        self._note_warnings(step, record)
+        self._note_unverified_operator(record)
         if last is not None:
-            self._clocks(step, last, record)
+            self._note_clock_jump(step, last, record)
 
-    def _unverified(self, record: Record) -> None:
+    def _note_unverified_operator(self, record: Record) -> None:
         is_start = record.type in (R.RUN_CREATED, R.RUN_OPENED)
         operator = unverified_operator(record.body) if is_start else None
         if operator is None:
@@ -104,15 +111,15 @@ class DeviationLog:
             self._warned.add((_RUN, wording))
             self._add(UNVERIFIED_OPERATOR, _RUN, record, wording, needs_resolution=False)
 
-    def _clocks(self, step: str, last: Record, record: Record) -> None:
-        """Distinguish a clock that was set back from a lab's virtual time that jumped.
+    def _note_clock_jump(self, step: str, last: Record, record: Record) -> None:
+        """Note a clock that was set back, and tell it from a jump of a lab's virtual time.
 
         Virtual time runs hundreds of times as fast as the host's, and jumps where the lab changes
         its speed: that says nothing of any clock that someone set.
         """
-        back = moment(last).wall_ms - moment(record).wall_ms
-        if back > 0:
-            wording = f"{back} ms before the record that precedes it"
+        back_ms = moment(last).wall_ms - moment(record).wall_ms
+        if back_ms > 0:
+            wording = f"{back_ms} ms before the record that precedes it"
             self._add("clock went back", step, record, wording, needs_resolution=False)
         elif record.at_ms < last.at_ms:
             wording = (
@@ -126,7 +133,7 @@ class DeviationLog:
     ) -> None:
         if needs_resolution:
             for name in texts(record.body.get("steps")) or (step,):
-                self._open.setdefault(name, []).append(len(self.found))
+                self._unresolved_by_step.setdefault(name, []).append(len(self.found))
         facts = DeviationFacts(
             kind=kind,
             run=str(record.run),
@@ -140,13 +147,15 @@ class DeviationLog:
         self.found.append(facts)
 
     def _resolve(self, step: str, resolution: str, record: Record) -> None:
+        """Set the resolution of the step's deviations that have none yet."""
         if record.type is R.STEP_BEGUN and record.body.get("attempt") == 1:
             resolution = f"begun again in record {record.seq}"
-        for place in self._open.pop(step, []):
-            if not self.found[place].resolution:
-                self.found[place] = replace(self.found[place], resolution=resolution)
+        for index in self._unresolved_by_step.pop(step, []):
+            if not self.found[index].resolution:
+                self.found[index] = replace(self.found[index], resolution=resolution)
 
-    def _opened(self, before: RunState | None, record: Record) -> None:
+    def _note_reopening(self, before: RunState | None, record: Record) -> None:
+        """Note that a new process continued the run, and whether the last one ended abruptly."""
         if before is None or not before.openings:
             return
         if before.status is RunStatus.RUNNING:
@@ -154,17 +163,19 @@ class DeviationLog:
             self._add("process ended", _RUN, record, wording)
         self._resolve(_RUN, f"the run was taken up again in record {record.seq}", record)
 
-    def _approved(self, step: str, record: Record) -> None:
+    def _note_approval(self, step: str, record: Record) -> None:
         if self.deciders.began(record):
             wording = "the person who began the run also approved"
             self._add("own approval", step, record, wording, needs_resolution=False)
         if record.body.get("break_glass") is True:
-            aside = "; ".join(self.deciders.set_aside(record, self._asked.get(step, {})))
-            by = f"BREAK-GLASS by {record.actor} alone{f' ({aside})' if aside else ''}"
-            wording = f"{by}: {_reason(record)}"
+            bypassed = "; ".join(self.deciders.set_aside(record, self._gate_requests.get(step, {})))
+            heading = f"BREAK-GLASS by {record.actor} alone"
+            if bypassed:
+                heading += f" ({bypassed})"
+            wording = f"{heading}: {_reason(record)}"
             self._add("break-glass", step, record, wording, needs_resolution=False)
 
-    def _warnings(self, step: str, record: Record) -> None:
+    def _note_warnings(self, step: str, record: Record) -> None:
         if record.type is R.NOTE or "findings" not in record.body:
             return
         for finding in findings(record.body, ""):
@@ -190,62 +201,67 @@ def _actor_and_reason(record: Record) -> str:
     return f"by {record.actor}: {_reason(record) or 'no reason given'}"
 
 
-def _skipped(record: Record) -> str:
-    by = "" if record.actor == "engine" else f"by {record.actor}: "
-    return f"{by}{_reason(record)}"
+def _describe_skip(record: Record) -> str:
+    if record.actor == "engine":
+        return _reason(record)
+    return f"by {record.actor}: {_reason(record)}"
 
 
-def _attested(record: Record) -> str:
-    first, file = text(record.body.get("first")), text(record.body.get("evidence"))
+def _describe_attestation(record: Record) -> str:
+    first_person = text(record.body.get("first"))
+    sha256 = text(record.body.get("evidence"))
     return (
-        f"no check showed it; {first} and {record.actor} accept it, by the file with SHA-256"
-        f" {file}: {_reason(record) or 'no reason given'}"
+        f"no check showed it; {first_person} and {record.actor} accept it, by the file with SHA-256"
+        f" {sha256}: {_reason(record) or 'no reason given'}"
     )
 
 
-def _generation(record: Record) -> str:
+def _describe_new_generation(record: Record) -> str:
     return f"{_why(record)}; approvals and deliveries of these steps are void"
 
 
-def _note(record: Record) -> str:
-    ignored = text(record.body.get("ignored"))
-    what = f"{ignored!r} from {record.actor} was ignored: " if ignored else ""
-    rest = "; ".join(f"{f.rule}: {f.message}" for f in findings(record.body, ""))
-    return f"{what}{_why(record)}" + (f" ({rest})" if rest else "")
+def _describe_note(record: Record) -> str:
+    wording = _why(record)
+    if ignored := text(record.body.get("ignored")):
+        wording = f"{ignored!r} from {record.actor} was ignored: {wording}"
+    details = [f"{finding.rule}: {finding.message}" for finding in findings(record.body, "")]
+    if details:
+        wording += f" ({'; '.join(details)})"
+    return wording
 
 
-def _stopped(record: Record) -> str:
+def _describe_stop(record: Record) -> str:
     return "; ".join((_why(record), *texts(record.body.get("for"))))
 
 
-def _undone(record: Record) -> str:
-    rest = "; ".join(finding.message for finding in findings(record.body, ""))
-    return f"its effect was taken away, and read back: {rest or 'it is gone'}"
+def _describe_undo(record: Record) -> str:
+    messages = "; ".join(finding.message for finding in findings(record.body, ""))
+    return f"its effect was taken away, and read back: {messages or 'it is gone'}"
 
 
-def _rolled_back(record: Record) -> str:
+def _describe_rollback(record: Record) -> str:
     del record
     return "what could be undone was undone; each step of it, and each that stays, is listed"
 
 
-def _imported(record: Record) -> str:
+def _describe_import(record: Record) -> str:
     chains = record.body.get("chains")
     count = len(chains) if isinstance(chains, list) else 0
-    reason = text(record.body.get("reason"))
-    return f"by {text(record.body.get('owner'))}, with {count} chains" + (
-        f"; taken over for a reason: {reason}" if reason else ""
-    )
+    wording = f"by {text(record.body.get('owner'))}, with {count} chains"
+    if reason := text(record.body.get("reason")):
+        wording += f"; taken over for a reason: {reason}"
+    return wording
 
 
-def _handed_over(record: Record) -> str:
+def _describe_handover(record: Record) -> str:
     return f"by {text(record.body.get('owner'))} to {text(record.body.get('to'))}"
 
 
 Wording = Callable[[Record], str]
 
 _KINDS: Final[Mapping[R, tuple[str, Wording]]] = {
-    R.STEP_SKIPPED: ("step skipped", _skipped),
-    R.STEP_ATTESTED: ("step attested", _attested),
+    R.STEP_SKIPPED: ("step skipped", _describe_skip),
+    R.STEP_ATTESTED: ("step attested", _describe_attestation),
     R.GUARDS_REFUSED: ("guard refused", _error),
     R.PROBE_UNDECIDABLE: ("cannot be told", _error),
     R.ANSWER_REFUSED: ("attempt failed", _error),
@@ -257,21 +273,22 @@ _KINDS: Final[Mapping[R, tuple[str, Wording]]] = {
     R.OUTCOME_UNKNOWN: ("unknown outcome", _error),
     R.GATE_REJECTED: ("gate rejected", _error),
     R.GATE_VOIDED: ("approval voided", _why),
-    R.GENERATION_ENDED: ("new generation", _generation),
-    R.NOTE: ("note", _note),
-    R.RUN_STOPPED: ("run stopped", _stopped),
+    R.GENERATION_ENDED: ("new generation", _describe_new_generation),
+    R.NOTE: ("note", _describe_note),
+    R.RUN_STOPPED: ("run stopped", _describe_stop),
     R.RUN_PAUSED: ("run paused", _actor_and_reason),
     R.RUN_CANCELLED: ("run cancelled", _actor_and_reason),
     R.RUN_ROLLBACK: ("rollback asked", _actor_and_reason),
-    R.UNDO_DONE: ("undone", _undone),
+    R.UNDO_DONE: ("undone", _describe_undo),
     R.UNDO_KEPT: ("stays after the rollback", _why),
     R.UNDO_REFUSED: ("undo refused", _error),
-    R.RUN_ROLLED_BACK: ("run rolled back", _rolled_back),
-    R.RUN_HANDED_OVER: ("handed over", _handed_over),
-    R.RUN_IMPORTED: ("taken over", _imported),
+    R.RUN_ROLLED_BACK: ("run rolled back", _describe_rollback),
+    R.RUN_HANDED_OVER: ("handed over", _describe_handover),
+    R.RUN_IMPORTED: ("taken over", _describe_import),
 }
+"""Type of record -> the kind of deviation that it is, and the function that describes it."""
 
-_NOTES: Final = (
+_NEED_NO_RESOLUTION: Final = (
     R.STEP_SKIPPED,
     R.STEP_ATTESTED,
     R.NOTE,
@@ -286,34 +303,35 @@ _NOTES: Final = (
 )
 
 
-def _again(record: Record) -> str:
+def _describe_retry(record: Record) -> str:
     return f"tried again: attempt {record.body.get('attempt')} in record {record.seq}"
 
 
-def _person_says(what: str) -> Wording:
+def _person_says(claim: str) -> Wording:
     def wording(record: Record) -> str:
-        return f"{record.actor} says {what}: {_reason(record)}"
+        return f"{record.actor} says {claim}: {_reason(record)}"
 
     return wording
 
 
-def _at(what: str) -> Wording:
+def _in_record(event: str) -> Wording:
     def wording(record: Record) -> str:
-        return f"{what} in record {record.seq}"
+        return f"{event} in record {record.seq}"
 
     return wording
 
 
 _RESOLVES: Final[Mapping[R, Wording]] = {
-    R.STEP_BEGUN: _again,
-    R.PROBE_PRESENT: _at("a check found it done"),
-    R.PROBE_IN_PROGRESS: _at("a check found the operation running"),
-    R.DOUBT_CLEARED: _at("absent after the quiet period, twice; allowed again"),
-    R.OUTCOME_UNKNOWN: _at("no check could show it; became an unknown outcome"),
+    R.STEP_BEGUN: _describe_retry,
+    R.PROBE_PRESENT: _in_record("a check found it done"),
+    R.PROBE_IN_PROGRESS: _in_record("a check found the operation running"),
+    R.DOUBT_CLEARED: _in_record("absent after the quiet period, twice; allowed again"),
+    R.OUTCOME_UNKNOWN: _in_record("no check could show it; became an unknown outcome"),
     R.OUTCOME_FOUND: _person_says("it took effect"),
     R.OUTCOME_ABSENT: _person_says("it took no effect"),
-    R.GATE_REQUESTED: _at("asked again"),
-    R.DELIVERY_REQUESTED: _at("asked again"),
-    R.STEP_SUCCEEDED: _at("the step succeeded"),
-    R.RUN_CONTINUED: _at("continued"),
+    R.GATE_REQUESTED: _in_record("asked again"),
+    R.DELIVERY_REQUESTED: _in_record("asked again"),
+    R.STEP_SUCCEEDED: _in_record("the step succeeded"),
+    R.RUN_CONTINUED: _in_record("continued"),
 }
+"""Type of record -> the function that says how it resolves the open deviations of its step."""

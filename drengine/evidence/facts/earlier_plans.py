@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from drengine.model.runbook import Runbook
+from drengine.model.runbook import Runbook, Step
 
 STEP_ACTIONS: Final[Mapping[str, Mapping[str, str]]] = {
     "mhsm-backup-readiness": {"inventory": "readiness.inventory", "check": "readiness.check"},
@@ -68,13 +68,21 @@ def recovers(runbooks: Sequence[Runbook]) -> bool:
     """Whether a run is a recovery, given its runbook and those of the child runs that started."""
     if {step.action for runbook in runbooks for step in runbook.steps} >= _BUILDS_STANDBY:
         return False
-    return any(
-        (step.irreversible is not None and step.action not in _IRREVERSIBLE_RECOVERING_NOTHING)
-        or step.runbook not in ("", *_CHILDREN_RECOVERING_NOTHING)
-        or (step.delivery is not None and step.delivery.kind == "restore_blob")
-        or (step.action != "" and step.action not in _RECOVERING_NOTHING)
-        for runbook in runbooks
-        if runbook.name not in _CHILDREN_RECOVERING_NOTHING
-        for step in runbook.steps
-        if step.action == "" or step.action.partition(".")[0] in _OWN_PREFIXES
-    )
+    for runbook in runbooks:
+        if runbook.name in _CHILDREN_RECOVERING_NOTHING:
+            continue
+        if any(_is_recovery_step(step) for step in runbook.steps):
+            return True
+    return False
+
+
+def _is_recovery_step(step: Step) -> bool:
+    if step.action != "" and step.action.partition(".")[0] not in _OWN_PREFIXES:
+        return False
+    if step.irreversible is not None and step.action not in _IRREVERSIBLE_RECOVERING_NOTHING:
+        return True
+    if step.runbook not in ("", *_CHILDREN_RECOVERING_NOTHING):
+        return True
+    if step.delivery is not None and step.delivery.kind == "restore_blob":
+        return True
+    return step.action != "" and step.action not in _RECOVERING_NOTHING

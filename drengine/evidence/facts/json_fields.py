@@ -13,40 +13,40 @@ from drengine.model.canonical import JsonObject
 from drengine.model.facts import FindingFacts, Moment, RequestFacts
 from drengine.model.records import Record
 
-_ERRORS: Final = 400
-_NOT_THERE: Final = 404
+_FIRST_ERROR_STATUS: Final = 400
+_NOT_FOUND: Final = 404
 
 
 def text(value: object) -> str:
-    """Return `value` as text; nothing is an empty text."""
+    """Return `value` as a string; None becomes an empty string."""
     return "" if value is None else str(value)
 
 
 def count(value: object) -> int:
-    """Return `value` where it is a whole number, else 0."""
+    """Return `value` if it is an integer, else 0. A boolean is not an integer here."""
     return value if type(value) is int else 0
 
 
 def flag(value: object) -> bool | None:
-    """Return `value` where it is true or false, else None."""
+    """Return `value` if it is a boolean, else None."""
     return value if isinstance(value, bool) else None
 
 
 def mapping(value: object) -> JsonObject:
-    """Return `value` where it is an object, else an empty one."""
+    """Return `value` if it is a JSON object, else an empty one."""
     return value if isinstance(value, Mapping) else {}
 
 
 def objects(value: object) -> list[Mapping[str, Any]]:
-    """Return the objects in a list, nothing if it is none."""
+    """Return the JSON objects in a list; an empty list if `value` is not a list."""
     if not isinstance(value, (list, tuple)):
         return []
-    return [item for item in value if type(item) is dict or isinstance(item, Mapping)]
+    return [row for row in value if type(row) is dict or isinstance(row, Mapping)]
 
 
 def texts(value: object) -> tuple[str, ...]:
-    """Return the items of a list as texts."""
-    return tuple(text(item) for item in value) if isinstance(value, (list, tuple)) else ()
+    """Return the members of a list as strings; an empty tuple if `value` is not a list."""
+    return tuple(text(member) for member in value) if isinstance(value, (list, tuple)) else ()
 
 
 def moment(record: Record) -> Moment:
@@ -60,7 +60,7 @@ def is_simulated(actor: str) -> bool:
 
 
 def person(actor: str) -> str:
-    """Return the name in `simulated:approver:alice`."""
+    """Return the name in an actor, such as `alice` in `simulated:approver:alice`."""
     return actor.rsplit(":", 1)[-1]
 
 
@@ -79,36 +79,38 @@ def findings(body: JsonObject, stage: str) -> tuple[FindingFacts, ...]:
 
 
 def requests(record: Record) -> tuple[list[RequestFacts], int]:
-    """Return the requests of a record worth naming, and how many others there were."""
-    found = objects(record.body.get("exchanges"))
-    named = [_request(record.seq, doc) for doc in found if _is_worth_naming(doc)]
-    return named, len(found) - len(named)
+    """Return a record's requests that changed something or failed, and the number of others."""
+    exchanges = objects(record.body.get("exchanges"))
+    notable = [
+        _request(record.seq, exchange) for exchange in exchanges if _is_worth_naming(exchange)
+    ]
+    return notable, len(exchanges) - len(notable)
 
 
 def dated_answers(record: Record) -> list[int]:
-    """Return how far the host's clock was ahead of each answer that led to a record."""
-    found = (doc.get("ahead_ms") for doc in objects(record.body.get("exchanges")))
-    return [ahead for ahead in found if type(ahead) is int]
+    """Return by how many ms the host's clock was ahead of each dated response in a record."""
+    offsets = (exchange.get("ahead_ms") for exchange in objects(record.body.get("exchanges")))
+    return [ahead_ms for ahead_ms in offsets if type(ahead_ms) is int]
 
 
-def _is_worth_naming(doc: Mapping[str, Any]) -> bool:
-    # "Not there" is what a check before the send expects.
-    status = count(doc.get("status"))
-    went_wrong = status == 0 or (status >= _ERRORS and status != _NOT_THERE)
-    return went_wrong or doc.get("sent") is True
+def _is_worth_naming(exchange: Mapping[str, Any]) -> bool:
+    # A 404 is no failure: the check before a request expects it.
+    status = count(exchange.get("status"))
+    has_failed = status == 0 or (status >= _FIRST_ERROR_STATUS and status != _NOT_FOUND)
+    return has_failed or exchange.get("sent") is True
 
 
-def _request(seq: int, doc: Mapping[str, Any]) -> RequestFacts:
+def _request(seq: int, exchange: Mapping[str, Any]) -> RequestFacts:
     return RequestFacts(
         seq=seq,
-        method=text(doc.get("method")),
-        host=text(doc.get("host")),
-        path=text(doc.get("path")),
-        status=count(doc.get("status")),
-        request_id=text(doc.get("request_id")),
-        client_request_id=text(doc.get("client_request_id")),
-        ms=count(doc.get("ms")),
-        sent=doc.get("sent") is True,
+        method=text(exchange.get("method")),
+        host=text(exchange.get("host")),
+        path=text(exchange.get("path")),
+        status=count(exchange.get("status")),
+        request_id=text(exchange.get("request_id")),
+        client_request_id=text(exchange.get("client_request_id")),
+        ms=count(exchange.get("ms")),
+        sent=exchange.get("sent") is True,
     )
 
 

@@ -1,7 +1,7 @@
 """Say by how much a run missed an objective, and where the time went.
 
-It is computed from the facts and is no part of them: `facts.json` of a sealed bundle stays what it
-was. Times of steps that ran side by side overlap.
+The result is computed from the facts but is not added to them, so that `facts.json` of a sealed
+bundle stays the same. The times of steps that ran in parallel overlap.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from drengine.evidence.text import duration
 from drengine.model.facts import EvidenceFacts, ObjectiveFacts, Share
 from drengine.model.verdict import Reached
 
-_MOST: Final = 5
-_ON: Final = {
+_MAX_CAUSES: Final = 5
+_ACTIVITIES: Final = {
     Share.WAIT: "waiting for people",
     Share.CLOUD: "Azure at work",
     Share.WORK: "checks, requests and reading back",
@@ -25,11 +25,11 @@ _ON: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Spent:
-    """Time that went into one thing.
+    """The time that one step spent on one activity.
 
     Attributes:
-        step: its way below the root run; empty for time outside of all steps.
-        on: what the time went into.
+        step: the step's path below the root run; empty for time outside of all steps.
+        on: the activity, such as waiting for people.
     """
 
     step: str
@@ -37,8 +37,10 @@ class Spent:
     ms: int
 
     def __str__(self) -> str:
-        """Return it as a line."""
-        return f"{duration(self.ms)} {self.step}{': ' if self.step else ''}{self.on}"
+        """Return the duration, the step and the activity on one line."""
+        if not self.step:
+            return f"{duration(self.ms)} {self.on}"
+        return f"{duration(self.ms)} {self.step}: {self.on}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +49,8 @@ class Missed:
 
     Attributes:
         late_ms: by how much; None if no time was measured.
-        why: why there is no measurement, or what the time is that of; may be empty.
-        spent: what took the time, the longest first.
+        why: why there is no measurement, or what the measured time means; may be empty.
+        spent: the activities that took the most time, the longest first.
     """
 
     name: str
@@ -59,52 +61,55 @@ class Missed:
     spent: tuple[Spent, ...]
 
     def __str__(self) -> str:
-        """Return it as a line, without what took the time."""
+        """Return one line that says by how much the objective was missed."""
         if self.late_ms is None:
             return f"{self.name} {self.why}"
-        return (
+        line = (
             f"{self.name} missed by {duration(self.late_ms)}: {duration(self.actual_ms)} instead of"
-            f" {duration(self.target_ms)}{'; ' if self.why else ''}{self.why}"
+            f" {duration(self.target_ms)}"
         )
+        return f"{line}; {self.why}" if self.why else line
 
     def lines(self) -> list[str]:
-        """Return it with what took the time, a line each."""
-        return [str(self), *(f"  {each}" for each in self.spent)]
+        """Return the summary line, followed by an indented line for each activity."""
+        return [str(self), *(f"  {spent}" for spent in self.spent)]
 
     def to_json(self) -> dict[str, object]:
-        """Return it as JSON gives it."""
+        """Return the missed objective for JSON output."""
         return {
             "objective": self.name,
             "target_ms": self.target_ms,
             "actual_ms": self.actual_ms,
             "late_ms": self.late_ms,
             "why": self.why,
-            "spent": [{"step": each.step, "on": each.on, "ms": each.ms} for each in self.spent],
+            "spent": [{"step": spent.step, "on": spent.on, "ms": spent.ms} for spent in self.spent],
         }
 
 
 def missed_of(facts: EvidenceFacts) -> tuple[Missed, ...]:
-    """Return the objectives that a run missed; none if nothing was measured on purpose."""
+    """Return the objectives that a run missed, or for which it has no measurement to show."""
     return tuple(
-        _missed(facts, objective)
+        _explain_miss(facts, objective)
         for objective in (facts.rto, facts.rpo)
         if objective.reached in (Reached.MISSED, Reached.NOT_MEASURED, Reached.NOT_SHOWN)
     )
 
 
-def _missed(facts: EvidenceFacts, objective: ObjectiveFacts) -> Missed:
-    target, actual = objective.target_ms, objective.actual_ms
-    if objective.reached is not Reached.MISSED or target is None or actual is None:
-        why = f"{objective.reached}{': ' if objective.why else ''}{objective.why}"
-        return Missed(objective.name, target, actual, None, why, ())
-    is_data = objective.name == "RPO"
-    why = "it is the age of the backup that was restored" if is_data else ""
-    spent = () if is_data else tuple(_longest(facts, objective))
-    return Missed(objective.name, target, actual, actual - target, why, spent)
+def _explain_miss(facts: EvidenceFacts, objective: ObjectiveFacts) -> Missed:
+    target_ms, actual_ms = objective.target_ms, objective.actual_ms
+    if objective.reached is not Reached.MISSED or target_ms is None or actual_ms is None:
+        why = f"{objective.reached}: {objective.why}" if objective.why else f"{objective.reached}"
+        return Missed(objective.name, target_ms, actual_ms, None, why, ())
+    late_ms = actual_ms - target_ms
+    if objective.name == "RPO":
+        why = "it is the age of the backup that was restored"
+        return Missed(objective.name, target_ms, actual_ms, late_ms, why, ())
+    spent = tuple(_longest_activities(facts, objective))
+    return Missed(objective.name, target_ms, actual_ms, late_ms, "", spent)
 
 
-def _longest(facts: EvidenceFacts, objective: ObjectiveFacts) -> list[Spent]:
-    """Return what took the time between the two ends of an objective, the longest first."""
+def _longest_activities(facts: EvidenceFacts, objective: ObjectiveFacts) -> list[Spent]:
+    """Return the longest activities between the start and the end of an objective."""
     if objective.from_ms is None or objective.to_ms is None:
         return []
     sums: dict[tuple[str, str], int] = {}
@@ -112,28 +117,29 @@ def _longest(facts: EvidenceFacts, objective: ObjectiveFacts) -> list[Spent]:
     for step, share, began, ended in _stretches(facts):
         from_ms, to_ms = max(began, objective.from_ms), min(ended, objective.to_ms)
         if from_ms < to_ms:
-            key = step, _ON[share]
+            key = step, _ACTIVITIES[share]
             sums[key] = sums.get(key, 0) + to_ms - from_ms
             under_way.append((from_ms, to_ms))
     began_ms = min(max(facts.created.at_ms, objective.from_ms), objective.to_ms)
     sums["", "before the run began"] = began_ms - objective.from_ms
-    sums["", "no step under way"] = objective.to_ms - began_ms - _covered(under_way)
-    found = [Spent(step, on, ms) for (step, on), ms in sums.items() if ms > 0]
-    return sorted(found, key=lambda each: -each.ms)[:_MOST]
+    sums["", "no step under way"] = objective.to_ms - began_ms - _union_ms(under_way)
+    activities = [Spent(step, activity, ms) for (step, activity), ms in sums.items() if ms > 0]
+    return sorted(activities, key=lambda spent: -spent.ms)[:_MAX_CAUSES]
 
 
 def _stretches(facts: EvidenceFacts) -> Iterator[tuple[str, Share, int, int]]:
+    """Yield the step's path, the share, the start and the end of each stretch of every step."""
     for run in facts.runs:
-        way = run.run.partition("/")[2]
+        run_path = run.run.partition("/")[2]
         for step in run.steps:
-            name = f"{way}/{step.id}" if way else step.id
-            for each in step.stretches:
-                if each.share is not Share.CHILDREN:  # their steps are counted
-                    yield name, each.share, each.from_ms, each.to_ms
+            name = f"{run_path}/{step.id}" if run_path else step.id
+            for stretch in step.stretches:
+                if stretch.share is not Share.CHILDREN:  # their steps are counted
+                    yield name, stretch.share, stretch.from_ms, stretch.to_ms
 
 
-def _covered(stretches: list[tuple[int, int]]) -> int:
-    """Return how long at least one of the stretches was open."""
+def _union_ms(stretches: list[tuple[int, int]]) -> int:
+    """Return the total length of the intervals, with overlapping time counted once."""
     total, until = 0, 0
     for from_ms, to_ms in sorted(stretches):
         total += max(to_ms - max(from_ms, until), 0)

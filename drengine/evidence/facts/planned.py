@@ -36,7 +36,7 @@ class Outline:
 
 
 def outline_of(plan: Plan, path: Sequence[str]) -> Outline:
-    """Return the outline of the chain whose record 0 names `path`."""
+    """Return the outline of the chain at `path`. Raise `InputError` if the plan has none."""
     try:
         part = plan.part(path)
     except KeyError:
@@ -50,23 +50,23 @@ def outline_of_part(part: PlanPart) -> Outline:
     Raises:
         InputError: its runbook cannot be read.
     """
-    return Outline(part, _read(part.runbook_text, part.runbook_name, part.derived))
+    return Outline(part, _parse_runbook(part.runbook_text, part.runbook_name, part.derived))
 
 
 @lru_cache(maxsize=64)
-def _read(runbook_text: str, name: str, derived: tuple[DerivedStep, ...]) -> Runbook:
-    """Read a runbook once, however many chains and checks ask for it."""
+def _parse_runbook(runbook_text: str, name: str, derived: tuple[DerivedStep, ...]) -> Runbook:
+    """Parse a plan's runbook, or raise `InputError`. Cached, since many chains share one."""
     try:
         problems = Problems(parse_yaml(runbook_text, name))
         doc = read_as(RunbookDoc, problems)
         if doc is not None and not problems:
             return with_derived(build_runbook(doc, problems), derived)
-        found = problems.in_order()
+        errors = problems.in_order()
     except RunbookError as error:
-        found = [error]
+        errors = [error]
     except (IndexError, ValueError, TypeError) as error:
         raise InputError(f"the runbook {name!r} in the plan cannot be read: {error}") from error
-    raise InputError(f"the runbook {name!r} in the plan cannot be read: {found[0].message}")
+    raise InputError(f"the runbook {name!r} in the plan cannot be read: {errors[0].message}")
 
 
 _NEW_PROCESS: Final = frozenset(
@@ -78,19 +78,19 @@ KIN: Final = _NEW_PROCESS | {
 }
 """The types of records that say something about children."""
 
-_LONG: Final = 80
+_MAX_QUOTED: Final = 80
 
 
 def planned_items(
     step: Step, part: PlanPart, outputs: Mapping[str, Mapping[str, Any]]
 ) -> list[Mapping[str, Any]]:
-    """Return what the plan lists for a step that runs a sub-runbook; frozen with the plan.
+    """Return the items for which a step runs its sub-runbook, as the plan fixes them.
 
     Parameters:
-        outputs: those of the run's steps, for a step whose items another step finds.
+        outputs: the outputs of the run's steps, for a step whose items another step finds.
 
     Raises:
-        ExpressionError: the plan does not say.
+        ExpressionError: the items can't be computed from the plan.
     """
     if step.foreach and step.foreach.found_by:
         finder, output = step.foreach.found_by
@@ -100,12 +100,14 @@ def planned_items(
 
 def planned_child(run: str, step: Step, name: str) -> RunId:
     """Return the id of the child run of one item."""
-    under = child_id(RunId(run), step.id)
-    return under if step.foreach is None else child_id(under, name)
+    step_id = child_id(RunId(run), step.id)
+    return step_id if step.foreach is None else child_id(step_id, name)
 
 
 @dataclass(frozen=True, slots=True)
-class _Birth:
+class _ChildStart:
+    """The record with which a parent started a child run."""
+
     parent: str
     seq: int
     step: str
@@ -113,62 +115,68 @@ class _Birth:
 
 
 @dataclass(slots=True)
-class _Chain:
+class _PlannedChain:
+    """What the records so far say about the children of one chain."""
+
     first_record: FirstRecord
     outline: Outline | None
     path: tuple[str, ...]
-    ended: dict[str, bool] = field(default_factory=dict)  # child -> whether it came to its end
+    ended: dict[str, bool] = field(default_factory=dict)  # child -> whether it has finished
     done_manually: set[str] = field(default_factory=set)
     outputs: dict[str, Mapping[str, Any]] = field(default_factory=dict)
-    pauses: set[int] = field(default_factory=set)
-    last: int = 0
+    pauses: set[int] = field(default_factory=set)  # the records of a type in `_NEW_PROCESS`
+    last_seq: int = 0
     is_cancelled: bool = False
-    _planned: dict[str, dict[str, Mapping[str, Any]]] = field(default_factory=dict)
+    _items_by_step: dict[str, dict[str, Mapping[str, Any]]] = field(default_factory=dict)
 
-    def planned(self, step: Step) -> dict[str, Mapping[str, Any]] | None:
-        """Return name -> item as the plan lists them for a step; None if it does not say."""
+    def planned_children(self, step: Step) -> dict[str, Mapping[str, Any]] | None:
+        """Return name -> item for each child that the plan lists for a step; None if unknown."""
         may_change = step.foreach is not None and step.foreach.found_by is not None
-        if (may_change or step.id not in self._planned) and self.outline is not None:
+        if (may_change or step.id not in self._items_by_step) and self.outline is not None:
             try:
-                items = planned_items(step, self.outline.part, self.outputs)
+                children = planned_items(step, self.outline.part, self.outputs)
             except DrError:
                 return None
-            self._planned[step.id] = {text(item.get("name")): item for item in items}
-        return self._planned.get(step.id)
+            self._items_by_step[step.id] = {text(child.get("name")): child for child in children}
+        return self._items_by_step.get(step.id)
 
 
 class PlannedRuns:
-    """Follows every chain of a run; says what is amiss at a record, and at the end."""
+    """Checks that a run's children are exactly those that the plan lists.
+
+    Pass every chain's records to `take`, and then call `problems`.
+    """
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
-        self._chains: dict[str, _Chain] = {}
-        self._births: dict[str, _Birth] = {}
+        self._chains: dict[str, _PlannedChain] = {}
+        self._child_starts: dict[str, _ChildStart] = {}
 
     def take(self, record: Record) -> Iterator[str]:
-        """Yield what is wrong with the next record; only those of `KIN` need be given."""
+        """Yield the problems of the next record. Only the types in `KIN` need to be passed."""
         body = record.body
         if record.seq == 0:
             first_record = as_first_record(record)
             path = texts(first_record.get("path"))
-            self._chains[record.run] = _Chain(first_record, self._outline(path), path)
+            self._chains[record.run] = _PlannedChain(first_record, self._outline(path), path)
             return
-        chain, step = self._chains[record.run], text(body.get("step"))
-        chain.last = record.seq
+        chain = self._chains[record.run]
+        step = text(body.get("step"))
+        chain.last_seq = record.seq
         match record.type:
             case R.CHILD_STARTED:
-                yield from self._begun(chain, record)
+                yield from self._check_child_start(chain, record)
             case R.CHILD_FINISHED:
                 chain.ended[text(body.get("run"))] = True
             case R.STEP_SUCCEEDED:
-                yield from _succeeded(chain, record)
+                yield from _check_children_finished(chain, record)
                 chain.outputs[step] = mapping(body.get("outputs"))
             case R.STEP_MARKED:
                 chain.done_manually.add(step)
             case R.STEP_BEGUN:
                 chain.done_manually.discard(step)
             case R.GENERATION_ENDED:
-                self._forget(chain, record)
+                self._reset_children(chain, record)
             case _:
                 chain.pauses.add(record.seq)
                 chain.is_cancelled |= record.type is R.RUN_CANCELLED
@@ -179,16 +187,18 @@ class PlannedRuns:
         except DrError:
             return None  # reported where the chain is compared with its plan
 
-    def _begun(self, chain: _Chain, record: Record) -> Iterator[str]:
+    def _check_child_start(self, chain: _PlannedChain, record: Record) -> Iterator[str]:
         body = record.body
         name, run, step_id = (text(body.get(key)) for key in ("name", "run", "step"))
         chain.ended[run] = False
-        self._births[run] = _Birth(str(record.run), record.seq, step_id, body.get("item"))
+        self._child_starts[run] = _ChildStart(
+            str(record.run), record.seq, step_id, body.get("item")
+        )
         step = _runbook_step(chain, step_id)
         if step is None:
             yield f"record {record.seq}: step {_cut(step_id)} runs no sub-runbook, yet has a child"
             return
-        listed = chain.planned(step) or {}
+        listed = chain.planned_children(step) or {}
         if name not in listed:
             yield f"record {record.seq}: child {_cut(name)} is not one that the plan lists"
         elif run != planned_child(record.run, step, name):
@@ -196,56 +206,63 @@ class PlannedRuns:
         elif body.get("item") != listed[name]:
             yield f"record {record.seq}: child {_cut(name)} is given another item than the plan's"
 
-    def _forget(self, chain: _Chain, record: Record) -> None:
-        """Ask for the children of a new generation again; the journals of the old remain."""
+    def _reset_children(self, chain: _PlannedChain, record: Record) -> None:
+        """Require a step's children to finish again in its new generation."""
         steps = texts(record.body.get("steps"))
-        for run, birth in self._births.items():
-            if birth.parent == record.run and birth.step in steps:
+        for run, start in self._child_starts.items():
+            if start.parent == record.run and start.step in steps:
                 chain.ended[run] = False
 
     def problems(self) -> Iterator[tuple[str, str]]:
-        """Yield (run, what is wrong) where a journal is missing, or no one's."""
-        for run, birth in self._births.items():
-            if run not in self._chains and not self._is_cut_off(birth):
+        """Yield (run, problem) for each child journal that is missing or doesn't fit its parent."""
+        for run, start in self._child_starts.items():
+            if run not in self._chains and not self._is_cut_off(start):
                 yield (
                     run,
-                    f"its journal is missing, but record {birth.seq} of {birth.parent} began it",
+                    f"its journal is missing, but record {start.seq} of {start.parent} began it",
                 )
         for run, chain in self._chains.items():
             if root_of(run) == run:
                 continue
-            if (known := self._births.get(run)) is None:
+            if run not in self._child_starts:
                 yield run, "is a child's journal that no record of a parent names"
-            else:
-                yield from ((run, why) for why in self._unlike(chain, known))
+                continue
+            for mismatch in self._first_record_mismatches(chain, self._child_starts[run]):
+                yield run, mismatch
 
-    # Such a child may have no journal. Every other child that was begun must have one.
-    def _is_cut_off(self, birth: _Birth) -> bool:
-        """Whether the process ended between two records, and the run was cancelled then."""
-        root, parent = self._chains.get(root_of(birth.parent)), self._chains[birth.parent]
-        went_on = birth.seq < parent.last and birth.seq + 1 not in parent.pauses
-        return root is not None and root.is_cancelled and not went_on
+    def _is_cut_off(self, start: _ChildStart) -> bool:
+        """Whether the process ended right after starting a child, and the run was then cancelled.
 
-    def _unlike(self, chain: _Chain, birth: _Birth) -> Iterator[str]:
-        parent = self._chains[birth.parent]
+        Such a child may have no journal. Every other child that was started must have one.
+        """
+        root = self._chains.get(root_of(start.parent))
+        if root is None or not root.is_cancelled:
+            return False
+        parent = self._chains[start.parent]
+        return start.seq >= parent.last_seq or start.seq + 1 in parent.pauses
+
+    def _first_record_mismatches(self, chain: _PlannedChain, start: _ChildStart) -> Iterator[str]:
+        parent = self._chains[start.parent]
         expected = {
-            "parent": birth.parent,
-            "path": [*parent.path, birth.step],
-            "item": birth.item,
+            "parent": start.parent,
+            "path": [*parent.path, start.step],
+            "item": start.item,
             "approvers": parent.first_record.get("approvers"),
         }
-        for name, value in expected.items():
-            if chain.first_record.get(name) != value:
-                yield f"record 0 has another `{name}` than record {birth.seq} of {birth.parent}"
+        for name, expected_value in expected.items():
+            if chain.first_record.get(name) != expected_value:
+                yield f"record 0 has another `{name}` than record {start.seq} of {start.parent}"
 
 
-# A step that runs a sub-runbook needs a finished child for every item in the plan, unless a person
-# did the step and the record says so.
-def _succeeded(chain: _Chain, record: Record) -> Iterator[str]:
+def _check_children_finished(chain: _PlannedChain, record: Record) -> Iterator[str]:
+    """Yield a problem for each planned child that had not finished when its step succeeded.
+
+    A step that a person marked as done needs no children.
+    """
     step = _runbook_step(chain, text(record.body.get("step")))
     if step is None or step.id in chain.done_manually:
         return
-    planned = chain.planned(step)
+    planned = chain.planned_children(step)
     if planned is None:
         yield f"record {record.seq}: what step {step.id} was to run for, the plan does not say"
     for name in planned or ():
@@ -258,7 +275,8 @@ def _succeeded(chain: _Chain, record: Record) -> Iterator[str]:
             )
 
 
-def _runbook_step(chain: _Chain, step_id: str) -> Step | None:
+def _runbook_step(chain: _PlannedChain, step_id: str) -> Step | None:
+    """Return the step with that id if it runs a sub-runbook, else None."""
     if chain.outline is None:
         return None
     steps = chain.outline.runbook.steps
@@ -266,4 +284,4 @@ def _runbook_step(chain: _Chain, step_id: str) -> Step | None:
 
 
 def _cut(value: str) -> str:
-    return cut(value, _LONG)
+    return cut(value, _MAX_QUOTED)

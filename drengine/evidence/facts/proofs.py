@@ -32,102 +32,111 @@ KEYS: Final = "proof.keys"
 ROLES: Final = "proof.roles"
 DATABASES: Final = "proof.databases"
 CONSUMERS: Final = "proof.consumer"
-_ALSO: Final = {"keyvault.prove_databases": DATABASES}
-"""Actions that prove the same in another way."""
+_EQUIVALENT_ACTIONS: Final = {"keyvault.prove_databases": DATABASES}
+"""Action -> the proof that it provides in another way."""
 
 _ENGINE: Final = "engine"
+_PRIMARY: Final = "primary database"
+_MAX_NAMES: Final = 5
+"""The maximum number of names in a criterion's detail. The report's tables list all of them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """One proving step of one chain."""
+    """A step that proves something, with its status and its recorded evidence."""
 
     status: StepStatus
     trace: StepTrace
 
     @property
     def is_left_out(self) -> bool:
-        """Whether the runbook itself, not a person, left it out."""
+        """Whether the runbook's own condition skipped the step, and not a person."""
         return self.status is StepStatus.SKIPPED and self.trace.skipped_by == _ENGINE
 
 
 def proofs_of(action: str, traces: Iterable[Trace]) -> list[Proof]:
-    """Return every step of that action: in all chains, and in the children that the plan lists."""
+    """Return every step with that action, also in planned children that have no journal."""
     chains = list(traces)
-    here = {str(trace.state.run) for trace in chains}
-    found = [
+    existing_runs = {str(trace.state.run) for trace in chains}
+    proofs = [
         Proof(trace.state.steps[step.id].status, trace.steps[step.id])
         for trace in chains
         for step in trace.outline.runbook.steps
-        if _ALSO.get(step.action, step.action) == action
+        if _EQUIVALENT_ACTIONS.get(step.action, step.action) == action
     ]
     for trace in chains:
         for step in trace.outline.runbook.steps:
-            if (part := trace.outline.part.children.get(step.id)) is not None:
-                lacking = sum(run not in here for run in _children(trace, step))
-                if lacking:
-                    found += [_wanting(trace, step)] * (lacking * _count_in(part, action))
-    return found
+            part = trace.outline.part.children.get(step.id)
+            if part is None:
+                continue
+            absent_children = sum(
+                run not in existing_runs for run in _planned_child_runs(trace, step)
+            )
+            if absent_children:
+                proofs += [_proof_of_absent_child(trace, step)] * (
+                    absent_children * _count_steps(part, action)
+                )
+    return proofs
 
 
-def _children(trace: Trace, step: Step) -> list[str]:
+def _planned_child_runs(trace: Trace, step: Step) -> list[str]:
     """Return the ids of the child runs that the plan lists for a step."""
     run = str(trace.state.run)
     try:
-        items = planned_items(step, trace.outline.part, trace.state.outputs())
+        children = planned_items(step, trace.outline.part, trace.state.outputs())
     except DrError:
-        items = [{"name": step.id}]
-    return [planned_child(run, step, text(item.get("name"))) for item in items]
+        children = [{"name": step.id}]
+    return [planned_child(run, step, text(child.get("name"))) for child in children]
 
 
-def _wanting(trace: Trace, step: Step) -> Proof:
-    """Return the proof of a child that has no chain: left out with its step, or still to come."""
+def _proof_of_absent_child(trace: Trace, step: Step) -> Proof:
+    """Return the proof of a child without a journal: skipped with its step, or else pending."""
     status = trace.state.steps[step.id].status
     if status is StepStatus.SKIPPED:
         return Proof(status, trace.steps[step.id])
     return Proof(StepStatus.PENDING, StepTrace())
 
 
-def _count_in(part: PlanPart, action: str) -> int:
+def _count_steps(part: PlanPart, action: str) -> int:
     """Return how many steps of that action a sub-runbook and those below it have."""
     steps = outline_of_part(part).runbook.steps
-    below = [part.children[step.id] for step in steps if step.id in part.children]
-    mine = sum(_ALSO.get(step.action, step.action) == action for step in steps)
-    return mine + sum(_count_in(child, action) for child in below)
+    children = [part.children[step.id] for step in steps if step.id in part.children]
+    own_count = sum(_EQUIVALENT_ACTIONS.get(step.action, step.action) == action for step in steps)
+    return own_count + sum(_count_steps(child, action) for child in children)
 
 
-def _evidence(proofs: Sequence[Proof], name: str) -> Iterator[Mapping[str, object]]:
-    """Yield what the proofs saw, those made last at the end; a failed proof saw things too."""
-    made = sorted(proofs, key=lambda proof: proof.trace.evidence_ms)
-    for proof in made:
+def _evidence_rows(proofs: Sequence[Proof], name: str) -> Iterator[Mapping[str, object]]:
+    """Yield the rows of one list in the evidence of the proofs, also failed ones, oldest first."""
+    oldest_first = sorted(proofs, key=lambda proof: proof.trace.evidence_ms)
+    for proof in oldest_first:
         yield from objects(proof.trace.evidence.get(name))
 
 
 def keys_of(proofs: Sequence[Proof]) -> tuple[KeyFacts, ...]:
     """Return the key versions as they were last seen."""
-    found: dict[tuple[str, str], KeyFacts] = {}
-    for doc in _evidence(proofs, "keys"):
+    keys: dict[tuple[str, str], KeyFacts] = {}
+    for row in _evidence_rows(proofs, "keys"):
         key = KeyFacts(
-            name=text(doc.get("name")),
-            version=text(doc.get("version")),
-            kty=text(doc.get("kty")),
-            status=text(doc.get("status")),
-            public_key_equal=flag(doc.get("public_key_equal")),
-            canary=text(doc.get("canary")) or "none",
-            why=text(doc.get("why")),
+            name=text(row.get("name")),
+            version=text(row.get("version")),
+            kty=text(row.get("kty")),
+            status=text(row.get("status")),
+            public_key_equal=flag(row.get("public_key_equal")),
+            canary=text(row.get("canary")) or "none",
+            why=text(row.get("why")),
         )
-        found[key.name, key.version] = key
-    return tuple(found.values())
+        keys[key.name, key.version] = key
+    return tuple(keys.values())
 
 
 def keys_gone(proofs: Sequence[Proof]) -> tuple[str, ...]:
-    """Name the key versions of the inventory that a younger backup lacks."""
-    gone = _evidence(proofs, "gone")
+    """Return the key versions that the inventory has and a newer backup lacks."""
+    gone = _evidence_rows(proofs, "gone")
     return tuple(sorted({f"{text(doc.get('name'))}/{text(doc.get('version'))}" for doc in gone}))
 
 
 def inventory_of(proofs: Sequence[Proof]) -> KeyInventory | None:
-    """Return what the keys were compared with."""
+    """Return the inventory that the keys were compared with; None if no proof names one."""
     for proof in proofs:
         doc = mapping(proof.trace.evidence.get("inventory"))
         if doc:
@@ -136,7 +145,7 @@ def inventory_of(proofs: Sequence[Proof]) -> KeyInventory | None:
 
 
 def roles_of(proofs: Sequence[Proof]) -> RoleContinuity | None:
-    """Return the role assignments as the last proof counted them."""
+    """Return the role assignments as the last proof counted them; None if none did."""
     counted = [proof.trace for proof in proofs if "expected" in proof.trace.evidence]
     if not counted:
         return None
@@ -144,215 +153,303 @@ def roles_of(proofs: Sequence[Proof]) -> RoleContinuity | None:
     return RoleContinuity(
         expected=count(doc.get("expected")),
         found=count(doc.get("found")),
-        missing=_assignments(doc.get("missing")),
-        extra=_assignments(doc.get("extra")),
-        gone=_assignments(doc.get("gone")),
+        missing=_format_assignments(doc.get("missing")),
+        extra=_format_assignments(doc.get("extra")),
+        gone=_format_assignments(doc.get("gone")),
     )
 
 
-def _assignments(value: object) -> tuple[str, ...]:
+def _format_assignments(listed: object) -> tuple[str, ...]:
     """Return each assignment (scope, role, principal) as one text."""
-    items = value if isinstance(value, (list, tuple)) else ()
+    assignments = listed if isinstance(listed, (list, tuple)) else ()
     return tuple(
-        " · ".join(texts(item)) if isinstance(item, (list, tuple)) else text(item) for item in items
+        " · ".join(texts(assignment)) if isinstance(assignment, (list, tuple)) else text(assignment)
+        for assignment in assignments
     )
 
 
 def databases_of(proofs: Sequence[Proof]) -> tuple[DatabaseFacts, ...]:
     """Return the databases as they were last seen."""
-    found: dict[tuple[str, str], DatabaseFacts] = {}
-    for doc in _evidence(proofs, "databases"):
+    databases: dict[tuple[str, str], DatabaseFacts] = {}
+    for row in _evidence_rows(proofs, "databases"):
         database = DatabaseFacts(
-            instance=text(doc.get("instance")),
-            name=text(doc.get("name")),
-            before=text(doc.get("before")),
-            status=text(doc.get("status")),
-            canary=text(doc.get("canary")) or "not read",
-            protector=text(doc.get("protector")),
-            thumbprint_equal=flag(doc.get("thumbprint_equal")),
+            instance=text(row.get("instance")),
+            name=text(row.get("name")),
+            before=text(row.get("before")),
+            status=text(row.get("status")),
+            canary=text(row.get("canary")) or "not read",
+            protector=text(row.get("protector")),
+            thumbprint_equal=flag(row.get("thumbprint_equal")),
         )
-        found[database.instance, database.name] = database
-    dropped = _dropped(proofs)
-    return tuple(each for each in found.values() if f"{each.instance}/{each.name}" not in dropped)
+        databases[database.instance, database.name] = database
+    dropped = _dropped_databases(proofs)
+    return tuple(database for database in databases.values() if _full_name(database) not in dropped)
 
 
-def _dropped(proofs: Sequence[Proof]) -> list[str]:
-    """Name the databases that were gone before the plan, and that two people have confirmed."""
-    done = [proof for proof in proofs if proof.status is StepStatus.SUCCEEDED]
-    return sorted({text(doc.get("name")) for doc in _evidence(done, "dropped")})
+def _full_name(database: DatabaseFacts) -> str:
+    return f"{database.instance}/{database.name}"
+
+
+def _dropped_databases(proofs: Sequence[Proof]) -> list[str]:
+    """Return the databases that were deleted before the plan, as two people confirmed."""
+    succeeded = [proof for proof in proofs if proof.status is StepStatus.SUCCEEDED]
+    return sorted({text(row.get("name")) for row in _evidence_rows(succeeded, "dropped")})
 
 
 def why_not_proved(proofs: Sequence[Proof]) -> tuple[Holds, str] | None:
-    """Return why the results of the proofs cannot be used; None if they can."""
+    """Return the result and the reason for criteria whose proofs are absent or incomplete.
+
+    Return None if every proof that the run asks for has succeeded.
+    """
     if not proofs:
         return Holds.NOT_ASKED, "the runbook has no such step"
     if all(proof.is_left_out for proof in proofs):
         return Holds.NOT_ASKED, "the plan's inputs leave the step out"
-    wanting = [p for p in proofs if not p.is_left_out and p.status is not StepStatus.SUCCEEDED]
-    if wanting:
-        states = ", ".join(sorted({str(proof.status) for proof in wanting}))
+    incomplete = [
+        proof
+        for proof in proofs
+        if not proof.is_left_out and proof.status is not StepStatus.SUCCEEDED
+    ]
+    if incomplete:
+        states = ", ".join(sorted({str(proof.status) for proof in incomplete}))
         states = states.replace(str(StepStatus.PENDING), "not begun")
-        return Holds.NOT_SHOWN, f"{len(wanting)} of the {len(proofs)} steps that prove it: {states}"
+        return (
+            Holds.NOT_SHOWN,
+            f"{len(incomplete)} of the {len(proofs)} steps that prove it: {states}",
+        )
     return None
 
 
+_KEYS_PRESENT: Final = "Every key version of the inventory is there, with the same public key"
+_KEYS_WORK: Final = "Private keys do their work: canaries were opened or signed"
+
+
 def key_criteria(proofs: Sequence[Proof]) -> tuple[Criterion, ...]:
-    """Return what must hold of the keys."""
-    same = ("K1", "Every key version of the inventory is there, with the same public key")
-    works = ("K2", "Private keys do their work: canaries were opened or signed")
-    if barred := why_not_proved(proofs):
-        return Criterion(*same, *barred), Criterion(*works, *barred)
-    keys = keys_of(proofs)
-    if not keys:
-        nothing = (Holds.NOT_SHOWN, "the proof names no key")
-        return Criterion(*same, *nothing), Criterion(*works, *nothing)
-    bad = [k for k in keys if k.status != "present" or k.public_key_equal is False]
-    detail = _counted(keys, len(keys) - len(bad), [f"{k.name}/{k.version}" for k in bad])
-    if by_name := sum(k.status == "present" and k.public_key_equal is None for k in keys):
+    """Judge whether the keys are present (K1) and whether they work (K2)."""
+    unproved = why_not_proved(proofs)
+    if unproved is None:
+        keys = keys_of(proofs)
+        if keys:
+            return _judge_keys_present(proofs, keys), _judge_keys_work(keys)
+        unproved = (Holds.NOT_SHOWN, "the proof names no key")
+    return Criterion("K1", _KEYS_PRESENT, *unproved), Criterion("K2", _KEYS_WORK, *unproved)
+
+
+def _judge_keys_present(proofs: Sequence[Proof], keys: Sequence[KeyFacts]) -> Criterion:
+    statement = _KEYS_PRESENT
+    missing_or_changed = [
+        f"{key.name}/{key.version}"
+        for key in keys
+        if key.status != "present" or key.public_key_equal is False
+    ]
+    detail = _format_count(keys, len(keys) - len(missing_or_changed), missing_or_changed)
+    if by_name := sum(key.status == "present" and key.public_key_equal is None for key in keys):
         detail += f"; {by_name} of them by name only: an AES key has no public part"
     if gone := keys_gone(proofs):
-        same = ("K1", "Every key version that inventory and backup share has the same public key")
+        statement = "Every key version that inventory and backup share has the same public key"
         detail += f"; {len(gone)} more of the inventory are not in the backup, which is younger"
-    failed = [k for k in keys if k.canary == "failed"]
-    proved = [k for k in keys if k.canary in PROVED_BY_USE]
-    holds = Holds.YES if proved else Holds.NOT_SHOWN
-    asked = [k for k in keys if k.canary != BY_PUBLIC_KEY]
-    unproved = [f"{k.name}: {k.canary}" for k in asked if k.canary not in PROVED_BY_USE]
-    worked = _counted(asked, len(proved), unproved)
-    there = (Holds.NO if bad else Holds.YES, detail)
+
     if any(proof.trace.evidence.get("without_inventory") for proof in proofs):
-        there = (Holds.NOT_ASKED, "the run has no inventory")
-    return (Criterion(*same, *there), Criterion(*works, Holds.NO if failed else holds, worked))
+        return Criterion("K1", statement, Holds.NOT_ASKED, "the run has no inventory")
+    if missing_or_changed:
+        return Criterion("K1", statement, Holds.NO, detail)
+    return Criterion("K1", statement, Holds.YES, detail)
+
+
+def _judge_keys_work(keys: Sequence[KeyFacts]) -> Criterion:
+    proved = [key for key in keys if key.canary in PROVED_BY_USE]
+    to_prove = [key for key in keys if key.canary != BY_PUBLIC_KEY]
+    unproved = [f"{key.name}: {key.canary}" for key in to_prove if key.canary not in PROVED_BY_USE]
+    detail = _format_count(to_prove, len(proved), unproved)
+
+    if any(key.canary == "failed" for key in keys):
+        return Criterion("K2", _KEYS_WORK, Holds.NO, detail)
+    if not proved:
+        return Criterion("K2", _KEYS_WORK, Holds.NOT_SHOWN, detail)
+    return Criterion("K2", _KEYS_WORK, Holds.YES, detail)
 
 
 def role_criteria(proofs: Sequence[Proof]) -> tuple[Criterion, ...]:
-    """Return what must hold of the role assignments."""
-    statement = ("R1", "Every local role assignment of the inventory is there")
-    if barred := why_not_proved(proofs):
-        return (Criterion(*statement, *barred),)
+    """Judge whether the role assignments of the inventory are present (R1)."""
+    statement = "Every local role assignment of the inventory is there"
+    if unproved := why_not_proved(proofs):
+        return (Criterion("R1", statement, *unproved),)
     roles = roles_of(proofs)
     if roles is None:
-        return (Criterion(*statement, Holds.NOT_SHOWN, "the proof lists no number of roles"),)
+        return (Criterion("R1", statement, Holds.NOT_SHOWN, "the proof lists no number of roles"),)
+
     detail = f"{roles.expected - len(roles.missing)} of {roles.expected}"
     if roles.missing:
-        detail += f"; missing: {', '.join(roles.missing[:_NAMED])}"
+        detail += f"; missing: {', '.join(roles.missing[:_MAX_NAMES])}"
     if roles.gone:
-        statement = ("R1", "Every local role assignment that inventory and backup share is there")
+        statement = "Every local role assignment that inventory and backup share is there"
         detail += f"; {len(roles.gone)} more of the inventory are not in the backup"
     if roles.extra:
         detail += f"; {len(roles.extra)} more that the inventory does not have"
-    return (Criterion(*statement, Holds.NO if roles.missing else Holds.YES, detail),)
+
+    if roles.missing:
+        return (Criterion("R1", statement, Holds.NO, detail),)
+    return (Criterion("R1", statement, Holds.YES, detail),)
+
+
+_ROWS_EQUAL: Final = "Rows read back from databases are those written before the disaster"
+_SAME_THUMBPRINT: Final = "Databases are protected by the key with the same thumbprint as before"
 
 
 def database_criteria(proofs: Sequence[Proof], *, has_none: bool = False) -> tuple[Criterion, ...]:
-    """Return what must hold of the databases; `has_none` if the HSM is known to protect none."""
-    online = ("D1", "Every database is Online again")
-    equal = ("D2", "Rows read back from databases are those written before the disaster")
-    thumbs = ("D3", "Databases are protected by the key with the same thumbprint as before")
-    copies = ""
+    """Judge whether databases are online (D1), with their rows (D2) and their key (D3).
+
+    Parameters:
+        has_none: the HSM is known to protect no database.
+    """
+    online_statement = "Every database is Online again"
+    exceptions = ""
     if lost := lost_copies(proofs):
-        online = ("D1", f"Every {_PRIMARY} is Online again")
-        copies = f"; lost copies in a secondary: {first_names(lost)}"
-    if barred := why_not_proved(proofs):
-        return tuple(Criterion(*each, *barred) for each in (online, equal, thumbs))
-    found = databases_of(proofs)
-    if dropped := _dropped(proofs):
-        online = ("D1", online[1].replace(" is ", " that the plan found is "))
-        copies += f"; gone before, as two people confirm: {first_names(dropped)}"
-    if not found:
-        nothing = (Holds.NOT_SHOWN, "the proof names no database")
-        if has_none:
-            nothing = (Holds.NOT_ASKED, "no database of a managed instance uses this HSM")
-        return tuple(Criterion(*each, *nothing) for each in (online, equal, thumbs))
-    down = [f"{d.instance}/{d.name}: {d.status}" for d in found if d.status != "Online"]
-    read = [d for d in found if d.canary == "equal"]
-    wrong = [f"{d.instance}/{d.name}: different" for d in found if d.canary == "different"]
-    unread = [f"{d.instance}/{d.name}: {d.canary}" for d in found if d.canary != "equal"]
-    other = [f"{d.instance}/{d.name}" for d in found if d.thumbprint_equal is False]
-    same = [d for d in found if d.thumbprint_equal is True]
+        online_statement = f"Every {_PRIMARY} is Online again"
+        exceptions = f"; lost copies in a secondary: {first_names(lost)}"
+    if unproved := why_not_proved(proofs):
+        return _unproved_database_criteria(online_statement, *unproved)
+
+    databases = databases_of(proofs)
+    if dropped := _dropped_databases(proofs):
+        online_statement = online_statement.replace(" is ", " that the plan found is ")
+        exceptions += f"; gone before, as two people confirm: {first_names(dropped)}"
+    if not databases and has_none:
+        detail = "no database of a managed instance uses this HSM"
+        return _unproved_database_criteria(online_statement, Holds.NOT_ASKED, detail)
+    if not databases:
+        detail = "the proof names no database"
+        return _unproved_database_criteria(online_statement, Holds.NOT_SHOWN, detail)
     return (
-        Criterion(
-            *online,
-            Holds.NO if down else Holds.YES,
-            _counted(found, len(found) - len(down), down) + copies,
-        ),
-        Criterion(*equal, _optional(wrong, read), _counted(found, len(read), unread)),
-        Criterion(*thumbs, _optional(other, same), _counted(found, len(same), other)),
+        _judge_databases_online(databases, online_statement, exceptions),
+        _judge_rows_equal(databases),
+        _judge_thumbprints(databases),
     )
 
 
+def _unproved_database_criteria(
+    online_statement: str, holds: Holds, detail: str
+) -> tuple[Criterion, ...]:
+    return (
+        Criterion("D1", online_statement, holds, detail),
+        Criterion("D2", _ROWS_EQUAL, holds, detail),
+        Criterion("D3", _SAME_THUMBPRINT, holds, detail),
+    )
+
+
+def _judge_databases_online(
+    databases: Sequence[DatabaseFacts], statement: str, exceptions: str
+) -> Criterion:
+    offline = [
+        f"{_full_name(database)}: {database.status}"
+        for database in databases
+        if database.status != "Online"
+    ]
+    detail = _format_count(databases, len(databases) - len(offline), offline) + exceptions
+    if offline:
+        return Criterion("D1", statement, Holds.NO, detail)
+    return Criterion("D1", statement, Holds.YES, detail)
+
+
+def _judge_rows_equal(databases: Sequence[DatabaseFacts]) -> Criterion:
+    not_equal = [
+        f"{_full_name(database)}: {database.canary}"
+        for database in databases
+        if database.canary != "equal"
+    ]
+    equal_count = len(databases) - len(not_equal)
+    detail = _format_count(databases, equal_count, not_equal)
+    if any(database.canary == "different" for database in databases):
+        return Criterion("D2", _ROWS_EQUAL, Holds.NO, detail)
+    if not equal_count:
+        return Criterion("D2", _ROWS_EQUAL, Holds.NOT_ASKED, detail)
+    return Criterion("D2", _ROWS_EQUAL, Holds.YES, detail)
+
+
+def _judge_thumbprints(databases: Sequence[DatabaseFacts]) -> Criterion:
+    changed = [_full_name(database) for database in databases if database.thumbprint_equal is False]
+    equal_count = sum(database.thumbprint_equal is True for database in databases)
+    detail = _format_count(databases, equal_count, changed)
+    if changed:
+        return Criterion("D3", _SAME_THUMBPRINT, Holds.NO, detail)
+    if not equal_count:
+        return Criterion("D3", _SAME_THUMBPRINT, Holds.NOT_ASKED, detail)
+    return Criterion("D3", _SAME_THUMBPRINT, Holds.YES, detail)
+
+
+def lost_copies(proofs: Sequence[Proof]) -> tuple[str, ...]:
+    """Return the secondary databases that needed reseeding when they were last checked."""
+    lost: set[str] = set()
+    for proof in sorted(proofs, key=lambda proof: proof.trace.evidence_ms):
+        for row in objects(proof.trace.evidence.get("databases")):
+            lost.discard(f"{text(row.get('instance'))}/{text(row.get('name'))}")
+        for row in objects(proof.trace.evidence.get("lost_copies")):
+            lost.add(f"{text(row.get('instance'))}/{text(row.get('name'))}")
+    return tuple(sorted(lost))
+
+
 def has_lost_copies(criteria: Iterable[Criterion]) -> bool:
-    """Whether copies of databases in a secondary are lost."""
-    return any(each.id == "D1" and _PRIMARY in each.statement for each in criteria)
+    """Whether secondary databases are lost, so that D1 covers only the primary ones."""
+    return any(criterion.id == "D1" and _PRIMARY in criterion.statement for criterion in criteria)
 
 
 def has_checked_consumers(facts: EvidenceFacts) -> bool:
-    """Whether a recovery or its follow-up says which consumers have their key."""
+    """Whether a recovery or its follow-up run says which consumers have their key."""
     if facts.protection is not None:
         return facts.protection.key_count is not None
     return any(criterion.id == "C1" for criterion in facts.criteria)
 
 
 def consumer_criteria(proofs: Sequence[Proof]) -> tuple[Criterion, ...]:
-    """Return what must hold of the other services that use keys; only some runbooks ask for it."""
+    """Judge whether the other consumers use their key (C1); empty if no step proves that."""
     if not proofs:
         return ()
-    statement = (
-        "C1",
-        "Disks, storage accounts and SQL servers use their key on the production HSM",
-    )
-    if barred := why_not_proved(proofs):
-        return (Criterion(*statement, *barred),)
-    found = {text(doc.get("name")): text(doc.get("problem")) for doc in _evidence(proofs, _USERS)}
-    bad = sorted(name for name, problem in found.items() if problem)
-    detail = _counted(found, len(found) - len(bad), bad)
-    # Earlier releases didn't record the answer, so each of their problems still counts as "no".
-    answers = {text(doc.get("name")): doc.get("has_key") for doc in _evidence(proofs, _USERS)}
-    if bad and all(answers[name] == HasKey.UNKNOWN for name in bad):
-        return (Criterion(*statement, Holds.NOT_SHOWN, detail),)
-    return (Criterion(*statement, Holds.NO if bad else Holds.YES, detail),)
+    statement = "Disks, storage accounts and SQL servers use their key on the production HSM"
+    if unproved := why_not_proved(proofs):
+        return (Criterion("C1", statement, *unproved),)
+
+    consumers = {text(row.get("name")): row for row in _evidence_rows(proofs, "consumers")}
+    failing = sorted(name for name, row in consumers.items() if text(row.get("problem")))
+    detail = _format_count(consumers, len(consumers) - len(failing), failing)
+    if not failing:
+        return (Criterion("C1", statement, Holds.YES, detail),)
+    # Earlier releases didn't record `has_key`, so each of their problems still counts as "no".
+    if all(consumers[name].get("has_key") == HasKey.UNKNOWN for name in failing):
+        return (Criterion("C1", statement, Holds.NOT_SHOWN, detail),)
+    return (Criterion("C1", statement, Holds.NO, detail),)
 
 
 def refresh_criteria(traces: Sequence[Trace]) -> tuple[Criterion, ...]:
-    """Return what must hold of a standby that got new keys; only a refresh asks for it."""
-    if not (restores := proofs_of("standby.refresh", traces)):
+    """Judge whether a refreshed standby has working keys (S1); empty if the run refreshes none."""
+    refreshes = proofs_of("standby.refresh", traces)
+    if not refreshes:
         return ()
-    statement = ("S1", "The standby has every key version of the backup, and its keys work")
-    proofs = [*restores, *proofs_of("proof.copy", traces), *proofs_of("standby.prove_keys", traces)]
-    if barred := why_not_proved(proofs):
-        return (Criterion(*statement, *barred),)
-    found = (each for proof in proofs for each in proof.trace.findings.get("after", ()))
-    messages = [each.message for each in found if each.rule in ("refreshed-keys", "live-keys")]
-    return (Criterion(*statement, Holds.YES, "; ".join(messages)),)
+    statement = "The standby has every key version of the backup, and its keys work"
+    proofs = [
+        *refreshes,
+        *proofs_of("proof.copy", traces),
+        *proofs_of("standby.prove_keys", traces),
+    ]
+    if unproved := why_not_proved(proofs):
+        return (Criterion("S1", statement, *unproved),)
+    messages = [
+        finding.message
+        for proof in proofs
+        for finding in proof.trace.findings.get("after", ())
+        if finding.rule in ("refreshed-keys", "live-keys")
+    ]
+    return (Criterion("S1", statement, Holds.YES, "; ".join(messages)),)
 
 
-_PRIMARY: Final = "primary database"
-_USERS: Final = "consumers"
-_NAMED: Final = 5
-"""The most names in a criterion's detail; the tables have all."""
-
-
-def lost_copies(proofs: Sequence[Proof]) -> tuple[str, ...]:
-    """Return the databases of secondaries that need reseeding, as they were last seen."""
-    lost: set[str] = set()
-    for proof in sorted(proofs, key=lambda proof: proof.trace.evidence_ms):
-        for field, note in (("databases", lost.discard), ("lost_copies", lost.add)):
-            for doc in objects(proof.trace.evidence.get(field)):
-                note(f"{text(doc.get('instance'))}/{text(doc.get('name'))}")
-    return tuple(sorted(lost))
-
-
-def _optional(bad: Sequence[object], good: Sequence[object]) -> Holds:
-    if bad:
-        return Holds.NO
-    return Holds.YES if good else Holds.NOT_ASKED
-
-
-def _counted(every: Collection[object], good: int, others: Sequence[str]) -> str:
-    return f"{good} of {len(every)}" + (f"; {first_names(others)}" if others else "")
+def _format_count(checked: Collection[object], passed: int, others: Sequence[str]) -> str:
+    """Return a criterion's detail, such as `3 of 5; a, b`."""
+    detail = f"{passed} of {len(checked)}"
+    if others:
+        detail += f"; {first_names(others)}"
+    return detail
 
 
 def first_names(names: Sequence[str]) -> str:
-    """Return as many names as the detail of a criterion has, and how many more there are."""
-    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
-    return ", ".join(names[:_NAMED]) + more
+    """Join the first five names, and say how many more there are."""
+    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    return ", ".join(names[:_MAX_NAMES]) + more

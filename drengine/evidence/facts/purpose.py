@@ -1,7 +1,7 @@
 """Recognize what a run is for by the actions of its steps, which record 0 lists.
 
 The names of the runbook and its steps don't matter, so a copy is treated like its original. Neither
-the plan nor the installed actions are read, so this is cheap enough for every run of a home.
+the plan nor the installed actions are read, so this is cheap enough to do for every stored run.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Purpose(Enum):
     REBUILD = auto()  # restores a lost HSM's backup into a new HSM
     UNDELETE = auto()  # recovers a soft-deleted HSM
     CATCH_UP = auto()  # restores a lost HSM's last backup into its standby
-    TAKE_OVER = auto()  # switches the users of a lost HSM to its standby
+    TAKE_OVER = auto()  # switches the consumers of a lost HSM to its standby
     OTHER = auto()
 
 
@@ -45,12 +45,12 @@ def purpose_of(first_record: FirstRecord) -> Purpose:
 
 
 def actions_of(first_record: FirstRecord) -> list[str]:
-    """Return a run's actions, including those of a child recovery that it adds steps around."""
+    """Return a run's actions, including those of the child recovery that an extension wraps."""
     return [*_step_actions(first_record).values(), *first_record.get("child_actions", ())]
 
 
 def origin_of(first_record: FirstRecord) -> str:
-    """Return the shipped runbook that a run's runbook extends, copies or runs; or else its name."""
+    """Return the shipped runbook that a run's runbook is, extends or copies; else its own name."""
     return str(first_record.get("origin") or first_record["runbook"]["name"])
 
 
@@ -74,7 +74,7 @@ def needs_protection(actions: Collection[str], inputs: Collection[str], run_clas
     A rehearsal and a practice have no incident. Neither has a failback, which claims its HSM.
     """
     has_incident = "incident_at" in inputs and not _PROVES_ACCESS.isdisjoint(actions)
-    is_follow_up = any(each in actions for each in PROVES_PROTECTION)
+    is_follow_up = any(action in actions for action in PROVES_PROTECTION)
     is_recovery = has_incident or "hsm.claim" in actions
     return is_recovery and not is_follow_up and run_class != "tabletop"
 
@@ -85,12 +85,13 @@ RECOVERY_MARKS: Final = (b'"incident_at":', b'"hsm.claim"', b'"proof.protection"
 
 def steps_that(first_record: FirstRecord, actions: Collection[str]) -> list[str]:
     """Return the ids of a run's steps that have one of the actions."""
-    own = first_record.get("steps", ())
-    found = _step_actions(first_record)
-    return [step for step in own if found.get(step) in actions]
+    step_ids = first_record.get("steps", ())
+    action_by_step = _step_actions(first_record)
+    return [step for step in step_ids if action_by_step.get(step) in actions]
 
 
 def _step_actions(first_record: FirstRecord) -> Mapping[str, str]:
+    """Return step -> action. For a journal of an earlier release, use the frozen lists."""
     if "actions" in first_record:
         return first_record["actions"]
     # A journal from someone else may name no runbook.

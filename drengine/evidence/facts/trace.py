@@ -56,7 +56,7 @@ from drengine.model.runbook import Step
 from drengine.model.times import instant_ms
 from drengine.rules.sql import INACCESSIBLE, KEY_LOST
 
-_SHARES: Final = {
+_SHARE_BY_STATUS: Final = {
     StepStatus.CHECKING: Share.WORK,
     StepStatus.PROBING: Share.WORK,
     StepStatus.CLEARED: Share.WORK,
@@ -75,22 +75,22 @@ _AT_REST: Final = (RunStatus.STOPPED, RunStatus.PAUSED, RunStatus.CANCELLED)
 
 
 def share_of(step: StepStatus, run: RunStatus) -> Share | None:
-    """Return what a step's time goes into now; None if it is not under way."""
-    share = _SHARES.get(step)
+    """Return the category that a step's time counts towards; None if the step is not active."""
+    share = _SHARE_BY_STATUS.get(step)
     # A stopped engine does no work; the service and people continue.
     return Share.STOPPED if share is Share.WORK and run in _AT_REST else share
 
 
 @dataclass(slots=True)
-class Clocking:
-    """The time of one step, taken as its records come in."""
+class StepTimer:
+    """Splits the time of one step into stretches, each with one category (`Share`)."""
 
     done: list[Stretch] = field(default_factory=list)
     share: Share | None = None
     since_ms: int = 0
 
     def turn(self, share: Share | None, at_ms: int) -> None:
-        """Note that from `at_ms` on the time goes into `share`."""
+        """Count the time from `at_ms` on towards `share`, or stop counting if it is None."""
         if share is self.share:
             return
         self.done = list(self.until(at_ms))
@@ -106,14 +106,15 @@ class Clocking:
 def without_idle(
     stretches: Iterable[Stretch], idle: Sequence[tuple[int, int]]
 ) -> tuple[Stretch, ...]:
-    """Return the stretches with no work in the hours in which no process drove the run."""
-    found = list(stretches)
+    """Count work as stopped during the `idle` intervals, in which no process drove the run."""
+    pieces = list(stretches)
     for from_ms, to_ms in idle:
-        found = [part for each in found for part in _split(each, from_ms, to_ms)]
-    return tuple(found)
+        pieces = [piece for stretch in pieces for piece in _split(stretch, from_ms, to_ms)]
+    return tuple(pieces)
 
 
 def _split(stretch: Stretch, from_ms: int, to_ms: int) -> Iterator[Stretch]:
+    """Yield the parts of a stretch of work before, during and after an idle interval."""
     begin, end = max(stretch.from_ms, from_ms), min(stretch.to_ms, to_ms)
     if stretch.share is not Share.WORK or begin >= end:
         yield stretch
@@ -126,15 +127,15 @@ def _split(stretch: Stretch, from_ms: int, to_ms: int) -> Iterator[Stretch]:
 
 
 def total_ms(stretches: Iterable[Stretch], share: Share) -> int:
-    """Return how much of the stretches went into `share`."""
-    return sum(s.to_ms - s.from_ms for s in stretches if s.share is share)
+    """Return the total length of the stretches of one category."""
+    return sum(stretch.to_ms - stretch.from_ms for stretch in stretches if stretch.share is share)
 
 
 @dataclass(slots=True)
 class StepTrace:
-    """What the records so far say of one step, beyond its state."""
+    """What the records so far say about one step, in addition to its state."""
 
-    clocking: Clocking = field(default_factory=Clocking)
+    clocking: StepTimer = field(default_factory=StepTimer)
     queued: Moment | None = None
     began: Moment | None = None
     done: Moment | None = None
@@ -160,8 +161,8 @@ _STAGES: Mapping[R, str] = {
     R.STEP_SUCCEEDED: "after",
     R.STEP_FAILED: "after",
 }
-_POLL = {"step", "polls", "detail", "not_before", "exchanges"}
-"""The fields of the record of a poll, if it has no others."""
+_POLL_FIELDS = {"step", "polls", "detail", "not_before", "exchanges"}
+"""The fields of a plain poll record. A poll with any other field is never skipped."""
 
 _BEGINNINGS = (R.STEP_BEGUN, R.GATE_REQUESTED, R.DELIVERY_REQUESTED)
 _ENDINGS = (R.STEP_SUCCEEDED, R.DELIVERY_ACCEPTED, R.STEP_SKIPPED)
@@ -182,23 +183,23 @@ _COSTS: Final = {
     "hsm.adopt": _HSM_COSTS,
     "hsm.backup": "its backup takes room in the storage account",
 }
-"""Action -> what its effect costs as long as it is left."""
+"""Action -> what its result costs for as long as it is left in the cloud."""
 
 Load = Callable[[str], bytes]
-"""Returns the document of a SHA-256 that is kept next to the journal."""
+"""Returns a document that is stored next to the journal, given its SHA-256."""
 
 
 def no_document(sha256: str) -> bytes:
-    """Say that there is no such document: right where only records are at hand."""
+    """Raise `JournalDamaged`. This is the `Load` of callers that have only records."""
     raise JournalDamaged(f"the document {sha256} that the journal names is not stored with it")
 
 
 class Trace:
-    """Follows one chain; feed it its records in order, then ask for facts.
+    """Follows one chain. Pass its records to `take` in order, and then call `facts`.
 
     Attributes:
-        outline: the chain's part of the plan; people: its gates, deliveries and points of no
-            return so far. Record 0 gives both.
+        outline: the chain's part of the plan. Set by record 0.
+        people: the gates, deliveries and points of no return so far. Set by record 0.
     """
 
     outline: Outline
@@ -211,8 +212,8 @@ class Trace:
         self._state: RunState | None = None
         self._first: Record | None = None
         self._last: Record | None = None
-        self._poll: Record | None = None  # the last record, if it was one
-        self._skipped: Record | None = None
+        self._last_poll: Record | None = None  # the last record, if it was one
+        self._skipped_poll: Record | None = None
         self._finished: Moment | None = None
         self._path: tuple[str, ...] = ()
         self.deviations = DeviationLog()
@@ -231,24 +232,24 @@ class Trace:
         """Read the next record.
 
         Raises:
-            JournalDamaged: the lifecycle has no place for it.
+            JournalDamaged: the record is not allowed in the run's current state.
         """
         if self._repeats_poll(record):
-            self._skipped = self._last = self._poll = record
+            self._skipped_poll = self._last = self._last_poll = record
             _note_requests(self.steps[record.body["step"]], record)
             self.clocks.take(record)
             return
         self._catch_up()
         before, last = self._state, self._last
-        self._state = self._folded(before, record)
+        self._state = self._fold(before, record)
         self._last = record
-        self._poll = record if _is_poll(record) else None
+        self._last_poll = record if _is_poll(record) else None
         if before is None:
             self._begin(record)
-        elif record.type is not R.RUN_OPENED or last is None:
-            pass
-        elif before.openings and not before.is_left:
-            self._idle.append((last.at_ms, record.at_ms))
+        elif record.type is R.RUN_OPENED and last is not None:
+            is_interrupted = before.openings and not before.is_left
+            if is_interrupted:
+                self._idle.append((last.at_ms, record.at_ms))
         self.clocks.take(record)
         self.deviations.deciders.starters |= self._state.begun_by
         self.deviations.deciders.is_operator_unverified = self._state.unverified is not None
@@ -256,16 +257,17 @@ class Trace:
             self.deviations.deciders.follow(self._load(text(record.body.get("sha256"))))
         self.deviations.take(before, record, last)
         self.people.take(before, record)
-        self._note(record)
-        self._clock(record)
+        self._note_record(record)
+        self._update_timers(record)
 
     def _repeats_poll(self, record: Record) -> bool:
-        """Whether the record is a poll right after a poll: then only the last of them matters.
+        """Whether the record is a poll that directly follows a poll of the same step.
 
-        A long run consists mostly of polls. The next one replaces all that one leaves in the state;
-        and after the first has found its place in the lifecycle, the others have it too.
+        A long run consists mostly of polls, and only the last of a series has to be folded. Each
+        poll overwrites what the previous one left in the state, and if the first is allowed in the
+        run's state, so are the others.
         """
-        last = self._poll
+        last = self._last_poll
         return (
             last is not None
             and _is_poll(record)
@@ -276,11 +278,11 @@ class Trace:
 
     def _catch_up(self) -> None:
         """Fold the last of the polls that were skipped."""
-        skipped, self._skipped = self._skipped, None
+        skipped, self._skipped_poll = self._skipped_poll, None
         if skipped is not None:
-            self._state = self._folded(self._state, skipped)
+            self._state = self._fold(self._state, skipped)
 
-    def _folded(self, before: RunState | None, record: Record) -> RunState:
+    def _fold(self, before: RunState | None, record: Record) -> RunState:
         try:
             return begin(record) if before is None else apply(before, record)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
@@ -290,6 +292,7 @@ class Trace:
             ) from error
 
     def _begin(self, record: Record) -> None:
+        """Read record 0, and check that it lists the steps of the plan's runbook."""
         first_record = as_first_record(record)
         if not isinstance(first_record.get("inputs"), Mapping):
             raise JournalDamaged(f"run {record.run}: record 0 has no inputs")
@@ -298,11 +301,11 @@ class Trace:
         self.outline = outline_of(self._plan, self._path)
         self.deviations.deciders = Deciders(first_record, self._register)
         self.people = PeopleLog(self.outline, self.deviations.deciders)
-        known = {step.id for step in self.outline.runbook.steps}
-        if known != set(self.state.steps):
-            odd = ", ".join(sorted(map(str, known ^ set(self.state.steps))))
+        planned_steps = {step.id for step in self.outline.runbook.steps}
+        if planned_steps != set(self.state.steps):
+            differing = ", ".join(sorted(map(str, planned_steps ^ set(self.state.steps))))
             raise JournalDamaged(
-                f"run {record.run}: record 0 and the plan's runbook differ in steps: {odd}"
+                f"run {record.run}: record 0 and the plan's runbook differ in steps: {differing}"
             )
         self.steps = {step: StepTrace() for step in self.state.steps}
 
@@ -314,22 +317,22 @@ class Trace:
             raise JournalDamaged("the journal has no record 0")
         return self._state
 
-    def _note(self, record: Record) -> None:
+    def _note_record(self, record: Record) -> None:
         if record.type in (R.RUN_FINISHED, R.RUN_CANCELLED, R.RUN_ROLLED_BACK):
             self._finished = moment(record)
-        seen = self._evidence(record)
-        if "databases" in seen:
-            self.looks.append((moment(record), seen))
+        evidence = self._load_evidence(record)
+        if "databases" in evidence:
+            self.looks.append((moment(record), evidence))
         if record.type is R.NOTE:
-            self._note_said(record)
+            self._note_annotations(record)
         self._note_key_loss(record)
         trace = self.steps.get(text(record.body.get("step")))
         if trace is not None:
             if record.type in _BEGINNINGS and trace.began is None:
-                trace.queued = self._ready(text(record.body.get("step")))
+                trace.queued = self._ready_since(text(record.body.get("step")))
             _note_step(trace, record)
             if record.type in _STAGES and "evidence" in record.body:
-                trace.evidence, trace.evidence_ms = seen, record.at_ms
+                trace.evidence, trace.evidence_ms = evidence, record.at_ms
         if record.type is R.GENERATION_ENDED:
             for name in record.body.get("steps", ()):
                 self.steps[name].done = self.steps[name].checkpoint = None
@@ -338,51 +341,59 @@ class Trace:
             trace.done = trace.checkpoint = None
 
     def _note_key_loss(self, record: Record) -> None:
+        """Note since when, and for which databases, a guard found that SQL had lost its key."""
         for finding in objects(record.body.get("findings")):
-            seen, since = mapping(finding.get("facts")), moment(record)
-            if (lost_ms := instant_ms(seen.get(KEY_LOST))) is not None:
+            observed = mapping(finding.get("facts"))
+            since = moment(record)
+            lost_ms = instant_ms(observed.get(KEY_LOST))
+            if lost_ms is not None:
                 self.key_lost_ms = min(lost_ms, self.key_lost_ms or lost_ms)
                 since = replace(since, at_ms=lost_ms)
-            for database in texts(seen.get(INACCESSIBLE)):
+            for database in texts(observed.get(INACCESSIBLE)):
                 instance, _, name = database.partition("/")
                 self.outages.append(DatabaseLook(instance, name, since, "Inaccessible"))
 
-    def _note_said(self, record: Record) -> None:
+    def _note_annotations(self, record: Record) -> None:
+        """Note what a person added: a ceremony's transcript, a time of the incident, or a note."""
         if record.body.get("attached") == "ceremony_transcript":
             self.transcripts.append(text(record.body.get("sha256")))
-            self.ceremonies.append(_ceremony(record.body))
+            self.ceremonies.append(_read_ceremony(record.body))
         for name in TIMES:
             if instant_ms(record.body.get(name)) is not None:
                 self.named[name] = record
         if NOTED in record.body:
-            self.notes.append(_noted(record))
+            self.notes.append(_read_note(record))
 
-    def _evidence(self, record: Record) -> JsonObject:
-        """Return what a record says was seen, with all rows of its long lists."""
+    def _load_evidence(self, record: Record) -> JsonObject:
+        """Return a record's evidence, with its long lists loaded from their documents."""
         try:
             return mapping(whole(mapping(record.body.get("evidence")), self._load))
         except (ValueError, TypeError) as error:
             raise JournalDamaged(f"run {record.run}: record {record.seq}: {error}") from error
 
-    def _clock(self, record: Record) -> None:
+    def _update_timers(self, record: Record) -> None:
         state = self.state
-        names = texts(record.body.get("steps")) or (text(record.body.get("step")),)
         # Only a record of the run as a whole changes the share of every step.
-        for name in names if record.type in TRIGGERS else state.steps:
+        if record.type in TRIGGERS:
+            names = texts(record.body.get("steps")) or (text(record.body.get("step")),)
+        else:
+            names = tuple(state.steps)
+        for name in names:
             share = share_of(state.steps[name].status, state.status)
             self.steps[name].clocking.turn(share, record.at_ms)
 
     def facts(self, measure: int = MEASURE) -> RunFacts:
-        """Return what the records so far amount to; `measure` is that of the facts."""
+        """Return the facts of the records so far, with times measured by version `measure`."""
         state, first, last = self.state, self._first, self._last
         if first is None or last is None:
             raise JournalDamaged("the journal has no record 0")
         first_record = state.first_record
         runbook = self.outline.runbook
+        parent_step = self._path[-1] if self._path else ""
         return RunFacts(
             run=str(state.run),
             parent=text(first_record.get("parent")),
-            parent_step=self._path[-1] if self._path else "",
+            parent_step=parent_step,
             item=text(mapping(first_record.get("item")).get("name")),
             title=text(first_record.get("title")),
             runbook=runbook.name,
@@ -398,27 +409,29 @@ class Trace:
             records=last.seq + 1,
             head_seq=last.seq,
             head_sha256=last.sha256,
-            steps=tuple(self._step(step, last.at_ms, measure) for step in runbook.steps),
+            steps=tuple(self._step_facts(step, last.at_ms, measure) for step in runbook.steps),
         )
 
     def left_behind(self) -> Iterator[LeftFacts]:
-        """Yield what the steps so far may have changed and nothing has undone."""
+        """Yield the steps that may have changed something that was not undone."""
         for step in self.outline.runbook.steps:
             if self.state.steps[step.id].may_have_changed and not step.clean_up:
                 title = step.title or step.id
-                if step.action in (
-                    "hsm.create",
-                    "hsm.adopt",
-                ):  # which one it is matters more than any title
-                    named = mapping(self.state.first_record.get("inputs")).get("target_hsm")
-                    title = f"{title} {text(named)}".strip()
+                if step.action in ("hsm.create", "hsm.adopt"):
+                    # The name of the HSM matters more than the step's title.
+                    hsm = mapping(self.state.first_record.get("inputs")).get("target_hsm")
+                    title = f"{title} {text(hsm)}".strip()
                 yield LeftFacts(str(self.state.run), step.id, title, _COSTS.get(step.action, ""))
 
-    def _step(self, step: Step, until_ms: int, measure: int) -> StepFacts:
-        trace, st = self.steps[step.id], self.state.steps[step.id]
+    def _step_facts(self, step: Step, until_ms: int, measure: int) -> StepFacts:
+        trace = self.steps[step.id]
+        state = self.state.steps[step.id]
         stretches = trace.clocking.until(until_ms)
         if measure > FIRST_MEASURE:
             stretches = without_idle(stretches, self._idle)
+        checkpoint_seq = trace.checkpoint.seq if trace.checkpoint else None
+        checkpoint_sha256 = trace.checkpoint.sha256 if trace.checkpoint else ""
+        step_findings = tuple(finding for stage in trace.findings.values() for finding in stage)
         return StepFacts(
             id=step.id,
             title=step.title or step.id,
@@ -426,12 +439,12 @@ class Trace:
             action=step.action or step.runbook,
             group=step.group or "",
             irreversible=is_point_of_no_return(step, self.state, self.outline),
-            status=str(st.status),
-            generation=st.generation,
+            status=str(state.status),
+            generation=state.generation,
             attempts=trace.attempts,
             failures=trace.failures,
-            sends=st.sends,
-            queued=trace.queued or self._ready(step.id),
+            sends=state.sends,
+            queued=trace.queued or self._ready_since(step.id),
             began=trace.began,
             ended=trace.done,
             work_ms=total_ms(stretches, Share.WORK),
@@ -439,31 +452,32 @@ class Trace:
             cloud_ms=total_ms(stretches, Share.CLOUD),
             stopped_ms=total_ms(stretches, Share.STOPPED),
             stretches=stretches,
-            checkpoint_seq=trace.checkpoint.seq if trace.checkpoint else None,
-            checkpoint_sha256=trace.checkpoint.sha256 if trace.checkpoint else "",
-            findings=tuple(f for found in trace.findings.values() for f in found),
+            checkpoint_seq=checkpoint_seq,
+            checkpoint_sha256=checkpoint_sha256,
+            findings=step_findings,
             requests=tuple(trace.requests),
             reads=trace.reads,
-            error="" if st.status.is_done else trace.error,
-            detail=st.detail,
+            error="" if state.status.is_done else trace.error,
+            detail=state.detail,
             expected_ms=step.expected_ms,
-            undone=st.undo is UndoStatus.DONE,
+            undone=state.undo is UndoStatus.DONE,
             marks=tuple(trace.marks),
-            not_needed="" if st.sends else text(st.outputs.get(NOT_NEEDED)),
+            not_needed="" if state.sends else text(state.outputs.get(NOT_NEEDED)),
         )
 
-    def _ready(self, step: str) -> Moment | None:
-        """Return when everything that the step needs was done, None if it is not."""
+    def _ready_since(self, step: str) -> Moment | None:
+        """Return when the last step that this step needs was done; None if one is not done."""
         needs = self.outline.runbook.step(step).needs
-        done = [self.steps[need].done for need in needs]
-        known = [moment for moment in done if moment is not None]
-        if len(known) < len(done) or self._first is None:
+        ends = [self.steps[need].done for need in needs]
+        known_ends = [end for end in ends if end is not None]
+        if len(known_ends) < len(ends) or self._first is None:
             return None
-        return max(known, key=lambda m: m.at_ms, default=moment(self._first))
+        return max(known_ends, key=lambda end: end.at_ms, default=moment(self._first))
 
 
-def _noted(record: Record) -> NoteFacts:
-    body, recorded = record.body, moment(record)
+def _read_note(record: Record) -> NoteFacts:
+    body = record.body
+    recorded = moment(record)
     page = mapping(body.get("page") if "envelope" in body else None)
     return NoteFacts(
         run=str(record.run),
@@ -481,7 +495,7 @@ def _noted(record: Record) -> NoteFacts:
     )
 
 
-def _ceremony(body: JsonObject) -> CeremonyFacts:
+def _read_ceremony(body: JsonObject) -> CeremonyFacts:
     ceremony = mapping(body.get("facts"))
     return CeremonyFacts(
         transcript=text(body.get("sha256")),
@@ -496,13 +510,13 @@ def _ceremony(body: JsonObject) -> CeremonyFacts:
 
 
 def _is_poll(record: Record) -> bool:
-    return record.type is R.OPERATION_POLLED and record.body.keys() == _POLL
+    return record.type is R.OPERATION_POLLED and record.body.keys() == _POLL_FIELDS
 
 
 def _note_requests(trace: StepTrace, record: Record) -> None:
     if "exchanges" in record.body:
-        named, reads = requests(record)
-        trace.requests.extend(named)
+        notable, reads = requests(record)
+        trace.requests.extend(notable)
         trace.reads += reads
 
 

@@ -39,18 +39,23 @@ _HAVE_KEY: Final = "Every managed instance found, and every consumer the run swi
 _HAVE_PRIMARY: Final = "No failover group that was found is left without a writable primary"
 
 
-def _succeeded(action: str, traces: Sequence[Trace]) -> list[Proof]:
-    return [each for each in proofs_of(action, traces) if each.status is StepStatus.SUCCEEDED]
+def _succeeded_proofs(action: str, traces: Sequence[Trace]) -> list[Proof]:
+    return [proof for proof in proofs_of(action, traces) if proof.status is StepStatus.SUCCEEDED]
 
 
 def users_of(traces: Sequence[Trace]) -> UsersFacts | None:
-    """Return what the last search found, the consumers that decide the verdict first."""
+    """Return what the last search for consumers found; None if no search succeeded.
+
+    The consumers that decide the verdict come first.
+    """
     searches = [
-        one.trace for one in _succeeded(USERS, traces) if "without_key" in one.trace.evidence
+        proof.trace
+        for proof in _succeeded_proofs(USERS, traces)
+        if "without_key" in proof.trace.evidence
     ]
     if not searches:
         return None
-    doc = max(searches, key=lambda trace: trace.evidence_ms).evidence
+    evidence = max(searches, key=lambda trace: trace.evidence_ms).evidence
     consumers = (
         ConsumerFacts(
             id=text(row.get("id")),
@@ -62,15 +67,15 @@ def users_of(traces: Sequence[Trace]) -> UsersFacts | None:
             why=text(row.get("why")),
             advice=text(row.get("advice")),
         )
-        for row in objects(doc.get("without_key"))
+        for row in objects(evidence.get("without_key"))
     )
     return UsersFacts(
-        without_key=tuple(sorted(consumers, key=lambda each: not each.to_switch)),
-        without_primary=texts(doc.get("without_primary")),
-        gaps=texts(doc.get("gaps")),
-        subscriptions=count(doc.get("subscriptions")),
-        key_count=key_count_in(doc),
-        stopped=texts(doc.get("stopped")),
+        without_key=tuple(sorted(consumers, key=lambda consumer: not consumer.to_switch)),
+        without_primary=texts(evidence.get("without_primary")),
+        gaps=texts(evidence.get("gaps")),
+        subscriptions=count(evidence.get("subscriptions")),
+        key_count=key_count_in(evidence),
+        stopped=texts(evidence.get("stopped")),
     )
 
 
@@ -82,30 +87,41 @@ def key_count_in(doc: Mapping[str, Any]) -> KeyCount | None:
 
 
 def user_criteria(traces: Sequence[Trace]) -> tuple[Criterion, ...]:
-    """Return what must hold of the users of the keys; only a runbook that searches asks for it."""
-    if not (proofs := proofs_of(USERS, traces)):
+    """Judge whether the consumers have their key (U1) and the failover groups a primary (U2).
+
+    Return no criteria if the runbook doesn't search for consumers. These criteria read only
+    evidence that earlier releases never wrote, so the verdicts of their runs stay the same.
+    """
+    proofs = proofs_of(USERS, traces)
+    if not proofs:
         return ()
-    barred, users = why_not_proved(proofs), users_of(traces)
-    if barred or users is None:
-        why = barred or (Holds.NOT_SHOWN, "the search recorded no result")
-        return Criterion("U1", _HAVE_KEY, *why), Criterion("U2", _HAVE_PRIMARY, *why)
+    unproved = why_not_proved(proofs)
+    users = users_of(traces)
+    if unproved or users is None:
+        unproved = unproved or (Holds.NOT_SHOWN, "the search recorded no result")
+        return Criterion("U1", _HAVE_KEY, *unproved), Criterion("U2", _HAVE_PRIMARY, *unproved)
     searched = f"{counted(users.subscriptions, 'subscription')} searched"
     if users.gaps:
         searched += f", with {counted(len(users.gaps), 'gap')}"
+    return _judge_consumers_have_key(users, searched), _judge_groups_have_primary(users, searched)
 
-    def judged(names: Sequence[str], what: str) -> tuple[Holds, str]:
-        return (Holds.NO, f"{what}: {first_names(names)}") if names else (Holds.YES, searched)
 
-    deciding = [consumer for consumer in users.without_key if consumer.to_switch]
-    down = [str(consumer) for consumer in deciding if not consumer.is_unknown]
-    have_key = judged(down, "without a key")
-    if deciding and not down:
-        names = first_names([str(consumer) for consumer in deciding])
-        have_key = Holds.NOT_SHOWN, f"not known to have a key: {names}"
-    return (
-        Criterion("U1", _HAVE_KEY, *have_key),
-        Criterion("U2", _HAVE_PRIMARY, *judged(users.without_primary, "without a primary")),
-    )
+def _judge_consumers_have_key(users: UsersFacts, searched: str) -> Criterion:
+    to_switch = [consumer for consumer in users.without_key if consumer.to_switch]
+    without_key = [str(consumer) for consumer in to_switch if not consumer.is_unknown]
+    if without_key:
+        return Criterion("U1", _HAVE_KEY, Holds.NO, f"without a key: {first_names(without_key)}")
+    if to_switch:
+        names = first_names([str(consumer) for consumer in to_switch])
+        return Criterion("U1", _HAVE_KEY, Holds.NOT_SHOWN, f"not known to have a key: {names}")
+    return Criterion("U1", _HAVE_KEY, Holds.YES, searched)
+
+
+def _judge_groups_have_primary(users: UsersFacts, searched: str) -> Criterion:
+    if users.without_primary:
+        names = first_names(users.without_primary)
+        return Criterion("U2", _HAVE_PRIMARY, Holds.NO, f"without a primary: {names}")
+    return Criterion("U2", _HAVE_PRIMARY, Holds.YES, searched)
 
 
 def has_no_databases(traces: Sequence[Trace]) -> bool:
@@ -123,15 +139,17 @@ def has_no_databases(traces: Sequence[Trace]) -> bool:
 
 
 def missing_instances(traces: Sequence[Trace]) -> tuple[str, ...]:
-    """Name the instances of the inventory that the plan didn't find and no one wrote off."""
+    """Return the instances of the inventory that the plan didn't find and no one excluded."""
     proofs = proofs_of(DATABASES, traces)
     names = {name for proof in proofs for name in texts(proof.trace.evidence.get(NOT_IN_PLAN))}
     return tuple(sorted(names))
 
 
 def losses_of(traces: Sequence[Trace]) -> tuple[LossFacts, ...]:
-    """Return what databases have lost: as it was read, else as it follows from a late heal."""
-    steps = _succeeded("sql.lost_settings", traces) or _succeeded("sql.reevaluate", traces)
+    """Return the settings that databases lost: as read back, or else as a late heal implies."""
+    steps = _succeeded_proofs("sql.lost_settings", traces) or _succeeded_proofs(
+        "sql.reevaluate", traces
+    )
     rows = (row for step in steps for row in objects(step.trace.evidence.get(LOSSES)))
-    found = {(text(row.get("kind")), text(row.get("name"))) for row in rows}
-    return tuple(LossFacts(*each) for each in sorted(found))
+    losses = {(text(row.get("kind")), text(row.get("name"))) for row in rows}
+    return tuple(LossFacts(kind, name) for kind, name in sorted(losses))

@@ -47,19 +47,21 @@ from drengine.model.times import instant_ms
 from drengine.model.verdict import Holds, Reached, Verdict
 
 RESTORES: Final = ("hsm.restore", "living.restore")
-_TALK: Final = "a tabletop recovers and proves nothing"
+_TABLETOP: Final = "a tabletop recovers and proves nothing"
 NOTHING_RECOVERED: Final = "the runbook recovers nothing"
 
 
-UNNAMED: Final = "no one named the time of the incident: counted from the plan"
+_INCIDENT_UNNAMED: Final = "no one named the time of the incident: counted from the plan"
 LAST_CONSUMER: Final = "the last consumer that was switched"
-_OF_STANDBY: Final = "the backup that the standby got last"
-_AFTER: Final = "the backup was taken after the incident began: it may hold what went wrong"
+_STANDBY_BACKUP: Final = "the backup that the standby got last"
+_BACKUP_AFTER_INCIDENT: Final = (
+    "the backup was taken after the incident began: it may hold what went wrong"
+)
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectiveStart:
-    """Where the objectives are measured from, and by which rules."""
+    """The moment that RTO and RPO are measured from, and the version of the measuring rules."""
 
     incident: IncidentFacts | None
     measure: int = MEASURE
@@ -71,107 +73,123 @@ class ObjectiveStart:
 
     @property
     def is_unnamed(self) -> bool:
-        """Whether no one knows how long before the plan the incident began."""
+        """Whether no one gave the time of the incident, so that the plan's time stands for it."""
         return self.incident is not None and not self.incident.is_named
 
     def at_ms(self, root: Trace) -> int:
         """Return when the incident began; without one, the time of the run's first record."""
         if self.incident is not None:
             return self.incident.at_ms
-        named = _incident_input(root) if self.is_first else None
-        return root.facts().created.at_ms if named is None else named
+        if self.is_first:
+            incident_ms = _incident_input(root)
+            if incident_ms is not None:
+                return incident_ms
+        return root.facts().created.at_ms
 
     def name(self, root: Trace) -> str:
-        """Return what happened at that time."""
+        """Return the report's name for the event at `at_ms`."""
         if self.is_unnamed:
             return "the plan, as no one named the time of the incident"
-        named = self.incident is not None or (self.is_first and _incident_input(root) is not None)
-        return "the incident" if named else "the beginning of the run"
+        if self.incident is not None:
+            return "the incident"
+        if self.is_first and _incident_input(root) is not None:
+            return "the incident"
+        return "the beginning of the run"
 
 
 def incident_of(root: Trace, plan: Plan) -> IncidentFacts | None:
     """Return when the incident began; None if the runbook asks for no such time.
 
-    Without a time the input is that of the plan. A time that someone named later replaces it.
+    If no one gave a time, the input holds the time of the plan. A later note can replace that.
     """
-    planned = _incident_input(root)
-    if planned is None:
+    input_ms = _incident_input(root)
+    if input_ms is None:
         return None
-    if planned != instant_ms(plan.created_at):
-        return IncidentFacts(planned, is_named=True)
+    if input_ms != instant_ms(plan.created_at):
+        return IncidentFacts(input_ms, is_named=True)
     note = root.named.get("incident_at")
-    later = None if note is None else instant_ms(note.body["incident_at"])
-    if note is None or later is None:
-        return IncidentFacts(planned, is_named=False)
-    return IncidentFacts(later, is_named=True, named_by=note.actor, named=moment(note))
+    if note is not None:
+        noted_ms = instant_ms(note.body["incident_at"])
+        if noted_ms is not None:
+            return IncidentFacts(noted_ms, is_named=True, named_by=note.actor, named=moment(note))
+    return IncidentFacts(input_ms, is_named=False)
 
 
 def times_of(root: Trace) -> tuple[TimeFacts, ...]:
-    """Return the other times of the incident that are known.
+    """Return the known times of the incident other than its start, in the order of `TIMES`.
 
-    Without a named one, it was declared when the runbook's first gate was approved: another one
-    may have been asked at the same time.
+    Unless a note says otherwise, the incident was declared when the runbook's first gate was
+    approved. The runbook's order decides, because several gates may be requested at once.
     """
-    found = [
-        TimeFacts(what, at_ms, note.actor)
-        for name, what in TIMES.items()
-        if name != "incident_at"
-        and (note := root.named.get(name)) is not None
-        and (at_ms := instant_ms(note.body[name])) is not None
-    ]
-    declares = next((step.id for step in root.outline.runbook.steps if step.gate), "")
-    first = next((gate for gate in root.people.gates if gate.step == declares), None)
-    if "declared_at" not in root.named and first is not None and first.outcome == "approved":
-        last = first.decisions[-1]
-        found.append(TimeFacts("declared", last.at.at_ms, last.actor))
+    times = []
+    for name, event in TIMES.items():
+        note = root.named.get(name)
+        if name == "incident_at" or note is None:
+            continue
+        at_ms = instant_ms(note.body[name])
+        if at_ms is not None:
+            times.append(TimeFacts(event, at_ms, note.actor))
+    gate_step = next((step.id for step in root.outline.runbook.steps if step.gate), "")
+    first_gate = next((gate for gate in root.people.gates if gate.step == gate_step), None)
+    is_noted = "declared_at" in root.named
+    if not is_noted and first_gate is not None and first_gate.outcome == "approved":
+        approval = first_gate.decisions[-1]
+        times.append(TimeFacts("declared", approval.at.at_ms, approval.actor))
     order = [*TIMES.values()]
-    return tuple(sorted(found, key=lambda each: order.index(each.what)))
+    return tuple(sorted(times, key=lambda time: order.index(time.what)))
 
 
 def _incident_input(root: Trace) -> int | None:
     return instant_ms(mapping(root.state.first_record.get("inputs")).get("incident_at"))
 
 
-def recovery_time(root: Trace, traces: Sequence[Trace], began: ObjectiveStart) -> ObjectiveFacts:
-    """Return the RTO as it was reached: until the last database and switched consumer were back.
+def recovery_time(root: Trace, traces: Sequence[Trace], start: ObjectiveStart) -> ObjectiveFacts:
+    """Measure the RTO: the time until the last database and switched consumer were online.
 
-    Without databases it ends with the last proof before the search for the users of the keys. A
-    runbook without that search counts until its end, or until what the run made is removed.
+    Without databases it ends with the last proof before the search for consumers. In a runbook
+    without that search it ends with the run, or before the run's clean-up.
     """
-    start, created = began.at_ms(root), root.facts().created
-    to_what, end = _service_back(root, traces, began)
+    start_ms = start.at_ms(root)
+    created = root.facts().created
+    end_event, end = _service_restored(root, traces, start)
     switched = _last_switched(traces)
     if end is not None and switched is not None and switched.at_ms > end.at_ms:
-        to_what, end = LAST_CONSUMER, switched
-    actual = None if end is None else end.at_ms - start
-    target = _target(root, "rto_ms")
-    reached, why = _reached(target, actual), ""
+        end_event, end = LAST_CONSUMER, switched
+
+    end_ms = actual_ms = actual_wall_ms = None
+    if end is not None:
+        end_ms = end.at_ms
+        actual_ms = end.at_ms - start_ms
+        actual_wall_ms = end.wall_ms - created.wall_ms
+    target_ms = _target_ms(root, "rto_ms")
+    reached = _compare_with_target(target_ms, actual_ms)
+    why = ""
     if reached is Reached.MET:
-        reached, why = _doubt_met(users_of(traces), began)
+        reached, why = _qualify_met(users_of(traces), start)
     return ObjectiveFacts(
         name="RTO",
-        target_ms=target,
-        actual_ms=actual,
-        actual_wall_ms=None if end is None else end.wall_ms - created.wall_ms,
-        from_what=began.name(root),
-        from_ms=start,
-        to_what=to_what,
-        to_ms=None if end is None else end.at_ms,
-        reached=_not_yet(root, reached),
+        target_ms=target_ms,
+        actual_ms=actual_ms,
+        actual_wall_ms=actual_wall_ms,
+        from_what=start.name(root),
+        from_ms=start_ms,
+        to_what=end_event,
+        to_ms=end_ms,
+        reached=_provisional_while_running(root, reached),
         is_simulated=_is_lab(root),
         why=why,
     )
 
 
-def _doubt_met(users: UsersFacts | None, began: ObjectiveStart) -> tuple[Reached, str]:
-    """Return what a measured time within the objective amounts to, and why if it is not "met"."""
+def _qualify_met(users: UsersFacts | None, start: ObjectiveStart) -> tuple[Reached, str]:
+    """Decide whether a recovery time within the target counts as met, and say why if not."""
     # Earlier releases didn't count the consumers, and their sealed results must not change.
     without_key = users.without_key if users and users.key_count else ()
     if down := [consumer for consumer in without_key if not consumer.is_unknown]:
-        lack = counted(len(down), "consumer was without its", "consumers were without their")
-        return Reached.NOT_YET, f"{lack} key when the run ended"
-    if began.is_unnamed:
-        return Reached.NOT_KNOWN, UNNAMED
+        phrase = counted(len(down), "consumer was without its", "consumers were without their")
+        return Reached.NOT_YET, f"{phrase} key when the run ended"
+    if start.is_unnamed:
+        return Reached.NOT_KNOWN, _INCIDENT_UNNAMED
     if without_key:
         return Reached.NOT_KNOWN, f"{counted(len(without_key), 'consumer')} could not be checked"
     return Reached.MET, ""
@@ -183,28 +201,35 @@ def _last_switched(traces: Sequence[Trace]) -> Moment | None:
     if users is None or users.key_count is None:
         return None
     proofs = (proof for proof in proofs_of(CONSUMERS, traces) if not proof.is_left_out)
-    done = [proof.trace.done for proof in proofs if proof.trace.done]
-    return max(done, key=lambda moment: moment.at_ms, default=None)
+    ends = [proof.trace.done for proof in proofs if proof.trace.done]
+    return max(ends, key=lambda moment: moment.at_ms, default=None)
 
 
-def _service_back(
-    root: Trace, traces: Sequence[Trace], began: ObjectiveStart
+def _service_restored(
+    root: Trace, traces: Sequence[Trace], start: ObjectiveStart
 ) -> tuple[str, Moment | None]:
-    proofs = proofs_of(DATABASES, traces)
-    asked = [proof for proof in proofs if not proof.is_left_out]
-    if not asked or has_no_databases(traces):
-        earlier = _last_proof(traces) or _before_clean_up(root)
-        return earlier or ("the end of the run", root.facts().finished)
-    what = "the last database that came back"
-    databases = databases_of(asked)
-    down = any(database.status != "Online" for database in databases)
-    if down or any(proof.status is not StepStatus.SUCCEEDED for proof in asked):
-        return what, None
-    back = _all_online({(each.instance, each.name) for each in databases}, traces)
-    if back is not None and not began.is_first:
-        return what, back
-    done = [proof.trace.done for proof in asked if proof.trace.done is not None]
-    return what, max(done, key=lambda moment: moment.at_ms, default=None)
+    """Return the event that ends the recovery time, and when it happened; None if it hasn't."""
+    proofs = [proof for proof in proofs_of(DATABASES, traces) if not proof.is_left_out]
+    if not proofs or has_no_databases(traces):
+        if last_proof := _last_proof(traces):
+            return last_proof
+        if last_step := _before_clean_up(root):
+            return last_step
+        return "the end of the run", root.facts().finished
+
+    event = "the last database that came back"
+    databases = databases_of(proofs)
+    if any(database.status != "Online" for database in databases):
+        return event, None
+    if any(proof.status is not StepStatus.SUCCEEDED for proof in proofs):
+        return event, None
+    names = {(database.instance, database.name) for database in databases}
+    online_since = _all_online_since(names, traces)
+    if online_since is not None and not start.is_first:
+        return event, online_since
+    # The first release counted until the monitoring of the databases had ended.
+    ends = [proof.trace.done for proof in proofs if proof.trace.done is not None]
+    return event, max(ends, key=lambda moment: moment.at_ms, default=None)
 
 
 def _last_proof(traces: Sequence[Trace]) -> tuple[str, Moment] | None:
@@ -215,17 +240,19 @@ def _last_proof(traces: Sequence[Trace]) -> tuple[str, Moment] | None:
     if users_of(traces) is None:
         return None
     proofs = (proof for action in (KEYS, ROLES, CONSUMERS) for proof in proofs_of(action, traces))
-    done = [one.trace.done for one in proofs if one.trace.done and not one.is_left_out]
-    last = max(done, key=lambda moment: moment.at_ms, default=None)
+    ends = [proof.trace.done for proof in proofs if proof.trace.done and not proof.is_left_out]
+    last = max(ends, key=lambda moment: moment.at_ms, default=None)
     if last is None:
         return None
-    has_consumers = any(not proof.is_left_out for proof in proofs_of(CONSUMERS, traces))
-    return f"the last proof of the keys{' and their consumers' if has_consumers else ''}", last
+    if any(not proof.is_left_out for proof in proofs_of(CONSUMERS, traces)):
+        return "the last proof of the keys and their consumers", last
+    return "the last proof of the keys", last
 
 
 def _before_clean_up(root: Trace) -> tuple[str, Moment | None] | None:
-    """Return when all was done but the clean-up; None if the runbook has none."""
-    if not (clean_up := root.state.clean_up):
+    """Return when the last step before the clean-up ended; None if there is no clean-up."""
+    clean_up = root.state.clean_up
+    if not clean_up:
         return None
     run = root.facts()
     ended = [step.ended for step in run.steps if step.id not in clean_up and step.ended]
@@ -233,15 +260,21 @@ def _before_clean_up(root: Trace) -> tuple[str, Moment | None] | None:
     return "the last step before the clean-up", last if run.finished else None
 
 
-def _all_online(databases: AbstractSet[tuple[str, str]], traces: Sequence[Trace]) -> Moment | None:
-    """Return since when every one of the databases was seen Online, and never otherwise again."""
-    looks = sorted((look for each in traces for look in each.looks), key=lambda at: at[0].at_ms)
+def _all_online_since(
+    databases: AbstractSet[tuple[str, str]], traces: Sequence[Trace]
+) -> Moment | None:
+    """Return since when all the databases have stayed Online; None if they are not all Online."""
+    observations = [observation for trace in traces for observation in trace.looks]
+    observations.sort(key=lambda observation: observation[0].at_ms)
     online: set[tuple[str, str]] = set()
     since = None
-    for at, evidence in looks:
+    for at, evidence in observations:
         for row in objects(evidence.get("databases")):
-            name = text(row.get("instance")), text(row.get("name"))
-            (online.add if row.get("status") == "Online" else online.discard)(name)
+            database = text(row.get("instance")), text(row.get("name"))
+            if row.get("status") == "Online":
+                online.add(database)
+            else:
+                online.discard(database)
         if not databases <= online:
             since = None
         elif since is None:
@@ -249,110 +282,116 @@ def _all_online(databases: AbstractSet[tuple[str, str]], traces: Sequence[Trace]
     return since
 
 
-# The time of the incident less the time of the backup that was restored. It needs a restore that
-# succeeded.
 def data_age(
-    root: Trace, traces: Sequence[Trace], plan: Plan, began: ObjectiveStart
+    root: Trace, traces: Sequence[Trace], plan: Plan, start: ObjectiveStart
 ) -> ObjectiveFacts:
-    """Return the RPO as it was reached."""
-    end = began.at_ms(root)
-    taken = instant_ms(mapping(plan.root.discovery.get("backup")).get("taken_at"))
-    # A takeover restores nothing: the last refresh did that.
-    standby = mapping(plan.root.discovery.get("standby") if began.incident else None)
-    taken = instant_ms(standby.get("refreshed_at")) if standby else taken
-    actual = None if taken is None else end - taken
-    target = _target(root, "rpo_ms")
+    """Measure the RPO: the age of the restored backup at the time of the incident.
+
+    If the run has ended and none of its restores succeeded, the result has no measurement.
+    """
+    incident_ms = start.at_ms(root)
     is_restored = _is_restored(traces)
-    backup = f"the backup that {'was restored' if is_restored else 'the plan names'}"
+    backup_ms = instant_ms(mapping(plan.root.discovery.get("backup")).get("taken_at"))
+    standby = mapping(plan.root.discovery.get("standby"))
+    if start.incident and standby:
+        # A takeover restores nothing: the last refresh did that.
+        backup_ms = instant_ms(standby.get("refreshed_at"))
+        backup = _STANDBY_BACKUP
+    elif is_restored:
+        backup = "the backup that was restored"
+    else:
+        backup = "the backup that the plan names"
+
+    actual_ms = None if backup_ms is None else incident_ms - backup_ms
+    target_ms = _target_ms(root, "rpo_ms")
+    is_after_incident = actual_ms is not None and actual_ms < 0
     objective = ObjectiveFacts(
         name="RPO",
-        target_ms=target,
-        actual_ms=actual,
+        target_ms=target_ms,
+        actual_ms=actual_ms,
         actual_wall_ms=None,
-        from_what=_OF_STANDBY if standby else backup,
-        from_ms=taken,
-        to_what=began.name(root),
-        to_ms=end,
-        # Before the end nothing says that this backup is what was restored.
-        reached=_not_yet(root, _reached(target, actual)),
+        from_what=backup,
+        from_ms=backup_ms,
+        to_what=start.name(root),
+        to_ms=incident_ms,
+        # Until the run ends, nothing shows that this is the backup that was restored.
+        reached=_provisional_while_running(root, _compare_with_target(target_ms, actual_ms)),
         is_simulated=_is_lab(root),
-        why=_AFTER if actual is not None and actual < 0 and not began.is_first else "",
+        why=_BACKUP_AFTER_INCIDENT if is_after_incident and not start.is_first else "",
     )
     if root.state.status.is_over and is_restored is False:
-        return _unshown(objective, "no restore succeeded in this run")
+        return _without_measurement(objective, "no restore succeeded in this run")
     return objective
 
 
 def _is_restored(traces: Iterable[Trace]) -> bool | None:
     """Whether a restore succeeded; None if no runbook of the run has one."""
-    found = [
+    succeeded = [
         trace.state.steps[step.id].status is StepStatus.SUCCEEDED
         for trace in traces
         for step in trace.outline.runbook.steps
         if step.action in RESTORES
     ]
-    return any(found) if found else None
+    return any(succeeded) if succeeded else None
 
 
 def shown_objectives(
     verdict: Verdict, *objectives: ObjectiveFacts, is_talked: bool = False, measure: int = MEASURE
 ) -> tuple[ObjectiveFacts, ...]:
-    """Return the objectives as a run of this verdict shows them; not recovered, it shows none."""
-    if is_talked:
-        return tuple(_unshown(each, _TALK) for each in objectives)
-    if verdict is Verdict.NOT_DONE:
-        return tuple(_unshown(each, NOTHING_RECOVERED) for each in objectives)
-    if verdict is Verdict.FINISHED and measure != FIRST_MEASURE:
-        return tuple(
-            _unshown(each, NOTHING_RECOVERED) if each.target_ms is None else each
-            for each in objectives
-        )
-    if verdict is not Verdict.NOT_RECOVERED:
-        return tuple(objectives)
-    return tuple(
-        each if each.why and each.actual_ms is None else _unshown(each, "the run did not recover")
-        for each in objectives
-    )
+    """Return the objectives without the measurements that a run with this verdict can't claim."""
+
+    def as_reported(objective: ObjectiveFacts) -> ObjectiveFacts:
+        if is_talked:
+            return _without_measurement(objective, _TABLETOP)
+        if verdict is Verdict.NOT_DONE:
+            return _without_measurement(objective, NOTHING_RECOVERED)
+        if verdict is Verdict.FINISHED and measure != FIRST_MEASURE and objective.target_ms is None:
+            return _without_measurement(objective, NOTHING_RECOVERED)
+        if verdict is not Verdict.NOT_RECOVERED:
+            return objective
+        if objective.why and objective.actual_ms is None:
+            return objective  # it already says why it has no measurement
+        return _without_measurement(objective, "the run did not recover")
+
+    return tuple(as_reported(objective) for objective in objectives)
 
 
-def _unshown(objective: ObjectiveFacts, why: str) -> ObjectiveFacts:
-    """Return an objective without a measurement: its later end was never reached."""
-    begins_with_data = objective.name == "RPO"
-    is_vague = begins_with_data and objective.from_what != _OF_STANDBY
-    return replace(
-        objective,
-        actual_ms=None,
-        actual_wall_ms=None,
-        from_ms=None if begins_with_data else objective.from_ms,
-        to_ms=objective.to_ms if begins_with_data else None,
-        from_what="a backup that was restored" if is_vague else objective.from_what,
-        to_what=objective.to_what if begins_with_data else "service that is back",
-        reached=Reached.NO_TARGET if objective.target_ms is None else Reached.NOT_SHOWN,
-        why=why,
-    )
+def _without_measurement(objective: ObjectiveFacts, why: str) -> ObjectiveFacts:
+    """Return the objective without its measurement, and with only the incident's end of it."""
+    reached = Reached.NO_TARGET if objective.target_ms is None else Reached.NOT_SHOWN
+    objective = replace(objective, actual_ms=None, actual_wall_ms=None, reached=reached, why=why)
+    if objective.name != "RPO":
+        return replace(objective, to_ms=None, to_what="service that is back")
+    if objective.from_what == _STANDBY_BACKUP:
+        return replace(objective, from_ms=None)
+    return replace(objective, from_ms=None, from_what="a backup that was restored")
 
 
-def _not_yet(root: Trace, reached: Reached) -> Reached:
-    is_open = not root.state.status.is_over and reached is not Reached.NO_TARGET
-    return Reached.NOT_YET if is_open else reached
+def _provisional_while_running(root: Trace, reached: Reached) -> Reached:
+    """Return `reached`, or "not yet" if the objective has a target and the run hasn't ended."""
+    if root.state.status.is_over or reached is Reached.NO_TARGET:
+        return reached
+    return Reached.NOT_YET
 
 
-def _target(root: Trace, name: str) -> int | None:
-    found = mapping(root.state.first_record.get("objectives")).get(name)
-    return found if isinstance(found, int) else None
+def _target_ms(root: Trace, name: str) -> int | None:
+    target_ms = mapping(root.state.first_record.get("objectives")).get(name)
+    return target_ms if isinstance(target_ms, int) else None
 
 
 def _is_lab(root: Trace) -> bool:
     return flag(mapping(root.state.first_record.get("cloud")).get("lab")) is True
 
 
-def _reached(target: int | None, actual: int | None) -> Reached:
-    if target is None:
+def _compare_with_target(target_ms: int | None, actual_ms: int | None) -> Reached:
+    if target_ms is None:
         return Reached.NO_TARGET
     # A negative time means that one of the two ends is wrong.
-    if actual is None or actual < 0:
+    if actual_ms is None or actual_ms < 0:
         return Reached.NOT_MEASURED
-    return Reached.MET if actual <= target else Reached.MISSED
+    if actual_ms > target_ms:
+        return Reached.MISSED
+    return Reached.MET
 
 
 def criteria_of(
@@ -362,38 +401,27 @@ def criteria_of(
     *,
     recovers: bool,
 ) -> tuple[Criterion, ...]:
-    """Return every criterion of recovery, whether it is met, and why."""
-    keys, roles = proofs_of(KEYS, traces), proofs_of(ROLES, traces)
-    databases = proofs_of(DATABASES, traces)
-    asked = (
-        *key_criteria(keys),
-        *role_criteria(roles),
-        *database_criteria(databases, has_none=has_no_databases(traces)),
+    """Judge every criterion of recovery, in the order in which reports list them."""
+    criteria = (
+        *key_criteria(proofs_of(KEYS, traces)),
+        *role_criteria(proofs_of(ROLES, traces)),
+        *database_criteria(proofs_of(DATABASES, traces), has_none=has_no_databases(traces)),
         *consumer_criteria(proofs_of(CONSUMERS, traces)),
         *refresh_criteria(traces),
     )
-    # A search that finds no one without a key is no proof that anything was recovered.
-    proved = [criterion for criterion in asked if criterion.holds is Holds.YES]
-    asked += user_criteria(traces)
-    if is_talk(traces):
-        asked = tuple(replace(each, holds=Holds.NOT_ASKED, detail=_TALK) for each in asked)
-    detail = (
-        f"{counted(len(proved), 'kind')} of proof" if proved else "no proof in the journal holds"
-    )
-    unproved = Holds.NOT_SHOWN
-    if not recovers:
-        unproved = Holds.NOT_ASKED
-        detail = _TALK if is_talk(traces) else NOTHING_RECOVERED
+    # The search for consumers is not counted: finding none without a key proves no recovery.
+    proof_count = sum(criterion.holds is Holds.YES for criterion in criteria)
+    criteria += user_criteria(traces)
+    is_talked = is_talk(traces)
+    if is_talked:
+        criteria = tuple(
+            replace(criterion, holds=Holds.NOT_ASKED, detail=_TABLETOP) for criterion in criteria
+        )
     return (
-        _finished(runs, _named(traces)),
-        Criterion(
-            "P1",
-            "Recovery was proved by reading back, not only reported",
-            unproved if unproved is Holds.NOT_ASKED or not proved else Holds.YES,
-            detail,
-        ),
-        *asked,
-        _approved(points),
+        _judge_runs_finished(runs, _started_children(traces)),
+        _judge_recovery_proved(proof_count, recovers=recovers, is_talked=is_talked),
+        *criteria,
+        _judge_points_approved(points),
     )
 
 
@@ -414,49 +442,67 @@ def is_talk(traces: Iterable[Trace]) -> bool:
     return any(step.is_talked_through for trace in traces for step in trace.state.steps.values())
 
 
-def _named(traces: Sequence[Trace]) -> frozenset[str]:
-    """Return every child run that a chain says it started."""
-    return frozenset(
-        str(child.run)
-        for trace in traces
-        for step in trace.state.steps.values()
-        for child in step.children.values()
-    )
+def _started_children(traces: Sequence[Trace]) -> set[str]:
+    """Return the id of every child run that a chain has started."""
+    children: set[str] = set()
+    for trace in traces:
+        for step in trace.state.steps.values():
+            children.update(str(child.run) for child in step.children.values())
+    return children
 
 
-def _finished(runs: Sequence[RunFacts], named: frozenset[str]) -> Criterion:
-    statement = ("F1", "The run and every child run came to their end")
+def _judge_runs_finished(runs: Sequence[RunFacts], started_children: set[str]) -> Criterion:
+    """Judge F1. A child counts as finished only if its parent recorded that too."""
+    statement = "The run and every child run came to their end"
     finished = str(RunStatus.FINISHED)
-    every = {run.run for run in runs} | named
-    ended = {
+    all_runs = {run.run for run in runs} | started_children
+    finished_runs = {
         run.run
         for run in runs
         if run.status == finished and (not run.parent or run.named_by_parent == finished)
     }
-    wanting = sorted(every - ended)
-    detail = f"{len(ended)} of {len(every)} runs"
-    if wanting:
-        detail += f"; not finished: {', '.join(wanting[:5])}"
-    return Criterion(*statement, Holds.NO if wanting else Holds.YES, detail)
+    unfinished = sorted(all_runs - finished_runs)
+    detail = f"{len(finished_runs)} of {len(all_runs)} runs"
+    if unfinished:
+        detail += f"; not finished: {', '.join(unfinished[:5])}"
+        return Criterion("F1", statement, Holds.NO, detail)
+    return Criterion("F1", statement, Holds.YES, detail)
 
 
-def _approved(points: Sequence[PointOfNoReturn]) -> Criterion:
-    statement = ("G1", "Every point of no return was approved before anything was sent")
+def _judge_recovery_proved(proof_count: int, *, recovers: bool, is_talked: bool) -> Criterion:
+    statement = "Recovery was proved by reading back, not only reported"
+    if not recovers and is_talked:
+        return Criterion("P1", statement, Holds.NOT_ASKED, _TABLETOP)
+    if not recovers:
+        return Criterion("P1", statement, Holds.NOT_ASKED, NOTHING_RECOVERED)
+    if not proof_count:
+        return Criterion("P1", statement, Holds.NOT_SHOWN, "no proof in the journal holds")
+    return Criterion("P1", statement, Holds.YES, f"{counted(proof_count, 'kind')} of proof")
+
+
+def _judge_points_approved(points: Sequence[PointOfNoReturn]) -> Criterion:
+    statement = "Every point of no return was approved before anything was sent"
     if not points:
-        return Criterion(*statement, Holds.NOT_ASKED, "none was reached")
-    bad = [f"{point.run} {point.step}" for point in points if point.gates and not point.approved]
-    # The plan warned of these. They don't fail the run, but no approval may be claimed for them.
+        return Criterion("G1", statement, Holds.NOT_ASKED, "none was reached")
+    unapproved = [
+        f"{point.run} {point.step}" for point in points if point.gates and not point.approved
+    ]
     ungated = [f"{point.run} {point.step}" for point in points if not point.gates]
-    detail = f"{len(points) - len(bad) - len(ungated)} of {len(points)}"
-    if bad:
-        detail += f"; without approval: {', '.join(bad[:5])}"
+    detail = f"{len(points) - len(unapproved) - len(ungated)} of {len(points)}"
+    if unapproved:
+        detail += f"; without approval: {', '.join(unapproved[:5])}"
     if ungated:
         detail += f"; the runbook has no gate right before: {', '.join(ungated[:5])}"
-    holds = Holds.NOT_ASKED if ungated else Holds.YES
-    return Criterion(*statement, Holds.NO if bad else holds, detail)
+
+    if unapproved:
+        return Criterion("G1", statement, Holds.NO, detail)
+    if ungated:
+        # The plan warned of these. They don't fail the run, but no approval may be claimed.
+        return Criterion("G1", statement, Holds.NOT_ASKED, detail)
+    return Criterion("G1", statement, Holds.YES, detail)
 
 
-_GIVEN_UP: Final = {
+_ABANDONED: Final = {
     RunStatus.CANCELLED: "the run was cancelled",
     RunStatus.ROLLED_BACK: "the run was rolled back",
 }
@@ -474,7 +520,7 @@ def verdict_of(
     recovers: bool = True,
     measure: int = MEASURE,
 ) -> tuple[Verdict, tuple[str, ...]]:
-    """Return the verdict and the reasons that make it what it is.
+    """Return the run's verdict, and the reasons for it.
 
     Parameters:
         runs: the root run first.
@@ -482,37 +528,51 @@ def verdict_of(
         measure: the first release called everything that failed "not recovered".
     """
     root = runs[0]
-    is_first = measure == FIRST_MEASURE
-    failed = Verdict.NOT_RECOVERED if recovers or is_first else Verdict.NOT_DONE
-    failing = [c for c in criteria if c.holds.counts_against]
-    because = tuple(f"{c.id} {c.holds}: {c.statement} ({c.detail})" for c in failing)
-    if root.status in _GIVEN_UP:
-        return failed, (_GIVEN_UP[RunStatus(root.status)], *because)
-    if root.status != RunStatus.FINISHED:
-        return Verdict.NOT_FINISHED, (f"the run is {root.status}", *root.waiting_for)
-    if failing:
-        return failed, (*_dropped(runs), *because)
-    missed = [o for o in objectives if o.reached in _COUNTS_AS_MISSED]
-    if missed:
-        late = Verdict.OBJECTIVE_MISSED if recovers else Verdict.FINISHED_LATE
-        return late, tuple(
-            f"{o.name} {o.reached}" + (f": {o.why}" if o.why else "") for o in missed
-        )
-    open_ = tuple(
+    if recovers:
+        success, late, failure = Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED, Verdict.NOT_RECOVERED
+    elif measure == FIRST_MEASURE:
+        success, late, failure = Verdict.FINISHED, Verdict.FINISHED_LATE, Verdict.NOT_RECOVERED
+    else:
+        success, late, failure = Verdict.FINISHED, Verdict.FINISHED_LATE, Verdict.NOT_DONE
+    failed_criteria = [
+        f"{criterion.id} {criterion.holds}: {criterion.statement} ({criterion.detail})"
+        for criterion in criteria
+        if criterion.holds.counts_against
+    ]
+    missed_objectives = [
+        _describe_miss(objective)
+        for objective in objectives
+        if objective.reached in _COUNTS_AS_MISSED
+    ]
+    open_objectives = [
         f"{objective.name} {_STILL_OPEN[objective.reached]}: {objective.why}"
         for objective in objectives
         if objective.reached in _STILL_OPEN
-    )
-    return Verdict.RECOVERED if recovers else Verdict.FINISHED, open_
+    ]
+
+    if root.status in _ABANDONED:
+        return failure, (_ABANDONED[RunStatus(root.status)], *failed_criteria)
+    if root.status != RunStatus.FINISHED:
+        return Verdict.NOT_FINISHED, (f"the run is {root.status}", *root.waiting_for)
+    if failed_criteria:
+        return failure, (*_describe_abandoned_children(runs), *failed_criteria)
+    if missed_objectives:
+        return late, tuple(missed_objectives)
+    return success, tuple(open_objectives)
 
 
-def _dropped(runs: Sequence[RunFacts]) -> Iterator[str]:
-    """Yield how many groups or instances people gave up, and how many recovered without them."""
+def _describe_miss(objective: ObjectiveFacts) -> str:
+    reason = f"{objective.name} {objective.reached}"
+    return f"{reason}: {objective.why}" if objective.why else reason
+
+
+def _describe_abandoned_children(runs: Sequence[RunFacts]) -> Iterator[str]:
+    """Yield how many groups or instances people abandoned and how many finished, if any were."""
     members = [run for run in runs if run.item not in ("", run.parent_step)]
-    given_up = [run.item for run in members if run.status in _GIVEN_UP]
-    if given_up:
-        done = sum(run.status == RunStatus.FINISHED for run in members)
+    abandoned = [run.item for run in members if run.status in _ABANDONED]
+    if abandoned:
+        finished = sum(run.status == RunStatus.FINISHED for run in members)
         yield (
-            f"people gave up {len(given_up)} of {len(members)} ({', '.join(given_up[:5])});"
-            f" {done} of {len(members)} finished"
+            f"people gave up {len(abandoned)} of {len(members)} ({', '.join(abandoned[:5])});"
+            f" {finished} of {len(members)} finished"
         )

@@ -10,7 +10,7 @@ import pytest
 
 from drengine.app.library import Library, catalogue, find_shipped
 from drengine.evidence.controls.predicates import PREDICATES
-from drengine.evidence.facts.collect import limits_of, looks_of
+from drengine.evidence.facts.collect import database_status_changes, limits_of
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED, is_recovery
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
 from drengine.evidence.report.summary import happened, not_proved, summary_of
@@ -142,7 +142,7 @@ def test_an_outage_that_only_a_guard_saw_is_in_the_chart_and_counts_as_mended(fo
         looks=[(Moment(9, 9), {"databases": [row]})],
         outages=[DatabaseLook("mi", "orders", Moment(5, 5), "Inaccessible")],
     )
-    looks = looks_of([trace])
+    looks = database_status_changes([trace])
     assert [look.status for look in looks] == ["Online", "Inaccessible", "Online"]
     told = "T02: 1 database is inaccessible"
     warned = DeviationFacts("warning", found.run, "", 9, found.last, "engine", told, "")

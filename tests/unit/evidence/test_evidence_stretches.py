@@ -5,7 +5,7 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from drengine.evidence.facts.trace import Clocking, share_of, total_ms, without_idle
+from drengine.evidence.facts.trace import StepTimer, share_of, total_ms, without_idle
 from drengine.model.facts import Share, Stretch
 from drengine.model.run import RunStatus, StepStatus
 
@@ -23,7 +23,7 @@ def test_no_work_is_done_while_the_run_is_at_rest_but_the_cloud_goes_on():
 
 
 def test_equal_shares_in_a_row_are_one_stretch():
-    clocking = Clocking()
+    clocking = StepTimer()
     clocking.turn(Share.WORK, 0)
     clocking.turn(Share.WORK, 5)
     clocking.turn(None, 9)
@@ -32,7 +32,7 @@ def test_equal_shares_in_a_row_are_one_stretch():
 
 @given(st.lists(st.tuples(st.sampled_from([None, *Share]), st.integers(0, 50)), max_size=30))
 def test_stretches_never_overlap_and_add_up(turns):
-    clocking, now = Clocking(), 0
+    clocking, now = StepTimer(), 0
     for share, gap in turns:
         now += gap
         clocking.turn(share, now)

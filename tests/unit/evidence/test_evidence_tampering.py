@@ -716,7 +716,7 @@ def next_build(monkeypatch):
     """The code has changed, and with it a sentence of every report; its version has not."""
     monkeypatch.setattr("drengine.installation._build", lambda: "another")
     other = ("This sentence is new.",)
-    monkeypatch.setattr("drengine.evidence.facts.collect._ceremony", lambda _: other)
+    monkeypatch.setattr("drengine.evidence.facts.collect._ceremony_limits", lambda _: other)
 
 
 def found_by_next(forger):
