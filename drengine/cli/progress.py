@@ -25,7 +25,7 @@ from drengine.cli import output
 from drengine.cli.screen import against_lines, next_lines, screen
 from drengine.clock import Clock
 from drengine.errors import DrError
-from drengine.evidence.facts.protection import RECOVERY
+from drengine.evidence.facts.proofs import RECOVERY
 from drengine.model.keep_known import UNREAD
 from drengine.model.key_users import SUBJECT
 from drengine.model.kit_version import is_version_note

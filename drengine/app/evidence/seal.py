@@ -11,9 +11,8 @@ from drengine.app.evidence.report import actions_document
 from drengine.app.home import Home
 from drengine.app.reporter import SILENT, Reporter
 from drengine.errors import DrError, InputError
-from drengine.evidence.bundle.missing_documents import Without
 from drengine.evidence.bundle.previous import read_earlier
-from drengine.evidence.bundle.seal import SealRequest
+from drengine.evidence.bundle.seal import SealRequest, Without
 from drengine.evidence.bundle.seal import seal as write_bundle
 from drengine.evidence.bundle.timestamps import kept_checkpoints
 from drengine.journal.store import JournalStore

@@ -17,7 +17,7 @@ from drengine.app.status.view import read_run
 from drengine.app.store import LATEST
 from drengine.engine.core.fold import fold
 from drengine.errors import DrError, InputError, InputFileError, PlanStale
-from drengine.evidence.facts.protection import protection_in
+from drengine.evidence.facts.proofs import protection_in
 from drengine.evidence.facts.purpose import steps_that
 from drengine.files import read_file
 from drengine.journal.store import JournalStore

@@ -15,7 +15,7 @@ from drengine.app.status.recoveries import follow_ups, list_runs, recovery_of, s
 from drengine.app.status.run_marks import is_not_followed, signature_ms, unsigned_starter
 from drengine.engine.core.fold import fold
 from drengine.errors import JournalDamaged
-from drengine.evidence.facts.protection import RECOVERY, protection_in
+from drengine.evidence.facts.proofs import RECOVERY, protection_in
 from drengine.evidence.text import (
     BY_SIGNATURE,
     LACKS_SIGNATURE,

@@ -1,7 +1,8 @@
 """Seal a run: write its complete bundle with a signature.
 
-Sealing appends nothing to a chain, so a run can be sealed again with the same content. What
-could not be verified later is refused before anything is written.
+Sealing appends nothing to a chain, so a run can be sealed again with the same content. A bundle
+that could not be verified later is refused before anything is written. If a document that the run
+names is lost, the run is sealed only if someone declares that in `missing.json`, with a reason.
 """
 
 from __future__ import annotations
@@ -9,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from drengine.errors import InputError
+from drengine.errors import InputError, JournalError
 from drengine.evidence.bundle.folder import Sources, facts_bytes, read_sources, write_files
 from drengine.evidence.bundle.layout import (
     ACTIONS,
@@ -40,19 +41,12 @@ from drengine.evidence.bundle.layout import (
     statement_of,
     write_sums,
 )
-from drengine.evidence.bundle.missing_documents import (
-    NOTHING,
-    Without,
-    missing_file,
-    named_documents,
-    read_documents,
-)
 from drengine.evidence.bundle.verify_folder import MAX_FILES
 from drengine.evidence.facts.planned import KIN, PlannedRuns
 from drengine.evidence.report.render import README, bundle_readme, reports_of
 from drengine.installation import build_name, template_folder
 from drengine.journal.store import JournalStore
-from drengine.model.canonical import JsonObject, canonical, sha256_hex
+from drengine.model.canonical import JsonObject, canonical, parse_canonical, sha256_hex
 from drengine.model.facts import EvidenceFacts
 from drengine.model.ids import RunId, run_file_name
 from drengine.model.plan import Plan
@@ -63,6 +57,25 @@ from drengine.trust.signatures import Signer, signed
 
 VERIFIER: Final = "verify.py"
 """The verifier that ships in every bundle, byte for byte; it imports nothing of drengine."""
+
+MISSING: Final = "missing.json"
+_MISSING_SCHEMA: Final = "drengine/missing/v1"
+
+
+@dataclass(frozen=True, slots=True)
+class Without:
+    """The digests of lost documents that a bundle is sealed without, who declared that, and why.
+
+    Such a bundle proves less, so every verification repeats the declaration.
+    """
+
+    digests: tuple[str, ...] = ()
+    by: str = ""
+    reason: str = ""
+
+
+NOTHING: Final = Without()
+"""A bundle that lacks nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,3 +224,85 @@ def _exceeded_limits(files: Mapping[str, bytes]) -> Iterator[str]:
                 f"{name} would have {len(data):,} bytes;"
                 f" verifying reads at most {max_bytes:,} of it"
             )
+
+
+# The documents that a run names, and those that are lost
+
+
+def named_documents(plan: Plan, records: Mapping[str, Sequence[Record]]) -> dict[str, str]:
+    """Return SHA-256 -> description for each document that the plan or a record names."""
+    named = {inventory_of_plan(plan): "the inventory from before, which the plan names"}
+    for run in sorted(records):
+        for record in records[run]:
+            for sha256 in (attached_of(record), *rows_of(record).values()):
+                named.setdefault(sha256, f"the document that record {record.seq} of {run} names")
+    named.pop("", None)
+    return named
+
+
+def read_documents(
+    store: JournalStore, run: str, named: Mapping[str, str], without: Without
+) -> dict[str, bytes]:
+    """Return SHA-256 -> content for each named document that the store has.
+
+    Raises:
+        InputError: `without` doesn't list exactly the documents that are absent or damaged.
+    """
+    documents, lost = {}, {}
+    for sha256, description in named.items():
+        try:
+            if store.has_object(sha256):
+                documents[sha256] = store.get_object(sha256)
+            else:
+                lost[sha256] = f"{description} ({sha256}) is not in this home"
+        except JournalError:
+            lost[sha256] = f"{description} ({sha256}) is damaged in this home"
+    if not_lost := [sha256 for sha256 in without.digests if sha256 not in lost]:
+        raise InputError(
+            f"sealing {run}: {', '.join(not_lost)} is not a document that this run names and that"
+            " is missing here; nothing was sealed",
+            hint="--without takes a complete SHA-256: the same command without it names them.",
+        )
+    if undeclared := [sha256 for sha256 in lost if sha256 not in without.digests]:
+        options = "".join(f"--without {sha256} " for sha256 in lost)
+        reasons = "; ".join(lost[sha256] for sha256 in undeclared)
+        first = undeclared[0]
+        raise InputError(
+            f"sealing {run}: {reasons}; nothing was sealed",
+            hint="Copy the file into the home folder, as"
+            f" objects/{first[:2]}/{first}. If it is lost for good, give the same command"
+            f" with {options}--reason TEXT",
+        )
+    return documents
+
+
+def missing_file(named: Mapping[str, str], without: Without) -> dict[str, bytes]:
+    """Return name -> content for `missing.json`; no file if no document is lost."""
+    if not without.digests:
+        return {}
+    rows = [{"sha256": sha256, "what": named[sha256]} for sha256 in sorted({*without.digests})]
+    doc = {"schema": _MISSING_SCHEMA, "documents": rows, "by": without.by, "reason": without.reason}
+    return {MISSING: canonical(doc) + b"\n"}
+
+
+def read_missing(data: bytes) -> Without:
+    """Parse `missing.json`; raise `ValueError` unless it has documents, a name and a reason."""
+    doc: Any = parse_canonical(data.removesuffix(b"\n"))
+    try:
+        digests = tuple(str(row["sha256"]) for row in doc["documents"])
+        without = Without(digests, str(doc["by"]), str(doc["reason"]))
+    except (KeyError, TypeError):
+        raise ValueError("does not say what is missing") from None
+    if doc["schema"] != _MISSING_SCHEMA or not (
+        without.digests and without.by and without.reason.strip()
+    ):
+        raise ValueError("does not say what is missing, who sealed it so, and why")
+    return without
+
+
+def missing_note(without: Without, named: Collection[str]) -> str:
+    """Return the note that tells a verifier which documents are lost, who said so and why."""
+    return (
+        f"SEALED WITHOUT {len(without.digests)} document(s) that the run names"
+        f" ({', '.join(sorted(named))}), by {without.by}: {without.reason}"
+    )

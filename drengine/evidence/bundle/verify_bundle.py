@@ -45,10 +45,9 @@ from drengine.evidence.bundle.layout import (
     row_of,
     statement_of,
 )
-from drengine.evidence.bundle.missing_documents import MISSING, Without, missing_note, read_missing
 from drengine.evidence.bundle.previous import history_problems
 from drengine.evidence.bundle.reviews import FoundReview, check_reviews
-from drengine.evidence.bundle.seal import VERIFIER
+from drengine.evidence.bundle.seal import MISSING, VERIFIER, Without, missing_note, read_missing
 from drengine.evidence.bundle.verify_approvals import BundleWatch
 from drengine.evidence.bundle.verify_folder import UNFORESEEN, FolderCheck
 from drengine.evidence.bundle.verify_timestamps import StampCheck

@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from drengine.evidence.facts.clocks import off
 from drengine.evidence.facts.corrective_actions import FollowUp, real_deviations
+from drengine.evidence.facts.deviations import off
 from drengine.evidence.facts.json_fields import text
 from drengine.evidence.facts.proofs import has_lost_copies
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED, RESTORES

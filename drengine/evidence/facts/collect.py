@@ -11,8 +11,12 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.errors import InputError
-from drengine.evidence.facts.clocks import clocks_of, off_clocks
-from drengine.evidence.facts.deviations import has_unverified_operator, level_of
+from drengine.evidence.facts.deviations import (
+    clocks_of,
+    has_unverified_operator,
+    level_of,
+    off_clocks,
+)
 from drengine.evidence.facts.json_fields import count, mapping, objects, text, texts
 from drengine.evidence.facts.proofs import (
     DATABASES,
@@ -23,13 +27,15 @@ from drengine.evidence.facts.proofs import (
     inventory_of,
     keys_gone,
     keys_of,
+    losses_of,
     lost_copies,
+    missing_instances,
     proofs_of,
+    protection_in,
     roles_of,
+    users_of,
 )
-from drengine.evidence.facts.protection import protection_in
 from drengine.evidence.facts.trace import Load, Trace, no_document
-from drengine.evidence.facts.users import losses_of, missing_instances, users_of
 from drengine.evidence.facts.verdict import (
     ObjectiveStart,
     criteria_of,

@@ -1,19 +1,26 @@
-"""Find out what a run proved about keys, roles and databases.
+"""Find out what a run proved about keys, roles, databases, consumers and the estate's protection.
 
 A proof is valid only if its step succeeded and was not started again since. If the plan requires
 a proof in a child run that does not exist, the proof is missing, whatever the reason.
+
+Earlier releases never wrote the evidence that is read here about the search for consumers, lost
+database settings and the estate's protection. So the facts and verdicts of their runs stay the
+same.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from drengine.errors import DrError
 from drengine.evidence.facts.json_fields import count, flag, mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of_part, planned_child, planned_items
+from drengine.evidence.facts.purpose import PROVES_PROTECTION, steps_that
 from drengine.evidence.facts.trace import StepTrace, Trace
+from drengine.model.excerpts import whole
 from drengine.model.facts import (
     Criterion,
     DatabaseFacts,
@@ -22,16 +29,30 @@ from drengine.model.facts import (
     KeyInventory,
     RoleContinuity,
 )
+from drengine.model.findings import counted
 from drengine.model.key_state import HasKey
+from drengine.model.outcome import (
+    LOSSES,
+    NONE_EXPECTED,
+    NOT_IN_PLAN,
+    ConsumerFacts,
+    KeyCount,
+    LossFacts,
+    MissingFacts,
+    ProtectionFacts,
+    UsersFacts,
+)
 from drengine.model.plan import PlanPart
-from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE, StepStatus
+from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE, RunState, StepStatus
 from drengine.model.runbook import Step
+from drengine.model.times import instant_ms
 from drengine.model.verdict import Holds
 
 KEYS: Final = "proof.keys"
 ROLES: Final = "proof.roles"
 DATABASES: Final = "proof.databases"
 CONSUMERS: Final = "proof.consumer"
+USERS: Final = "proof.users"
 _EQUIVALENT_ACTIONS: Final = {"keyvault.prove_databases": DATABASES}
 """Action -> the proof that it provides in another way."""
 
@@ -39,6 +60,15 @@ _ENGINE: Final = "engine"
 _PRIMARY: Final = "primary database"
 _MAX_NAMES: Final = 5
 """The maximum number of names in a criterion's detail. The report's tables list all of them."""
+
+
+_HAVE_KEY: Final = "Every managed instance found, and every consumer the run switches, has its key"
+_HAVE_PRIMARY: Final = "No failover group that was found is left without a writable primary"
+
+RECOVERY: Final = "recovery"
+"""The input of a follow-up run that holds the id of its recovery."""
+
+_NOT_PROVED: Final = MissingFacts("proof", "the comparison of the estate with its inventory")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +82,9 @@ class Proof:
     def is_left_out(self) -> bool:
         """Whether the runbook's own condition skipped the step, and not a person."""
         return self.status is StepStatus.SKIPPED and self.trace.skipped_by == _ENGINE
+
+
+# Reading the proofs
 
 
 def proofs_of(action: str, traces: Iterable[Trace]) -> list[Proof]:
@@ -194,6 +227,9 @@ def _dropped_databases(proofs: Sequence[Proof]) -> list[str]:
     """Return the databases that were deleted before the plan, as two people confirmed."""
     succeeded = [proof for proof in proofs if proof.status is StepStatus.SUCCEEDED]
     return sorted({text(row.get("name")) for row in _evidence_rows(succeeded, "dropped")})
+
+
+# Judging the proofs
 
 
 def why_not_proved(proofs: Sequence[Proof]) -> tuple[Holds, str] | None:
@@ -453,3 +489,170 @@ def first_names(names: Sequence[str]) -> str:
     """Join the first five names, and say how many more there are."""
     more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
     return ", ".join(names[:_MAX_NAMES]) + more
+
+
+# The search for consumers without a key, and what databases have lost
+
+
+def _succeeded_proofs(action: str, traces: Sequence[Trace]) -> list[Proof]:
+    return [proof for proof in proofs_of(action, traces) if proof.status is StepStatus.SUCCEEDED]
+
+
+def users_of(traces: Sequence[Trace]) -> UsersFacts | None:
+    """Return what the last search for consumers found; None if no search succeeded.
+
+    The consumers that decide the verdict come first.
+    """
+    searches = [
+        proof.trace
+        for proof in _succeeded_proofs(USERS, traces)
+        if "without_key" in proof.trace.evidence
+    ]
+    if not searches:
+        return None
+    evidence = max(searches, key=lambda trace: trace.evidence_ms).evidence
+    consumers = (
+        ConsumerFacts(
+            id=text(row.get("id")),
+            name=text(row.get("name")),
+            kind=text(row.get("kind")),
+            type=text(row.get("type")),
+            to_switch=row.get("to_switch") is not False,
+            has_key=text(row.get("has_key")) or str(HasKey.NO),
+            why=text(row.get("why")),
+            advice=text(row.get("advice")),
+        )
+        for row in objects(evidence.get("without_key"))
+    )
+    return UsersFacts(
+        without_key=tuple(sorted(consumers, key=lambda consumer: not consumer.to_switch)),
+        without_primary=texts(evidence.get("without_primary")),
+        gaps=texts(evidence.get("gaps")),
+        subscriptions=count(evidence.get("subscriptions")),
+        key_count=key_count_in(evidence),
+        stopped=texts(evidence.get("stopped")),
+    )
+
+
+def key_count_in(doc: Mapping[str, Any]) -> KeyCount | None:
+    """Return how many consumers a step found with their key; None if it didn't count them."""
+    if "total" not in doc:
+        return None
+    return KeyCount(count(doc.get("with_key")), count(doc.get("total")))
+
+
+def user_criteria(traces: Sequence[Trace]) -> tuple[Criterion, ...]:
+    """Judge whether the consumers have their key (U1) and the failover groups a primary (U2).
+
+    Return no criteria if the runbook doesn't search for consumers.
+    """
+    proofs = proofs_of(USERS, traces)
+    if not proofs:
+        return ()
+    unproved = why_not_proved(proofs)
+    users = users_of(traces)
+    if unproved or users is None:
+        unproved = unproved or (Holds.NOT_SHOWN, "the search recorded no result")
+        return Criterion("U1", _HAVE_KEY, *unproved), Criterion("U2", _HAVE_PRIMARY, *unproved)
+    searched = f"{counted(users.subscriptions, 'subscription')} searched"
+    if users.gaps:
+        searched += f", with {counted(len(users.gaps), 'gap')}"
+    return _judge_consumers_have_key(users, searched), _judge_groups_have_primary(users, searched)
+
+
+def _judge_consumers_have_key(users: UsersFacts, searched: str) -> Criterion:
+    to_switch = [consumer for consumer in users.without_key if consumer.to_switch]
+    without_key = [str(consumer) for consumer in to_switch if not consumer.is_unknown]
+    if without_key:
+        return Criterion("U1", _HAVE_KEY, Holds.NO, f"without a key: {first_names(without_key)}")
+    if to_switch:
+        names = first_names([str(consumer) for consumer in to_switch])
+        return Criterion("U1", _HAVE_KEY, Holds.NOT_SHOWN, f"not known to have a key: {names}")
+    return Criterion("U1", _HAVE_KEY, Holds.YES, searched)
+
+
+def _judge_groups_have_primary(users: UsersFacts, searched: str) -> Criterion:
+    if users.without_primary:
+        names = first_names(users.without_primary)
+        return Criterion("U2", _HAVE_PRIMARY, Holds.NO, f"without a primary: {names}")
+    return Criterion("U2", _HAVE_PRIMARY, Holds.YES, searched)
+
+
+def has_no_databases(traces: Sequence[Trace]) -> bool:
+    """Whether the HSM protects no database, so that there is none to prove.
+
+    An empty plan alone doesn't show that: it may have missed instances that the search finds.
+    """
+    proofs = proofs_of(DATABASES, traces)
+    return (
+        any(proof.trace.evidence.get(NONE_EXPECTED) is True for proof in proofs)
+        and why_not_proved(proofs) is None
+        and not databases_of(proofs)
+        and users_of(traces) is not None
+    )
+
+
+def missing_instances(traces: Sequence[Trace]) -> tuple[str, ...]:
+    """Return the instances of the inventory that the plan didn't find and no one excluded."""
+    proofs = proofs_of(DATABASES, traces)
+    names = {name for proof in proofs for name in texts(proof.trace.evidence.get(NOT_IN_PLAN))}
+    return tuple(sorted(names))
+
+
+def losses_of(traces: Sequence[Trace]) -> tuple[LossFacts, ...]:
+    """Return the settings that databases lost: as read back, or else as a late heal implies."""
+    steps = _succeeded_proofs("sql.lost_settings", traces) or _succeeded_proofs(
+        "sql.reevaluate", traces
+    )
+    rows = (row for step in steps for row in objects(step.trace.evidence.get(LOSSES)))
+    losses = {(text(row.get("kind")), text(row.get("name"))) for row in rows}
+    return tuple(LossFacts(kind, name) for kind, name in sorted(losses))
+
+
+# The second result of a recovery: whether the estate is as well protected as before
+
+
+def _read_missing_facts(listed: object) -> tuple[MissingFacts, ...]:
+    return tuple(
+        MissingFacts(*(text(row.get(name)) for name in ("kind", "what", "command", "id")))
+        for row in objects(listed)
+    )
+
+
+def protection_in(state: RunState, load: Callable[[str], bytes]) -> ProtectionFacts | None:
+    """Return what a run proved about the estate's protection; None if it has no such step.
+
+    An estate that is not protected always has at least one entry in `missing`.
+    """
+    step_ids = steps_that(state.first_record, PROVES_PROTECTION)
+    proofs = [state.steps[step_id] for step_id in step_ids]
+    if not proofs:
+        return None
+    proof = proofs[-1]
+    recovery = text(mapping(state.first_record.get("inputs")).get(RECOVERY))
+    if proof.status is not StepStatus.SUCCEEDED:
+        return ProtectionFacts(recovery, missing=(_NOT_PROVED,))
+    outputs = mapping(proof.outputs)
+    with suppress(DrError, ValueError):  # long lists are stored beside the journal
+        outputs = mapping(whole(outputs, load))
+
+    missing = _read_missing_facts(outputs.get("missing"))
+    if missing:
+        is_protected = False
+    elif outputs.get("protected") is True:
+        is_protected = True
+    else:
+        is_protected = False
+        missing = (_NOT_PROVED,)
+    return ProtectionFacts(
+        recovery=recovery,
+        is_protected=is_protected,
+        missing=missing,
+        accepted=_read_missing_facts(outputs.get("accepted")),
+        not_checked=texts(outputs.get("not_checked")),
+        incident_ms=instant_ms(outputs.get("incident_at")),
+        at_ms=proof.ended_ms,
+        databases=count(mapping(outputs.get("databases")).get("total")),
+        databases_online=count(mapping(outputs.get("databases")).get("online")),
+        key_count=key_count_in(mapping(outputs.get("consumers"))),
+    )

@@ -13,9 +13,8 @@ from typing import Final
 from drengine.engine.core.fold import apply, begin
 from drengine.engine.core.lifecycle import TRIGGERS
 from drengine.errors import JournalDamaged
-from drengine.evidence.facts.clocks import ClockLog
 from drengine.evidence.facts.decisions import Deciders, PeopleLog, is_point_of_no_return
-from drengine.evidence.facts.deviations import DeviationLog
+from drengine.evidence.facts.deviations import ClockLog, DeviationLog
 from drengine.evidence.facts.json_fields import (
     count,
     error_text,

@@ -21,13 +21,15 @@ from drengine.evidence.facts.proofs import (
     consumer_criteria,
     database_criteria,
     databases_of,
+    has_no_databases,
     key_criteria,
     proofs_of,
     refresh_criteria,
     role_criteria,
+    user_criteria,
+    users_of,
 )
 from drengine.evidence.facts.trace import Trace
-from drengine.evidence.facts.users import has_no_databases, user_criteria, users_of
 from drengine.model.facts import (
     FIRST_MEASURE,
     MEASURE,

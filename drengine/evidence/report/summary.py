@@ -11,8 +11,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from drengine.evidence.facts.clocks import off
-from drengine.evidence.facts.deviations import LEVELS, VIRTUAL, has_unverified_operator, level_of
+from drengine.evidence.facts.deviations import (
+    LEVELS,
+    VIRTUAL,
+    has_unverified_operator,
+    level_of,
+    off,
+)
 from drengine.evidence.facts.json_fields import person, text
 from drengine.evidence.facts.proofs import has_checked_consumers, has_lost_copies
 from drengine.evidence.facts.verdict import LAST_CONSUMER, NOTHING_RECOVERED

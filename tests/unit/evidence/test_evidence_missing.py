@@ -8,8 +8,7 @@ import pytest
 from support.memory_store import MemoryStore
 
 from drengine.errors import InputError
-from drengine.evidence.bundle.missing_documents import MISSING, Without
-from drengine.evidence.bundle.seal import SealRequest, seal
+from drengine.evidence.bundle.seal import MISSING, SealRequest, Without, seal
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.model.canonical import sha256_hex
 from drengine.model.records import RecordType as R
