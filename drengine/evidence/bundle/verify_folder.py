@@ -438,7 +438,7 @@ class FolderCheck:
 def _measure_of(numbers: Mapping[str, str] | None) -> int:
     """Return the version of the measuring rules that a report names; the first named none."""
     if numbers is None:
-        return FIRST_MEASURE
+        return MEASURE  # the report can't be read, which is already listed as a problem
     if numbers.get("measure", str(FIRST_MEASURE)) == str(FIRST_MEASURE):
         return FIRST_MEASURE
     return MEASURE
@@ -598,6 +598,6 @@ def _place_problems(record: Record, plan: Plan, steps: Sequence[str]) -> Iterato
             yield "record 0 is a root's, the run's id is a child's"
         return
     parent = str(body.get("parent"))
-    step_id = child_id(type(run)(parent), steps[-1])
-    if run != step_id and not run.startswith(f"{step_id}/"):
-        yield f"record 0 places it under {shown(step_id)}"
+    step_run_id = child_id(type(run)(parent), steps[-1])
+    if run != step_run_id and not run.startswith(f"{step_run_id}/"):
+        yield f"record 0 places it under {shown(step_run_id)}"

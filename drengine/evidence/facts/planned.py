@@ -100,8 +100,8 @@ def planned_items(
 
 def planned_child(run: str, step: Step, name: str) -> RunId:
     """Return the id of the child run of one item."""
-    step_id = child_id(RunId(run), step.id)
-    return step_id if step.foreach is None else child_id(step_id, name)
+    step_run_id = child_id(RunId(run), step.id)
+    return step_run_id if step.foreach is None else child_id(step_run_id, name)
 
 
 @dataclass(frozen=True, slots=True)
