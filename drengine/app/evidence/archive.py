@@ -63,31 +63,38 @@ def archive(home: Home, request: ArchiveRequest, sign_in: SignIn) -> dict[str, A
         InputError: the address or duration is invalid, or the folder is not a sealed bundle.
         VerificationError: the bundle does not verify; nothing was sent.
     """
-    bundle, address, trust = request.bundle, request.address, request.trust
+    bundle = request.bundle
+    address = request.address
+    trust = request.trust
     match = _ADDRESS.fullmatch(address)
     if match is None:
         raise InputError(
             f"{address.partition('?')[0]!r} is not an address of blobs",
             hint="azblob://ACCOUNT/CONTAINER[/PREFIX]",
         )
-    files = _sealed_files(bundle)
+    files = _read_sealed_files(bundle)
     _verify(bundle, trust)
-    retention = _retention(home, request)
-    stem = (match["prefix"] or "").rstrip("/")
-    prefix = f"{stem}/{bundle.resolve().name}/" if stem else f"{bundle.resolve().name}/"
-    place = (match["account"], match["container"])
-    found = run_in_loop(_upload(home, files, place, prefix, retention, sign_in))
+    retention = _parse_retention(home, request)
+    parent_prefix = (match["prefix"] or "").rstrip("/")
+    prefix = (
+        f"{parent_prefix}/{bundle.resolve().name}/"
+        if parent_prefix
+        else f"{bundle.resolve().name}/"
+    )
+    archived = run_in_loop(
+        _upload(home, files, match["account"], match["container"], prefix, retention, sign_in)
+    )
     return {
-        "blobs": found.blobs,
-        "size_bytes": found.size_bytes,
-        "until": found.until,
-        "legal_hold": found.legal_hold,
+        "blobs": archived.blobs,
+        "size_bytes": archived.size_bytes,
+        "until": archived.until,
+        "legal_hold": archived.legal_hold,
         "prefix": prefix,
         "verified": "seal" if trust is None else "trust",
     }
 
 
-def _retention(home: Home, request: ArchiveRequest) -> Retention:
+def _parse_retention(home: Home, request: ArchiveRequest) -> Retention:
     now_ms = home.clock().now_ms()
     try:
         retain_ms = parse_duration(request.retain)
@@ -106,18 +113,18 @@ def _verify(bundle: Path, trust: Path | None) -> None:
     """
     if trust is None:
         problems = contradictions(bundle)
-        again = command("drengine verify {} --trust FOLDER", bundle)
+        verify_command = command("drengine verify {} --trust FOLDER", bundle)
     else:
         problems = verify_bundle(bundle, read_trust(trust)).problems
-        again = command("drengine verify {} --trust {}", bundle, trust)
+        verify_command = command("drengine verify {} --trust {}", bundle, trust)
     if problems:
         more = f" and {len(problems) - 1} more" if len(problems) > 1 else ""
         raise VerificationError(
-            f"{bundle} does not verify: {problems[0]}{more}; nothing was sent", hint=again
+            f"{bundle} does not verify: {problems[0]}{more}; nothing was sent", hint=verify_command
         )
 
 
-def _sealed_files(bundle: Path) -> dict[str, bytes]:
+def _read_sealed_files(bundle: Path) -> dict[str, bytes]:
     """Read the files of a sealed bundle, and check them against its checksums.
 
     Raises:
@@ -134,13 +141,15 @@ def _sealed_files(bundle: Path) -> dict[str, bytes]:
         check = FolderCheck(bundle)
         check.list_files()  # ignores the files of file managers; `_verify` checks the rest
         files = {name: file.read_bytes() for name, file in sorted(check.files.items())}
-        sealed = read_sums(files.get(SUMS, b""))
+        sealed_digests = read_sums(files.get(SUMS, b""))
     except (OSError, ValueError) as error:
         raise InputError(f"reading {bundle}: {error}; nothing was sent") from None
-    found = {name: sha256_hex(data) for name, data in files.items() if not is_outside(name)}
-    if wrong := sorted(name for name, _ in sealed.items() ^ found.items()):
+    actual_digests = {
+        name: sha256_hex(data) for name, data in files.items() if not is_outside(name)
+    }
+    if changed_files := sorted(name for name, _ in sealed_digests.items() ^ actual_digests.items()):
         raise InputError(
-            f"{bundle} is not as it was sealed ({wrong[0]}); nothing was sent",
+            f"{bundle} is not as it was sealed ({changed_files[0]}); nothing was sent",
             hint=command("drengine verify {} --trust FOLDER", bundle),
         )
     return files
@@ -149,7 +158,8 @@ def _sealed_files(bundle: Path) -> dict[str, bytes]:
 async def _upload(
     home: Home,
     files: dict[str, bytes],
-    place: tuple[str, str],
+    account: str,
+    container: str,
     prefix: str,
     retention: Retention,
     sign_in: SignIn,
@@ -157,19 +167,19 @@ async def _upload(
     session = await open_azure_session(home, sign_in)
     try:
         where = await session.whoami()
-        url = f"https://{place[0]}.blob.{where.storage_suffix}/{place[1]}"
+        url = f"https://{account}.blob.{where.storage_suffix}/{container}"
         store = BlobArchive(session.pipeline(), url)
         try:
             return await store.keep(files, prefix, retention)
         except DrError as error:
-            so_far = f"{store.kept} of {len(files)} blobs are kept and protected."
-            error.hint = f"{so_far} {_advice(error)}"
+            progress = f"{store.kept} of {len(files)} blobs are kept and protected."
+            error.hint = f"{progress} {_advice_for_error(error)}"
             raise
     finally:
         await session.close()
 
 
-def _advice(error: DrError) -> str:
+def _advice_for_error(error: DrError) -> str:
     if isinstance(error, NotAuthorized):
         return "You need the role Storage Blob Data Owner on the container."
     if isinstance(error, AzureError) and error.status == _NOT_FOUND:

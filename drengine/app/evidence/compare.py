@@ -1,4 +1,4 @@
-"""Compare the runs of a home: coverage of controls, differences and trends."""
+"""Compare the runs of a state directory: coverage of controls, differences and trends."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from drengine.model.ids import RunId
 
 
 @dataclass(frozen=True, slots=True)
-class Coverage:
-    """What the runs of a home have tested.
+class ControlCoverage:
+    """The controls and scenarios that the runs of a state directory have tested.
 
     Attributes:
         controls: every control with the run that supports it best.
@@ -40,7 +40,7 @@ class Coverage:
 
 def coverage(
     home: Home, every_ms: int, *, count_lab: bool = False, reporter: Reporter = SILENT
-) -> Coverage:
+) -> ControlCoverage:
     """Return which controls and scenarios the runs support.
 
     Parameters:
@@ -48,27 +48,29 @@ def coverage(
         count_lab: accept a run in a lab as a test.
     """
     with home.open(only_reads=True) as store:
-        _note_routine(store, reporter)
+        _mention_routine_runs(store, reporter)
         runs = all_facts(store, reporter)
     now_ms = home.clock().now_ms()
     controls = coverage_of(runs, kept_actions(home.folder))
     overdue = [row for row in controls if row.is_overdue(now_ms, every_ms, lab_counts=count_lab)]
-    return Coverage(controls, overdue, scenarios_of(runs))
+    return ControlCoverage(controls, overdue, scenarios_of(runs))
 
 
-def compare_runs(store: JournalStore, one: RunId, other: RunId) -> dict[str, Any]:
+def compare_runs(store: JournalStore, first_run: RunId, second_run: RunId) -> dict[str, Any]:
     """Return how two runs differ in verdict, objectives, criteria and steps."""
-    return difference(read_sources(store, one).facts(), read_sources(store, other).facts())
+    return difference(
+        read_sources(store, first_run).facts(), read_sources(store, second_run).facts()
+    )
 
 
 def trends(home: Home, reporter: Reporter = SILENT) -> list[dict[str, Any]]:
     """Return the times and deviations of every run, the oldest first."""
     with home.open(only_reads=True) as store:
-        _note_routine(store, reporter)
+        _mention_routine_runs(store, reporter)
         return trend_of(all_facts(store, reporter))
 
 
-def _note_routine(store: JournalStore, reporter: Reporter) -> None:
+def _mention_routine_runs(store: JournalStore, reporter: Reporter) -> None:
     if count := len(store.roots(routine=True)):
         reporter.notice(f"Routine runs, not included: {count}. See drengine status --routine")
 
@@ -78,11 +80,11 @@ def all_facts(store: JournalStore, reporter: Reporter = SILENT) -> list[Evidence
 
     A damaged run is reported and left out.
     """
-    found = []
+    facts = []
     for root in (row.run for row in store.roots(routine=False)):
         try:
             if not is_check(store.read(root)):
-                found.append(read_sources(store, root).facts())
+                facts.append(read_sources(store, root).facts())
         except DrError as error:
             reporter.notice(f"⚠ {root} was left out: {error.message}")
-    return found
+    return facts

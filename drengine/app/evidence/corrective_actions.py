@@ -1,4 +1,4 @@
-"""Open, list and change the corrective actions of a home, and its recoveries' manual tasks."""
+"""Open, list and change corrective actions, and the manual tasks of recoveries."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def list_actions(
     home: Home, tasks: Sequence[Task] = (), *, include_closed: bool = False
 ) -> list[dict[str, Any]]:
     """Return the corrective actions and then the manual tasks, each with `overdue`."""
-    today = _now(home)[:10]
+    today = _now_text(home)[:10]
     return [
         {**row, "overdue": is_overdue(row, today)}
         for row in (*read_actions(home.folder), *map(_task_row, tasks))
@@ -80,19 +80,19 @@ def get_action(home: Home, tasks: Sequence[Task], name: str) -> dict[str, Any]:
 
 
 def _task_row(task: Task) -> dict[str, Any]:
-    """Return a task with the members of a corrective action."""
-    words, how = split_task(task.text)
-    who, _, what = words.partition(": ")
-    if not what or len(who) > _LONGEST_ROLE:
-        who, what = "operator", words
+    """Return a manual task in the form of a corrective action."""
+    words, task_command = split_task(task.text)
+    owner, _, title = words.partition(": ")
+    if not title or len(owner) > _LONGEST_ROLE:
+        owner, title = "operator", words
     return {
         "id": task.id,
-        "title": without_lead_in(what),
-        "owner": who,
+        "title": without_lead_in(title),
+        "owner": owner,
         "due": "",
         "run": task.runs[-1],
         "lesson": "",
-        "command": how,
+        "command": task_command,
         "status": task.status,
         "closed_as": task.closed_as if task.is_done else None,
         "note": task.note,
@@ -109,7 +109,7 @@ def add_action(home: Home, action: NewAction, run: RunId | None = None) -> dict[
         "run": run or "",
         "lesson": action.lesson,
     }
-    return open_action(home.folder, fields, _now(home))
+    return open_action(home.folder, fields, _now_text(home))
 
 
 def set_statuses(
@@ -123,7 +123,8 @@ def set_statuses(
     """Change the status of actions or tasks, and return their ids; `note` gives the reason.
 
     Raises:
-        InputError: the note is blank, or one is unknown or has that status; none was changed.
+        InputError: the note is blank, or a name is unknown or already has that status. Nothing
+            was changed.
     """
     rows = {row["id"]: row for row in (get_action(home, tasks, name) for name in names)}
     if not note.strip():
@@ -136,7 +137,7 @@ def set_statuses(
         if name in tasks_by_id:
             change_task(tasks_by_id[name], row["title"], status, note)
         else:
-            change_action(home.folder, name, status, note, _now(home))
+            change_action(home.folder, name, status, note, _now_text(home))
     return list(rows)
 
 
@@ -159,7 +160,7 @@ def record_no_action(home: Home, run: RunId, by: str, note: str) -> dict[str, An
             f"run {run} has {counted(count, 'deviation')}; nothing was recorded",
             hint=command('drengine actions add "…" --owner NAME --run {}', run),
         )
-    return review_run(home.folder, run, by, note, _now(home))
+    return review_run(home.folder, run, by, note, _now_text(home))
 
 
 def _is_date(text: str) -> bool:
@@ -169,5 +170,5 @@ def _is_date(text: str) -> bool:
         return False
 
 
-def _now(home: Home) -> str:
+def _now_text(home: Home) -> str:
     return utc_text(home.clock().now_ms())

@@ -1,4 +1,4 @@
-"""Take an inventory of an HSM and its users, and write it to a file."""
+"""Take an inventory of an HSM and its consumers, and write it to a file."""
 
 from __future__ import annotations
 
@@ -78,26 +78,26 @@ class TakenInventory:
 
     @property
     def counts(self) -> dict[str, int]:
-        """How many items of each kind it lists; `keys` counts key versions."""
+        """How many items of each kind the inventory lists; `keys` counts key versions."""
         doc = self.document
         counts = {
             name: len(doc[name]) for name in ("keys", "canaries", "roles", "backups", "instances")
         }
         # Both instances of a failover group list that group.
-        counts["failover_groups"] = len({each["name"] for each in doc["failover_groups"]})
+        counts["failover_groups"] = len({group["name"] for group in doc["failover_groups"]})
         if "consumers" in doc:
             counts["consumers"] = len(doc["consumers"])
-        counts["databases"] = sum(len(each["databases"]) for each in doc["instances"])
+        counts["databases"] = sum(len(instance["databases"]) for instance in doc["instances"])
         return counts
 
     @property
     def keys_without_canary(self) -> list[str]:
-        """The keys with a version that a recovery should prove by use, but that has no canary."""
+        """The names of the keys with a version that is in use, but has no canary to prove it."""
         doc = self.document
-        with_canary = {(each["name"], each["version"]) for each in doc["canaries"]}
-        known = {(each["name"], each["version"]) for each in doc["keys"]}
-        used = used_versions(doc["keys"], doc["instances"]) & known
-        return sorted({name for name, _ in used - with_canary})
+        with_canary = {(canary["name"], canary["version"]) for canary in doc["canaries"]}
+        versions_on_hsm = {(key["name"], key["version"]) for key in doc["keys"]}
+        versions_in_use = used_versions(doc["keys"], doc["instances"]) & versions_on_hsm
+        return sorted({name for name, _ in versions_in_use - with_canary})
 
 
 def write_inventory(
@@ -110,8 +110,8 @@ def write_inventory(
     """Take the inventory of an HSM, and write it to `request.out`.
 
     Parameters:
-        previous: the inventory from which it keeps what can't be read. By default, that is the
-            newer of the file that it replaces and the inventory of the last check.
+        previous: the inventory whose entries are kept for the parts that can't be read now. By
+            default, the newer of the file that is replaced and the inventory of the last check.
 
     Raises:
         InputFileError: the file exists, or can't be written.
@@ -122,38 +122,44 @@ def write_inventory(
             f"{request.out} already exists, and a recovery may need it; nothing was done",
             hint="Give another file name, for example with the date; --replace replaces this file.",
         )
-    hsm, container_url = hsm_name(request.hsm), _checked_url(request.container_url)
-    domain = _domain(request.sd_file, hsm) if request.sd_file else None
+    hsm = hsm_name(request.hsm)
+    container_url = _normalize_container_url(request.container_url)
+    domain = _read_domain_entry(request.sd_file, hsm) if request.sd_file else None
     previous = previous or _find_previous(home, hsm, request.out)
-    doc, notes = run_in_loop(_take(home, hsm, domain, container_url, previous, sign_in, reporter))
+    doc, notes = run_in_loop(
+        _read_from_azure(home, hsm, domain, container_url, previous, sign_in, reporter)
+    )
     notes += [*doc["gaps"], *describe_kept(doc)]
     if container_url and not doc[BACKUP_CONTAINER]["listed"]:
-        doc = with_reported(doc, container_url, _taken_by_runs(home, hsm, container_url))
+        doc = with_reported(doc, container_url, _backups_recorded_by_runs(home, hsm, container_url))
     content = inventory_bytes(doc)
     replace_file(request.out, content, "the inventory")
     return TakenInventory(doc, sha256_hex(content), notes)
 
 
 def _find_previous(home: Home, hsm: str, out: Path) -> Inventory:
-    """Return the newest inventory of the HSM that is at hand; empty if there is none."""
+    """Return the newer of the file `out` and the last check's inventory; empty without either."""
     paths = [out] if out.is_file() else []
     with suppress(DrError):  # an inventory needs no journals
         if home.has_runs():
             with home.open(only_reads=True) as store:
                 checked = find_checked_inventory(store, hsm, is_lab=home.lab is not None)
-            paths += [checked] if checked else []
+            if checked:
+                paths.append(checked)
     # The file that is replaced may be damaged, or no inventory at all.
-    usable = [found for path in paths for found in read_back_to([path], hsm, (), lambda _: None)]
+    usable = [
+        candidate for path in paths for candidate in read_back_to([path], hsm, (), lambda _: None)
+    ]
     newest = choose_inventory(usable, None, None)
     return without_accepted(home, newest.read()) if newest else {}
 
 
-def _domain(path: Path, hsm: str) -> SecurityDomainEntry:
+def _read_domain_entry(path: Path, hsm: str) -> SecurityDomainEntry:
     data = read_domain_file(path, hsm=hsm, allow_pipe=True)
     return cast("SecurityDomainEntry", describe_domain(data))
 
 
-async def _take(
+async def _read_from_azure(
     home: Home,
     hsm: str,
     domain: SecurityDomainEntry | None,
@@ -185,24 +191,26 @@ async def _take(
             account, _ = await try_read(
                 session.cloud.subscription.storage_account(account_of(container_url))
             )
-            found = storage_findings(hsm, doc, account, session.where.hsm_suffix)
+            findings = storage_findings(hsm, doc, account, session.where.hsm_suffix)
             notes += [
-                f"{one.message}. {one.advice}" for one in found if one.severity is Severity.WARN
+                f"{finding.message}. {finding.advice}"
+                for finding in findings
+                if finding.severity is Severity.WARN
             ]
     return doc, notes
 
 
-def _taken_by_runs(home: Home, hsm: str, container_url: str) -> list[str]:
-    """Return the backups in a container that the runs of this home have recorded."""
+def _backups_recorded_by_runs(home: Home, hsm: str, container_url: str) -> list[str]:
+    """Return the backup folders in a container that this machine's runs have recorded."""
     documents = Documents(hsm)
     with suppress(DrError):  # an inventory needs no journals
         if home.has_runs():
             with home.open(only_reads=True) as store:
                 documents.add_runs(store)
-    return [one.folder for one in documents.recorded_backups(container_url)]
+    return [backup.folder for backup in documents.recorded_backups(container_url)]
 
 
-def _checked_url(url: str) -> str:
+def _normalize_container_url(url: str) -> str:
     """Validate the container's URL by the rules for a plan's input, and return it normalized."""
     if not url:
         return ""
@@ -217,10 +225,10 @@ def _checked_url(url: str) -> str:
 
 
 async def _require_container(session: SignedIn, hsm: str, url: str) -> None:
-    """Check that the container exists before anything else is read.
+    """Check that the container exists, if one is given, before anything else is read.
 
     Raises:
-        InputError: it doesn't.
+        InputError: the container doesn't exist.
     """
     if not url:
         return
@@ -239,12 +247,12 @@ async def _require_container(session: SignedIn, hsm: str, url: str) -> None:
 @asynccontextmanager
 async def _cancel_other_tasks_on_error() -> AsyncIterator[None]:
     """Cancel the other reads after an error: they would open connections that are never closed."""
-    before = asyncio.all_tasks()
+    tasks_before = asyncio.all_tasks()
     try:
         yield
     except BaseException:
-        left = asyncio.all_tasks() - before
-        for task in left:
+        new_tasks = asyncio.all_tasks() - tasks_before
+        for task in new_tasks:
             task.cancel()
-        await asyncio.gather(*left, return_exceptions=True)
+        await asyncio.gather(*new_tasks, return_exceptions=True)
         raise

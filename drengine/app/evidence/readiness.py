@@ -1,4 +1,4 @@
-"""Read the history of each HSM from a home's runs and its copies of kits, for `drengine ready`."""
+"""Read the history of each HSM from this machine's runs and its kits, for `drengine ready`."""
 
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ from drengine.app.kit.results import Outcome, outcome_of, serving_hsm, successio
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.app.status.recoveries import (
+    KnownRun,
     closing_inventory,
     finished_ms,
     finished_recoveries,
@@ -72,7 +73,7 @@ from drengine.model.times import utc_text
 from drengine.trust.signatures import Signer
 
 _ONLY_KNOWN_KITS: Final = KitOptions(has_file=False)
-_CHANGED: Final = "there are later checks, acceptances or incidents on other machines"
+_POSSIBLE_CHANGES: Final = "there are later checks, acceptances or incidents on other machines"
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,21 +104,23 @@ def assess_readiness(
     Raises:
         InputError: no run has checked the HSM, or there is not exactly one inventory to write.
     """
-    now_ms, results = home.clock().now_ms(), []
+    now_ms = home.clock().now_ms()
+    results = []
     with ExitStack() as stack:
         readings = _read_kits(home, request.kit, stack)
         store = stack.enter_context(home.open(only_reads=True))
-        runs, refreshes = _Runs.read(home, store, reporter), _refreshes(store)
+        runs = _LocalRuns.read(home, store, reporter)
+        refreshes = _read_refresh_times(store)
         for history in runs.histories(request.hsm, readings):
             if history.last:
                 readiness = runs.with_predecessors(history.assess(request.drill_every_ms))
                 readiness = readiness.as_of(now_ms, request.check_every_ms, refreshes)
                 results.append(replace(readiness, unknown=_describe_unknown(readings, history.kit)))
-        if not results and (unknown := _describe_unknown(readings, None)):
-            raise InputError(
-                "the kit can't be read, so its checks are unknown", hint="\n".join(unknown)
-            )
         if not results:
+            if unknown := _describe_unknown(readings, None):
+                raise InputError(
+                    "the kit can't be read, so its checks are unknown", hint="\n".join(unknown)
+                )
             raise InputError(
                 f"no run of this home has checked {request.hsm or 'an HSM'}: whether it could be"
                 " recovered is not known",
@@ -150,19 +153,20 @@ def accept_findings(
     with ExitStack() as stack:
         readings = _read_kits(home, kit, stack)
         store = stack.enter_context(home.open(only_reads=True))
-        histories = _Runs.read(home, store, SILENT).histories(hsm, readings)
-        chosen, rows = choose_findings(names, histories), []
+        histories = _LocalRuns.read(home, store, SILENT).histories(hsm, readings)
+        chosen = choose_findings(names, histories)
         acceptable = [history.acceptable() for history in histories]
+    rows = []
     for history, findings in zip(histories, acceptable, strict=True):
-        own = [finding for finding in findings if finding in chosen]
-        chosen = [finding for finding in chosen if finding not in own]
+        hsm_findings = [finding for finding in findings if finding in chosen]
+        chosen = [finding for finding in chosen if finding not in hsm_findings]
         owner = by
-        if history.kit and own:
+        if history.kit and hsm_findings:
             with open_kit(
-                home, _options_for(history.kit.address), SignIn(), Use.CHANGE
-            ) as original:
-                owner = sign_acceptances(original, own, note, signer())
-        for finding in own:
+                home, _options_for_address(history.kit.address), SignIn(), Use.CHANGE
+            ) as writable_kit:
+                owner = sign_acceptances(writable_kit, hsm_findings, note, signer())
+        for finding in hsm_findings:
             at = utc_text(home.clock().now_ms())
             fields = {"title": f"Accepted: {finding.message}", "owner": owner, ACCEPTS: finding.key}
             row = open_action(home.folder, {**fields, "due": "", "run": "", "lesson": ""}, at)
@@ -173,28 +177,30 @@ def accept_findings(
 def _read_kits(home: Home, options: KitOptions, stack: ExitStack) -> list[KitReading]:
     """Read the kits that the options name, and every other current kit of this machine."""
     readings = [
-        stack.enter_context(read_kit(home, named, use=Use.UNATTENDED))
-        for named in candidate_kits(home, replace(options, ask_words=None)).values()
+        stack.enter_context(read_kit(home, kit_options, use=Use.UNATTENDED))
+        for kit_options in candidate_kits(home, replace(options, ask_words=None)).values()
     ]
     read_ids = {reading.kit.id for reading in readings if reading.kit}
-    for known in known_kits(home):
-        is_of_this_cloud = known.copy.content.is_lab == (home.lab is not None)
-        if known.is_replaced or known.copy.id in read_ids or not is_of_this_cloud:
+    for known_kit in known_kits(home):
+        is_of_this_cloud = known_kit.copy.content.is_lab == (home.lab is not None)
+        if known_kit.is_replaced or known_kit.copy.id in read_ids or not is_of_this_cloud:
             continue
         try:
-            named = _options_for(known.address)
+            kit_options = _options_for_address(known_kit.address)
         except InputError as error:
             reading = KitReading(error=error)
         else:
-            reading = stack.enter_context(read_kit(home, named, use=Use.UNATTENDED))
+            reading = stack.enter_context(read_kit(home, kit_options, use=Use.UNATTENDED))
         if reading.error:
             problem = KitUnavailable(reading.error.message, hint=reading.error.hint)
-            reading = KitReading(replace(known.copy, address=known.address, problem=problem))
+            reading = KitReading(
+                replace(known_kit.copy, address=known_kit.address, problem=problem)
+            )
         readings.append(reading)
     return readings
 
 
-def _options_for(address: str) -> KitOptions:
+def _options_for_address(address: str) -> KitOptions:
     if not address:  # an earlier release didn't record it
         hint = "Run 'drengine check' once on this machine."
         raise InputError("this machine doesn't know the address of its kit", hint=hint)
@@ -202,20 +208,25 @@ def _options_for(address: str) -> KitOptions:
 
 
 def _describe_unknown(readings: Sequence[KitReading], kit: Kit | None) -> tuple[str, ...]:
-    """Return what is unknown of a kit or, without one, of any: it may be the HSM's."""
+    """Return sentences on what couldn't be read of a kit.
+
+    If `kit` is None, they cover all kits, because any of them may be the HSM's.
+    """
     concerned = (reading for reading in readings if kit is None or reading.kit is kit)
-    return tuple(sentence for reading in concerned for sentence in reading.cannot_tell(_CHANGED))
+    return tuple(
+        sentence for reading in concerned for sentence in reading.cannot_tell(_POSSIBLE_CHANGES)
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class _Runs:
-    """The checks and recoveries of a home.
+class _LocalRuns:
+    """The checks and recoveries in this machine's journals.
 
     Attributes:
         checks: the oldest first, with the recoveries that stand in for one.
-        outcomes: whether it ran in a lab -> what each other run means; the newest first.
+        outcomes: whether a run was in a lab -> the outcomes of those runs, the newest first.
         predecessors: a recovery's run -> the HSM that it has replaced.
-        replaced: HSM -> the one that serves instead of it, both in lower case.
+        replaced: HSM -> the production HSM that has replaced it, both in lower case.
         load: returns what a check has recorded, by its SHA-256; None if it can't be read.
     """
 
@@ -228,67 +239,77 @@ class _Runs:
     load: Callable[[str], Protected | None]
 
     @classmethod
-    def read(cls, home: Home, store: JournalStore, reporter: Reporter) -> _Runs:
+    def read(cls, home: Home, store: JournalStore, reporter: Reporter) -> _LocalRuns:
         @cache
         def load(sha256: str) -> Protected | None:
             with suppress(DrError):
                 return Protected.from_json(parse_strict(store.get_object(sha256).decode()))
             return None
 
-        checks, own = _checks(store), []
-        names = {(check.hsm.lower(), check.is_lab) for check in checks}
+        checks = _read_checks(store)
+        # Only the recoveries of a checked HSM count, and then those of its successors.
+        recoveries = []
+        followed_hsms = {(check.hsm.lower(), check.is_lab) for check in checks}
         for recovery in finished_recoveries(store):
-            run, is_lab = recovery.run, recovery.is_lab
-            if names.isdisjoint({(recovery.source, is_lab), (recovery.target, is_lab)}):
+            is_lab = recovery.is_lab
+            if followed_hsms.isdisjoint({(recovery.source, is_lab), (recovery.target, is_lab)}):
                 continue
-            own.append(recovery)
-            names.add((recovery.target, is_lab))
+            recoveries.append(recovery)
+            followed_hsms.add((recovery.target, is_lab))
             if recovery.replaces:
-                target, at_ms = recovery.inputs["target_hsm"], finished_ms(store, run)
-                check = until_checked(
-                    run, target, rename_advice(target), is_lab=is_lab, at_ms=at_ms
-                )
-                checks.append(replace(check, inventory=closing_inventory(store, run)))
+                checks.append(_stand_in_check(store, recovery))
         checks.sort(key=lambda check: check.at_ms)
+
         replaced: dict[str, str] = {}
-        for recovery in (recovery for recovery in own if recovery.replaces):
+        for recovery in recoveries:
+            if not recovery.replaces:
+                continue
             ended_ms = finished_ms(store, recovery.run)
-            later = [
+            later_digests = [
                 check.protected
                 for check in checks
                 if check.hsm.lower() == recovery.replaces and check.at_ms > ended_ms
                 if check.protected
             ]
-            seen = load(later[-1]) if later else None
+            protected = load(later_digests[-1]) if later_digests else None
             # An HSM that exists and has consumers needs its check, whatever a run has done.
-            if seen and seen.has_consumers:
+            if protected and protected.has_consumers:
                 replaced.pop(recovery.replaces, None)
-            elif successor := successor_of(own, recovery.source, is_lab=recovery.is_lab):
+            elif successor := successor_of(recoveries, recovery.source, is_lab=recovery.is_lab):
                 replaced[recovery.replaces] = successor.lower()
-        predecessors: dict[str, str] = {recovery.run: recovery.replaces for recovery in own}
-        return cls(home, store, checks, _outcomes(store, reporter), predecessors, replaced, load)
+        predecessors: dict[str, str] = {recovery.run: recovery.replaces for recovery in recoveries}
+        return cls(
+            home, store, checks, _read_outcomes(store, reporter), predecessors, replaced, load
+        )
 
-    def histories(self, wanted: str, readings: Sequence[KitReading]) -> list[History]:
-        """Return the history of each HSM that serves, or of the one that serves for this name."""
-        own, replaced = self._without_kits(), dict(self.replaced)
+    def histories(self, only_hsm: str, readings: Sequence[KitReading]) -> list[History]:
+        """Return the history of each production HSM, sorted by name.
+
+        Parameters:
+            only_hsm: return only this HSM, or the one that has replaced it; empty for all.
+        """
+        local = self._local_histories()
+        replaced = dict(self.replaced)
         histories = dict[str, History]()
-        for copy in (reading.kit for reading in readings if reading.kit):
-            serving = serving_hsm(copy).lower()
-            hsm = self.replaced.get(serving, serving)
-            histories[hsm] = self._continued(copy, hsm, own[hsm].checks if hsm in own else ())
-            earlier = [succession.source for succession in successions(copy)]
-            replaced |= dict.fromkeys((*earlier, hsm), hsm)
-        histories |= {hsm: history for hsm, history in own.items() if hsm not in replaced}
-        name = hsm_name(wanted).lower()
+        for kit in (reading.kit for reading in readings if reading.kit):
+            kit_hsm = serving_hsm(kit).lower()
+            hsm = self.replaced.get(kit_hsm, kit_hsm)
+            histories[hsm] = self._kit_history(kit, hsm, local[hsm].checks if hsm in local else ())
+            predecessors = [succession.source for succession in successions(kit)]
+            replaced |= dict.fromkeys((*predecessors, hsm), hsm)
+        histories |= {hsm: history for hsm, history in local.items() if hsm not in replaced}
+        name = hsm_name(only_hsm).lower()
         name = replaced.get(name, name)
         return [history for hsm, history in sorted(histories.items()) if name in ("", hsm)]
 
-    def _without_kits(self) -> dict[str, History]:
-        """Return the history of each HSM by this home alone."""
-        accepted, now_ms = read_acceptances(self.home.folder), self.home.clock().now_ms()
+    def _local_histories(self) -> dict[str, History]:
+        """Return the history of each HSM according to this machine's runs alone."""
+        accepted = read_acceptances(self.home.folder)
+        now_ms = self.home.clock().now_ms()
         histories = dict[str, History]()
         for check in self.checks:
-            hsm, work = check.hsm.lower(), OpenWork(self.outcomes[check.is_lab], (), accepted)
+            hsm = check.hsm.lower()
+            work = OpenWork(self.outcomes[check.is_lab], (), accepted)
             history = histories.get(hsm, History(hsm, (), Followed(), work, now_ms))
             followed = history.followed
             if check.is_recovery:
@@ -300,12 +321,13 @@ class _Runs:
             history.followed.excuse(other.followed)
         return histories
 
-    def _continued(self, kit: Kit, hsm: str, own_checks: Sequence[Check]) -> History:
-        """Return a kit's history with the checks and runs that only this home knows."""
+    def _kit_history(self, kit: Kit, hsm: str, local_checks: Sequence[Check]) -> History:
+        """Return a kit's history with the checks and runs that only this machine has."""
         history = History.read(kit, hsm)
         kit_ms = history.last.at_ms if history.last else -1
-        # They only fill the page's earlier days: the kit's check has been compared with its own.
-        earlier = [check for check in own_checks if check.at_ms < kit_ms]
+        # Earlier checks only fill the page's earlier days. The kit's check has been compared with
+        # the kit's own.
+        earlier = [check for check in local_checks if check.at_ms < kit_ms]
         history = replace(history, checks=(*earlier, *history.checks))
         for check in self.checks:
             # After a check in the kit, `History.assess` adds its own stand-in for a recovery.
@@ -313,30 +335,50 @@ class _Runs:
             if check.hsm.lower() == hsm and check.at_ms > kit_ms and is_needed:
                 history = self._with_check(history, check)
         in_kit = {outcome.run for outcome in history.work.outcomes}
-        only_here = [each for each in self.outcomes[kit.content.is_lab] if each.run not in in_kit]
+        only_here = [
+            outcome for outcome in self.outcomes[kit.content.is_lab] if outcome.run not in in_kit
+        ]
         work = replace(history.work, outcomes=[*only_here, *history.work.outcomes])
         return replace(history, work=work)
 
     def _with_check(self, history: History, check: Check) -> History:
-        if check.protected and (seen := self.load(check.protected)):
-            history.follow(check, seen)
+        protected = self.load(check.protected) if check.protected else None
+        if protected:
+            history.follow(check, protected)
         return history.with_check(check)
 
     def with_predecessors(self, readiness: HsmReadiness) -> HsmReadiness:
-        """Return a result with the HSMs that recoveries of this home have replaced by its HSM."""
+        """Add the HSMs that this machine's recoveries have replaced with the result's HSM.
+
+        Also adds a finding if the daily check still runs for one of them.
+        """
         hsm = readiness.hsm
-        old = sorted(name for name, successor in self.replaced.items() if successor == hsm.lower())
-        readiness = replace(readiness, replaces=readiness.replaces or tuple(old))
+        predecessors = sorted(
+            name for name, successor in self.replaced.items() if successor == hsm.lower()
+        )
+        readiness = replace(readiness, replaces=readiness.replaces or tuple(predecessors))
         for check in reversed(self.checks):
-            if check.hsm.lower() in old and check.at_ms > readiness.last.at_ms:
+            if check.hsm.lower() in predecessors and check.at_ms > readiness.last.at_ms:
                 text = f"the daily check still runs for {check.hsm}, which {hsm} has replaced"
                 finding = Todo("replaced", text, rename_advice(hsm), since_ms=check.at_ms)
                 return replace(readiness, todo=(*readiness.todo, finding))
         return readiness
 
 
-def _outcomes(store: JournalStore, reporter: Reporter) -> dict[bool, list[Outcome]]:
-    """Return what a kit would know of this home's runs, those of labs apart; the newest first."""
+def _stand_in_check(store: JournalStore, recovery: KnownRun) -> Check:
+    """Return the entry that stands for a recovery's new HSM until that HSM is first checked."""
+    target = recovery.inputs["target_hsm"]
+    at_ms = finished_ms(store, recovery.run)
+    advice = rename_advice(target)
+    check = until_checked(recovery.run, target, advice, is_lab=recovery.is_lab, at_ms=at_ms)
+    return replace(check, inventory=closing_inventory(store, recovery.run))
+
+
+def _read_outcomes(store: JournalStore, reporter: Reporter) -> dict[bool, list[Outcome]]:
+    """Return the outcomes that a kit would have of this machine's runs, the newest first.
+
+    The key says whether the runs were in a lab. A damaged run is reported and left out.
+    """
     outcomes: dict[bool, list[Outcome]] = {False: [], True: []}
     for row in store.roots(routine=False):
         try:
@@ -352,43 +394,46 @@ def _outcomes(store: JournalStore, reporter: Reporter) -> dict[bool, list[Outcom
     return outcomes
 
 
-def _checks(store: JournalStore) -> list[Check]:
+def _read_checks(store: JournalStore) -> list[Check]:
     """Return all checks, except those of an HSM whose checks were all cancelled (a typo)."""
-    checks, known = [], set()
+    checks = []
+    real_hsms = set()
     for row in store.runs():
         with suppress(DrError):  # `_outcomes` reports a damaged run
             if root_of(row.run) == row.run and is_check(store.read(row.run)):
                 checks.append(read_check(store.read(row.run)))
                 if row.status != RunStatus.CANCELLED:
-                    known.add(checks[-1].hsm.lower())
-    return [check for check in checks if check.hsm.lower() in known]
+                    real_hsms.add(checks[-1].hsm.lower())
+    return [check for check in checks if check.hsm.lower() in real_hsms]
 
 
-def _refreshes(store: JournalStore) -> dict[str, int]:
+def _read_refresh_times(store: JournalStore) -> dict[str, int]:
     """Return when the last successful refresh of each standby began, by the standby's name."""
-    found: dict[str, int] = {}
+    began_ms: dict[str, int] = {}
     for row in store.runs():
-        with suppress(DrError):  # as above
-            first = next(iter(store.read(row.run)))
-            first_record = as_first_record(first)
+        with suppress(DrError):  # `_outcomes` reports a damaged run
+            record = next(iter(store.read(row.run)))
+            first_record = as_first_record(record)
             if purpose_of(first_record) is not Purpose.REFRESH:
                 continue
             steps = fold(store.read(row.run)).steps
             marks = steps_that(first_record, MARKS_STANDBY)
             if any(steps[step].status is StepStatus.SUCCEEDED for step in marks):
                 name = str(first_record["inputs"]["target_hsm"]).lower()
-                found[name] = max(first.at_ms, found.get(name, 0))
-    return found
+                began_ms[name] = max(record.at_ms, began_ms.get(name, 0))
+    return began_ms
 
 
-def _write_inventory(runs: _Runs, results: list[HsmReadiness], path: Path) -> None:
+def _write_inventory(runs: _LocalRuns, results: list[HsmReadiness], path: Path) -> None:
     if len(results) > 1:
         names = ", ".join(readiness.hsm for readiness in results)
         raise InputError(
             f"several HSMs are checked here ({names}): choose one for --inventory with --hsm"
         )
     hsm = results[0].hsm.lower()
-    taken = [check for check in runs.checks if check.hsm.lower() == hsm and check.inventory]
-    if not taken:
+    checks_with_inventory = [
+        check for check in runs.checks if check.hsm.lower() == hsm and check.inventory
+    ]
+    if not checks_with_inventory:
         raise InputError("--inventory: no check of this home has taken one; nothing was written")
-    replace_file(path, runs.store.get_object(taken[-1].inventory), "the inventory")
+    replace_file(path, runs.store.get_object(checks_with_inventory[-1].inventory), "the inventory")

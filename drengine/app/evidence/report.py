@@ -41,14 +41,20 @@ def actions_document(
         **kept_actions(home.folder),
         "run": str(run),
         # Verifiers that auditors already have refuse a new member at the top level.
-        "tests": {**scenario_document(store, run, test_every_ms), **_since(store, run)},
+        "tests": {
+            **scenario_document(store, run, test_every_ms),
+            **_protection_since_end(store, run),
+        },
     }
 
 
-def _since(store: JournalStore, run: RunId) -> dict[str, Any]:
-    """Return what has become of a recovery since it ended; nothing for other runs."""
+def _protection_since_end(store: JournalStore, run: RunId) -> dict[str, Any]:
+    """Return the current protection of a finished recovery; an empty mapping for other runs."""
     view = read_run(store, run)
-    if view.protection is None or (ended := verdict_of(store, view)) is None:
+    if view.protection is None:
+        return {}
+    ended = verdict_of(store, view)
+    if ended is None:
         return {}
     closed = [{"task": task, "why": why} for task, why in closed_tasks(view).items()]
     lines = [line for line in ended.results if line not in ended.first_lines]

@@ -55,13 +55,13 @@ def seal(
     """
     operator = f"operator:{home.user}"
     with home.open(only_reads=True) as store:
-        _record_pending_notes_notes(home, store, run, reporter)
+        _record_notes_before_seal(home, store, run, reporter)
         request = SealRequest(
             run=run,
             out=out,
             signer=signer,
             pdf=("executive", "report") if options.pdf else (),
-            previous=_link_to(options.previous) if options.previous else None,
+            previous=_link_to_previous(options.previous) if options.previous else None,
             actions=actions_document(home, store, run, options.test_every_ms),
             checkpoints=kept_checkpoints(store, run),
             without=Without(options.without, operator, options.reason),
@@ -74,7 +74,7 @@ def seal(
     return folder
 
 
-def _record_pending_notes_notes(
+def _record_notes_before_seal(
     home: Home, store: JournalStore, run: RunId, reporter: Reporter
 ) -> None:
     """Record the notes that no process has read yet, because a sealed run accepts no more."""
@@ -87,10 +87,10 @@ def _record_pending_notes_notes(
         reporter.notice(f"⚠ submitted notes may be missing in the bundle: {error.message}")
 
 
-def _link_to(previous: Path) -> JsonObject:
+def _link_to_previous(previous: Path) -> JsonObject:
     try:
-        found = read_earlier(previous, None)
-        return {"run": str(found.manifest["run"]), "manifest_sha256": found.manifest_sha256}
+        bundle = read_earlier(previous, None)
+        return {"run": str(bundle.manifest["run"]), "manifest_sha256": bundle.manifest_sha256}
     except (OSError, ValueError, KeyError) as error:
         raise InputError(
             f"--previous {previous}: it is not a sealed bundle ({error}); nothing was sealed"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -18,7 +18,7 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, DrError, InputError
 from drengine.model.addresses import NamedHsm, hsm_name
-from drengine.model.cloud import find_named, key_entry
+from drengine.model.cloud import HsmResource, find_named, key_entry
 from drengine.model.gather import each
 from drengine.model.plan import CloudIdentity
 from drengine.model.standby import StandbyState, standby_of, standbys_for
@@ -31,7 +31,7 @@ class StandbyKeys:
     """When a standby was refreshed, and which key versions it lacks or has disabled.
 
     Attributes:
-        unread: possible users of a key that could not be read.
+        unread: possible consumers that could not be read.
         keys_unread: why the standby's keys could not be read; `lacks` then follows from its tag.
     """
 
@@ -46,84 +46,100 @@ def check_standby(
     home: Home, hsm: str, sign_in: SignIn, reporter: Reporter = SILENT
 ) -> StandbyKeys:
     """Read from Azure which key versions the standby of an HSM lacks; nothing is changed."""
-    name, successor = hsm_name(hsm), ""
-    # The home only improves the message: this check also runs where there is none.
+    name = hsm_name(hsm)
+    successor = ""
+    # The journals only improve the message: this check also runs where there are none.
     with suppress(DrError), home.open(only_reads=True) as store:
         successor = successor_of(finished_recoveries(store), name, is_lab=home.lab is not None)
 
-    async def reading() -> StandbyKeys:
+    async def read() -> StandbyKeys:
         async with signed_in(
             home, sign_in, reporter, only_reads=True, hsms=(name,), standbys_of=name
         ) as session:
             return await read_standby(session.cloud, session.where, name, successor)
 
-    return run_in_loop(reading())
+    return run_in_loop(read())
 
 
 async def read_standby(
     cloud: Cloud, where: CloudIdentity, source_name: str, successor: str = ""
 ) -> StandbyKeys:
-    """Read the key versions that are in use on the standby.
+    """Compare the key versions that consumers use with those on the HSM's standby.
 
     A new version counts before anything uses it: SQL and storage switch to it by themselves.
 
     Parameters:
-        successor: the HSM that has replaced this one, by the runs of the home.
+        successor: the HSM that has replaced this one, according to this machine's runs.
 
     Raises:
-        InputError: the HSM no longer serves or has no standby, or its standby is already in use.
+        InputError: the HSM is no longer the production HSM or has no standby, or its standby is
+            already in use.
         AzureError: the standby's keys can't be read, and its tag shows no need for a refresh.
     """
     source = NamedHsm(source_name, where.hsm_suffix)
     hsms = await cloud.hsms.all()
-    listed = standbys_for(source.name, hsms)
-    waiting = [
-        (hsm, standby.refreshed_at, refreshed_ms)
-        for hsm in listed
-        if (standby := standby_of(hsm)) and standby.state == StandbyState.READY
-        if (refreshed_ms := instant_ms(standby.refreshed_at)) is not None
-    ]
-    if not waiting:
-        why = "it has no standby that you can read"
-        hint = "If it has one, get Reader on it. To build one: drengine explain mhsm-standby-build"
-        if successor:
-            hint = command("It was replaced: drengine ready --standby {}", successor)
-        if listed:
-            why = f"its standby {listed[0].name} is in use"
-            hint = (
-                f"{listed[0].name} is the HSM that counts now. Build a standby for that one, and"
-                " name it in the schedule: drengine explain mhsm-standby-build"
-            )
-        raise InputError(f"{source.name}: {why}, so none can be refreshed", hint=hint)
-    hsm, refreshed_at, refreshed_ms = waiting[0]
+    standbys = standbys_for(source.name, hsms)
+    ready = list(_ready_standbys(standbys))
+    if not ready:
+        raise _no_standby_error(source.name, standbys, successor)
+    standby, refreshed_at, refreshed_ms = ready[0]
     if find_named(hsms, source.name) is None:
         why = "it is in no subscription that you can read"
-        raise _not_serving(source.name, why, hsm.name, successor)
+        raise _not_production_error(source.name, why, standby.name, successor)
+
     users = await find_users(cloud, where, source.name)
     raise_if_passing(users)
-    uris = [one.protector.uri for one in users.instances]
+    uris = [user.protector.uri for user in users.instances]
     uris += [stopped.protector_uri for stopped in users.stopped]
-    uris += [uri for one in users.consumers for uri in (one.key_uri, one.used_uri)]
+    uris += [uri for consumer in users.consumers for uri in (consumer.key_uri, consumer.used_uri)]
     used = used_keys(source, uris)
     if successor and not used:
-        raise _not_serving(source.name, "nothing uses its keys", hsm.name, successor)
+        raise _not_production_error(source.name, "nothing uses its keys", standby.name, successor)
     # Each key also without a version, which stands for its newest one.
     used |= {(key, "") for key, _ in used}
-    listed_keys = await each(cloud.hsm(source.uri).versions, sorted({key for key, _ in used}))
-    versions = [key_entry(one) for some in listed_keys for one in some]
-    found = await compare_keys(cloud, hsm, needed_versions(used, versions), refreshed_ms)
-    if found.error and not found.lacks:
+    versions_by_key = await each(cloud.hsm(source.uri).versions, sorted({key for key, _ in used}))
+    versions = [key_entry(version) for key_versions in versions_by_key for version in key_versions]
+
+    comparison = await compare_keys(cloud, standby, needed_versions(used, versions), refreshed_ms)
+    error = comparison.error
+    if error and not comparison.lacks:
         # Not exit code 10: a refresh doesn't help, and cron would start one every few minutes.
         raise AzureError(
-            f"it is not known whether {hsm.name} has the keys in use: {found.error.message}",
-            hint=found.error.hint or READ_ADVICE,
-            status=found.error.status,
+            f"it is not known whether {standby.name} has the keys in use: {error.message}",
+            hint=error.hint or READ_ADVICE,
+            status=error.status,
         )
-    unread = found.error.message if found.error else ""
-    return StandbyKeys(hsm.name, refreshed_at, found.lacks, users.unread, unread)
+    keys_unread = error.message if error else ""
+    return StandbyKeys(standby.name, refreshed_at, comparison.lacks, users.unread, keys_unread)
 
 
-def _not_serving(source: str, why: str, standby: str, successor: str) -> InputError:
+def _ready_standbys(standbys: Sequence[HsmResource]) -> Iterator[tuple[HsmResource, str, int]]:
+    """Yield each standby that is ready, with the time of its last refresh as text and in ms."""
+    for hsm in standbys:
+        tag = standby_of(hsm)
+        if not tag or tag.state != StandbyState.READY:
+            continue
+        refreshed_ms = instant_ms(tag.refreshed_at)
+        if refreshed_ms is not None:
+            yield hsm, tag.refreshed_at, refreshed_ms
+
+
+def _no_standby_error(source: str, standbys: Sequence[HsmResource], successor: str) -> InputError:
+    """Return the error for an HSM none of whose standbys is ready."""
+    why = "it has no standby that you can read"
+    hint = "If it has one, get Reader on it. To build one: drengine explain mhsm-standby-build"
+    if successor:
+        hint = command("It was replaced: drengine ready --standby {}", successor)
+    if standbys:
+        why = f"its standby {standbys[0].name} is in use"
+        hint = (
+            f"{standbys[0].name} is the HSM that counts now. Build a standby for that one, and"
+            " name it in the schedule: drengine explain mhsm-standby-build"
+        )
+    return InputError(f"{source}: {why}, so none can be refreshed", hint=hint)
+
+
+def _not_production_error(source: str, why: str, standby: str, successor: str) -> InputError:
     text = f"{source}: {why}, so its standby {standby} is no longer refreshed"
     if not successor:
         return InputError(text, hint=command("If it is lost: drengine recover --hsm {}", source))

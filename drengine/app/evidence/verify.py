@@ -72,13 +72,13 @@ def verify(
         unsealed = Problem(str(folder), "is not sealed, so the trust folder cannot be used")
         return replace(report, problems=(*report.problems, unsealed))
     if trust is None:
-        raise _needs_trust(folder, "is a sealed bundle")
+        raise _missing_trust_error(folder, "is a sealed bundle")
     return verify_bundle(folder, _read_given_trust(trust), history, takes_unsigned=accept_unsigned)
 
 
 @dataclass(frozen=True, slots=True)
 class IncidentCheck:
-    """What the verification of an incident's folder found.
+    """The result of verifying an incident's folder.
 
     Attributes:
         problems: those of the folder and of all runs.
@@ -102,10 +102,11 @@ class IncidentCheck:
         recovery = runs[0]
         follow_ups = [facts for facts in runs if facts.protection]
         newest = max(follow_ups, key=lambda facts: facts.created.at_ms, default=None)
-        key_count, databases = key_count_of(recovery), count_databases(recovery)
-        comparison = newest.protection if newest else None
-        if newest and newest.status != "finished":
-            comparison = None
+        key_count = key_count_of(recovery)
+        databases = count_databases(recovery)
+        comparison = None
+        if newest and newest.status == "finished":
+            comparison = newest.protection
         if comparison and comparison.key_count:
             key_count = comparison.key_count
         if comparison and comparison.databases:
@@ -119,7 +120,7 @@ class IncidentCheck:
 
 @dataclass(frozen=True, slots=True)
 class IncidentOutcome:
-    """What the verified runs of a folder say about their incident.
+    """The result of an incident, according to the verified runs of its folder.
 
     Attributes:
         comparison: that of the newest follow-up; None unless it has finished.
@@ -150,18 +151,22 @@ def verify_incident(
     except ValueError as error:
         return IncidentCheck([Problem(CONTENTS, str(error))], {})
     if trust is None and any(evidence.is_sealed for evidence in contents.runs):
-        raise _needs_trust(folder, "has sealed bundles")
-    problems, runs, recovery = list(file_problems(folder, contents)), {}, contents.runs[0].run
+        raise _missing_trust_error(folder, "has sealed bundles")
+    problems = list(file_problems(folder, contents))
+    runs = {}
+    recovery = contents.runs[0].run
     for evidence in contents.runs:
-        place = folder / evidence.folder
-        if not place.exists():
+        run_folder = folder / evidence.folder
+        if not run_folder.exists():
             problems.append(Problem(evidence.folder, "is missing, but the report rests on it"))
             continue
-        earlier = history if evidence.run == recovery else ()
-        needs_seal = evidence.is_sealed or is_bundle(place) or not accept_unsealed
-        keys = trust if needs_seal else None
-        runs[place] = verify(place, keys, earlier, accept_unsigned=accept_unsigned)
-        problems += run_problems(evidence, runs[place], recovery)
+        earlier_bundles = history if evidence.run == recovery else ()
+        needs_seal = evidence.is_sealed or is_bundle(run_folder) or not accept_unsealed
+        run_trust = trust if needs_seal else None
+        runs[run_folder] = verify(
+            run_folder, run_trust, earlier_bundles, accept_unsigned=accept_unsigned
+        )
+        problems += run_problems(evidence, runs[run_folder], recovery)
     return IncidentCheck(problems, runs)
 
 
@@ -171,7 +176,7 @@ def _read_given_trust(folder: Path) -> Trust:
     return read_trust(folder / "trust" if is_export else folder)
 
 
-def _needs_trust(folder: Path, why: str) -> UsageError:
+def _missing_trust_error(folder: Path, why: str) -> UsageError:
     return UsageError(
         f"{folder} {why}: you must say which keys you trust. Ask an owner of the estate for a"
         " trust folder, separately from the evidence. With a kit, they write one with"
@@ -206,31 +211,39 @@ def break_glass_uses(facts: EvidenceFacts) -> list[dict[str, Any]]:
 def kit_trust(
     home: Home, folder: Path, options: KitOptions, sign_in: SignIn, reporter: Reporter
 ) -> Path | None:
-    """Return the kit's trust folder, and say so; None without a kit, or if nothing is sealed."""
+    """Return the kit's trust folder for verifying `folder`, and report which version it is from.
+
+    Returns None if there is no kit, or if nothing in `folder` is sealed.
+    """
     if is_incident_folder(folder):
         folder = next((manifest.parent for manifest in folder.rglob(MANIFEST)), folder)
     if not is_bundle(folder):
         return None
-    named = find_kit(home, options, reporter, _hsm_of_bundle(folder))
-    if named is None:
+    kit_options = find_kit(home, options, reporter, _hsm_of_bundle(folder))
+    if kit_options is None:
         return None
     from drengine.app.kit.open import Use, open_kit  # noqa: PLC0415 - only with a kit
     from drengine.app.kit.unpack import trust_folder  # noqa: PLC0415 - as above
 
-    with open_kit(home, named, sign_in, Use.READ, reporter) as kit:
+    with open_kit(home, kit_options, sign_in, Use.READ, reporter) as kit:
         reporter.notice(f"Trusting the keys in version {kit.version.number} of the kit.")
         return trust_folder(kit)
 
 
 def _hsm_of_bundle(folder: Path) -> str:
-    """Return the HSM that a bundle says it is about. It only selects among the joined kits."""
+    """Return the HSM that a bundle's journals name; empty if they name none.
+
+    The name isn't verified. It only selects among the kits that this machine has joined.
+    """
     for journal in sorted(folder.glob("journals/*.jsonl")):
         with suppress(OSError, DrError, LookupError, TypeError, StopIteration):
             if not journal.is_file():  # a pipe would block
                 continue
             with journal.open("rb") as lines:
-                first = as_first_record(next(records_of([lines.readline(MAX_LINE_BYTES + 1)])))
+                first_record = as_first_record(
+                    next(records_of([lines.readline(MAX_LINE_BYTES + 1)]))
+                )
             for name in ("source_hsm", "hsm", "target_hsm"):
-                if name in first["inputs"]:
-                    return str(first["inputs"][name])
+                if name in first_record["inputs"]:
+                    return str(first_record["inputs"][name])
     return ""

@@ -1,1 +1,1 @@
-"""Carry a recovery through its runs and seal them, after `recover` has compared the ways."""
+"""Carry a recovery through its runs, and list, report and seal incidents."""

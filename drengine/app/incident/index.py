@@ -1,4 +1,4 @@
-"""The index of incidents, from the home and the kit. It imports no run and takes none over.
+"""List the incidents of this machine and the kit, without importing or continuing any run.
 
 An incident is a recovery with the runs that follow it. `Index.store` is a read-only journal store
 that also has the kit's signed copies, so `read_run`, `read_facts` and `read_sources` work on every
@@ -45,11 +45,11 @@ from drengine.model.runbook import RunClass
 from drengine.model.verdict import Verdict
 from drengine.shell import command
 
-_COPY: Final = "drengine journal copy {}"
+_COPY_COMMAND: Final = "drengine journal copy {}"
 
 
 class State(StrEnum):
-    """Where an incident is."""
+    """How far the recovery from an incident has come."""
 
     RECOVERING = "recovering"
     CANCELLED = "cancelled"
@@ -98,7 +98,7 @@ class Incident:
 
 @dataclass(frozen=True, slots=True)
 class IncidentResult:
-    """The one result of an incident. The counts are from the newest run that made them.
+    """The overall result of an incident. Each count is from the newest run that has it.
 
     Attributes:
         ended: the recovery's verdict and lines, with the present protection; None until it has
@@ -112,11 +112,13 @@ class IncidentResult:
 
     def to_json(self) -> dict[str, Any]:
         """Return the state, the recovery's verdict and the counts."""
-        keys, databases = self.key_count, self.databases
+        key_count, databases = self.key_count, self.databases
         return {
             "state": str(self.state),
             "verdict": self.ended.verdict if self.ended else None,
-            "consumers": {"with_key": keys.with_key, "total": keys.total} if keys else None,
+            "consumers": {"with_key": key_count.with_key, "total": key_count.total}
+            if key_count
+            else None,
             "databases": databases and {"online": databases.online, "total": databases.total},
         }
 
@@ -143,7 +145,7 @@ class KitCopies:
     outcomes: dict[RunId, Outcome] = field(default_factory=dict)
 
     def add(self, other: KitCopies) -> None:
-        """Add those of another kit."""
+        """Add the copies of another kit."""
         self.heads.update(other.heads)
         self.files.update(other.files)
         self.unreadable.update(other.unreadable)
@@ -162,10 +164,10 @@ class KitCopies:
 
 @dataclass(frozen=True, slots=True)
 class Index:
-    """The incidents of a home and its kit. Use it only inside `open_index`.
+    """The incidents of this machine and its kit. Use it only inside `open_index`.
 
     Attributes:
-        runs, incidents: of every class that the home has, the oldest first.
+        runs, incidents: of every run class that this machine has, the oldest first.
     """
 
     store: JournalStore
@@ -174,11 +176,10 @@ class Index:
     copies: KitCopies
 
     def incident_of(self, run: str) -> Incident | None:
-        """Return the incident to which a run or child run belongs."""
+        """Return the incident to which a run or child run belongs, or None."""
         for incident in self.incidents:
-            if root_of(RunId(run)) in (
-                known.run for known in (*incident.earlier_runs, *incident.runs)
-            ):
+            members = [known.run for known in (*incident.earlier_runs, *incident.runs)]
+            if root_of(RunId(run)) in members:
                 return incident
         return None
 
@@ -187,11 +188,11 @@ class Index:
         return root_of(run) in self.copies.files
 
     def view(self, run: RunId, clock: Clock | None = None) -> RunView:
-        """Return the view of a run. A process may be driving a copy, unless it has stopped."""
+        """Return the view of a run. A run on another machine counts as driven until it stops."""
         view = read_run(self.store, run, clock)
-        view.protection = view.protection and view.protection.outdated_by(
-            self.newer_unreadable_run(run), view.root.run_class
-        )
+        if view.protection:
+            unreadable_run = self.newer_unreadable_run(run)
+            view.protection = view.protection.outdated_by(unreadable_run, view.root.run_class)
         has_stopped = view.root.status.is_over or view.root.status is RunStatus.STOPPED
         if self.is_elsewhere(run) and not has_stopped:
             view.owner = f"{self.copies.heads[view.root_run].by}, on another machine"
@@ -217,14 +218,19 @@ class Index:
             return IncidentResult(State.UNKNOWN)
         with suppress(*UNREADABLE):
             view = self.view(incident.id)
-            if view.protection and (ended := verdict_of(self.store, view)):
+            ended = verdict_of(self.store, view) if view.protection else None
+            if ended:
                 return self._finished_result(incident, view, ended)
         return IncidentResult(State.UNKNOWN)
 
     def newer_unreadable_run(self, of_incident: str) -> str:
-        """Return a run that can't be read and may have changed the result of a run's incident.
+        """Return a run that can't be read and may have changed the result of an incident.
 
         Accepting that its journal is lost doesn't make that result known. Only a later run does.
+        Returns an empty string if there is no such run.
+
+        Parameters:
+            of_incident: any run of the incident.
         """
         incident = self.incident_of(of_incident)
         if incident is None or incident.recovery.run_class != RunClass.INCIDENT:
@@ -234,7 +240,8 @@ class Index:
                 is_related = incident.recovery.target in outcome.hsms
                 at_ms = outcome.began_ms or outcome.open_ms
             else:  # a head doesn't say which HSM its run is about
-                is_related, at_ms = True, self.copies.heads[run].at_ms
+                is_related = True
+                at_ms = self.copies.heads[run].at_ms
             if is_related and at_ms > incident.runs[-1].created_ms:
                 return run
         return ""
@@ -245,32 +252,36 @@ class Index:
             databases = DatabaseCount(comparison.databases_online, comparison.databases, 0, ())
         else:
             databases = count_databases(read_facts(self.store, incident.id, view.states))
-        keys = ended.key_count
-        has_all_keys = comparison is not None and keys is not None and keys.with_key == keys.total
-        state = State.RECOVERED
+        key_count = ended.key_count
+        has_all_keys = False
+        if comparison is not None and key_count is not None:
+            has_all_keys = key_count.with_key == key_count.total
+
         if incident.superseded_by:
             state = State.SUPERSEDED
         elif view.protection and view.protection.is_protected:
             state = State.PROTECTED
         elif ended.verdict == Verdict.NOT_RECOVERED and not has_all_keys:
             state = State.NOT_RECOVERED
-        return IncidentResult(state, ended, keys, databases if databases.total else None)
+        else:
+            state = State.RECOVERED
+        return IncidentResult(state, ended, key_count, databases if databases.total else None)
 
 
 @contextmanager
 def open_index(home: Home, kit: Kit | KitCopies | None = None) -> Iterator[Index]:
     """Open the index. Pass `read_copies(kit, run_class)` to include the kit's drills."""
-    copies = read_copies(kit) if isinstance(kit, Kit) else kit or KitCopies()
+    copies = read_copies(kit) if isinstance(kit, Kit) else (kit or KitCopies())
     with ExitStack() as stack:
         store = stack.enter_context(home.open(only_reads=True)) if home.has_runs() else None
-        own = {row.run for row in store.roots(routine=False)} if store else set()
+        local_runs = {row.run for row in store.roots(routine=False)} if store else set()
         if store is None or copies.files:
-            copied = stack.enter_context(temporary_store())
-            _add_copies(copied, copies)
-            store = stack.enter_context(CombinedStore(copied, store or copied, home.folder))
-        runs = [replace(known, is_here=known.run in own) for known in list_runs(store)]
+            copy_store = stack.enter_context(temporary_store())
+            _add_copies(copy_store, copies)
+            store = stack.enter_context(CombinedStore(copy_store, store or copy_store, home.folder))
+        runs = [replace(known, is_here=known.run in local_runs) for known in list_runs(store)]
         runs = [_with_acceptance(known, copies) for known in runs]
-        yield Index(store, runs, _group(runs), copies)
+        yield Index(store, runs, _group_into_incidents(runs), copies)
 
 
 def find_lost_runs(kit: Kit) -> list[RunId]:
@@ -290,7 +301,13 @@ def _with_acceptance(known: KnownRun, copies: KitCopies) -> KnownRun:
 def read_copies(
     kit: Kit, run_class: str = RunClass.INCIDENT, besides: Collection[str] = ()
 ) -> KitCopies:
-    """Download and verify the kit's copies of one class. This machine keeps them for an outage."""
+    """Download and verify the kit's journal copies of one run class.
+
+    This machine keeps them for an outage. A run whose local journal is current isn't downloaded.
+
+    Parameters:
+        besides: the runs to leave out.
+    """
     listed = [head for head in kit_runs(kit) if head.run_class == run_class]
     heads = {head.run: newest_head(kit, head) for head in listed if head.run not in besides}
     work = OpenWork.read(kit)
@@ -301,12 +318,14 @@ def read_copies(
     copy_closures(kit)
     # The newest come first, because the time may not be enough for all.
     runs = [run for run in dict.fromkeys((*heads, *copies.outcomes)) if run not in besides]
-    current_here = _current_here(kit.home, set(runs), heads)
-    for run in (run for run in runs if run not in current_here):
+    current_here = _runs_current_here(kit.home, set(runs), heads)
+    for run in runs:
+        if run in current_here:
+            continue
         try:
             copies.files[run] = _read_trusted_copy(kit, run, heads.get(run))
         except KitRefused as error:
-            why = f"{error.message}. {error.hint or _how_to_copy(run)}{_if_lost(run)}"
+            why = f"{error.message}. {error.hint or _how_to_copy(run)}{_how_to_accept_loss(run)}"
             copies.unreadable[run] = f"{kit.problem.message}." if kit.problem else why
     # Commands that don't open the kit must know this, too. The home may be read-only.
     if (copies.followed or copies.accepted) and kit.home.has_runs():
@@ -316,22 +335,23 @@ def read_copies(
 
 
 def _read_trusted_copy(kit: Kit, run: RunId, head: CopyHead | None) -> dict[str, bytes]:
+    """Return the files of a run's copy; raise `KitRefused` if it is missing or can't be trusted."""
     if head is None:
         raise KitRefused("the kit has its result, but no copy of it")
     if head.is_retired:  # whoever has that key could forge a copy
         raise KitRefused(
             f"the key with which {head.by} signed its copy is retired",
             hint=f"An operator who lacks the run imports it with '{command(IMPORT, run)}'."
-            f" To sign it again: {command(_COPY, run)}",
+            f" To sign it again: {command(_COPY_COMMAND, run)}",
         )
     return read_copy(kit, head)
 
 
 def _how_to_copy(run: RunId) -> str:
-    return f"On a machine that has the run, an operator runs: {command(_COPY, run)}"
+    return f"On a machine that has the run, an operator runs: {command(_COPY_COMMAND, run)}"
 
 
-def _if_lost(run: RunId) -> str:
+def _how_to_accept_loss(run: RunId) -> str:
     return f"   # If no machine has it: {command(ACCEPT, lost_journal_id(run))}"
 
 
@@ -340,16 +360,20 @@ def _note_kit_state(store: JournalStore, copies: KitCopies) -> None:
     note_given_up(store, copies.accepted)
 
 
-def _current_here(home: Home, runs: set[RunId], heads: Mapping[RunId, CopyHead]) -> set[RunId]:
-    """Return the runs that this home has, unless another machine has continued them."""
+def _runs_current_here(home: Home, runs: set[RunId], heads: Mapping[RunId, CopyHead]) -> set[RunId]:
+    """Return the runs that this machine has, unless another machine has continued them."""
     if not (runs and home.has_runs()):
         return set()
+    current = set()
     with home.open(only_reads=True) as store:
-        here = filter(store.exists, runs)
-        return {run for run in here if not (run in heads and _has_moved(store, heads[run]))}
+        for run in filter(store.exists, runs):
+            if run not in heads or not _was_continued_elsewhere(store, heads[run]):
+                current.add(run)
+    return current
 
 
-def _has_moved(store: JournalStore, head: CopyHead) -> bool:
+def _was_continued_elsewhere(store: JournalStore, head: CopyHead) -> bool:
+    """Return whether the kit's head shows that another machine has continued a local, open run."""
     try:
         state = fold(store.read(head.run))
     except JournalDamaged:  # a copy would hide that from the commands that act on this journal
@@ -360,24 +384,26 @@ def _has_moved(store: JournalStore, head: CopyHead) -> bool:
 
 
 def _add_copies(store: CopyStore, copies: KitCopies) -> None:
+    """Load the copies into a store, and move each damaged one to `copies.unreadable`."""
     for run, files in list(copies.files.items()):
         try:
             store.add_copy(files)
             note_signature(store, run, copies.heads[run].at_ms)
         except (*UNREADABLE, LookupError) as error:
-            remedy = f"{_how_to_copy(run)}{_if_lost(run)}"
+            remedy = f"{_how_to_copy(run)}{_how_to_accept_loss(run)}"
             copies.unreadable[run] = f"its copy is damaged ({error}). {remedy}"
             del copies.files[run]
     _note_kit_state(store, copies)
 
 
-def _group(runs: Sequence[KnownRun]) -> list[Incident]:
+def _group_into_incidents(runs: Sequence[KnownRun]) -> list[Incident]:
     incidents: list[Incident] = []
     for known in runs:
         if known.kind in (Kind.LATE_SWITCH, Kind.PROTECTION):
             continue
         earlier_runs: list[KnownRun] = []
-        for earlier in [each for each in incidents if _leads_to(each.recovery, known)]:
+        predecessors = [incident for incident in incidents if _leads_to(incident.recovery, known)]
+        for earlier in predecessors:
             incidents.remove(earlier)
             earlier_runs += [*earlier.earlier_runs, earlier.recovery]
         members = runs_of_incident(runs, known)
@@ -391,6 +417,9 @@ def _leads_to(earlier: KnownRun, later: KnownRun) -> bool:
         return False
     if earlier.kind is Kind.CATCH_UP:
         return earlier.is_over
+    if not earlier.is_abandoned:
+        return False
     lost_at = earlier.inputs.get("incident_at")
-    has_same_time = lost_at is not None and lost_at == later.inputs.get("incident_at")
-    return earlier.is_abandoned and (has_same_time or not earlier.is_old(later.created_ms))
+    if lost_at is not None and lost_at == later.inputs.get("incident_at"):
+        return True
+    return not earlier.is_old(later.created_ms)

@@ -19,7 +19,10 @@ from drengine.model.recorded_text import late_inputs
 
 
 def known_runs(home: Home, kit: Kit | None, run_class: str) -> list[KnownRun]:
-    """Return the runs of a class, except those that an operator has accepted as abandoned."""
+    """Return the incidents' runs of one class, with their state, from this machine and the kit.
+
+    Open runs that an operator has accepted as abandoned are left out.
+    """
     runs = []
     with open_index(home, read_copies(kit, run_class) if kit else None) as index:
         for line in index.copies.describe_unreadable():
@@ -30,23 +33,28 @@ def known_runs(home: Home, kit: Kit | None, run_class: str) -> list[KnownRun]:
                 continue
             if known.is_given_up:
                 continue
+            if not known.target:
+                continue
             # In an outage, a run that can't be imported must not keep a new one from starting.
-            if known.target and (known.is_here or (kit and not kit.problem)):
+            can_import = kit and not kit.problem
+            if known.is_here or can_import:
                 with suppress(*UNREADABLE):  # nor must an unreadable one
-                    runs.append(_with_state(index, known))
+                    runs.append(_with_current_state(index, known))
     return [known for known in runs if known.is_over or known.run not in index.copies.accepted]
 
 
-def _with_state(index: Index, known: KnownRun) -> KnownRun:
+def _with_current_state(index: Index, known: KnownRun) -> KnownRun:
     view = read_run(index.store, known.run)
     if known.is_here and index.is_elsewhere(known.run):  # the journal here stays open
         return replace(known, is_over=False, is_abandoned=False, has_moved=known.is_over)
-    state = view.protection
+    protection = view.protection
     return replace(
         known,
         accepted=frozenset(still_unwanted(view.root)),
         has_moved=known.is_here and not known.is_over and bool(view.root.handed_to),
-        is_protected=bool(state and (state.is_protected or state.lacks_only_signature)),
+        is_protected=bool(
+            protection and (protection.is_protected or protection.lacks_only_signature)
+        ),
         unreadable_run=index.newer_unreadable_run(known.run),
         is_unsigned=unsigned_starter(index.store, known.run) is not None
         or is_not_followed(index.store, known.run),
@@ -57,9 +65,11 @@ def _with_state(index: Index, known: KnownRun) -> KnownRun:
 def read_lost_copies(home: Home, runs: Iterable[KnownRun]) -> tuple[set[str], int]:
     """Return the secondary databases that a recovery left inaccessible, and when it ended.
 
-    The names are `instance/database`, in lower case. Runs for late instances count as its part.
+    The names are `instance/database`, in lower case. The runs that switch late instances count as
+    part of the recovery.
     """
-    names, ended_ms = set[str](), 0
+    names: set[str] = set()
+    ended_ms = 0
     with home.open(only_reads=True) as store:
         for known in runs:
             if known.kind is Kind.PROTECTION or not (known.is_here and known.is_over):
@@ -72,9 +82,9 @@ def read_lost_copies(home: Home, runs: Iterable[KnownRun]) -> tuple[set[str], in
 
 
 def read_left_without_key(home: Home, recovery: KnownRun) -> set[str] | None:
-    """Return the lower-case ids of the consumers that a recovery didn't find with their key.
+    """Return the lower-case ids of the consumers that a recovery left without their key.
 
-    None means that it didn't check them.
+    Returns None if the recovery didn't check its consumers.
     """
     with home.open(only_reads=True) as store:
         view = read_run(store, recovery.run)

@@ -41,7 +41,7 @@ from drengine.model.runbook import RunClass
 from drengine.shell import command
 
 _LOCK: Final = "incidents.lock"
-_GOES_ON: Final = (None, StopReason.WAITING, StopReason.NEEDS)
+_CONTINUES_BY_ITSELF: Final = (None, StopReason.WAITING, StopReason.NEEDS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class IncidentPage:
         recovery_result: the sentence that says how the recovery ended, once it has.
         operators: each run that was read from the kit -> who has it on their machine.
         waits: whom an incident that is still open waits for.
-        is_stopped: it doesn't continue until an operator acts.
+        is_stopped: the recovery doesn't continue until an operator acts.
         files: the instructions that are in the folder.
         unknown: what couldn't be read, so that the page may be incomplete.
     """
@@ -87,28 +87,29 @@ class IncidentPage:
 def report_incident(
     home: Home, run: str, access: KitAccess, reporter: Reporter
 ) -> tuple[RunId, Path]:
-    """Write the report of a run's incident from the home and the kit; return its id and folder.
+    """Write the report of a run's incident; return the incident's id and the report's folder.
 
     Raises:
         UsageError: the run belongs to no incident.
     """
-    with open_task_list(home, access, reporter) as known:
-        for line in known.index.copies.describe_unreadable():
+    with open_task_list(home, access, reporter) as task_list:
+        for line in task_list.index.copies.describe_unreadable():
             reporter.warning(f"⚠ {line}")
-        incident = _find_incident(known.index, run, reporter)
-        page = write_incident_report(home, known.index, incident, lacks_kit=known.lacks_kit)
+        incident = _find_incident(task_list.index, run, reporter)
+        page = write_incident_report(home, task_list.index, incident, lacks_kit=task_list.lacks_kit)
         return incident.id, page.parent
 
 
-def _find_incident(index: Index, text: str, reporter: Reporter) -> Incident:
-    if text == LATEST and index.incidents:
+def _find_incident(index: Index, run_name: str, reporter: Reporter) -> Incident:
+    """Return the incident of the run that `run_name` selects: an id, its beginning, or `LATEST`."""
+    if run_name == LATEST and index.incidents:
         return _choose_latest(index.incidents, reporter)
-    if any(text == LATEST or run.startswith(text) for run in index.copies.unreadable):
+    if any(run_name == LATEST or run.startswith(run_name) for run in index.copies.unreadable):
         raise InputError(
             "the kit's copy of the incident can't be read; no report was written",
             hint="Do what the warning above says, or write the report on the run's own machine.",
         )
-    run = find_run(index.store, text)
+    run = find_run(index.store, run_name)
     if incident := index.incident_of(run):
         return incident
     raise UsageError(
@@ -119,8 +120,10 @@ def _find_incident(index: Index, text: str, reporter: Reporter) -> Incident:
 
 def _choose_latest(incidents: Sequence[Incident], reporter: Reporter) -> Incident:
     """Return the newest real incident, as other machines do; without one, the newest drill."""
-    real = [each for each in incidents if each.recovery.run_class == RunClass.INCIDENT]
-    chosen, newest = (real or incidents)[-1], incidents[-1]
+    real_incidents = [
+        incident for incident in incidents if incident.recovery.run_class == RunClass.INCIDENT
+    ]
+    chosen, newest = (real_incidents or incidents)[-1], incidents[-1]
     reporter.notice(f"This is the report of the {chosen.recovery.run_class} {chosen.id}.")
     if newest is not chosen:
         other = command("drengine report {}", newest.id)
@@ -146,7 +149,7 @@ def write_incident_report(
     """
     folder = folder or home.folder / "incidents" / incident.id
     runs = [known.run for known in (*incident.runs, *incident.earlier_runs)]
-    files = dict(_instructions(index, index.tasks(incident)))
+    files = dict(_instruction_files(index, index.tasks(incident)))
     unknown = index.copies.describe_unreadable()
     if lacks_kit:
         unknown.append("The kit can't be read in full, so other machines' work may be missing.")
@@ -166,8 +169,11 @@ def write_incident_report(
     return folder / PAGE
 
 
-def _instructions(index: Index, tasks: Sequence[Task]) -> Iterator[tuple[str, bytes]]:
-    """Yield the files that tasks name by a path, which exists only where their run was driven."""
+def _instruction_files(index: Index, tasks: Sequence[Task]) -> Iterator[tuple[str, bytes]]:
+    """Yield the name and content of each file of instructions that a task refers to.
+
+    The path in a task's text exists only on the machine that drove its run.
+    """
     for task in tasks:
         stored = STORED_INSTRUCTIONS.search(task.text)
         if stored and index.store.has_object(stored["sha256"]):
@@ -176,14 +182,14 @@ def _instructions(index: Index, tasks: Sequence[Task]) -> Iterator[tuple[str, by
 
 def _earlier_open_tasks(index: Index, incident: Incident) -> list[Task]:
     """Return the open tasks of the incidents before this one, except those it has inherited."""
-    own = {task.id for task in index.tasks(incident)}
+    own_task_ids = {task.id for task in index.tasks(incident)}
     earlier_runs = {
         known.run
         for earlier in index.incidents[: index.incidents.index(incident)]
         if earlier.recovery.run_class == incident.recovery.run_class
         for known in earlier.runs
     }
-    others = (task for task in all_tasks(index) if task.id not in own and not task.is_done)
+    others = (task for task in all_tasks(index) if task.id not in own_task_ids and not task.is_done)
     return [task for task in others if task.runs[0] in earlier_runs]
 
 
@@ -196,16 +202,19 @@ def _read_page(
     unknown: Sequence[str],
     now_ms: int,
 ) -> IncidentPage:
-    run_ids = dict.fromkeys(RunId(listed.run) for listed in evidence)
+    run_ids = dict.fromkeys(RunId(run_evidence.run) for run_evidence in evidence)
     runs = [read_sources(index.store, run).facts() for run in run_ids]
-    bundles = [listed.folder for listed in evidence if listed.is_sealed]
-    summary, view = summarize(index, incident), index.view(incident.id)
+    bundles = [run_evidence.folder for run_evidence in evidence if run_evidence.is_sealed]
+    summary = summarize(index, incident)
+    view = index.view(incident.id)
     open_view = index.view(incident.open_run.run) if incident.open_run else None
     keys_back_ms = keys_back_at(view) if runs[0].incident else None  # a failback loses no key
     if open_view is None:  # after a standby's catch-up, someone has to start the takeover
         is_stopped = summary.result.state is State.RECOVERING
     else:
-        is_stopped = stop_reason_of(open_view) not in _GOES_ON and not summary.is_overtaken
+        is_stopped = (
+            stop_reason_of(open_view) not in _CONTINUES_BY_ITSELF and not summary.is_overtaken
+        )
     protected_ms = None
     if summary.result.state is State.PROTECTED and view.protection and view.protection.first:
         protected_ms = view.protection.first[1].at_ms
@@ -215,18 +224,21 @@ def _read_page(
         (protected_ms, "back", "protected"),
     )
     milestones = sorted((at_ms, kind, name) for at_ms, kind, name in times if at_ms is not None)
+    keys_back_after_ms = None if keys_back_ms is None else keys_back_ms - view.started_ms()
+    comparison = view.protection.found if view.protection else None
+    operators = {run: index.copies.heads[run].by for run in run_ids if index.is_elsewhere(run)}
     return IncidentPage(
         result=summary.result,
         protection=view.protection,
         runs=runs,
         evidence=evidence,
         damaged=[name for name in bundles if not is_intact(folder / name)],
-        keys_back_after_ms=None if keys_back_ms is None else keys_back_ms - view.started_ms(),
+        keys_back_after_ms=keys_back_after_ms,
         milestones=milestones,
         chart=incident_chart(runs, milestones),
-        losses=incident_losses(runs, view.protection.found if view.protection else None),
+        losses=incident_losses(runs, comparison),
         recovery_result=recovered_sentence(runs[0]),
-        operators={run: index.copies.heads[run].by for run in run_ids if index.is_elsewhere(run)},
+        operators=operators,
         listeners=lost_listener_lines(open_view or view),
         tasks=index.tasks(incident),
         earlier_tasks=_earlier_open_tasks(index, incident),

@@ -1,4 +1,8 @@
-"""Carry a recovery through all its runbooks, from wherever it is now."""
+"""Carry a recovery through all its runbooks, from wherever it is now.
+
+`Session.carry_out` repeats one decision: it reads the runs, asks `next_action` what follows, and
+does that. The methods that may start or drive a run return whether the session continues.
+"""
 
 from __future__ import annotations
 
@@ -58,22 +62,22 @@ class Operator(Protocol):
 
     @property
     def questions(self) -> Questions:
-        """Asks for what a plan lacks."""
+        """The questions that ask for the inputs that a plan lacks."""
 
     def choose_plan(self, request: RecoverRequest, *, is_agreed: bool) -> Plan | None:
-        """Compare the ways, and return the plan to start; None to start nothing."""
+        """Compare the recovery options, and return the plan to start; None to start nothing."""
 
     def show_follow_up(self, planned: Planned) -> None:
         """Show the plan that starts next."""
 
     def agrees(self, question: str, *, unattended: bool) -> bool:
-        """Ask a question; `unattended` is the answer of a script."""
+        """Ask a yes-or-no question. A script answers with `unattended`."""
 
     def keeps_run(self, run: RunId, doubt: str, *, may_retry: bool) -> bool:
-        """Return whether to continue a run, or else to cancel it; raise to do neither."""
+        """Return True to continue a run despite `doubt`, False to cancel it; raise for neither."""
 
     def confirm_take_over(self, head: CopyHead) -> None:
-        """Raise unless the operator takes an open run over from another machine."""
+        """Raise unless the operator confirms continuing another machine's open run here."""
 
     def drive(self, run: Plan | RunId) -> Result:
         """Drive a run until it ends, or can't continue."""
@@ -84,7 +88,8 @@ class Session:
     """One call of `recover` that may start runs.
 
     Attributes:
-        hsm: in lower case.
+        hsm: the HSM to recover, in lower case.
+        copies: whether to copy ended runs to the kit.
         runs: the recovery, and the runs that follow it.
         stopped: the result of a run that nothing can follow, usually because it didn't finish.
         bundles: for each run that has ended, its verified evidence, if there is any.
@@ -101,53 +106,61 @@ class Session:
     runs: Sequence[KnownRun] = ()
     stopped: Result | None = None
     bundles: dict[str, Path | None] = field(default_factory=dict)
-    _known: Sequence[KnownRun] = ()
+    _all_runs: Sequence[KnownRun] = ()
     _health: dict[str, Health] = field(default_factory=dict)
-    _driven: list[str] = field(default_factory=list)
+    _driven_runs: list[str] = field(default_factory=list)
     _has_imported: bool = False
-    _only_looks: bool = False
+    _skips_wrap_up: bool = False
 
     def carry_out(self, *, is_new: bool = False) -> None:
         """Continue until the estate is protected, a run stops, or only manual tasks are left."""
-        self._read()
-        goes_on = self._start_way() if is_new else True
-        while goes_on:
-            goes_on = self._act()
-        if self.stopped is None and not self._only_looks:
-            self._wrap_up()
+        self._reload_runs()
+        continues = self._start_recovery_option() if is_new else True
+        while continues:
+            continues = self._take_next_action()
+        if self.stopped is None and not self._skips_wrap_up:
+            self._seal_ended_runs()
 
     def late_verdicts(self) -> dict[str, str]:
-        """Return the verdict of each finished run for late instances."""
-        late = (one for one in self.runs if one.kind is Kind.LATE_SWITCH and one.is_here)
+        """Return the verdict of each finished run that switches late instances, by run."""
+        verdicts: dict[str, str] = {}
         with self.home.open(only_reads=True) as store:
-            found = {one.run: verdict_of(store, read_run(store, RunId(one.run))) for one in late}
-        return {run: ended.verdict for run, ended in found.items() if ended}
+            for known in self.runs:
+                if known.kind is not Kind.LATE_SWITCH or not known.is_here:
+                    continue
+                if ended := verdict_of(store, read_run(store, RunId(known.run))):
+                    verdicts[known.run] = ended.verdict
+        return verdicts
 
-    def _read(self) -> None:
-        self._known = known_runs(self.home, self.request.kit, self.request.run_class)
-        self.runs = current_runs(self._known, self.hsm)
+    def _reload_runs(self) -> None:
+        self._all_runs = known_runs(self.home, self.request.kit, self.request.run_class)
+        self.runs = current_runs(self._all_runs, self.hsm)
 
-    def _act(self) -> bool:
-        runs, now_ms = self.runs, self.home.clock().now_ms()
+    def _take_next_action(self) -> bool:
+        """Do what follows from the current runs; return whether the session continues."""
+        runs = self.runs
+        now_ms = self.home.clock().now_ms()
         health = self._health.get(runs[0].run) if runs else None
         # A run that this command has just driven is about this loss, however long it took.
-        as_of_ms = runs[-1].created_ms if runs and self._driven else now_ms
+        as_of_ms = runs[-1].created_ms if runs and self._driven_runs else now_ms
         action = next_action(runs, self.hsm, health, as_of_ms)
+        if action is Action.COMPARE_WAYS:
+            return self._start_recovery_option()
+        recovery = runs[0]
         is_tabletop = self.request.run_class is RunClass.TABLETOP
-        if action is Action.COMPARE_WAYS or (
-            runs[0].is_over and (is_tabletop or self._wants_other_way())
-        ):
-            return self._start_way()
+        if recovery.is_over and (is_tabletop or self._wants_other_option()):
+            return self._start_recovery_option()
         if action is Action.READ_HEALTH:
-            recovery = runs[0]
             self._health[recovery.run] = self._read_health(recovery)
-        elif action is Action.IMPORT:
-            self._import(next(one.run for one in runs if not one.is_here))
-        elif action is Action.RESUME:
-            return self._resume(next(one for one in runs if not one.is_over))
-        else:
-            return self._may_follow(action, now_ms) and self._follow(action)
-        return True
+            return True
+        if action is Action.IMPORT:
+            self._import(next(known.run for known in runs if not known.is_here))
+            return True
+        if action is Action.RESUME:
+            return self._resume(next(known for known in runs if not known.is_over))
+        if not self._should_start_follow_up(action, now_ms):
+            return False
+        return self._start_follow_up(action)
 
     def _read_health(self, recovery: KnownRun) -> Health:
         """Read whether the HSM that a recovery put into service has failed again."""
@@ -156,16 +169,18 @@ class Session:
         hsm = lost_hsm(azure, recovery.target)
         if hsm.live is None or hsm.is_unresponsive or hsm.is_being_deleted:
             return Health.LOST
-        databases = self._new_outage(recovery, azure.inaccessible.get(recovery.target, ()))
+        databases = self._databases_in_new_outage(
+            recovery, azure.inaccessible.get(recovery.target, ())
+        )
         instances = {database.partition("/")[0] for database in databases}
-        others = [
+        other_consumers = [
             consumer
             for consumer, _ in azure.without_key
             if consumer.type != MANAGED_INSTANCE or consumer.name not in instances
         ]
-        consumers = self._down_again(recovery, others)
+        consumers = self._consumers_in_new_outage(recovery, other_consumers)
         if databases or consumers:
-            self._turn_to_outage(recovery, databases, consumers)
+            self._turn_to_new_outage(recovery, databases, consumers)
             return Health.NEW_OUTAGE
         if azure.unchecked:
             self.reporter.warning(f"⚠ A new outage can't be ruled out: {named(azure.unchecked)}")
@@ -173,23 +188,23 @@ class Session:
         return Health.SERVES
 
     def _warn_of_other_target(self, recovery: KnownRun, production: HsmResource) -> None:
-        """Say that `target_hsm` starts no second rebuild, and what gives the keys that name."""
-        wanted = str(self.request.inputs.get("target_hsm") or "")
-        if wanted.lower() in ("", recovery.target):
+        """Warn that another `target_hsm` starts no second rebuild; show how to move the keys."""
+        requested = str(self.request.inputs.get("target_hsm") or "")
+        if requested.lower() in ("", recovery.target):
             return
         failback = failback_command(
             production.name,
-            wanted,
+            requested,
             resource_group=production.resource_group,
             location=region_key(production.location),
             run_class=self.request.run_class,
         )
         self.reporter.warning(
-            f"⚠ target_hsm={wanted} isn't used: run {recovery.run} has already recovered the keys"
-            f" into {production.name}. To move them to {wanted}: {failback}"
+            f"⚠ target_hsm={requested} isn't used: run {recovery.run} has already recovered the"
+            f" keys into {production.name}. To move them to {requested}: {failback}"
         )
 
-    def _new_outage(
+    def _databases_in_new_outage(
         self, recovery: KnownRun, inaccessible: Sequence[InaccessibleDatabase]
     ) -> list[str]:
         """Return the inaccessible databases, except the secondaries that await reseeding."""
@@ -212,30 +227,36 @@ class Session:
                 outage.append(database.name)
         return outage
 
-    def _down_again(self, recovery: KnownRun, without_key: Sequence[Consumer]) -> list[str]:
-        """Return the consumers that lack their key, except those that never got it back."""
-        never_back: set[str] | None = set()
+    def _consumers_in_new_outage(
+        self, recovery: KnownRun, without_key: Sequence[Consumer]
+    ) -> list[str]:
+        """Return the consumers that lack their key, except those that the recovery left without."""
+        never_recovered: set[str] | None = set()
         if without_key and not self.runs[-1].is_protected:
             try:
                 if not self.runs[0].is_here:
                     self._import(recovery.run)
-                never_back = read_left_without_key(self.home, recovery)
+                never_recovered = read_left_without_key(self.home, recovery)
             except DrError as error:  # it must not hide an outage
                 self.reporter.warning(f"⚠ Run {recovery.run} can't be read: {error.message}")
-        if never_back is None:
+        if never_recovered is None:
             return []  # nothing shows that they had their key; the follow-up run checks them
         return [
             f"{kind_of(consumer.type).singular} {consumer.name}"
             for consumer in without_key
-            if consumer.id.lower() not in never_back
+            if consumer.id.lower() not in never_recovered
         ]
 
-    def _turn_to_outage(
+    def _turn_to_new_outage(
         self, recovery: KnownRun, databases: Sequence[str], consumers: Sequence[str]
     ) -> None:
-        """Name a new outage, and how to continue the earlier work if it is no emergency."""
+        """Make the production HSM the one to recover, and report its new outage.
+
+        Also shows how to continue the earlier work, in case the outage is no emergency.
+        """
         # The user may have named the HSM that was lost first.
-        self.hsm, self.request = recovery.target, replace(self.request, hsm=recovery.target)
+        self.hsm = recovery.target
+        self.request = replace(self.request, hsm=recovery.target)
         although = f"although the recovery {recovery.run} has ended"
         if databases:
             count = counted(len(databases), "database is", "databases are")
@@ -256,37 +277,53 @@ class Session:
     def _accepted_ids(self) -> set[str]:
         return accepted_ids(self.request.inputs.get(ACCEPT_MISSING))
 
-    def _still_included(self, known: KnownRun) -> list[str]:
-        """Return the ids that the user wants to leave out, and a follow-up run doesn't."""
+    def _ids_not_left_out(self, known: KnownRun) -> list[str]:
+        """Return the ids that the user now wants left out, but that a follow-up run includes."""
         if known.kind is not Kind.PROTECTION:
             return []
         return sorted(self._accepted_ids() - known.accepted)
 
-    def _wants_other_way(self) -> bool:
-        way, kit, name = self.request.way, self.request.kit, self.runs[0].origin
-        # A signed runbook that was written from scratch may have any name.
-        if self._driven or (kit and way in kit.config.runbooks and name not in WAYS):
+    def _wants_other_option(self) -> bool:
+        """Return whether the user asks for another recovery option than the recovery's own."""
+        requested = self.request.way
+        used = self.runs[0].origin
+        kit = self.request.kit
+        if self._driven_runs:
             return False
-        return way not in ("", name) and (way, name) != (CATCH_UP, TAKE_OVER)
+        if kit and requested in kit.config.runbooks and used not in WAYS:
+            return False  # a signed runbook that was written from scratch may have any name
+        if requested in ("", used):
+            return False
+        # The takeover is the second half of a catch-up.
+        return (requested, used) != (CATCH_UP, TAKE_OVER)
 
-    def _start_way(self) -> bool:
-        request, last = self.request, self.runs[0] if self.runs else None
-        if last and last.kind is Kind.CATCH_UP and last.is_over:
-            is_recent = not last.is_old(self.home.clock().now_ms())
-            if self._driven or (request.way == CATCH_UP and is_recent):
+    def _start_recovery_option(self) -> bool:
+        """Let the operator choose a recovery option, and start it.
+
+        Once this session has driven a run, it starts only the takeover that follows a catch-up.
+        """
+        request = self.request
+        previous = self.runs[0] if self.runs else None
+        if previous and previous.kind is Kind.CATCH_UP and previous.is_over:
+            is_recent = not previous.is_old(self.home.clock().now_ms())
+            if self._driven_runs or (request.way == CATCH_UP and is_recent):
                 request = replace(request, way=TAKE_OVER)
-            if self._driven and self._driven[-1] != last.run:
+            if self._driven_runs and self._driven_runs[-1] != previous.run:
                 return False
-        elif self._driven:
+        elif self._driven_runs:
             return False
         self.runs = ()
-        plan = self.operator.choose_plan(request, is_agreed=bool(self._driven))
-        return plan is not None and self._start(plan)
+        plan = self.operator.choose_plan(request, is_agreed=bool(self._driven_runs))
+        if plan is None:
+            return False
+        return self._start(plan)
 
     def _start(self, plan: Plan) -> bool:
-        before = {one.run for one in self._known}
-        self._read()
-        if other := next((one.run for one in self.runs if one.run not in before), None):
+        """Drive a new plan; raise `Locked` if someone started a run since the runs were read."""
+        runs_before = {known.run for known in self._all_runs}
+        self._reload_runs()
+        other = next((known.run for known in self.runs if known.run not in runs_before), None)
+        if other:
             raise Locked(
                 f"someone has started run {other} meanwhile, so no second one was started",
                 hint="Run this command again to see where that run is.",
@@ -294,37 +331,41 @@ class Session:
         return self._drive(plan)
 
     def _drive(self, run: Plan | RunId) -> bool:
+        """Drive a run; return whether it finished, so that another run can follow."""
         result = self.operator.drive(run)
         state = result.view.root
-        self._driven.append(state.run)
+        self._driven_runs.append(state.run)
         if state.status is RunStatus.FINISHED and state.run_class is not RunClass.TABLETOP:
             self._health[state.run] = Health.SERVES
-            self._read()
+            self._reload_runs()
             # A run that isn't recognized would be started again and again.
-            if any(one.run == state.run for one in self.runs):
+            if any(known.run == state.run for known in self.runs):
                 return True
         self.stopped = result
         return False
 
     def _resume(self, known: KnownRun) -> bool:
+        """Continue an open run, or let it end if it is being cancelled or rolled back."""
         run = RunId(known.run)
-        if self._still_included(known):
+        if self._ids_not_left_out(known):
             self._plan_follow_up(Action.PROTECT)  # refuses a mistyped id before a run is cancelled
         with self.home.open() as store:
             view = read_run(store, run, self.home.clock())
             if owner := view.owner or ("a fleet" if view.has_workers else ""):
                 hint = command("drengine watch {}   # for a new loss: drengine recover --new", run)
                 raise Locked(f"run {run} is already being driven by {owner}", hint=hint)
-            is_ending = any(one.kind == "cancel" and one.run == run for one in view.inbox)
-            if not is_ending and (reason := self._ask_to_give_up(known, view)):
+            is_ending = any(signal.kind == "cancel" and signal.run == run for signal in view.inbox)
+            reason = "" if is_ending else self._ask_to_abandon(known, view)
+            if reason:
                 self._cancel(store, run, reason)
-                view, is_ending = read_run(store, run), True
+                view = read_run(store, run)
+                is_ending = True
         if is_ending or view.rolls_back:
-            return self._end(view)
+            return self._finish_abandoned_run(view)
         self.reporter.notice(f"Continuing run {run} ({known.runbook}) with its original inputs.")
         return self._drive(run)
 
-    def _ask_to_give_up(self, known: KnownRun, view: RunView) -> str:
+    def _ask_to_abandon(self, known: KnownRun, view: RunView) -> str:
         """Return why the operator wants to cancel an open run; empty to continue it.
 
         Raises:
@@ -339,49 +380,59 @@ class Session:
             cancel = command("To end it: drengine cancel {} --reason TEXT", run)
             hint = f"{cancel}\nThen run this command again."
             raise GuardError(f"run {run} {reason}; nothing was changed", hint=hint)
-        doubt, may_retry = self._doubt(known, view)
+        doubt, may_retry = self._reason_to_ask(known, view)
         if doubt and not self.operator.keeps_run(run, doubt, may_retry=may_retry):
             return doubt
         return ""
 
-    def _end(self, view: RunView) -> bool:
-        """Let a run that was given up reach its end, so that another way can start."""
+    def _finish_abandoned_run(self, view: RunView) -> bool:
+        """Drive an abandoned run to its end, so that another recovery option can start."""
         run = view.root_run
         if not view.root.status.is_over:
             self.reporter.notice(
                 f"Run {run} is being cancelled or rolled back. Finishing that first. To compare"
                 " the ways without waiting, run this command with --new in another terminal."
             )
-            if not (result := self.operator.drive(run)).view.root.status.is_over:
+            result = self.operator.drive(run)
+            if not result.view.root.status.is_over:
                 self.stopped = result
                 return False
         self._update_kit(run)
-        self._read()
+        self._reload_runs()
         return True
 
-    def _doubt(self, known: KnownRun, view: RunView) -> tuple[str, bool]:
-        """Return why a run isn't continued without asking, and whether a script may continue it."""
-        failed = [
-            one for one in view.steps if one.status in (StepStatus.FAILED, StepStatus.REFUSED)
+    def _reason_to_ask(self, known: KnownRun, view: RunView) -> tuple[str, bool]:
+        """Return why the operator must be asked before a run continues; empty if they needn't.
+
+        The second value says whether a script may continue the run nevertheless.
+        """
+        failed_steps = [
+            step for step in view.steps if step.status in (StepStatus.FAILED, StepStatus.REFUSED)
         ]
-        if self._wants_other_way():
+        if self._wants_other_option():
             return f"uses {known.runbook}, not {self.request.way}", False
-        if (file := self.request.way_file.get(known.origin)) and (
-            load_runbook(file)[0].name != known.runbook
-        ):
+        file = self.request.way_file.get(known.origin)
+        if file and load_runbook(file)[0].name != known.runbook:
             return f"uses {known.runbook}, not {file.file}", False
-        if still_included := self._still_included(known):
+        if still_included := self._ids_not_left_out(known):
             return f"was planned without leaving out {named(still_included)}", False
         if known.kind is not Kind.PROTECTION and known.is_old(self.home.clock().now_ms()):
             return "began more than a day ago, and may be about an earlier loss", False
-        if rejected := [one.id for one in failed if (one.error or {}).get("code") == REJECTED]:
-            return f"was rejected at the step {rejected[0]}", False
-        return f"stopped at the step {failed[0].id}" if failed else "", True
+        for step in failed_steps:
+            if (step.error or {}).get("code") == REJECTED:
+                return f"was rejected at the step {step.id}", False
+        if failed_steps:
+            return f"stopped at the step {failed_steps[0].id}", True
+        return "", True
 
     def _import(self, run: str) -> None:
+        """Import a run from the kit. If it is still open, the operator must confirm that."""
         if kit := self.request.kit:
-            for listed in (one for one in kit_runs(kit, run) if not one.is_retired):
-                if not (head := newest_head(kit, listed)).is_over:
+            for listed_head in kit_runs(kit, run):
+                if listed_head.is_retired:
+                    continue
+                head = newest_head(kit, listed_head)
+                if not head.is_over:
                     self.operator.confirm_take_over(head)
                 try:
                     import_from_kit(kit, head, "continued with drengine recover", self.access)
@@ -389,34 +440,46 @@ class Session:
                     error.hint += "\nTo compare the ways regardless of that run, add --new."
                     raise
         self._has_imported = True
-        self._read()
+        self._reload_runs()
 
-    def _may_follow(self, action: Action, now_ms: int) -> bool:
-        first, last = self.runs[0], self.runs[-1]
+    def _should_start_follow_up(self, action: Action, now_ms: int) -> bool:
+        """Return whether to start a follow-up run, after asking the operator if that is unclear."""
+        recovery = self.runs[0]
         if action is Action.REPORT:
-            if (last.is_protected and not last.unreadable_run) or self._driven:
-                return False
-            if self._still_included(last):
-                return True  # that input asks for another follow-up
-            again = f"Run {last.run} didn't leave {first.target} protected. Try again?"
-            if last.unreadable_run:
-                again = (
-                    f"Run {last.unreadable_run} can't be read. Make sure that no one is working on"
-                    f" it. Check again whether {first.target} is protected?"
-                )
-            is_wanted = self.operator.agrees(again, unattended=False)
-            # Sealing another machine's runs would ask for a passphrase right after the No.
-            self._only_looks = self._has_imported and not is_wanted
-            return is_wanted
-        if self._driven or not (self._has_imported or last.is_old(now_ms)):
+            return self._should_repeat_follow_up()
+        if self._driven_runs:
+            return True
+        if not self._has_imported and not self.runs[-1].is_old(now_ms):
             return True
         return self.operator.agrees(
-            f"{first.target} isn't protected since the recovery {first.run}. Make sure that no one"
-            " else is working on it. Continue here?",
+            f"{recovery.target} isn't protected since the recovery {recovery.run}. Make sure that"
+            " no one else is working on it. Continue here?",
             unattended=True,
         )
 
-    def _follow(self, action: Action) -> bool:
+    def _should_repeat_follow_up(self) -> bool:
+        """Return whether to start another follow-up run, although one has ended."""
+        target = self.runs[0].target
+        last = self.runs[-1]
+        if last.is_protected and not last.unreadable_run:
+            return False
+        if self._driven_runs:
+            return False
+        if self._ids_not_left_out(last):
+            return True  # that input asks for another follow-up
+        if last.unreadable_run:
+            question = (
+                f"Run {last.unreadable_run} can't be read. Make sure that no one is working on"
+                f" it. Check again whether {target} is protected?"
+            )
+        else:
+            question = f"Run {last.run} didn't leave {target} protected. Try again?"
+        is_wanted = self.operator.agrees(question, unattended=False)
+        # Sealing another machine's runs would ask for a passphrase right after the No.
+        self._skips_wrap_up = self._has_imported and not is_wanted
+        return is_wanted
+
+    def _start_follow_up(self, action: Action) -> bool:
         planned = self._plan_follow_up(action)
         if action is Action.PROTECT:
             self._offer_to_cancel_interrupted()
@@ -428,7 +491,7 @@ class Session:
         recovery = self.runs[0]
         return [
             known
-            for known in self._known
+            for known in self._all_runs
             if known.kind is Kind.PROTECTION
             and not known.is_over
             and known.follows != recovery.run
@@ -436,12 +499,15 @@ class Session:
         ]
 
     def _offer_to_cancel_interrupted(self) -> None:
-        """Otherwise, approvers are still asked about changes that the next run replaces."""
+        """Offer to cancel the follow-up runs that gave way to this recovery.
+
+        While they are open, approvers are asked about changes that the next run replaces.
+        """
         for known in self._interrupted_follow_ups():
-            question = f"Run {known.run} is from before this incident. The next run replaces it."
-            if not known.is_here or not self.operator.agrees(
-                f"{question} Cancel it?", unattended=False
-            ):
+            if not known.is_here:
+                continue
+            situation = f"Run {known.run} is from before this incident. The next run replaces it."
+            if not self.operator.agrees(f"{situation} Cancel it?", unattended=False):
                 continue
             run = RunId(known.run)
             try:
@@ -452,67 +518,85 @@ class Session:
             else:
                 self._update_kit(run)
 
-    def _cancel(self, store: JournalStore, run: RunId, doubt: str) -> None:
-        by, why = Person(self.home.user), f"cancelled in drengine recover: it {doubt}"
-        for left in cancel_run(self.home, store, run, by, why).left:
-            self.reporter.warning(f"⚠ Not undone: {left}")
+    def _cancel(self, store: JournalStore, run: RunId, reason: str) -> None:
+        """Cancel a run, and warn of each change that stays. `reason` completes "it …"."""
+        why = f"cancelled in drengine recover: it {reason}"
+        for change in cancel_run(self.home, store, run, Person(self.home.user), why).left:
+            self.reporter.warning(f"⚠ Not undone: {change}")
 
     def _plan_follow_up(self, action: Action) -> Planned:
-        request = self._late_request() if action is Action.SWITCH_LATE else self._protect_request()
+        request = (
+            self._late_switch_request() if action is Action.SWITCH_LATE else self._protect_request()
+        )
         request = self._with_own_runbook(request)
         if self.request.kit:
             request = with_kit(self.request.kit, request, use_shipped=True)  # it is already chosen
         return make_plan(self.home, request, self.sign_in, self.reporter)
 
     def _with_own_runbook(self, request: PlanRequest) -> PlanRequest:
-        kit, first, questions = self.request.kit, self.runs[0], self.operator.questions
-        is_ours = kit and any(is_of_estate(kit, hsm) for hsm in (first.source, first.target))
+        """Return the request with the estate's own runbook and its inputs, if there is one."""
+        kit = self.request.kit
+        recovery = self.runs[0]
+        questions = self.operator.questions
+        is_ours = kit and any(is_of_estate(kit, hsm) for hsm in (recovery.source, recovery.target))
         runbooks = self.request.runbooks() if is_ours else Runbooks()
-        used = choose_runbook(
+        chosen = choose_runbook(
             runbooks, str(request.runbook), self.request.hsm, questions, self.reporter
         )
-        own = {one.name for one in used.own_inputs}
-        given = {name: value for name, value in self.request.inputs.items() if name in own}
-        return replace(request, runbook=used.source, inputs={**request.inputs, **given})
+        own_names = {spec.name for spec in chosen.own_inputs}
+        own_inputs = {
+            name: value for name, value in self.request.inputs.items() if name in own_names
+        }
+        return replace(request, runbook=chosen.source, inputs={**request.inputs, **own_inputs})
 
-    def _late_request(self) -> PlanRequest:
+    def _late_switch_request(self) -> PlanRequest:
+        """Return the request that switches the next instances found during the recovery."""
         inputs: dict[str, Json] = {**unswitched(self.runs)[0]}
         with self.home.open() as store:
-            own = read_run(store, RunId(self.runs[0].run)).root.first_record["inputs"]
+            recovery_inputs = read_run(store, RunId(self.runs[0].run)).root.first_record["inputs"]
             if "inventory" in inputs:  # the file may be on another machine
-                inputs["inventory"] = str(store.object_path(own["inventory"]["sha256"]))
+                inputs["inventory"] = str(store.object_path(recovery_inputs["inventory"]["sha256"]))
         if "soak" in self.request.inputs:
             inputs["soak"] = self.request.inputs["soak"]
         return PlanRequest(REPOINT, self.request.run_class, inputs)
 
     def _protect_request(self) -> PlanRequest:
-        self._wrap_up()  # the keys are back, and what follows can take days
-        first, kit = self.runs[0], self.request.kit
-        elsewhere = {one.run for one in self._known if not one.is_here}
-        for earlier in OpenWork.read(kit).unprotected(first.source) if kit else ():
+        """Return the request that protects the estate again, after sealing the runs so far."""
+        self._seal_ended_runs()  # the keys are back, and what follows can take days
+        recovery = self.runs[0]
+        kit = self.request.kit
+        elsewhere = {known.run for known in self._all_runs if not known.is_here}
+        unprotected = OpenWork.read(kit).unprotected(recovery.source) if kit else ()
+        for earlier in unprotected:
             if earlier.recovery in elsewhere:  # its inventory has what that loss took away
                 self._import(earlier.recovery)
-        inputs: dict[str, Json] = {"recovery": first.run}
+        inputs: dict[str, Json] = {"recovery": recovery.run}
         # What was left out once must not come back unnoticed. A gate asks about it again.
         accepted = self._accepted_ids() | self.runs[-1].accepted
         for interrupted in self._interrupted_follow_ups():
-            if interrupted.target == first.target:  # an id holds only for one HSM
+            if interrupted.target == recovery.target:  # an id holds only for one HSM
                 accepted |= interrupted.accepted
         if accepted:
             inputs[ACCEPT_MISSING] = [*sorted(accepted)]
         return PlanRequest(PROTECT, self.request.run_class, inputs)
 
-    def _wrap_up(self) -> None:
+    def _seal_ended_runs(self) -> None:
+        """Copy the incident's ended runs and recent attempts to the kit, and seal each once."""
         if not self.runs:
             return
-        first, kit = self.runs[0], self.request.kit
-        if kit and first.is_unsigned:
+        recovery = self.runs[0]
+        kit = self.request.kit
+        if kit and recovery.is_unsigned:
             kit.refresh()  # an owner may have admitted this person during the run
-        earlier = (one for one in self._known if not one.is_old(first.created_ms))
-        attempts = (one for one in earlier if one.source == first.source)
-        for one in (*self.runs, *attempts):
-            if one.is_here and one.is_over and one.run not in self.bundles:
-                self._update_kit(run := RunId(one.run))
+        attempts = [
+            known
+            for known in self._all_runs
+            if not known.is_old(recovery.created_ms) and known.source == recovery.source
+        ]
+        for known in (*self.runs, *attempts):
+            if known.is_here and known.is_over and known.run not in self.bundles:
+                run = RunId(known.run)
+                self._update_kit(run)
                 self.bundles[run] = sealed_bundle(kit, self.access, run) if kit else None
 
     def _update_kit(self, run: RunId) -> None:
@@ -521,7 +605,10 @@ class Session:
 
 
 def _find_rolled_back_step(view: RunView) -> str:
-    """Return a step that would only fail again, because a child run never starts twice."""
+    """Return the name of a failed step whose child run was rolled back; empty if there is none.
+
+    Such a step would only fail again, because a child run never starts twice.
+    """
     for state, step in view.open_steps:
         statuses = {child.status for child in step.children.values()}
         is_rolled_back = statuses - {RunStatus.CANCELLED} == {RunStatus.ROLLED_BACK}

@@ -22,7 +22,7 @@ from drengine.shell import command
 from drengine.text import one_line
 
 _RECENT_MS: Final = 30 * DAY_MS
-_SETTLED: Final = (State.PROTECTED, State.SUPERSEDED, State.CANCELLED)
+_SETTLED_STATES: Final = (State.PROTECTED, State.SUPERSEDED, State.CANCELLED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,13 +46,14 @@ class IncidentSummary:
 
     @property
     def is_settled(self) -> bool:
-        """Whether nobody has anything left to do for it."""
-        return (self.result.state in _SETTLED or self.is_accepted) and not self.tasks
+        """Whether the incident needs nothing more: no further run, and no manual task."""
+        return (self.result.state in _SETTLED_STATES or self.is_accepted) and not self.tasks
 
     @property
     def headline(self) -> str:
-        """One line with its id, its state, its HSMs and when it began."""
-        incident, recovery = self.incident, self.incident.recovery
+        """One line with the incident's id, state, HSMs and start."""
+        incident = self.incident
+        recovery = incident.recovery
         state = self.result.state.words
         if self.result.state is State.SUPERSEDED:
             state = f"superseded by {incident.superseded_by}"
@@ -61,12 +62,14 @@ class IncidentSummary:
         return one_line(f"Incident {incident.id}: {state} ({hsms}, started on {started})")
 
     def lines(self, shown_run: str = "", *, has_next: bool = False) -> list[str]:
-        """Return the headline and the details, except what the screen of `shown_run` has.
+        """Return the headline and the details, except those that the caller already shows.
 
         Parameters:
+            shown_run: the run whose status is on the same screen.
             has_next: that screen has the next commands of this incident.
         """
-        result, open_run = self.result, self.incident.open_run
+        result = self.result
+        open_run = self.incident.open_run
         counts = [str(result.key_count)] if result.key_count else []
         if result.databases:
             counts.append(f"{result.databases}.")
@@ -87,20 +90,22 @@ class IncidentSummary:
             details.append(f"If that machine is lost: {take_over}")
         elif result.state in (State.RECOVERED, State.NOT_RECOVERED) and not (open_run or has_next):
             details.append(CONTINUE_RECOVERY)
-        if (run := open_run.run if open_run else self.incident.id) != shown_run:
-            details.append(command("For the details: drengine status {}", run))
+        current_run = open_run.run if open_run else self.incident.id
+        if current_run != shown_run:
+            details.append(command("For the details: drengine status {}", current_run))
         return [self.headline, *(f"  {line}" for line in details if line)]
 
     def to_json(self) -> dict[str, Any]:
-        """Return it as `templates/output-schemas.yaml` describes an incident."""
+        """Return the summary in the form that `templates/output-schemas.yaml` describes."""
         incident = self.incident
+        runs = [known.run for known in (*incident.earlier_runs, *incident.runs)]
         return {
             "incident": incident.id,
             **self.result.to_json(),
             "source_hsm": incident.recovery.source,
             "target_hsm": incident.recovery.target,
             "created_ms": incident.recovery.created_ms,
-            "runs": [known.run for known in (*incident.earlier_runs, *incident.runs)],
+            "runs": runs,
             "open_run": incident.open_run.run if incident.open_run else None,
             "driven_by": self.driven_by or None,
             "superseded_by": incident.superseded_by or None,
@@ -112,17 +117,19 @@ class IncidentSummary:
 def summarize(index: Index, incident: Incident) -> IncidentSummary:
     """Return the summary of an incident. Its state is unknown if a journal can't be read."""
     with suppress(*UNREADABLE):
-        waits, driven_by = [], ""
-        open_run, is_overtaken = incident.open_run, index.is_overtaken(incident)
+        open_run = incident.open_run
+        is_overtaken = index.is_overtaken(incident)
+        waits = []
+        driven_by = ""
         if open_run and not is_overtaken:
             waits = list(waits_of(index.view(open_run.run)))
         if open_run and index.is_elsewhere(open_run.run):
             driven_by = index.copies.heads[open_run.run].by
         tasks = [task for task in index.tasks(incident) if not task.is_done]
-        key = protection_key(incident.runs[-1].run)
+        finding_key = protection_key(incident.runs[-1].run)
         if unreadable_run := index.newer_unreadable_run(incident.id):
-            key = lost_journal_id(unreadable_run)
-        is_accepted = key in index.copies.accepted
+            finding_key = lost_journal_id(unreadable_run)
+        is_accepted = finding_key in index.copies.accepted
         result = index.result(incident)
         return IncidentSummary(incident, result, waits, tasks, driven_by, is_accepted, is_overtaken)
     return IncidentSummary(incident, IncidentResult(State.UNKNOWN))
@@ -130,13 +137,16 @@ def summarize(index: Index, incident: Incident) -> IncidentSummary:
 
 def summarize_incidents(index: Index) -> list[IncidentSummary]:
     """Return the summaries of all incidents except drills, the oldest first."""
-    real = (each for each in index.incidents if each.recovery.run_class == RunClass.INCIDENT)
-    return [summarize(index, incident) for incident in real]
+    return [
+        summarize(index, incident)
+        for incident in index.incidents
+        if incident.recovery.run_class == RunClass.INCIDENT
+    ]
 
 
 def current(summaries: Sequence[IncidentSummary], now_ms: int) -> list[IncidentSummary]:
     """Return the incidents for which something is left to do, and the newest if it is recent."""
-    recent = [
-        last for last in summaries[-1:] if now_ms - last.incident.recovery.created_ms < _RECENT_MS
-    ]
-    return [summary for summary in summaries if summary in recent or not summary.is_settled]
+    recent = None
+    if summaries and now_ms - summaries[-1].incident.recovery.created_ms < _RECENT_MS:
+        recent = summaries[-1]
+    return [summary for summary in summaries if summary == recent or not summary.is_settled]

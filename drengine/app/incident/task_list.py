@@ -1,4 +1,4 @@
-"""Open the manual tasks of the home and the kit for `drengine actions`, and change them."""
+"""Open the manual tasks of this machine and the kit for `drengine actions`, and change them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from drengine.shell import command
 
 @dataclass(frozen=True, slots=True)
 class TaskList:
-    """The result of `open_task_list`.
+    """The manual tasks of all incidents. Use it only inside `open_task_list`.
 
     Attributes:
         kit: None if there is none, or it can't be opened.
@@ -48,7 +48,7 @@ class TaskList:
 
     @property
     def unknown(self) -> list[str]:
-        """Sentences on which tasks may be missing or out of date."""
+        """Sentences that say which tasks may be missing or out of date."""
         sentences = self.index.copies.describe_unreadable()
         if self.lacks_kit:
             sentences.append("Can't tell whether other machines have added or closed tasks.")
@@ -56,11 +56,12 @@ class TaskList:
 
     def read(self) -> list[Task]:
         """Return the tasks of all incidents, as they are now."""
-        return [self._for_this_machine(task) for task in all_tasks(self.index)]
+        return [self._with_local_instructions(task) for task in all_tasks(self.index)]
 
-    def _for_this_machine(self, task: Task) -> Task:
-        """Replace the path of a task's instructions, if only another machine has that file."""
-        stored, run = STORED_INSTRUCTIONS.search(task.text), RunId(task.runs[-1])
+    def _with_local_instructions(self, task: Task) -> Task:
+        """Replace a path that only another machine has with the command that writes that file."""
+        stored = STORED_INSTRUCTIONS.search(task.text)
+        run = RunId(task.runs[-1])
         if stored is None:
             return task
         if not self.index.is_elsewhere(run) and Path(stored[0].strip("'")).exists():
@@ -70,21 +71,21 @@ class TaskList:
         return replace(task, text=words + report)
 
     def change(self, task: Task, title: str, status: str, note: str) -> None:
-        """Give a task a status. With a kit, an operator signs when it is closed or opened again.
+        """Set a task's status. With a kit, an operator signs when it is closed or reopened.
 
         Raises:
             DrError: the closure needs a signature, and this machine has no operator's key.
         """
         # The newest change counts, so it must follow those of a machine whose clock is ahead.
-        earlier = [task.checked_at, *(change.at for change in task.history)]
-        after_ms = max(self.home.clock().now_ms() - 1, instant_ms(max(earlier)) or 0)
-        entry = {"at": utc_text(after_ms + 1), "status": status, "note": note}
+        earlier_times = [task.checked_at, *(change.at for change in task.history)]
+        after_ms = max(self.home.clock().now_ms() - 1, instant_ms(max(earlier_times)) or 0)
+        status_change = {"at": utc_text(after_ms + 1), "status": status, "note": note}
         run = RunId(task.runs[0])  # every machine that lists the task has its first run
-        link = self._kit_of(run)
+        link = self._find_kit_link(run)
         if link.kit_id and (status == CLOSED or task.is_done):
             body = {"task": task.id, "run": run, "status": status, "note": note}
             try:
-                entry["record"] = self._sign(link, body, after_ms)
+                status_change["record"] = self._sign(link, body, after_ms)
             except DrError as error:
                 if status == CLOSED and kit_of_run(self.index.store, run).id:
                     error.message = f"an operator must sign to close {task.id}, but {error.message}"
@@ -93,9 +94,9 @@ class TaskList:
                     f"⚠ Other machines won't see this change, because it is unsigned:"
                     f" {error.message}. {error.hint}"
                 )
-        change_task(self.home.folder, {"id": task.id, "title": title, "run": run}, entry)
+        change_task(self.home.folder, {"id": task.id, "title": title, "run": run}, status_change)
 
-    def _kit_of(self, run: RunId) -> KitLink:
+    def _find_kit_link(self, run: RunId) -> KitLink:
         """Return a run's kit; its id is empty if there is none."""
         planned = kit_of_run(self.index.store, run)
         link = kit_link(self.index.store, run) or KitLink()
@@ -105,7 +106,10 @@ class TaskList:
         return KitLink(link.address or planned.address, kit_id)
 
     def _sign(self, link: KitLink, body: JsonObject, after_ms: int) -> str:
-        """Return the name of the signed record. If the kit is down, it is uploaded later."""
+        """Sign a change into the kit, and return the record's name.
+
+        If the kit is unavailable, the record is uploaded later.
+        """
         with ExitStack() as stack:
             kit = self.kit
             if kit is None or kit.id != link.kit_id:
@@ -120,7 +124,10 @@ class TaskList:
 
 @contextmanager
 def open_task_list(home: Home, access: KitAccess, reporter: Reporter) -> Iterator[TaskList]:
-    """Read the home and, if it can be opened, the kit. Upload the closures that the kit lacks."""
+    """Read the tasks of this machine and, if it can be opened, of the kit.
+
+    Signed closures that the kit lacks are uploaded.
+    """
     with ExitStack() as stack:
         reading = stack.enter_context(read_kit(home, access.options, reporter))
         if reading.error:

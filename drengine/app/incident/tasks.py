@@ -16,7 +16,11 @@ from drengine.model.findings import counted
 
 
 def all_tasks(index: Index) -> list[Task]:
-    """Return the tasks of all incidents. One that a later incident has inherited is listed once."""
+    """Return the manual tasks of all incidents; a task that a later one inherited appears once.
+
+    They are those of `RunView.checklist`, read through the index. So every machine that can read
+    the kit has the same runs and the same closures, and computes the same list.
+    """
     tasks: dict[str, Task] = {}
     for known in index.runs:
         lacks_recovery = bool(known.follows) and index.incident_of(known.follows) is None
@@ -27,6 +31,6 @@ def all_tasks(index: Index) -> list[Task]:
 
 
 def describe_open_tasks(tasks: Sequence[Task]) -> str:
-    """Return the number of these open tasks and how to list them; empty if there is none."""
+    """Return a line that counts the open tasks and says how to list them; empty for none."""
     count = counted(len(tasks), "open manual task")
     return f"{count}. For the details: drengine actions list" if tasks else ""

@@ -26,7 +26,7 @@ def elapsed_ms() -> int:
 
 @dataclass(slots=True)
 class UnlockedKey:
-    """Opens a person's key when it is needed, and drops it at its limits.
+    """Keeps an approver's key unlocked for one incident and one sender, for a limited time.
 
     Attributes:
         open_signer: asks for the passphrase each time, and doesn't keep it.
@@ -42,15 +42,22 @@ class UnlockedKey:
     _used_ms: int = 0
 
     def signer_for(self, gate: OpenGate) -> Signer:
-        """Return the key for one decision. The run and the sender are those that are signed."""
-        first = self._unlocked_for
-        if first and gate.sender != first.sender:
+        """Return the key for a decision on a gate.
+
+        The passphrase is needed again if the time is up, or if the gate has another sender or
+        incident than the one that the key was unlocked for. Both come from the signed request.
+        """
+        first_gate = self._unlocked_for
+        if first_gate and gate.sender != first_gate.sender:
             self._drop("this request is from another sender")
-        elif first and not are_one_incident(self.kit, first.root_run, gate.root_run):
-            self._drop(f"this request isn't known to belong to the incident of {first.root_run}")
+        elif first_gate and not are_one_incident(self.kit, first_gate.root_run, gate.root_run):
+            self._drop(
+                f"this request isn't known to belong to the incident of {first_gate.root_run}"
+            )
         self.drop_if_expired()
         if self._signer is None:
-            self._signer, self._unlocked_for = self.open_signer(), gate
+            self._signer = self.open_signer()
+            self._unlocked_for = gate
             self._unlocked_ms = elapsed_ms()
         self._used_ms = elapsed_ms()
         return self._signer

@@ -25,12 +25,12 @@ def find_open_run(kit: Kit) -> str:
     runs = [str(head.run) for head in heads if not (head.is_over or head.is_retired)]
     runs += [call.run for call in open_calls(kit)]
     work = OpenWork.read(kit)
-    needless = {
+    needless_runs = {
         outcome.run
         for outcome in work.outcomes
         if outcome.open_ms and not work.is_pending(outcome.run, outcome.hsms, outcome.open_ms)
     }
-    return next((run for run in runs if run not in needless), "")
+    return next((run for run in runs if run not in needless_runs), "")
 
 
 def are_one_incident(kit: Kit, first_run: str, second_run: str) -> bool:
@@ -47,49 +47,56 @@ def are_one_incident(kit: Kit, first_run: str, second_run: str) -> bool:
 
 @dataclass(slots=True)
 class IncidentWatch:
-    """Follows the incident of a root run. A run that belongs to none ends by itself."""
+    """Follows the incident of a root run, or only the run if it belongs to no incident."""
 
     kit: Kit
     run: str
-    _heads: Sequence[CopyHead] = ()
+    _last_heads: Sequence[CopyHead] = ()
 
     def read_ending(self) -> str:
-        """Return how the incident has ended; empty while it lasts, or if that is unknown."""
+        """Return a sentence on how the incident ended; empty if it hasn't, or that is unknown."""
         heads = [head for head in kit_runs(self.kit) if not head.is_retired]
-        own = next((head for head in heads if head.run == self.run), None)
-        if own is None:  # the kit has no journal of an unverified person
+        own_head = next((head for head in heads if head.run == self.run), None)
+        if own_head is None:  # the kit has no journal of an unverified person
             call = newest_call(self.kit, self.run)
             return f"The run {self.run} has ended." if call and call.stage == Stage.ENDED else ""
         # Reading the journals is slow. These heads change only when a run starts, moves or ends.
-        if heads == self._heads:
+        if heads == self._last_heads:
             return ""
-        others = (head for head in heads if head.run_class == own.run_class and head is not own)
-        if not own.is_over and all(head.is_over and head.at_ms < own.at_ms for head in others):
-            return ""  # it goes on, and nothing can have superseded it
-        with _open_incident(self.kit, own, heads) as index:
-            if self.kit.problem or own.run in index.copies.unreadable:
+        other_heads = (
+            head for head in heads if head.run_class == own_head.run_class and head is not own_head
+        )
+        if not own_head.is_over and all(
+            head.is_over and head.at_ms < own_head.at_ms for head in other_heads
+        ):
+            return ""  # the run continues, and nothing can have superseded it
+        with _open_incident(self.kit, own_head, heads) as index:
+            if self.kit.problem or own_head.run in index.copies.unreadable:
                 return ""
-            self._heads = heads
+            self._last_heads = heads
             incident = index.incident_of(self.run)
-            if incident and own.run_class != RunClass.TABLETOP:
+            if incident and own_head.run_class != RunClass.TABLETOP:
                 return _describe_ending(index, incident)
-        return f"The run {self.run} has ended." if own.is_over else ""
+        return f"The run {self.run} has ended." if own_head.is_over else ""
 
 
 @contextmanager
-def _open_incident(kit: Kit, own: CopyHead, heads: Sequence[CopyHead]) -> Iterator[Index]:
+def _open_incident(kit: Kit, own_head: CopyHead, heads: Sequence[CopyHead]) -> Iterator[Index]:
     """Open an index that goes back only as far as the recovery to which a run belongs."""
-    ended = (head for head in heads if head.is_over and head.run_class == own.run_class)
-    earlier = [head.run for head in ended if head.at_ms < own.at_ms]
+    ended_heads = (head for head in heads if head.is_over and head.run_class == own_head.run_class)
+    skipped_runs = [head.run for head in ended_heads if head.at_ms < own_head.at_ms]
     while True:
-        with open_index(kit.home, read_copies(kit, own.run_class, besides=earlier)) as index:
-            if index.incident_of(own.run) or not earlier:
+        with open_index(
+            kit.home, read_copies(kit, own_head.run_class, besides=skipped_runs)
+        ) as index:
+            if index.incident_of(own_head.run) or not skipped_runs:
                 yield index
                 return
-        del earlier[0]
+        del skipped_runs[0]
 
 
 def _describe_ending(index: Index, incident: Incident) -> str:
+    """Return a sentence with the result of an incident; empty if it hasn't ended."""
     state = index.result(incident).state
     # Between two runs none is open either. The run that restores the protection is the last one.
     is_followed_up = incident.open_run is None and incident.runs[-1].kind is Kind.PROTECTION

@@ -34,7 +34,10 @@ from drengine.shell import command
 
 
 def _waits_for_admission(kit: Kit, run: RunId) -> bool:
-    """Return whether this person can't sign yet, which the result of the run says once."""
+    """Return whether a run waits for a signature that this person, no operator yet, can't give.
+
+    The run's result already says so, so the callers don't warn again.
+    """
     me = read_identity(kit.home)
     if me is None or kit.content.people.signer_in_role(me.key.keyid, OPERATOR):
         return False
@@ -43,8 +46,13 @@ def _waits_for_admission(kit: Kit, run: RunId) -> bool:
 
 
 def sealed_bundle(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
-    """Seal a run unless that was done, and return the bundle if it verifies."""
-    home, folder = kit.home, bundle_folder(kit.home.folder, run)
+    """Seal a run unless it is sealed, and return the bundle's folder if it verifies.
+
+    Returns None, with a warning, if sealing or verifying fails. Returns None without a warning if
+    an owner has yet to admit this person as an operator.
+    """
+    home = kit.home
+    folder = bundle_folder(home.folder, run)
     try:
         if not folder.exists() and _waits_for_admission(kit, run):
             return None
@@ -70,7 +78,7 @@ def sealed_bundle(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
 def final_report(
     home: Home, kit: Kit | None, recovery: KnownRun, reporter: Reporter
 ) -> Path | None:
-    """Write the report of a recovery's incident, and return its page."""
+    """Write the report of a recovery's incident, and return its page; None if none was written."""
     try:
         with open_index(home, read_copies(kit, recovery.run_class) if kit else None) as index:
             if incident := index.incident_of(recovery.run):
@@ -83,7 +91,7 @@ def final_report(
 
 
 def update_kit(kit: Kit, access: KitAccess, run: RunId) -> None:
-    """Record the end of a run, so that the daily check follows it to the new HSM."""
+    """Record the end of a run in the kit, so that the daily check follows it to the new HSM."""
     try:
         if _waits_for_admission(kit, run):
             return
@@ -92,7 +100,10 @@ def update_kit(kit: Kit, access: KitAccess, run: RunId) -> None:
             is_copied = any(head.is_over for head in kit_runs(kit, run))
             if is_reachable and (not is_copied or unsigned_starter(store, run)):
                 copy_to_kit(kit.home, store, run, access, SILENT)
-            elif all(one.open_ms for one in OpenWork.read(kit).outcomes if one.run == run):
+                return
+            outcomes = [outcome for outcome in OpenWork.read(kit).outcomes if outcome.run == run]
+            lacks_result = all(outcome.open_ms for outcome in outcomes)
+            if lacks_result:
                 signer = operator_signer(kit, access)
                 require_review(store, run, signer.keyid)
                 access.record_result(kit, store, run, signer)

@@ -1,4 +1,4 @@
-"""Sign a recovery plan with a review statement, and find out whether that still holds."""
+"""Sign a recovery plan with a review statement, and check whether that approval is still valid."""
 
 from __future__ import annotations
 
@@ -42,38 +42,44 @@ class Approval:
     card_outdated: str = ""
 
     def findings(self, substance: Mapping[str, Any], now_ms: int) -> list[Todo]:
-        """Return in what way the signed plan and the card printed from it are out of date."""
+        """Return a finding for each way in which the signed plan or its card is out of date."""
         changed = [name for name, value in substance.items() if self.substance.get(name) != value]
-        found, again = [], f"An owner reviews the plan, and runs: {SIGN}"
+        findings = []
+        advice = f"An owner reviews the plan, and runs: {SIGN}"
         if sections := ", ".join(name for name in changed if name != "card"):
             text = f"the signed recovery plan is out of date; changed since: {sections}"
-            found.append(Todo("recovery-plan", text, again))
+            findings.append(Todo("recovery-plan", text, advice))
         if utc_seconds(now_ms)[:10] > self.review_by:
             text = f"the review of the recovery plan was due on {self.review_by}"
-            found.append(Todo("recovery-plan-review", text, again))
+            findings.append(Todo("recovery-plan-review", text, advice))
         if self.card_outdated:
             text = f"the emergency card of the signed plan needs newer words: {self.card_outdated}"
-            found.append(Todo("card", text, f"{again}   # then replace every printed copy"))
-        return found
+            findings.append(Todo("card", text, f"{advice}   # then replace every printed copy"))
+        return findings
 
 
 def owner_of(kit: Kit, keyid: str) -> str:
-    """Return the name of the owner with a key.
+    """Return the name of the owner who has this key.
 
     Raises:
-        InputError: it is no owner's.
+        InputError: the key doesn't belong to an owner.
     """
     if name := kit.content.people.signer_in_role(keyid, OWNER):
         return name
-    owners = ", ".join(one.name for one in kit.content.people.with_role(OWNER))
+    owners = ", ".join(owner.name for owner in kit.content.people.with_role(OWNER))
     raise InputError("only an owner can sign the recovery plan", hint=f"Ask one of: {owners}")
 
 
 def put_approval(kit: Kit, approval: Approval, html: bytes, signer: Signer) -> None:
-    """Sign the substance, attach the page, and queue all three for `Kit.flush`."""
+    """Queue a signed approval for `Kit.flush`, with the plan's substance and its page."""
     manifest = canonical({"kit": kit.id, "substance": approval.substance})
     review = Review(
-        *(kit.put_object(manifest), _KIND, approval.by, OWNER, approval.review_by, approval.at_ms),
+        manifest_sha256=kit.put_object(manifest),
+        kind=_KIND,
+        by=approval.by,
+        role=OWNER,
+        text=approval.review_by,
+        at_ms=approval.at_ms,
         attached=(HTML, kit.put_object(html)),
     )
     data = canonical(signed(review.to_bytes(), signer).to_json()) + b"\n"
@@ -81,33 +87,45 @@ def put_approval(kit: Kit, approval: Approval, html: bytes, signer: Signer) -> N
 
 
 def last_approval(kit: Kit) -> Approval | None:
-    """Return the newest approval by someone who was an owner when they signed."""
-    return max(_approvals(kit), key=lambda one: one.at_ms, default=None)
+    """Return the newest approval by someone who was an owner when they signed, or None."""
+    return max(_read_approvals(kit), key=lambda approval: approval.at_ms, default=None)
 
 
-def _approvals(kit: Kit) -> Iterator[Approval]:
+def _read_approvals(kit: Kit) -> Iterator[Approval]:
     for name in kit.names(_FOLDER):
         try:
             with untrusted():
-                if (data := kit.unverified(name)) and (found := _verified(kit, data)):
+                data = kit.unverified(name)
+                approval = _verify_approval(kit, data) if data else None
+                if data and approval:
                     kit.local.keep(name, data)
-                    yield found
+                    yield approval
         except ValueError as error:
             kit.skip(name, str(error))
 
 
-def _verified(kit: Kit, data: bytes) -> Approval | None:
+def _verify_approval(kit: Kit, data: bytes) -> Approval | None:
+    """Return the approval in a file; None if its signature isn't trusted or its manifest is lost.
+
+    Raises:
+        ValueError: the file isn't an owner's approval of this kit's recovery plan.
+    """
     envelope, review = read_review(data)
     if why_not_trusted(envelope, review, kit.content.people.register, is_simulated=False):
         return None
-    then = [one for one in kit.chain if one.at_ms <= review.at_ms][-1:] or kit.chain[:1]
-    is_owner = then[0].content.people.signer_in_role(envelope.signatures[0].keyid, OWNER)
+    earlier_versions = [version for version in kit.chain if version.at_ms <= review.at_ms]
+    version_when_signed = earlier_versions[-1] if earlier_versions else kit.chain[0]
+    people = version_when_signed.content.people
+    is_owner = people.signer_in_role(envelope.signatures[0].keyid, OWNER)
     if not is_owner or review.kind != _KIND or review.attached is None:
         raise ValueError("it isn't an owner's approval of a recovery plan")
-    if (manifest := kit.get_object(review.manifest_sha256)) is None:
+    manifest_bytes = kit.get_object(review.manifest_sha256)
+    if manifest_bytes is None:
         return None
-    if (doc := parse_strict(manifest.decode()))["kit"] != kit.id:
+    manifest = parse_strict(manifest_bytes.decode())
+    if manifest["kit"] != kit.id:
         raise ValueError("it belongs to another kit")
-    substance, html = doc["substance"], review.attached[1]
+    substance = manifest["substance"]
+    html = review.attached[1]
     card_outdated = why_words_outdated(kit.chain, substance["card"]["words"])
     return Approval(review.by, review.at_ms, review.text, substance, html, card_outdated)

@@ -20,7 +20,8 @@ def join_command(address: str, words: str) -> str:
 
     They are for a POSIX shell whichever system writes the plan, because a recovery runs on Linux.
     """
-    assignments, argument = [], shlex.quote(address)
+    assignments = []
+    argument = shlex.quote(address)
     if len(argument) > _MAX_ARGUMENT:
         # A backslash inside the address would turn the next line's indentation into a part of it.
         first, *others = map(shlex.quote, _split_address(address))

@@ -67,10 +67,10 @@ class RecoveryPlan:
         """Return the plan as one page that loads nothing else."""
         words = self.substance["card"]["words"]
         used_first = sorted(self.keys, key=lambda key: not key.is_used)
-        table = self.forecast and with_findings(self.forecast, self.findings or ())
+        forecast = self.forecast and with_findings(self.forecast, self.findings or ())
         return render_page(
             "recovery-plan.html.j2",
-            plan=replace(self, forecast=table),
+            plan=replace(self, forecast=forecast),
             version=__version__,
             join=join_command(self.address, words),
             recover="drengine recover",
@@ -83,8 +83,11 @@ class RecoveryPlan:
     def files(self) -> dict[str, bytes]:
         """Return the files by name; the PDF only where WeasyPrint is installed."""
         html = self.html()
-        pdf = {} if why_no_pdf() else {"recovery-plan.pdf": pdf_of(html, self.at_ms)}
-        return {HTML: html.encode(), **pdf, "key-register.csv": register_csv(self.keys)}
+        files = {HTML: html.encode()}
+        if not why_no_pdf():
+            files["recovery-plan.pdf"] = pdf_of(html, self.at_ms)
+        files["key-register.csv"] = register_csv(self.keys)
+        return files
 
 
 def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
@@ -93,22 +96,29 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
     Raises:
         DrError: the kit has no inventory, or a signed runbook doesn't load.
     """
-    if not (inventory := newest_inventory(kit, hsm)):
+    inventory = newest_inventory(kit, hsm)
+    if not inventory:
         raise InputError(f"the kit has no inventory of {hsm} yet", hint="drengine check")
-    history, runbooks = History.read(kit, hsm), Runbooks(kit)
+    history = History.read(kit, hsm)
+    runbooks = Runbooks(kit)
     takeover = [TAKE_OVER] if inventory.get("standbys") else []
-    ways = {one: runbooks.find(one) for one in (UNDELETE, *takeover, REBUILD, FAIL_OVER, PROTECT)}
-    drills = (one for one in history.work.outcomes if one.practised_ms and history.hsm in one.hsms)
+    names = (UNDELETE, *takeover, REBUILD, FAIL_OVER, PROTECT)
+    ways = {name: runbooks.find(name) for name in names}
+    drills = [
+        (outcome.practised_ms, outcome.run)
+        for outcome in history.work.outcomes
+        if outcome.practised_ms and history.hsm in outcome.hsms
+    ]
     plan = RecoveryPlan(
         hsm=hsm,
         at_ms=kit.home.clock().now_ms(),
         is_lab=kit.content.is_lab,
         address=kit.address,
-        substance=_substance(kit, hsm, inventory, ways),
+        substance=_collect_substance(kit, hsm, inventory, ways),
         inventory=inventory,
         forecast=last_forecast(kit, hsm),
         ways=list(ways.values()),
-        drills=sorted(((one.practised_ms, one.run) for one in drills), reverse=True),
+        drills=sorted(drills, reverse=True),
         findings=None,
         keys=key_register(inventory, kit.config.consumers),
         approval=last_approval(kit),
@@ -120,36 +130,53 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
     return plan.with_readiness(history.assess().as_of(plan.at_ms, CHECK_EVERY_MS, {}))
 
 
-def _substance(kit: Kit, hsm: str, inventory: Inventory, ways: dict[str, InUse]) -> dict[str, Any]:
+def _collect_substance(
+    kit: Kit, hsm: str, inventory: Inventory, ways: dict[str, InUse]
+) -> dict[str, Any]:
+    """Return the parts of the plan that an owner's signature covers, by section."""
     objectives = objectives_for(kit, ways[REBUILD].runbook)
-    consumers = [["SQL managed instance", x["name"]] for x in inventory.get("instances") or ()]
-    consumers += [[kind_of(x["type"]).singular, x["name"]] for x in inventory.get("consumers", ())]
+    consumers = [
+        ["SQL managed instance", instance["name"]] for instance in inventory.get("instances") or ()
+    ]
+    consumers += [
+        [kind_of(consumer["type"]).singular, consumer["name"]]
+        for consumer in inventory.get("consumers", ())
+    ]
     consumers += [["application", name] for name in kit.config.consumers]
+    standbys = [
+        [standby["name"], standby["location"]] for standby in inventory.get("standbys") or ()
+    ]
+    steps = {name: [step.id for step in way.steps()] for name, way in ways.items()}
     return {
         "card": {"words": kit.version.words, "version": kit.version.number},
         "scope": {
             "hsm": inventory["hsm"]["id"].lower(),
-            "standbys": sorted([x["name"], x["location"]] for x in inventory.get("standbys") or ()),
+            "standbys": sorted(standbys),
             "consumers": sorted(consumers),
         },
         "objectives": {"rto_ms": objectives.rto_ms, "rpo_ms": objectives.rpo_ms},
-        "people": _people(kit),
+        "people": _people_rows(kit),
         "quorum": kit.content.domain.get("required"),
         # Not the shipped text, or each release that rewords a title would need a new signature.
         "runbooks": {
             "own": dict(kit.content.runbooks),
-            "steps": {name: [step.id for step in way.steps()] for name, way in ways.items()},
+            "steps": steps,
         },
         "backups": config_for(kit, hsm).container_url,
     }
 
 
-def _people(kit: Kit) -> list[list[Any]]:
-    """Return name, roles and contact. `contacts` corrects members, and adds teams."""
-    rows: dict[str, list[Any]] = {
-        one.name.lower(): [one.name, [*one.roles, *["custodian"] * one.custodian], one.contact]
-        for one in members(kit)
-    }
+def _people_rows(kit: Kit) -> list[list[Any]]:
+    """Return the name, roles and contact of each person.
+
+    The setting `contacts` replaces the contact of a member, and adds a row for any other name.
+    """
+    rows: dict[str, list[Any]] = {}
+    for member in members(kit):
+        roles = list(member.roles)
+        if member.custodian:
+            roles.append("custodian")
+        rows[member.name.lower()] = [member.name, roles, member.contact]
     for name, contact in sorted(kit.config.contacts.items()):
         rows.setdefault(name.lower(), [name, [], ""])[2] = contact
     return list(rows.values())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -23,23 +22,30 @@ from drengine.model.canonical import sha256_hex
 from drengine.model.times import utc_seconds
 from drengine.trust.signatures import Signer
 
-_FOLDER: Final = "recovery-plans"
+_EDITIONS_FOLDER: Final = "recovery-plans"
 
 
 def keep_current(kit: Kit, plan: RecoveryPlan) -> None:
-    """Queue a new edition if more than dates has changed, and at least once a month.
+    """Queue a new edition of the plan if more than its dates changed, and at least once a month.
 
     Files of the kit are never replaced, so an edition each day would only pile up.
     """
-    now, rows = utc_seconds(plan.at_ms), plan.forecast.losses if plan.forecast else ()
-    content = (
-        *(now[:7], plan.substance, plan.drills, plan.approval and plan.approval.at_ms),
-        [(one.state, one.way, one.keys_back_ms, one.left_behind, one.risks) for one in rows],
-        sorted(one.same for one in plan.findings or ()),
-        [replace(key, as_of="") for key in plan.keys],
-    )
-    digest, stamp = sha256_hex(repr(content).encode())[:12], f"{_FOLDER}/{now.replace(':', '')}"
-    if f"-{digest}/" not in max(kit.names(_FOLDER), default=""):
+    now = utc_seconds(plan.at_ms)
+    month = now[:7]
+    approved_ms = plan.approval.at_ms if plan.approval else None
+    forecast_rows = plan.forecast.losses if plan.forecast else ()
+    losses = [
+        (loss.state, loss.way, loss.keys_back_ms, loss.left_behind, loss.risks)
+        for loss in forecast_rows
+    ]
+    findings = sorted(finding.same for finding in plan.findings or ())
+    undated_keys = [replace(key, as_of="") for key in plan.keys]
+    content = (month, plan.substance, plan.drills, approved_ms, losses, findings, undated_keys)
+    digest = sha256_hex(repr(content).encode())[:12]
+
+    newest_file = max(kit.names(_EDITIONS_FOLDER), default="")
+    if f"-{digest}/" not in newest_file:
+        stamp = f"{_EDITIONS_FOLDER}/{now.replace(':', '')}"
         for name, data in plan.files().items():
             kit.put_file(f"{stamp}-{digest}/{name}", data)
 
@@ -57,16 +63,18 @@ def with_approval(kit: Kit, plan: RecoveryPlan, keyid: str, review_by: str) -> R
         hint = "Sign them first with 'drengine init', or undo them."
         raise InputError("drengine.yaml has unsigned changes; nothing was signed", hint=hint)
     owner = owner_of(kit, keyid)
-    # The signature settles these.
-    rest = plan.findings and [
-        one for one in plan.findings if not one.rule.startswith(("recovery-plan", "card"))
-    ]
+    findings = plan.findings
+    if findings:
+        settled_by_signing = ("recovery-plan", "card")
+        findings = [
+            finding for finding in findings if not finding.rule.startswith(settled_by_signing)
+        ]
     approval = Approval(owner, plan.at_ms, review_by, plan.substance)
-    return replace(plan, approval=approval, findings=rest)
+    return replace(plan, approval=approval, findings=findings)
 
 
 def sign_plan(kit: Kit, plan: RecoveryPlan, signer: Signer) -> None:
-    """Sign what `with_approval` returned, and store it.
+    """Sign a plan that `with_approval` has returned, and store it in the kit.
 
     Raises:
         DrError: the kit can't be written; the next command that writes to it catches up.
@@ -79,15 +87,16 @@ def sign_plan(kit: Kit, plan: RecoveryPlan, signer: Signer) -> None:
 
 
 def write_plan(kit: Kit, plan: RecoveryPlan, folder: Path) -> list[Path]:
-    """Write today's files, and the page that an owner signed last.
+    """Write the plan's current files and the last signed page to a folder; return their paths.
 
     Raises:
         InputFileError: the folder can't be written.
     """
-    files: Mapping[str, bytes] = plan.files()
+    files = plan.files()
     if plan.approval:
-        signed = kit.get_object(plan.approval.html) if plan.approval.html else files[HTML]
-        files = {**files, **({f"signed-{HTML}": signed} if signed else {})}
+        signed_page = kit.get_object(plan.approval.html) if plan.approval.html else files[HTML]
+        if signed_page:
+            files[f"signed-{HTML}"] = signed_page
     try:
         folder.mkdir(parents=True, exist_ok=True)
         # Without WeasyPrint, an earlier PDF would stay beside the new page, and be printed.
@@ -101,7 +110,7 @@ def write_plan(kit: Kit, plan: RecoveryPlan, folder: Path) -> list[Path]:
 
 
 def write_card(run: Card | None, plan: RecoveryPlan | None, out: Path, at_ms: int) -> None:
-    """Write the page of a run, the emergency card of a plan, or both; as PDF if `out` says so."""
+    """Write a run's card, a plan's emergency card, or both; as PDF if `out` ends in `.pdf`."""
     join = plan and join_command(plan.address, plan.substance["card"]["words"])
     page = render_page(
         "card.html.j2", card=run, prefixed=prefixed, plan=plan, version=__version__, join=join

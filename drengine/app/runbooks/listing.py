@@ -11,11 +11,11 @@ from drengine.app.library import Library, catalogue, find_document
 from drengine.errors import RunbookError
 from drengine.installation import runbook_folder
 
-_MARK: Final = b"drengine/v1"
+_FORMAT_MARK: Final = b"drengine/v1"
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class ListedRunbook:
     """A runbook in the list.
 
     Attributes:
@@ -30,35 +30,38 @@ class Listed:
     error: str = ""
 
 
-def runbooks_in(folder: Path) -> list[Listed]:
+def runbooks_in(folder: Path) -> list[ListedRunbook]:
     """Return the shipped runbooks and those of a folder, each sorted by situation.
 
     Shipped runbooks that only run as children have no manual page, and are left out.
     """
     shipped = runbook_folder()
-    pages = [path for path in shipped.glob("*.yaml") if path.with_suffix(".md").is_file()]
-    own = [] if folder.samefile(shipped) else [*folder.glob("*.yaml"), *folder.glob("*.yml")]
+    with_manual_page = [
+        path for path in shipped.glob("*.yaml") if path.with_suffix(".md").is_file()
+    ]
+    own_files = [] if folder.samefile(shipped) else [*folder.glob("*.yaml"), *folder.glob("*.yml")]
     return [
-        *sorted(_listed(pages, shipped=True), key=_order),
-        *sorted(_listed(own, shipped=False), key=_order),
+        *sorted(_list_runbooks(with_manual_page, shipped=True), key=_sort_key),
+        *sorted(_list_runbooks(own_files, shipped=False), key=_sort_key),
     ]
 
 
-def _order(listed: Listed) -> tuple[str, str]:
+def _sort_key(listed: ListedRunbook) -> tuple[str, str]:
     return listed.situation.casefold(), listed.runbook
 
 
-def _listed(files: list[Path], *, shipped: bool) -> Iterator[Listed]:
+def _list_runbooks(files: list[Path], *, shipped: bool) -> Iterator[ListedRunbook]:
     library = Library(catalogue())
     for file in files:
         if not file.is_file():
             continue
-        document, name = find_document(str(file)), file.stem if shipped else file.name
-        if _MARK not in document.text:
+        document = find_document(str(file))
+        name = file.stem if shipped else file.name
+        if _FORMAT_MARK not in document.text:
             continue  # inputs, or a file of another program
         try:
             runbook = library.load(document)
         except RunbookError as error:
-            yield Listed(name, "not valid", shipped, error.message)
+            yield ListedRunbook(name, "not valid", shipped, error.message)
         else:
-            yield Listed(name, runbook.situation or runbook.title, shipped)
+            yield ListedRunbook(name, runbook.situation or runbook.title, shipped)

@@ -19,51 +19,58 @@ from drengine.shell import command
 
 
 def validate(
-    home: Home, named: str, approvers: Path | None = None, *, drill: bool = False
+    home: Home, name_or_path: str, approvers: Path | None = None, *, drill: bool = False
 ) -> tuple[str, list[RunbookError]]:
     """Return the file of a runbook, and its errors.
 
     Parameters:
-        named: a path, or the name of a shipped runbook.
+        name_or_path: a path, or the name of a shipped runbook.
         approvers: a trust folder whose people must be able to pass each gate.
         drill: also check that a drill would clean up.
     """
-    document = find_document(named)
+    document = find_document(name_or_path)
     errors = check(document.text, document.file, catalogue(), Library(catalogue()).shipped)
-    return document.file, errors or _later_errors(home, document, approvers, drill=drill)
+    return document.file, errors or _planning_errors(home, document, approvers, drill=drill)
 
 
-def _later_errors(
+def _planning_errors(
     home: Home, document: Document, approvers: Path | None, *, drill: bool
 ) -> list[RunbookError]:
     """Return what would fail when a valid runbook is planned or run."""
     library = Library(catalogue(), Path(document.file).parent)
     runbook = library.load(document)
-    found = [*check_children(runbook, library.by_name)]
-    for own in _with_own_children(document, library):
-        tree = parse_yaml(own.text, own.file)
-        found += [*tree.ambiguous.values(), *_empty_placements(tree)]
+    errors = [*check_children(runbook, library.by_name)]
+    for own_document in _with_own_children(document, library):
+        tree = parse_yaml(own_document.text, own_document.file)
+        errors += [*tree.ambiguous.values(), *_empty_placements(tree)]
     if drill:
-        found += check_drill(runbook, catalogue())
-    if approvers is not None and not found:
-        found += _impassable_gates(runbook, library.by_name, approvers, home.clock().now_ms())
-    return list({error.message: error for error in found}.values())
+        errors += check_drill(runbook, catalogue())
+    if approvers is not None and not errors:
+        errors += _impassable_gates(runbook, library.by_name, approvers, home.clock().now_ms())
+    return list({error.message: error for error in errors}.values())
 
 
 def _with_own_children(document: Document, library: Library) -> list[Document]:
     """Return a runbook and the company's files that it runs, at every depth."""
-    documents, beside = [document], Path(document.file).parent
-    for parent in documents:
+    documents = [document]
+    folder = Path(document.file).parent
+    for parent in documents:  # the list grows while it is read
         for step in library.load(parent).steps:
+            if not step.runbook:
+                continue
             with suppress(InputError):  # `check_children` reports a child that doesn't load
-                child = library.find_child(step.runbook, beside) if step.runbook else document
-                if not child.is_shipped and all(child.file != seen.file for seen in documents):
+                child = library.find_child(step.runbook, folder)
+                is_new = all(child.file != listed.file for listed in documents)
+                if is_new and not child.is_shipped:
                     documents.append(child)
     return documents
 
 
 def _empty_placements(tree: Tree) -> Iterator[RunbookError]:
-    """Yield each `before` and `after` without a value. Signed extensions with one still load."""
+    """Yield an error for each `before` and `after` without a value.
+
+    Loading a runbook accepts them, so that signed extensions that have one still load.
+    """
     document: Any = tree.value
     for index, step in enumerate(document.get("steps") or ()):
         for key in ("before", "after"):
@@ -77,14 +84,17 @@ def _empty_placements(tree: Tree) -> Iterator[RunbookError]:
 def _impassable_gates(
     runbook: Runbook, load: Load, folder: Path, now_ms: int
 ) -> Iterator[RunbookError]:
-    """Yield gates that the people of a trust folder cannot pass, including those of children."""
+    """Yield an error for each gate, also of a child, that a trust folder's people cannot pass."""
     from drengine.trust.approvers import who_lacks, who_may_approve  # noqa: PLC0415 - loads cryptography
     from drengine.trust.register import read_trust  # noqa: PLC0415 - as above
 
     people = who_may_approve(read_trust(folder).register.people, at_ms=now_ms)
-    for step in (step for each in with_children(runbook, load) for step in each.steps):
-        if step.gate and (why := who_lacks(step.gate, people)):
-            if step.gate.break_glass and people:
+    for parent_or_child in with_children(runbook, load):
+        for step in parent_or_child.steps:
+            if not step.gate:
+                continue
+            why = who_lacks(step.gate, people)
+            if not why or (step.gate.break_glass and people):
                 continue
             hint = command("drengine key trust {} NAME --role ROLE   # a name and role", folder)
             yield error_at(step.position, f"gate '{step.id}' {why} in {folder}", hint)

@@ -27,48 +27,62 @@ from drengine.trust.signatures import Signer
 
 
 def call_of(kit: Kit, store: JournalStore, plan: Plan, view: RunView) -> Call:
-    """Return what a run needs from people now."""
+    """Return the approvals and ceremonies that a root run and its child runs now wait for."""
     title = str(plan.summary.get("title", plan.root.runbook_name))
-    gates, ceremonies = tuple(_gates(kit, store, view)), tuple(_ceremonies(store, plan, view))
+    gates, ceremonies = (
+        tuple(_gate_calls(kit, store, view)),
+        tuple(_ceremony_calls(store, plan, view)),
+    )
     return Call(view.root_run, str(plan.run_class), title, gates, ceremonies)
 
 
 def announce(kit: Kit, call: Call, signer: Signer) -> None:
-    """Queue a call for the kit and write it as a file, unless nobody is or was needed."""
-    last = newest_call(kit, call.run)
-    if not (call.is_open or (last and last.is_open)):
+    """Sign a run's requests, queue them for the kit, and write them to the exchange folder.
+
+    Nothing is written if neither this call nor the previous one asks for anything.
+    """
+    previous = newest_call(kit, call.run)
+    if not (call.is_open or (previous and previous.is_open)):
         return
     # An open call is signed again by each process, which also repairs a deleted or damaged one.
     write_call_file(kit, call.run, queue_call(kit, call, signer))
 
 
 def write_call_file(kit: Kit, run: str, data: bytes) -> None:
-    """Write a root run's call to its exchange folder, from where it can be carried."""
+    """Write a root run's signed requests to its exchange folder, for offline transfer."""
     file = exchange_folder(kit.home.folder, RunId(run)) / CALL_FILE
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     replace_file(file, data, "the request to carry")
 
 
 def close_ended_calls(kit: Kit, store: JournalStore, signer: Signer) -> None:
-    """Close the calls of this home's runs that have ended; `cancel` has no key to do that."""
+    """Withdraw the open requests of this machine's runs that have ended.
+
+    `drengine cancel` can't do this itself, because it opens no key.
+    """
     for call in open_calls(kit):
-        if store.exists(run := RunId(call.run)) and read_run(store, run).root.status.is_over:
+        run = RunId(call.run)
+        if store.exists(run) and read_run(store, run).root.status.is_over:
             announce(kit, Call(call.run, call.run_class, call.title), signer)
 
 
 def contacts_for(people: People, call: Call, is_news: Callable[[str], bool]) -> list[str]:
-    """Return how to reach the people whom a call needs. Those without a contact share a line.
+    """Return a line with the contact of each person who is asked to approve or to attend.
+
+    The people who gave no contact share the last line.
 
     Parameters:
-        is_news: as in `Reporter`, so that each person is named only once.
+        is_news: `Reporter.is_news`, so that each person is named only once.
     """
-    holders = sorted(one.name for one in custodians(people).values())
+    custodian_names = sorted(custodian.name for custodian in custodians(people).values())
     names = [name for gate in call.gates for name in gate.people]
     if call.ceremonies:
-        names += holders
-    lines, without_contact = [], []
+        names += custodian_names
+    lines = []
+    without_contact = []
     for name in dict.fromkeys(names):
-        who, contact = f"{name} (custodian)" if name in holders else name, people.contacts.get(name)
+        who = f"{name} (custodian)" if name in custodian_names else name
+        contact = people.contacts.get(name)
         if not is_news(f"the contact of {name}: {contact}"):
             continue
         if contact:
@@ -80,16 +94,16 @@ def contacts_for(people: People, call: Call, is_news: Callable[[str], bool]) -> 
     return lines
 
 
-def _gates(kit: Kit, store: JournalStore, view: RunView) -> Iterator[GateCall]:
-    current, now_ms = kit.content.people, kit.home.clock().now_ms()
+def _gate_calls(kit: Kit, store: JournalStore, view: RunView) -> Iterator[GateCall]:
+    """Yield a request for each gate that lacks approvals, with the people who can give them."""
+    kit_people = kit.content.people
+    now_ms = kit.home.clock().now_ms()
     # A run that doesn't follow the kit has its own list of people, but the kit can revoke keys.
-    people = [
-        replace(
-            person, keys=tuple(key for key in person.keys if not current.refuses(key.keyid, now_ms))
-        )
-        for person in current_approvers(store, view.root_run).people
-    ]
-    # An unread answer may still be refused, so a request stays until the journal has its answer.
+    people = []
+    for person in current_approvers(store, view.root_run).people:
+        valid_keys = tuple(key for key in person.keys if not kit_people.refuses(key.keyid, now_ms))
+        people.append(replace(person, keys=valid_keys))
+    # An unread response may still be refused, so a request stays until the journal has recorded it.
     inbox = [signal for signal in view.inbox if signal.kind not in ANSWERS]
     for wait in waits_of(replace(view, approvers=people, inbox=inbox, now_ms=now_ms)):
         if wait.approvals_missing:
@@ -97,9 +111,11 @@ def _gates(kit: Kit, store: JournalStore, view: RunView) -> Iterator[GateCall]:
             yield GateCall(request_document(question, store), wait.people)
 
 
-def _ceremonies(store: JournalStore, plan: Plan, view: RunView) -> Iterator[CeremonyCall]:
-    for one in ceremonies_of(plan, view):
-        pem = (
-            exchange_certificate(store, view.states[one.run], one.exchange) if one.exchange else ""
+def _ceremony_calls(store: JournalStore, plan: Plan, view: RunView) -> Iterator[CeremonyCall]:
+    for ceremony in ceremonies_of(plan, view):
+        pem = ""
+        if ceremony.exchange:
+            pem = exchange_certificate(store, view.states[ceremony.run], ceremony.exchange)
+        yield CeremonyCall(
+            ceremony.run, ceremony.step, ceremony.target, ceremony.domain, pem, ceremony.rejected
         )
-        yield CeremonyCall(one.run, one.step, one.target, one.domain, pem, one.rejected)

@@ -28,7 +28,7 @@ _STOPPED_SECONDS = 0.3
 
 
 class Copier:
-    """Keeps the copy of a run and its children up to date.
+    """Keeps the copy of a run and its child runs up to date, on a thread of its own.
 
     Parameters:
         write: updates the copy, at least up to the given record of each run.
@@ -44,14 +44,18 @@ class Copier:
         warn: Callable[[str], None],
         meanwhile: str = "the run changes nothing",
     ) -> None:
-        self._write, self._folder, self._warn, self._meanwhile = write, folder, warn, meanwhile
+        self._write = write
+        self._folder = folder
+        self._warn = warn
+        self._meanwhile = meanwhile
         self._is_finished = False
         self._condition = Condition()
-        self._wanted: dict[RunId, int] = {}
-        self._requested = self._done = 0
-        self._why = ""
-        self._refused: JournalError | None = None
-        Thread(target=self._work, name="copying", daemon=True).start()
+        self._pending: dict[RunId, int] = {}  # run -> the record up to which it must be copied
+        self._last_request = 0  # requests for a copy are numbered from 1
+        self._last_copied_request = 0
+        self._failure = ""  # empty while copying works
+        self._refusal: JournalError | None = None
+        Thread(target=self._copy_until_finished, name="copying", daemon=True).start()
 
     def follow(self, record: Record) -> None:
         """Request a copy if the record must not be lost; return at once."""
@@ -59,8 +63,8 @@ class Copier:
             self._request(record.run, record.seq)
 
     def copy_documents(self, run: RunId) -> None:
-        """Request a copy of documents that no record has followed; return at once."""
-        if self._requested:  # otherwise this process has not driven the run
+        """Request a copy of the documents stored since the last record; return at once."""
+        if self._last_request:  # otherwise this process has not driven the run
             self._request(run, 0)
 
     async def copied(self, state: RunState, seconds: float) -> None:
@@ -70,13 +74,14 @@ class Copier:
             NotCopied: the copy could not be written within `seconds`.
             JournalError, HandedOver: the copy has more records than this home.
         """
-        number = self._request(state.run, state.head.seq)
+        request_number = self._request(state.run, state.head.seq)
         try:
-            await on_thread(lambda: self._wait(number, None), seconds)
+            await on_thread(lambda: self._wait(request_number, None), seconds)
         except TimeoutError:
             root = root_of(state.run)
+            why = self._failure or "no answer"
             raise NotCopied(
-                f"copying the journal of {root} to {self._folder}: {self._why or 'no answer'}, for"
+                f"copying the journal of {root} to {self._folder}: {why}, for"
                 f" {seconds:.0f} s. The run stopped before its next change",
                 hint=command(
                     "drengine resume {}   # when the folder is available again. For another one:"
@@ -87,96 +92,109 @@ class Copier:
         self.raise_if_refused()
 
     def finish(self, *, soon: bool) -> bool:
-        """Wait a limited time for the last records to be copied; return whether they are.
+        """Stop copying after a limited wait for the last records; return whether they arrived.
+
+        Parameters:
+            soon: wait only a moment, because the process was asked to stop.
 
         Raises:
-            JournalError, HandedOver: as for `copied`.
+            JournalError, HandedOver: the copy has more records than this machine's journal.
         """
         with self._condition:
-            number = self._requested
-        is_copied = self._wait(number, _STOPPED_SECONDS if soon else _FINISH_SECONDS)
+            request_number = self._last_request
+        is_copied = self._wait(request_number, _STOPPED_SECONDS if soon else _FINISH_SECONDS)
         with self._condition:
             self._is_finished = True
             self._condition.notify_all()
         if not is_copied:
             self._warn(
                 f"⚠ The copy in {self._folder} does not have the last records:"
-                f" {self._why or 'no answer'}. It shows an older state of the run."
+                f" {self._failure or 'no answer'}. It shows an older state of the run."
             )
         self.raise_if_refused()
         return is_copied
 
     def raise_if_refused(self) -> None:
         """Raise the error if the copy has shown that this host must not continue the run."""
-        if self._refused is not None:
-            raise self._refused
+        if self._refusal is not None:
+            raise self._refusal
 
     @property
     def is_behind(self) -> bool:
         """Whether copying has failed, and hasn't succeeded since."""
-        return bool(self._why)
+        return bool(self._failure)
 
     def fall_behind(self, why: str) -> None:
-        """Warn, once for each outage, that the copy isn't current."""
+        """Mark the copy as out of date, and warn once for each outage."""
         with self._condition:
-            before, self._why = self._why, why
-        if not (before or self._is_finished):
+            was_behind = bool(self._failure)
+            self._failure = why
+        if not (was_behind or self._is_finished):
             self._warn(
                 f"⚠ The journal cannot be copied to {self._folder}: {why}. drengine tries again;"
                 f" until then {self._meanwhile}."
             )
 
     def _request(self, run: RunId, seq: int) -> int:
+        """Ask the thread to copy a run up to a record; return the number of this request."""
         with self._condition:
-            self._wanted[run] = max(seq, self._wanted.get(run, 0))
-            self._requested += 1
+            self._pending[run] = max(seq, self._pending.get(run, 0))
+            self._last_request += 1
             self._condition.notify_all()
-            return self._requested
+            return self._last_request
 
-    def _wait(self, number: int, seconds: float | None) -> bool:
+    def _wait(self, request_number: int, seconds: float | None) -> bool:
+        """Wait until a request is done or the copy is refused; return False on a timeout."""
         with self._condition:
             return self._condition.wait_for(
-                lambda: self._done >= number or self._refused is not None, seconds
+                lambda: self._last_copied_request >= request_number or self._refusal is not None,
+                seconds,
             )
 
-    def _work(self) -> None:
-        while self._refused is None:
+    def _copy_until_finished(self) -> None:
+        while self._refusal is None:
             with self._condition:
-                self._condition.wait_for(lambda: self._wanted or self._is_finished)
+                self._condition.wait_for(lambda: self._pending or self._is_finished)
                 if self._is_finished:
                     return
-                wanted, self._wanted, requested = self._wanted, {}, self._requested
+                pending = self._pending
+                request_number = self._last_request
+                self._pending = {}
             try:
-                self._write(wanted)
+                self._write(pending)
             except StoreFailed as error:
                 why = getattr(error.__cause__, "strerror", None) or error.message
-                self._failed(why, wanted)
+                self._schedule_retry(why, pending)
             except JournalError as error:
                 with self._condition:
-                    self._refused = error
+                    self._refusal = error
                     self._condition.notify_all()
             else:
-                self._succeeded(requested)
+                self._record_success(request_number)
 
-    def _failed(self, why: str, wanted: dict[RunId, int]) -> None:
+    def _schedule_retry(self, why: str, pending: dict[RunId, int]) -> None:
         self.fall_behind(why)
         with self._condition:
-            for run, seq in wanted.items():
-                self._wanted[run] = max(seq, self._wanted.get(run, 0))
+            for run, seq in pending.items():
+                self._pending[run] = max(seq, self._pending.get(run, 0))
         time.sleep(_RETRY_SECONDS)
 
-    def _succeeded(self, requested: int) -> None:
-        if self._why:
+    def _record_success(self, request_number: int) -> None:
+        if self._failure:
             self._warn(f"✓ The journal is copied to {self._folder} again.")
         with self._condition:
-            self._why, self._done = "", requested
+            self._failure = ""
+            self._last_copied_request = request_number
             self._condition.notify_all()
 
 
-def write_to_folder(copy: JournalCopy, wanted: Mapping[RunId, int]) -> None:
-    """Update a folder, children first: each child head that a parent records is then there."""
-    for run in sorted(wanted, key=lambda run: -run.count("/")):
-        copy.bring(run, wanted[run])
+def write_to_folder(copy: JournalCopy, last_seq_by_run: Mapping[RunId, int]) -> None:
+    """Copy the runs to a folder.
+
+    Child runs go first, so that the copy has every child record that a parent refers to.
+    """
+    for run in sorted(last_seq_by_run, key=lambda run: -run.count("/")):
+        copy.bring(run, last_seq_by_run[run])
 
 
 @contextmanager
@@ -186,10 +204,10 @@ def copying(
     reporter: Reporter,
     is_stopped: Callable[[], bool],
 ) -> Iterator[Copier | None]:
-    """Copy the journals while the block runs, if there is a folder for the copy."""
+    """Copy the journals while the block runs. Without a folder, yield None and copy nothing."""
     if copy is None or folder is None:
         yield None
         return
-    found = Copier(partial(write_to_folder, copy), folder, reporter.notice)
-    yield found
-    found.finish(soon=is_stopped())
+    copier = Copier(partial(write_to_folder, copy), folder, reporter.notice)
+    yield copier
+    copier.finish(soon=is_stopped())

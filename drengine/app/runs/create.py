@@ -42,12 +42,12 @@ from drengine.model.runbook import RunClass
 from drengine.runbook.plan_file import read_plan
 
 _MAX_PLAN_BYTES: Final = 16 * 1024 * 1024
-_UNSIGNED: Final = (
+_UNSIGNED_WARNING: Final = (
     "⚠ Without --approvers FOLDER this run accepts unsigned decisions: everyone who can write to"
     " this home can approve under any name. This cannot change after the start; signed decisions"
     " then need a new plan"
 )
-_AUTH: Final = "auth"
+_AUTH_DOCUMENT: Final = "auth"
 """The document that stores how a run signs in, if that is not `USUAL_AUTH`."""
 
 
@@ -62,12 +62,12 @@ def stored_plan(store: JournalStore, run: RunId) -> Plan:
 
 
 def sign_in_for(store: JournalStore, run: RunId, sign_in: SignIn) -> SignIn:
-    """Return `sign_in`; if it names no credential, with the one that the run was started with."""
+    """Return `sign_in`, completed with the run's original kind of credential if it names none."""
     if sign_in.kind is not None:
         return sign_in
     kind: Any = USUAL_AUTH
-    if _AUTH in store.documents(run):
-        kind = store.get_document(run, _AUTH)["kind"]
+    if _AUTH_DOCUMENT in store.documents(run):
+        kind = store.get_document(run, _AUTH_DOCUMENT)["kind"]
     return replace(sign_in, kind=kind)
 
 
@@ -80,11 +80,12 @@ def check_plan(home: Home, store: JournalStore, plan: Plan, reporter: Reporter =
         PlanStale: an input file is missing or has changed.
     """
     check_lab(plan.cloud, lab=home.lab is not None, reporter=reporter)
-    if exists := store.exists(plan.run_id):
+    is_resuming = store.exists(plan.run_id)
+    if is_resuming:
         refuse_if_handed_over(fold(store.read(plan.run_id)))
     else:
         check_incident(plan, home.clock().now_ms())
-    check_files(plan, store, resuming=exists)
+    check_files(plan, store, resuming=is_resuming)
 
 
 def create(
@@ -124,7 +125,7 @@ def create(
 def warn_if_unsigned(plan: Plan, start: Start, reporter: Reporter) -> None:
     """Warn if a new incident run will accept unsigned decisions."""
     if plan.run_class is RunClass.INCIDENT and start.approvers is None:
-        reporter.notice(_UNSIGNED)
+        reporter.notice(_UNSIGNED_WARNING)
 
 
 def create_or_reserve(
@@ -135,26 +136,33 @@ def create_or_reserve(
     Parameters:
         may_create: False if an existing run is resumed.
     """
-    plan, store, run = env.plan, env.store, env.plan.run_id
-    initiator = (start.initiator or f"operator:{home.user}") if may_create else None
+    plan = env.plan
+    store = env.store
+    run = plan.run_id
+    initiator = None
+    if may_create:
+        initiator = start.initiator or f"operator:{home.user}"
     if is_follow_up(env, plan):
         refuse_if_superseded(store, plan)
     if not store.exists(run):
         step_back(env)
         note_store(home, store, run)
-    first_version = None if store.exists(run) else start.kit_version
-    if first_version:
+
+    # Only a new run takes its approvers from a version of the kit.
+    kit_version = None if store.exists(run) else start.kit_version
+    if kit_version:
         starters = (initiator or "", *start.begun_by)
-        env = with_kit_approvers(env, first_version, starters, reporter.warning)
+        env = with_kit_approvers(env, kit_version, starters, reporter.warning)
     else:
         env = with_approvers(env, run, start.approvers, initiator, start.begun_by)
     env = with_standing(env, run, start.standing)
     store.put_document(run, "plan", plan.to_json())
+
     targets = make_way(env, targets_of(plan, env.load, env.registry.actions), reporter)
-    if first_version:
+    if kit_version:
         # A plan that is refused here may be started again after the kit's people have changed.
         store.claim(run, targets)
-        store_kit_approvers(store, run, first_version)
+        store_kit_approvers(store, run, kit_version)
     if initiator is not None:
         create_run(
             env,
@@ -168,7 +176,7 @@ def create_or_reserve(
             targets=targets,
             unverified=start.unverified,
         )
-        if sign_in.kind not in (None, USUAL_AUTH) and _AUTH not in store.documents(run):
-            store.put_document(run, _AUTH, {"kind": sign_in.kind})
+        if sign_in.kind not in (None, USUAL_AUTH) and _AUTH_DOCUMENT not in store.documents(run):
+            store.put_document(run, _AUTH_DOCUMENT, {"kind": sign_in.kind})
     store.claim(run, targets)
     return env

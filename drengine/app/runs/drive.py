@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -25,12 +26,12 @@ from drengine.app.connect import (
 from drengine.app.copy_folder import check_copy_folder, open_copy, previous_copy_folder
 from drengine.app.estate_tenant import follow_subscription
 from drengine.app.home import Home
-from drengine.app.kit.run_link import domain_input, kit_link
+from drengine.app.kit.run_link import KitLink, domain_input, kit_link
 from drengine.app.library import Library, catalogue
-from drengine.app.notify.notifier import notify_of_end, notifying
+from drengine.app.notify.notifier import Notifier, notify_of_end, notifying
 from drengine.app.plans.incident import check_incident
 from drengine.app.reporter import SILENT, Reporter
-from drengine.app.runs.copy_journals import copying
+from drengine.app.runs.copy_journals import Copier, copying
 from drengine.app.runs.create import create_or_reserve, sign_in_for, stored_plan, warn_if_unsigned
 from drengine.app.runs.holds import refuse_if_held
 from drengine.app.runs.options import KitAccess, Outputs, Start
@@ -45,7 +46,7 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.engine import driver
 from drengine.engine.chain import refuse_if_handed_over, refuse_other_principal
 from drengine.engine.core.commands import StopReason
-from drengine.engine.environment import Copied, Listener, Turn
+from drengine.engine.environment import Listener, Turn
 from drengine.engine.run_documents import add_starters
 from drengine.errors import GuardError, InputError
 from drengine.journal.store import JournalStore
@@ -72,7 +73,7 @@ _PRELOAD: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """A run after `drive`.
+    """The state of a run when `drive` returns.
 
     Parameters:
         stopped: why the engine stopped; None if the run had ended before, or after a second
@@ -113,216 +114,166 @@ def drive(
     Raises:
         DrError: a check failed and nothing was sent, or the journal can't be written.
     """
-    is_plan = isinstance(run, Plan)
     run_id = run.run_id if isinstance(run, Plan) else run
+    is_resume = not isinstance(run, Plan)
     if "/" in run_id:
         hint = command("drengine resume {}", root_of(run_id))
         raise InputError(f"{run_id} is a child run", hint=hint)
-    with home.open() as store, ExitStack() as stack:
+
+    with home.open() as store, ExitStack() as kit_stack:
+        # 1. Find the run and its plan. `view` is None if the run is new.
         view = read_run(store, run_id) if store.exists(run_id) else None
         # A worker goes on to the engine, which corrects the status that made the run look due.
         if view is not None and view.root.status.is_over and turn is None:
-            ended = (
-                f"run {run_id} of this plan has already ended"
-                if is_plan
-                else f"run {run_id} has ended"
-            )
-            reporter.notice(f"Nothing was done: {ended}.")
+            reporter.notice(_describe_ended_run(run_id, is_resume=is_resume))
             notify_of_end(home, store, run_id, outputs.notify, reporter)
             send_missing_spans(home, store, view, reporter)
-            return _result(home, store, run_id, None)
-        if view is None and not is_plan:
+            return _read_result(home, store, run_id, None)
+        if view is None and is_resume:
             raise InputError(f"there is no run '{run_id}' in {store.location}")
         refuse_if_held(home, run_id, reporter)
         plan = run if isinstance(run, Plan) else stored_plan(store, run)
         sign_in = sign_in_for(store, run_id, sign_in)
         if plan.cloud.lab == (home.lab is not None):  # otherwise `check_lab` refuses the plan
             sign_in = follow_subscription(sign_in, plan.cloud.subscription, reporter)
-        job = _Job(
-            home=home,
-            store=store,
-            sign_in=sign_in,
-            plan=plan,
-            start=start or Start(),
-            is_resume=not is_plan,
-            wait=wait,
-            turn=turn,
-            stop=stop or Stop(),
-            reporter=reporter,
-            secret=SecretResolver(reporter=reporter),
-            state=view.root if view else None,
+        start = start or Start()
+        stop = stop or Stop()
+        secrets = SecretResolver(reporter=reporter)
+        state_before = view.root if view else None
+
+        # 2. Open the kit, which gives a new run its approvers.
+        run_kit = None
+        if kit and _uses_kit(store, run_id, plan, kit, is_new=view is None):
+            from drengine.app.runs.with_kit import RunKit  # noqa: PLC0415 - only with a kit
+
+            run_kit = RunKit(home, store, plan, kit, reporter)
+            start = run_kit.open(kit_stack, sign_in, start, outputs)
+
+        # 3. Check that the run may start or continue on this machine.
+        failpoints.refuse_for_incident(plan.run_class)
+        if view is None:
+            check_incident(plan, home.clock().now_ms())
+            warn_if_unsigned(plan, start, reporter)
+        else:
+            refuse_if_handed_over(view.root)
+            _refuse_changed_tabletop(view)
+            is_kit_named = bool(run_kit and run_kit.access.options.address)
+            if view.root.copies_to or not is_kit_named:  # --kit ends an earlier --no-copy
+                outputs = _with_previous_copy(store.home, outputs, view, reporter)
+
+        # 4. Check the journal copy and the plan's inputs, then unlock the operator's key.
+        link = kit_link(store, plan.run_id) if view or run_kit else None
+        needs_no_folder = outputs.no_copy or bool(link)
+        check_copy_folder(
+            plan.run_class, outputs.copy_to, store.home, reporter, no_copy=needs_no_folder
         )
-        if kit and (kit_link(store, run_id) if view else _starts_with_kit(job.plan, kit)):
-            job = _with_kit(job, kit, outputs, stack)
-        return _result(home, store, run_id, _check_and_drive(job, view, outputs))
+        copied_to_before = view.root.copies_to if view else ""
+        copy = open_copy(store, plan.run_id, outputs.copy_to, copied_to_before, reporter)
+        library = Library(catalogue())
+        # The kit's copy has no security domain file. Only planning reads it, and the
+        # custodians have their own.
+        optional_file = domain_input(plan.to_json()) if link and is_resume else ""
+        check_files(plan, store, resuming=is_resume, optional=optional_file)
+        check_secrets(plan, library, secrets, reporter)
+        check_lab(plan.cloud, lab=home.lab is not None, reporter=reporter)  # before anyone signs in
+        if run_kit:
+            start = run_kit.unlock(start, no_copy=outputs.no_copy)
+        reporter.never_block()
+
+        # 5. Start everything that follows the run's records.
+        stopping = asyncio.Event()  # set on a request to stop, and when the engine leaves the run
+
+        def is_stopping() -> bool:
+            return stop.is_requested or stopping.is_set()
+
+        has_kit = bool(run_kit and run_kit.can_call and link and link.address)
+        with (
+            run_kit.copying(is_stopping, no_copy=outputs.no_copy) if run_kit else nullcontext(),
+            _time_stamping(store, plan, outputs.tsa, reporter, is_stopping) as stamper,
+            copying(copy, outputs.copy_to, reporter, is_stopping) as copier,
+            notifying(
+                home,
+                store,
+                plan.run_id,
+                outputs.notify,
+                secrets,
+                reporter,
+                is_stopping,
+                has_kit=has_kit,
+            ) as notifier,
+            sending_telemetry(
+                home, store, view or RunView(plan.run_id), reporter, is_stopping
+            ) as telemetry,
+            reporter.following(plan, view) as progress,
+        ):
+            # A machine that continues the run must know which notifications were sent.
+            if notifier and copier:
+                notifier.after_delivery.append(copier.copy_documents)
+            if notifier and run_kit:
+                notifier.after_delivery.append(run_kit.copy_documents)
+            listener = _combine_listeners(copier, stamper, notifier, run_kit, telemetry, progress)
+            copies_to = _copy_destination(outputs, link)
+
+            # 6. Sign in, compare the session with the plan, create the run, and start the engine.
+            async def sign_in_and_drive() -> driver.Outcome | None:
+                async with signed_in(
+                    home,
+                    sign_in,
+                    reporter,
+                    only_reads=plan.run_class is RunClass.TABLETOP,
+                    inputs=plan.root.inputs,
+                    objects=store,
+                    loads=_PRELOAD,
+                ) as session:
+                    acts_as = _check_session(
+                        home, store, plan, state_before, session.where, reporter
+                    )
+                    env = make_environment(
+                        home,
+                        plan,
+                        store,
+                        session.cloud,
+                        library,
+                        secrets,
+                        listener=listener,
+                        waits_for_people=wait,
+                        copies_to=copies_to,
+                        copied=partial(_wait_for_copies, run_kit, copier),
+                    )
+                    env = create_or_reserve(
+                        home, env, sign_in, start, reporter, may_create=not is_resume
+                    )
+                    env = replace(env, turn=turn, acts_as=acts_as)
+                    if run_kit:
+                        env = replace(
+                            env,
+                            unverified=run_kit.continued_by,
+                            warnings=run_kit.notes,
+                            judge=run_kit.without_removed_keys(env.judge),
+                        )
+                    engine_task = asyncio.ensure_future(driver.drive(env, plan.run_id, stopping))
+                    with stop.while_driving(stopping, engine_task):
+                        try:
+                            return await engine_task
+                        except asyncio.CancelledError:  # a second request to stop
+                            return None
+
+            outcome = run_in_loop(sign_in_and_drive())
+
+        return _read_result(home, store, run_id, outcome)
 
 
-@dataclass(frozen=True, slots=True)
-class _Job:
-    """The arguments of one call of `drive`.
-
-    Parameters:
-        state: the run before this call; None if it is new.
-        stopping: set on a request to stop, and by the engine when it leaves the run.
-    """
-
-    home: Home
-    store: JournalStore
-    sign_in: SignIn
-    plan: Plan
-    start: Start
-    is_resume: bool
-    wait: bool
-    turn: Turn | None
-    stop: Stop
-    reporter: Reporter
-    secret: SecretResolver
-    state: RunState | None = None
-    kit: RunKit | None = None
-    stopping: asyncio.Event = field(default_factory=asyncio.Event)
-
-    def is_stopping(self) -> bool:
-        return self.stop.is_requested or self.stopping.is_set()
+def _describe_ended_run(run: RunId, *, is_resume: bool) -> str:
+    ended = f"run {run} has ended" if is_resume else f"run {run} of this plan has already ended"
+    return f"Nothing was done: {ended}."
 
 
-def _starts_with_kit(plan: Plan, kit: KitAccess) -> bool:
+def _uses_kit(store: JournalStore, run: RunId, plan: Plan, kit: KitAccess, *, is_new: bool) -> bool:
+    """Return whether an existing run has a kit, or a new run's plan or options name one."""
+    if not is_new:
+        return kit_link(store, run) is not None
     # The plan decides, not the current folder: a change of folder must not waive the signatures.
     return bool(SignedEstate.of_plan(plan.summary).id or kit.options.address or kit.options.config)
-
-
-def _with_kit(job: _Job, access: KitAccess, outputs: Outputs, stack: ExitStack) -> _Job:
-    from drengine.app.runs.with_kit import RunKit  # noqa: PLC0415 - only with a kit
-
-    kit = RunKit(job.home, job.store, job.plan, access, job.reporter)
-    return replace(job, kit=kit, start=kit.open(stack, job.sign_in, job.start, outputs))
-
-
-def _check_and_drive(job: _Job, view: RunView | None, outputs: Outputs) -> driver.Outcome | None:
-    """Make the local checks, then drive the run with everything that follows its records."""
-    home, store, plan, reporter = job.home, job.store, job.plan, job.reporter
-    run, kit = plan.run_id, job.kit
-    failpoints.refuse_for_incident(plan.run_class)
-    if view is not None:
-        refuse_if_handed_over(view.root)
-        _refuse_changed_tabletop(view)
-        if view.root.copies_to or not (kit and kit.access.options.address):  # --kit ends --no-copy
-            outputs = _with_previous_copy(store.home, outputs, view, reporter)
-    else:
-        check_incident(plan, home.clock().now_ms())
-        warn_if_unsigned(plan, job.start, reporter)
-    link = kit_link(store, run) if view or kit else None
-    check_copy_folder(
-        plan.run_class, outputs.copy_to, store.home, reporter, no_copy=outputs.no_copy or bool(link)
-    )
-    copy = open_copy(store, run, outputs.copy_to, view.root.copies_to if view else "", reporter)
-    library = Library(catalogue())
-    # The kit's copy has no security domain file. Only planning reads it; custodians have their own.
-    domain = domain_input(plan.to_json()) if link and job.is_resume else ""
-    check_files(plan, store, resuming=job.is_resume, optional=domain)
-    check_secrets(plan, library, job.secret, reporter)
-    check_lab(plan.cloud, lab=home.lab is not None, reporter=reporter)  # before anyone signs in
-    if kit:
-        job = replace(job, start=kit.unlock(job.start, no_copy=outputs.no_copy))
-    reporter.never_block()
-    notify, has_kit = outputs.notify, bool(kit and kit.can_call and link and link.address)
-    with (
-        kit.copying(job.is_stopping, no_copy=outputs.no_copy) if kit else nullcontext(),
-        _stamping(store, plan, outputs.tsa, reporter, job.is_stopping) as stamper,
-        copying(copy, outputs.copy_to, reporter, job.is_stopping) as copier,
-        notifying(
-            home, store, run, notify, job.secret, reporter, job.is_stopping, has_kit=has_kit
-        ) as notifier,
-        sending_telemetry(
-            home, store, view or RunView(run), reporter, job.is_stopping
-        ) as telemetry,
-        reporter.following(plan, view) as progress,
-    ):
-        if notifier:  # so that a take-over knows what was sent
-            notifier.after_delivery += [each.copy_documents for each in (copier, kit) if each]
-        listener = _to_all(
-            (lambda _, record: copier.follow(record)) if copier else None,
-            (lambda _, record: stamper.follow(record)) if stamper else None,
-            notifier.follow if notifier else None,
-            kit.follow if kit else None,
-            telemetry,
-            progress,
-        )
-
-        async def copied(state: RunState, seconds: float) -> None:
-            if kit:
-                await kit.copied(state)
-            if copier:
-                await copier.copied(state, seconds)
-
-        to_kit = f"{TO_KIT}{link.address}" if link and not outputs.no_copy else None
-        copy_to = str(outputs.copy_to.absolute()) if outputs.copy_to else to_kit
-        return run_in_loop(_sign_in_and_drive(job, library, listener, copy_to, copied))
-
-
-async def _sign_in_and_drive(
-    job: _Job, library: Library, listener: Listener, copy_to: str | None, copied: Copied
-) -> driver.Outcome | None:
-    """Sign in, create the run and drive it; return None after a second request to stop."""
-    home, plan, reporter = job.home, job.plan, job.reporter
-    async with signed_in(
-        home,
-        job.sign_in,
-        reporter,
-        only_reads=plan.run_class is RunClass.TABLETOP,
-        inputs=plan.root.inputs,
-        objects=job.store,
-        loads=_PRELOAD,
-    ) as session:
-        acts_as = _check_session(job, session.where)
-        env = make_environment(
-            home,
-            plan,
-            job.store,
-            session.cloud,
-            library,
-            job.secret,
-            listener=listener,
-            waits_for_people=job.wait,
-            copies_to=copy_to,
-            copied=copied,
-        )
-        env = create_or_reserve(
-            home, env, job.sign_in, job.start, reporter, may_create=not job.is_resume
-        )
-        env = replace(env, turn=job.turn, acts_as=acts_as)
-        if kit := job.kit:
-            env = replace(env, unverified=kit.continued_by)
-            env = replace(env, warnings=kit.notes, judge=kit.without_removed_keys(env.judge))
-        work = asyncio.ensure_future(driver.drive(env, plan.run_id, job.stopping))
-        with job.stop.while_driving(job.stopping, work):
-            try:
-                return await work
-            except asyncio.CancelledError:
-                return None
-
-
-def _check_session(job: _Job, found: CloudIdentity) -> str:
-    """Compare the session with the plan; return its principal if the run acts as another one.
-
-    Only a worker may begin a run as another principal than the planner. The run then keeps it.
-    """
-    planned, run, home = job.plan.cloud, job.plan.run_id, job.home
-    expected = planned
-    if job.state and (home.worker or job.state.acts_as) and planned.principal:
-        refuse_other_principal(job.state, found.principal)
-        expected = replace(planned, principal=found.principal or planned.principal)
-    check_identity(expected, found, job.reporter)
-    if home.worker:
-        add_starters(job.store, run, (f"worker:{home.user}", f"worker:{found.principal}"))
-    return "" if expected == planned else expected.principal
-
-
-def _result(home: Home, store: JournalStore, run: RunId, outcome: driver.Outcome | None) -> Result:
-    view = read_run(store, run, home.clock())
-    evidence = exit_of_evidence(store, view) if view.root.status is RunStatus.FINISHED else None
-    if outcome is None:
-        return Result(view, None, tuple(view.root.waiting_for), evidence)
-    return Result(view, outcome.stop_reason, outcome.reasons, evidence)
 
 
 def _refuse_changed_tabletop(view: RunView) -> None:
@@ -332,10 +283,10 @@ def _refuse_changed_tabletop(view: RunView) -> None:
     """
     if view.root.run_class is not RunClass.TABLETOP:
         return
-    if left := left_by(view, view.root_run):
+    if changes := left_by(view, view.root_run):
         raise GuardError(
             f"continuing {view.root_run}: it is a tabletop, but the earlier version that"
-            f" started it really sent requests: {'; '.join(map(str, left))}. It cannot be"
+            f" started it really sent requests: {'; '.join(map(str, changes))}. It cannot be"
             " continued or undone, because a tabletop changes nothing; nothing was sent now",
             hint=command(
                 "drengine cancel {} --reason TEXT   # then remove manually what must not stay,"
@@ -346,35 +297,27 @@ def _refuse_changed_tabletop(view: RunView) -> None:
 
 
 def _with_previous_copy(home: Path, outputs: Outputs, view: RunView, reporter: Reporter) -> Outputs:
-    """Return `outputs`; if they say nothing about a copy, with the run's previous choice."""
-    before = view.root.copies_to
-    if outputs.copy_to is not None or outputs.no_copy or before.startswith(TO_KIT):
+    """Return `outputs` with the run's previous choice of a copy, unless they make a new choice."""
+    copied_to = view.root.copies_to
+    if outputs.copy_to is not None or outputs.no_copy or copied_to.startswith(TO_KIT):
         return outputs
-    if not before:  # whoever drove it without a copy chose that, and is not asked again
+    if not copied_to:  # whoever drove it without a copy chose that, and is not asked again
         return replace(outputs, no_copy=bool(view.root.openings))
-    return replace(outputs, copy_to=previous_copy_folder(home, view.root_run, before, reporter))
-
-
-def _to_all(*listeners: Listener | None) -> Listener:
-    """Return a listener that calls the given ones in order, skipping None."""
-    present = [each for each in listeners if each is not None]
-
-    def listen(state: RunState, record: Record) -> None:
-        for each in present:
-            each(state, record)
-
-    return listen
+    return replace(outputs, copy_to=previous_copy_folder(home, view.root_run, copied_to, reporter))
 
 
 @contextmanager
-def _stamping(
+def _time_stamping(
     store: JournalStore,
     plan: Plan,
     tsa: str | None,
     reporter: Reporter,
     is_stopping: Callable[[], bool],
 ) -> Iterator[Stamper | None]:
-    """Get time stamps while the block runs, if there is an authority; the run never waits."""
+    """Get time stamps while the block runs, if `tsa` names a time-stamp authority.
+
+    The run never waits for a time stamp.
+    """
     if tsa is None:
         yield None
         return
@@ -386,3 +329,90 @@ def _stamping(
         yield stamper
     finally:
         stamper.close(soon=is_stopping())
+
+
+def _combine_listeners(
+    copier: Copier | None,
+    stamper: Stamper | None,
+    notifier: Notifier | None,
+    run_kit: RunKit | None,
+    telemetry: Listener | None,
+    progress: Listener | None,
+) -> Listener:
+    """Return a listener that passes each record to all of these in order, skipping None."""
+
+    def listen(state: RunState, record: Record) -> None:
+        if copier:
+            copier.follow(record)
+        if stamper:
+            stamper.follow(record)
+        if notifier:
+            notifier.follow(state, record)
+        if run_kit:
+            run_kit.follow(state, record)
+        if telemetry is not None:
+            telemetry(state, record)
+        if progress is not None:
+            progress(state, record)
+
+    return listen
+
+
+def _copy_destination(outputs: Outputs, link: KitLink | None) -> str | None:
+    """Return where the journal is copied to, in the form that it records; None without a copy."""
+    if outputs.copy_to:
+        return str(outputs.copy_to.absolute())
+    if link and not outputs.no_copy:
+        return f"{TO_KIT}{link.address}"
+    return None
+
+
+async def _wait_for_copies(
+    run_kit: RunKit | None, copier: Copier | None, state: RunState, seconds: float
+) -> None:
+    """Wait for the run's latest record to reach the kit, and then the folder of `--copy-to`."""
+    if run_kit:
+        await run_kit.copied(state)
+    if copier:
+        await copier.copied(state, seconds)
+
+
+def _check_session(
+    home: Home,
+    store: JournalStore,
+    plan: Plan,
+    state: RunState | None,
+    signed_in_as: CloudIdentity,
+    reporter: Reporter,
+) -> str:
+    """Check that the session is the one that the plan expects, and record a worker as a starter.
+
+    Only a worker may begin a run as another principal than the planner. The run then keeps it.
+
+    Parameters:
+        state: the run before this process drove it; None if it is new.
+
+    Returns:
+        The principal that the run acts as; empty if that is the planner.
+    """
+    planned = plan.cloud
+    expected = planned
+    if state and (home.worker or state.acts_as) and planned.principal:
+        refuse_other_principal(state, signed_in_as.principal)
+        expected = replace(planned, principal=signed_in_as.principal or planned.principal)
+    check_identity(expected, signed_in_as, reporter)
+    if home.worker:
+        add_starters(
+            store, plan.run_id, (f"worker:{home.user}", f"worker:{signed_in_as.principal}")
+        )
+    return "" if expected == planned else expected.principal
+
+
+def _read_result(
+    home: Home, store: JournalStore, run: RunId, outcome: driver.Outcome | None
+) -> Result:
+    view = read_run(store, run, home.clock())
+    evidence = exit_of_evidence(store, view) if view.root.status is RunStatus.FINISHED else None
+    if outcome is None:
+        return Result(view, None, tuple(view.root.waiting_for), evidence)
+    return Result(view, outcome.stop_reason, outcome.reasons, evidence)

@@ -24,50 +24,56 @@ from drengine.shell import command
 
 
 def is_follow_up(env: RunSetup, plan: Plan) -> bool:
-    """Whether a run protects the estate again after a recovery, and is no recovery itself."""
+    """Return whether a plan protects the estate after a recovery, and is no recovery itself."""
     actions = {step.action for step in env.load(plan.root).steps}
     return "incident_at" not in plan.root.inputs and not actions.isdisjoint(PROVES_PROTECTION)
 
 
 def unneeded_standbys(env: RunSetup, plan: Plan) -> set[str]:
-    """Return the targets of the standbys whose attachment by a follow-up has ended."""
+    """Return the standbys that a follow-up run has finished attaching, as reservation targets.
+
+    The run no longer needs to reserve them. The set is empty for any other kind of run.
+    """
     if not is_follow_up(env, plan) or not env.store.exists(plan.run_id):
         return set()
     steps = fold(env.store.read(plan.run_id)).steps
-    standbys = {
-        _target(child)
-        for name, child in plan.root.children.items()
-        if any(_restores_standby(env, step.action) for step in env.load(child).steps)
-        and _has_ended(steps.get(name))
-    }
-    return standbys - {_target(plan.root)}
+    standbys = set()
+    for name, child in plan.root.children.items():
+        attaches = any(_is_standby_restore(env, step.action) for step in env.load(child).steps)
+        if attaches and _has_ended(steps.get(name)):
+            standbys.add(_hsm_target(child))
+    return standbys - {_hsm_target(plan.root)}
 
 
 def pause_for(env: RunSetup, run: RunId, *, restores_standby: bool) -> None:
-    """Pause a follow-up, so that the recovery of `env` can have its reservations.
+    """Pause a follow-up run, so that the recovery in `env` can take its reservations.
 
     Parameters:
-        restores_standby: the recovery does, so the follow-up's undo could overwrite its keys.
+        restores_standby: the recovery restores a standby, whose keys the follow-up run could
+            overwrite by undoing its own restore.
 
     Raises:
         Locked: a request that can't be undone must end first.
     """
-    _refuse_if_unsafe(env, run, restores_standby=restores_standby)
+    _refuse_unsafe_pause(env, run, restores_standby=restores_standby)
     body = {"reason": f"it gives way to the recovery {env.plan.run_id}"}
     now_ms = env.clock.now_ms()
     env.store.put_signal(Signal(secrets.token_hex(12), run, "pause", "engine", body, now_ms))
     # A process reads the inbox before each request, and may have sent one since the first check.
-    _refuse_if_unsafe(env, run, restores_standby=restores_standby)
+    _refuse_unsafe_pause(env, run, restores_standby=restores_standby)
 
 
-def _refuse_if_unsafe(env: RunSetup, run: RunId, *, restores_standby: bool) -> None:
+def _refuse_unsafe_pause(env: RunSetup, run: RunId, *, restores_standby: bool) -> None:
+    """Raise `Locked` if a step that can't be undone must end before a follow-up run is paused."""
     view = read_run(env.store, run, env.clock)
-    for state in (one for one in view.states.values() if not one.status.is_over):
+    for state in view.states.values():
+        if state.status.is_over:
+            continue
         for step, action in _irreversible_steps(env, state):
             is_followed = view.owner is not None and not step.status.is_stuck
             if step.is_in_flight and not is_followed:
                 why = "its request may still be in progress, and no process follows it"
-            elif restores_standby and _restores_standby(env, action) and was_sent(step):
+            elif restores_standby and _is_standby_restore(env, action) and was_sent(step):
                 why = "it may still undo its restore, which would overwrite this recovery's"
             else:
                 continue
@@ -85,6 +91,10 @@ def _refuse_if_unsafe(env: RunSetup, run: RunId, *, restores_standby: bool) -> N
 
 
 def _irreversible_steps(env: RunSetup, state: RunState) -> Iterator[tuple[StepState, str]]:
+    """Yield each step that can't be undone or restores a standby, with the name of its action.
+
+    A step whose action is unknown is included.
+    """
     actions = state.first_record.get("actions") or {}
     for step, name in actions.items():
         action = env.registry.actions.get(name)
@@ -92,11 +102,11 @@ def _irreversible_steps(env: RunSetup, state: RunState) -> Iterator[tuple[StepSt
             yield state.steps[step], name
 
 
-def _restores_standby(env: RunSetup, action: str) -> bool:
+def _is_standby_restore(env: RunSetup, action: str) -> bool:
     return isinstance(env.registry.actions.get(action), RestoreStandby)
 
 
-def _target(part: PlanPart) -> str:
+def _hsm_target(part: PlanPart) -> str:
     return f"hsm:{str(part.inputs.get('target_hsm')).lower()}"
 
 

@@ -32,28 +32,34 @@ from drengine.shell import command
 
 
 def make_way(env: RunSetup, targets: Sequence[str], reporter: Reporter = SILENT) -> list[str]:
-    """Return which of its targets a run reserves, and release them from the runs that give way.
+    """Return the targets that a run must reserve, after releasing them from runs that give way.
 
     Raises:
-        Locked: a run that doesn't give way has reserved one.
+        Locked: the run is a recovery, and a run that doesn't give way has reserved a target.
     """
     if _is_recovery(env.plan):
-        _take_over(env, targets, reporter)
+        _claim_for_recovery(env, targets, reporter)
     elif _is_scheduled(env, env.plan):
-        return _beside_follow_ups(env, targets)
+        return _targets_beside_follow_ups(env, targets)
     return sorted(set(targets) - unneeded_standbys(env, env.plan))
 
 
-def _take_over(env: RunSetup, targets: Sequence[str], reporter: Reporter) -> None:
+def _claim_for_recovery(env: RunSetup, targets: Sequence[str], reporter: Reporter) -> None:
+    """Reserve a recovery's targets, releasing them from follow-up runs and scheduled runs.
+
+    Raises:
+        Locked: any other run has reserved a target, or the holder can't safely give way yet.
+    """
     while True:
         try:
             env.store.claim(env.plan.run_id, targets)
         except Locked as error:
             holder = root_of(RunId(error.holder or ""))
-            if not holder or (plan := _plan_of(env, holder)) is None:
+            plan = _read_plan(env, holder) if holder else None
+            if plan is None:
                 raise
             if is_follow_up(env, plan):
-                pause_for(env, holder, restores_standby=_restores_standby(env))
+                pause_for(env, holder, restores_standby=_plan_restores_standby(env))
                 notice = command(
                     "The run {} gives way to this recovery, and is paused. Its plan is from before"
                     " this incident, so cancel it, and plan a new one after the recovery:"
@@ -74,19 +80,21 @@ def _take_over(env: RunSetup, targets: Sequence[str], reporter: Reporter) -> Non
             return
 
 
-def _beside_follow_ups(env: RunSetup, targets: Sequence[str]) -> list[str]:
-    """Return what a scheduled run reserves while follow-ups are open.
+def _targets_beside_follow_ups(env: RunSetup, targets: Sequence[str]) -> list[str]:
+    """Return the targets that a scheduled run reserves while follow-up runs are open.
 
-    A refresh only links keys to instances, so their groups stay with the follow-up. It needs the
-    standby for itself, and gets it unless the follow-up has yet to attach it.
+    A refresh only links keys to instances, so their failover groups stay with the follow-up run.
+    The refresh needs the standby for itself, and gets it unless the follow-up has yet to attach it.
     """
-    own = set(targets)
+    own_targets = set(targets)
     for run in env.store.holders(env.plan.run_id, targets):
-        if (plan := _plan_of(env, run)) is not None and is_follow_up(env, plan):
-            env.store.release_claims(run, only=sorted(unneeded_standbys(env, plan)))
-            theirs = targets_of(plan, env.load, env.registry.actions)
-            own -= {one for one in theirs if not one.startswith("hsm:")}
-    return sorted(own)
+        plan = _read_plan(env, run)
+        if plan is None or not is_follow_up(env, plan):
+            continue
+        env.store.release_claims(run, only=sorted(unneeded_standbys(env, plan)))
+        follow_up_targets = targets_of(plan, env.load, env.registry.actions)
+        own_targets -= {target for target in follow_up_targets if not target.startswith("hsm:")}
+    return sorted(own_targets)
 
 
 def step_back(env: RunSetup) -> None:
@@ -100,13 +108,13 @@ def step_back(env: RunSetup) -> None:
     """
     if env.plan.run_class is RunClass.TABLETOP or not _is_scheduled(env, env.plan):
         return
-    own = _hsms(env.plan, "source_hsm", "target_hsm")
+    own_hsms = _hsm_names(env.plan, "source_hsm", "target_hsm")
     for run, plan in _open_recoveries(env):
         # A drill that only reads the production HSM must not stop its daily backup.
         sources = ("source_hsm",) if plan.run_class is RunClass.INCIDENT else ()
-        shared = sorted(own & _hsms(plan, "target_hsm", *sources))
-        # A recovery that is stuck on one instance must not leave the serving HSM without backups.
-        if own == _hsms(plan, "target_hsm") and _has_proved_keys(env, run, plan):
+        shared = sorted(own_hsms & _hsm_names(plan, "target_hsm", *sources))
+        # A recovery that is stuck on one instance must not leave production without backups.
+        if own_hsms == _hsm_names(plan, "target_hsm") and _has_proved_keys(env, run, plan):
             continue
         if shared:
             raise Locked(
@@ -123,69 +131,87 @@ def step_back(env: RunSetup) -> None:
 
 
 def _has_proved_keys(env: RunSetup, run: RunId, plan: Plan) -> bool:
+    """Return whether a step of the run has proved that the recovered keys work."""
     states = fold(env.store.read(run)).steps
-    proofs = (step for step, action in _steps(env, plan.root) if isinstance(action, ProveKeys))
+    proofs = (
+        step
+        for step, action in _steps_with_actions(env, plan.root)
+        if isinstance(action, ProveKeys)
+    )
     return any(
         step.id in states and states[step.id].status is StepStatus.SUCCEEDED for step in proofs
     )
 
 
 def _is_recovery(plan: Plan) -> bool:
-    """Whether a run responds to an incident; a rehearsal or the build of a standby doesn't."""
+    """Return whether a plan responds to an incident; a rehearsal or a standby's build doesn't."""
     return "incident_at" in plan.root.inputs and plan.run_class is not RunClass.TABLETOP
 
 
 def _is_scheduled(env: RunSetup, plan: Plan) -> bool:
-    """Whether a run backs up the production HSM, and replaces no keys but those of a standby."""
+    """Return whether a plan backs up the production HSM, and replaces no keys but a standby's."""
     if _is_recovery(plan) or is_follow_up(env, plan):
         return False
-    steps = list(_steps(env, plan.root))
-    return any(isinstance(action, BackUpSource) for _, action in steps) and not any(
-        action.spec.brings_key_back or action.spec.irreversible or step.irreversible is not None
-        for step, action in steps
-        if not isinstance(action, RestoreStandby)
+    steps = list(_steps_with_actions(env, plan.root))
+    if not any(isinstance(action, BackUpSource) for _, action in steps):
+        return False
+    for step, action in steps:
+        if isinstance(action, RestoreStandby):
+            continue
+        if action.spec.brings_key_back or action.spec.irreversible or step.irreversible is not None:
+            return False
+    return True
+
+
+def _plan_restores_standby(env: RunSetup) -> bool:
+    return any(
+        isinstance(action, RestoreStandby) for _, action in _steps_with_actions(env, env.plan.root)
     )
 
 
-def _restores_standby(env: RunSetup) -> bool:
-    return any(isinstance(action, RestoreStandby) for _, action in _steps(env, env.plan.root))
-
-
 def _gives_way(env: RunSetup, run: RunId, plan: Plan) -> bool:
-    """Whether a run leaves its reservations to the recovery.
+    """Return whether `run` is a scheduled run that leaves its reservations to the recovery.
 
-    One that has sent a restore may still undo it, and so would overwrite a recovery's own restore.
+    If the recovery restores a standby, a run that has sent a restore doesn't give way. It may still
+    undo that restore, and so would overwrite the recovery's own.
     """
     if not _is_scheduled(env, plan):
         return False
-    if not _restores_standby(env):
+    if not _plan_restores_standby(env):
         return True
     states = fold(env.store.read(run)).steps
-    restores = (step for step, action in _steps(env, plan.root) if isinstance(action, RestoreHsm))
+    restores = (
+        step
+        for step, action in _steps_with_actions(env, plan.root)
+        if isinstance(action, RestoreHsm)
+    )
     return not any(was_sent(states.get(step.id)) for step in restores)
 
 
-def _steps(env: RunSetup, part: PlanPart) -> Iterator[tuple[Step, Action]]:
+def _steps_with_actions(env: RunSetup, part: PlanPart) -> Iterator[tuple[Step, Action]]:
+    """Yield each step that has an action, including those of child runbooks."""
     for step in env.load(part).steps:
         if step.action:
             yield step, env.registry.actions[step.action]
     for child in part.children.values():
-        yield from _steps(env, child)
+        yield from _steps_with_actions(env, child)
 
 
-def _hsms(plan: Plan, *inputs: str) -> set[str]:
-    return {str(hsm).lower() for name in inputs if (hsm := plan.root.inputs.get(name))}
+def _hsm_names(plan: Plan, *inputs: str) -> set[str]:
+    """Return the lower-case values of these inputs, leaving out those that aren't set."""
+    names = (plan.root.inputs.get(input_name) for input_name in inputs)
+    return {str(name).lower() for name in names if name}
 
 
 def _open_recoveries(env: RunSetup) -> Iterator[tuple[RunId, Plan]]:
     for row in env.store.roots(routine=False, only_open=True):
-        plan = _plan_of(env, row.run)
+        plan = _read_plan(env, row.run)
         if plan is not None and _is_recovery(plan) and is_open_here(env.store, row.run):
             yield row.run, plan
 
 
-def _plan_of(env: RunSetup, run: RunId) -> Plan | None:
-    """Return the plan of a run; a damaged one must not stop the daily backup of every HSM."""
+def _read_plan(env: RunSetup, run: RunId) -> Plan | None:
+    """Return a run's plan, or None if it is damaged: that must not stop every daily backup."""
     try:
         return Plan.from_json(env.store.get_document(run, "plan"))
     except (DrError, KeyError, TypeError, ValueError):

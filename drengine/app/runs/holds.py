@@ -1,8 +1,8 @@
-"""Detect that a fleet's database went back in time, and hold what was open in it.
+"""Detect that a fleet's database went back in time, and hold its open runs and campaigns.
 
 There are two signs. The database records its origin (cluster, timeline and table), which a restore
-or a promotion changes. And each home writes a growing mark into a row of its own, then to its disk.
-No one else writes that row, so a restored database can't catch up with the mark.
+or a promotion changes. And each state directory (home) writes a growing mark into a row of its own,
+then to its disk. No one else writes that row, so a restored database can't catch up with the mark.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _ACCESS: Final = """
   FROM pg_class WHERE relnamespace = current_schema::regnamespace
     AND relname IN ('fleet_origin', 'fleet_marks', 'fleet_holds', 'fleet_held')
 """
-# Each part, with the functions that it needs: a managed server may deny them.
+# The parts of the origin, each with the functions that it needs: a managed server may deny them.
 _ORIGIN: Final = {
     "system identifier": (["pg_control_system()"], "(pg_control_system()).system_identifier"),
     "timeline": (
@@ -110,35 +110,49 @@ class Hold:
 
 
 class _Comparison(NamedTuple):
-    why: str  # empty if the database didn't go back
+    """The result of comparing the database with what this machine remembers.
+
+    Attributes:
+        why: how the database went back in time; empty if it didn't.
+        lost_mark: this machine's newest mark if the database lacks it; otherwise 0.
+        keys: the fleet's id and its address, under which the marks file stores the mark.
+        origin: the origin that the database has recorded.
+    """
+
+    why: str
     lost_mark: int
     keys: tuple[str, str]
     origin: dict[str, str]
 
 
 class Holds:
-    """The holds of a fleet; there are none where the tables are missing."""
+    """Detects, lists and releases the holds of a fleet. Without the tables there are none."""
 
     def __init__(self, database: PostgresDatabase) -> None:
         self._database = database
-        self.is_readable, self.is_writable = self._ask(_ACCESS)[0]  # None without the tables
+        self.is_readable, self.is_writable = self._query(_ACCESS)[0]  # None without the tables
         self._origin: dict[str, str] = {}
 
     def detect(self, folder: Path) -> str:
-        """Hold everything if the database went back; return what limits this check, if anything.
+        """Hold the open runs and campaigns if the database went back in time, and write a new mark.
 
         Parameters:
-            folder: the home, which keeps the mark.
+            folder: the state directory, which keeps the mark.
+
+        Returns:
+            Why a restore of the database could go unnoticed; empty if the check is complete.
         """
         if not self.is_writable:
             return "this database role needs SELECT, INSERT and UPDATE on all of drengine's tables"
         # The file is read before the row and written after it, so processes need no lock for it.
         file = folder / _MARKS_FILE
         home, marks = _read_marks(file)
-        found = self._compare(home, marks)
-        if found.why or self._origin.items() - found.origin.items():
-            self._hold_once(home, marks)
-        marks |= dict.fromkeys(found.keys, self._ask(_MARK, home)[0][0])
+        comparison = self._compare(home, marks)
+        has_new_origin = bool(self._origin.items() - comparison.origin.items())
+        if comparison.why or has_new_origin:
+            self._hold_and_store_origin(home, marks)
+        new_mark = self._query(_MARK, home)[0][0]
+        marks |= dict.fromkeys(comparison.keys, new_mark)
         try:
             write_whole(file, json.dumps({"home": home, "marks": marks}).encode())
         except OSError as error:
@@ -149,63 +163,63 @@ class Holds:
     def pending(self, folder: Path) -> dict[str, Hold]:
         """Return what `detect` would hold now, by name, without writing anything."""
         # A replica may only lag behind, and it can't report its timeline.
-        if not self.is_readable or self._ask("SELECT pg_is_in_recovery()")[0][0]:
+        if not self.is_readable or self._query("SELECT pg_is_in_recovery()")[0][0]:
             return {}
         why = self._compare(*_read_marks(folder / _MARKS_FILE)).why
-        rows = self._ask(_TO_HOLD, OVER) if why else ()
-        return {name: Hold(kind, name, now, why, None, None, None) for kind, name, now in rows}
+        rows = self._query(_TO_HOLD, OVER) if why else ()
+        return {
+            name: Hold(kind, name, now_ms, why, None, None, None) for kind, name, now_ms in rows
+        }
 
     def _compare(self, home: str, marks: dict[str, int]) -> _Comparison:
-        self._origin = self._origin or {
-            name: str(self._ask(f"SELECT {value}")[0][0])
-            for name, (functions, value) in _ORIGIN.items()
-            if not self._ask(_DENIED, functions)
-        }
-        fleet, text, known = self._ask(_STATE, home)[0]
-        origin, why = json.loads(text), ""
+        """Compare the database with this machine's marks, and its origin with the recorded one."""
+        if not self._origin:
+            self._origin = self._read_origin()
+        fleet, origin_json, database_mark = self._query(_STATE, home)[0]
+        recorded_origin = json.loads(origin_json)
         # The id survives a new address, and the address a backup that is older than the id.
-        keys = fleet, f"{self._database.location} {self._ask('SELECT current_schema')[0][0]}"
+        keys = fleet, f"{self._database.location} {self._query('SELECT current_schema')[0][0]}"
         mark = max(marks.get(key, 0) for key in keys)
-        if known < mark:
-            why = f"the database has lost what was written at {utc_text(mark)}"
-            # A trial on a copy looks like a switch back to an old primary: a person must decide.
-            if other := [
-                key for key in marks if marks[key] == mark and "://" in key and key not in keys
-            ]:
-                place = other[0].rpartition(" ")[0]
-                why = f"the database lacks what was written to {place} at {utc_text(mark)}"
-            elif fleet not in marks:
-                why += ", or it is a new fleet at the address of an earlier one"
-        elif changed := [
-            name for name, now in self._origin.items() if origin.get(name, now) != now
-        ]:
-            why = f"the database was restored or failed over: it has a new {changed[0]}"
-        return _Comparison(why, mark if known < mark else 0, keys, origin)
+        if database_mark < mark:
+            return _Comparison(_describe_lost_mark(mark, marks, keys), mark, keys, recorded_origin)
+        for name, current in self._origin.items():
+            if recorded_origin.get(name, current) != current:
+                why = f"the database was restored or failed over: it has a new {name}"
+                return _Comparison(why, 0, keys, recorded_origin)
+        return _Comparison("", 0, keys, recorded_origin)
 
-    def _hold_once(self, home: str, marks: dict[str, int]) -> None:
+    def _read_origin(self) -> dict[str, str]:
+        """Return the parts of the database's current origin that this role may read."""
+        return {
+            name: str(self._query(f"SELECT {expression}")[0][0])
+            for name, (functions, expression) in _ORIGIN.items()
+            if not self._query(_DENIED, functions)
+        }
+
+    def _hold_and_store_origin(self, home: str, marks: dict[str, int]) -> None:
         with self._database.writing("holding the open runs") as db:
-            found = self._compare(home, marks)  # another process may have been faster
-            if found.why:
-                self.hold(found.why, found.lost_mark)
-            origin = json.dumps(found.origin | self._origin)
+            comparison = self._compare(home, marks)  # another process may have been faster
+            if comparison.why:
+                self.hold(comparison.why, comparison.lost_mark)
+            origin = json.dumps(comparison.origin | self._origin)
             db.execute("UPDATE fleet_origin SET origin = ?", (origin,))
 
     def hold(self, why: str, lost_mark: int = 0) -> None:
         """Hold the open runs and the campaigns; those that are started later are not held."""
-        self._ask(_HOLD, lost_mark, why, OVER)
+        self._query(_HOLD, lost_mark, why, OVER)
 
     def release(self, names: Sequence[str], by: str, reason: str) -> None:
         """Let runs and campaigns continue, and record who decided that and why."""
-        self._ask(_RELEASE, [*names], by, reason, [*names])
+        self._query(_RELEASE, [*names], by, reason, [*names])
 
     def active(self) -> dict[str, Hold]:
-        """Return what is held now, by name."""
-        rows = self._ask(_LIST, False, OVER) if self.is_readable else ()
+        """Return the runs and campaigns that are held now, by name."""
+        rows = self._query(_LIST, False, OVER) if self.is_readable else ()
         return {row[1]: Hold(*row) for row in rows}
 
     def released(self) -> list[Hold]:
-        """Return all releases."""
-        rows = self._ask(_LIST, True, OVER) if self.is_readable else ()
+        """Return the holds that people have released."""
+        rows = self._query(_LIST, True, OVER) if self.is_readable else ()
         return [Hold(*row) for row in rows]
 
     def refuse(self, folder: Path, run: str, reporter: Reporter) -> None:
@@ -220,16 +234,16 @@ class Holds:
                 f"run {run} is held ({held[run].why}); nothing was sent",
                 hint=f"{ADVICE}\n{command('drengine fleet release {} --reason TEXT', run)}",
             )
-        if any(each.kind == "run" for each in held.values()):
+        if any(hold.kind == "run" for hold in held.values()):
             reporter.notice(f"⚠ {run} is not held, but other runs are: drengine fleet status")
 
-    def _ask(self, sql: str, *values: object) -> Sequence[Any]:
+    def _query(self, sql: str, *values: object) -> Sequence[Any]:
         with self._database.reading("checking for held runs") as db:
             return db.execute(sql, values).fetchall()
 
 
 def refuse_if_held(home: Home, run: str, reporter: Reporter) -> None:
-    """Raise `GuardError` if the home's database belongs to a fleet that holds this run."""
+    """Raise `GuardError` if the journal's database belongs to a fleet that holds this run."""
     if home.database:
         from drengine.journal.postgres_database import PostgresDatabase  # noqa: PLC0415 - psycopg is an extra
 
@@ -240,7 +254,10 @@ def refuse_if_held(home: Home, run: str, reporter: Reporter) -> None:
 
 
 def hold_of(home: Home, run: str) -> Hold | None:
-    """Return the hold on a run or its parent, even if it isn't recorded yet. Writes nothing."""
+    """Return the hold on a run or its root run, or None. Writes nothing.
+
+    A hold that `Holds.detect` has yet to record counts, too.
+    """
     if not home.database:
         return None
     from drengine.journal.postgres_database import PostgresDatabase  # noqa: PLC0415 - psycopg is an extra
@@ -252,13 +269,30 @@ def hold_of(home: Home, run: str) -> Hold | None:
         return (holds.pending(home.folder) | holds.active()).get(run.partition("/")[0])
 
 
+def _describe_lost_mark(mark: int, marks: dict[str, int], keys: tuple[str, str]) -> str:
+    """Explain why a database that lacks this machine's newest mark is held."""
+    fleet = keys[0]
+    # A trial on a copy looks like a switch back to an old primary: a person must decide.
+    for key, other_mark in marks.items():
+        if other_mark == mark and "://" in key and key not in keys:
+            address = key.rpartition(" ")[0]
+            return f"the database lacks what was written to {address} at {utc_text(mark)}"
+    why = f"the database has lost what was written at {utc_text(mark)}"
+    if fleet not in marks:
+        why += ", or it is a new fleet at the address of an earlier one"
+    return why
+
+
 _NEW_HOME: Final = secrets.token_hex(8)
 """One id for this process, so that a home that can't be written doesn't add a row at each check."""
 
 
 def _read_marks(file: Path) -> tuple[str, dict[str, int]]:
+    """Return a state directory's id and marks; without a usable file, a new id and no marks."""
     try:
-        found = json.loads(file.read_bytes())
-        return str(found["home"]), {key: int(mark) for key, mark in dict(found["marks"]).items()}
+        document = json.loads(file.read_bytes())
+        return str(document["home"]), {
+            key: int(mark) for key, mark in dict(document["marks"]).items()
+        }
     except (OSError, ValueError, KeyError, TypeError):
         return f"{_NEW_HOME} {file.parent}", {}

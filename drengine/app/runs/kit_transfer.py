@@ -43,7 +43,7 @@ from drengine.kit.version import OPERATOR
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, run_file_name
 from drengine.model.records import RecordType
-from drengine.model.run import RunStatus, StepStatus
+from drengine.model.run import RunStatus, StepState, StepStatus
 from drengine.shell import command
 
 
@@ -55,13 +55,17 @@ def copy_to_kit(
     reporter: Reporter,
     confirm_review: Callable[[RunView], None] | None = None,
 ) -> str:
-    """Write a complete copy of a run, and its result if it has ended; return the kit's address.
+    """Write a run's complete journal copy, and its result if it has ended, to the kit.
 
-    A person without an operator's key can only tell the kit that their run was cancelled.
+    A person without an operator's key can only report that their run was cancelled. The follow-up
+    runs of an ended run are copied too, if they may have been waiting for this signature.
 
     Parameters:
         confirm_review: raises unless the operator has reviewed a run that an unverified person
             has driven. Without it, such a run is signed only if it needs no review.
+
+    Returns:
+        The address of the kit.
     """
     sign_in = sign_in_for(store, run, SignIn())
     with open_linked_kit(home, kit_link(store, run), access.options, sign_in, reporter) as kit:
@@ -92,22 +96,29 @@ def copy_to_kit(
         if not kit.flush() and kit.problem:
             raise kit.problem
         note_signature(store, run, home.clock().now_ms())
-    # Their results depend on this signature, and the kit may lack them for the same reason.
-    for follow_up in follow_ups(store, run) if view.root.status.is_over else ():
-        if view.root.unverified or unsigned_starter(store, follow_up.run):
-            copy_to_kit(home, store, follow_up.run, access, reporter, confirm_review)
+    if view.root.status.is_over:
+        # Their results depend on this signature, and the kit may lack them for the same reason.
+        for follow_up in follow_ups(store, run):
+            if view.root.unverified or unsigned_starter(store, follow_up.run):
+                copy_to_kit(home, store, follow_up.run, access, reporter, confirm_review)
     return kit.address
 
 
 def _announce_unverified_end(
     kit: Kit, store: JournalStore, view: RunView, access: KitAccess
 ) -> bool:
-    """Close the call of a cancelled run, if this person drove it and can't sign its journal."""
-    me, state = read_identity(kit.home), view.root
+    """Withdraw the requests of a cancelled run that this person drove without an operator's key.
+
+    Returns False, and writes nothing, for any other run or person.
+    """
+    me = read_identity(kit.home)
+    state = view.root
     if me is None or kit.content.people.signer_in_role(me.key.keyid, OPERATOR):
         return False
     is_cancelled = state.status.is_over and state.status is not RunStatus.FINISHED
-    if not (is_cancelled and state.unverified and state.unverified.keyid == me.key.keyid):
+    if not is_cancelled:
+        return False
+    if not state.unverified or state.unverified.keyid != me.key.keyid:
         return False
     UnverifiedSender.asking_to_join(kit, me, access.open_key(me)).close_ended_calls(kit, store)
     if not kit.flush() and kit.problem:
@@ -116,7 +127,7 @@ def _announce_unverified_end(
 
 
 def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) -> Imported:
-    """Import a run up to a signed head, and record the take-over in the kit.
+    """Import a run up to a signed head, and record in the kit that this machine continues it.
 
     Raises:
         KitRefused: the copy was changed, or its approvers are not those of a signed version.
@@ -126,18 +137,23 @@ def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) ->
         _download(kit, head, Path(folder))
         _follow_versions_in_copy(kit, head, Path(folder))
         with Path(folder, "journals", run_file_name(head.run)).open("rb") as lines:
-            first = next(records_of(lines, head.run))
-        if not is_signed_register(kit, as_first_record(first).get("approvers")):
-            raise _refusal(head, "its approvers are not those of any signed version of the kit")
+            first_record = next(records_of(lines, head.run))
+        if not is_signed_register(kit, as_first_record(first_record).get("approvers")):
+            raise _copy_refused_error(
+                head, "its approvers are not those of any signed version of the kit"
+            )
         imported = import_journals(kit.home, Path(folder), reason, may_lag=True)
-    newest_call(kit, head.run)  # keeps it here, so that this machine's calls are dated after it
+    # Reading stores the run's newest request here, so that this machine's are dated after it.
+    newest_call(kit, head.run)
     with kit.home.open() as store:
         link_to_kit(store, head.run, KitLink(kit.address, kit.id))
         state = read_run(store, head.run).root
         note_review(store, state)  # an operator has signed this copy
         note_signature(store, head.run, head.at_ms)
-        if kit.content.has_domain_file and (domain := kit.get_object(kit.content.domain["sha256"])):
-            store.put_object(domain)
+        if kit.content.has_domain_file:
+            domain_file = kit.get_object(kit.content.domain["sha256"])
+            if domain_file:
+                store.put_object(domain_file)
         try:
             if not head.is_over:
                 add_own_starters(kit.home, kit, store, head.run)
@@ -156,7 +172,7 @@ def _follow_versions_in_copy(kit: Kit, head: CopyHead, folder: Path) -> None:
     """Add the run's versions to the kit's chain, because someone may have deleted them there.
 
     Raises:
-        KitRefused: one of them ends the key that signed the copy.
+        KitRefused: one of these versions ends the key that signed the copy.
     """
     files = ((path.name, path.read_bytes()) for path in folder.glob("documents/*/version-*.json"))
     if not extend_chain(kit, read_versions(files, lambda *_: None).values()):
@@ -171,24 +187,41 @@ def _follow_versions_in_copy(kit: Kit, head: CopyHead, folder: Path) -> None:
 
 
 def _ask_for_deliveries_again(kit: Kit, store: JournalStore, run: RunId) -> None:
-    """Restart a group whose restore blob wasn't sent yet, before anyone approves that blob."""
+    """Restart the first group of steps whose unsent restore blob is missing on this machine.
+
+    The run then asks for a new blob, before anyone approves the missing one.
+    """
     with locked_run(kit.home, store, run, SILENT) as (lease, state):
-        if (runbook := runbook_of(store, state)) is None:
+        runbook = runbook_of(store, state)
+        if runbook is None:
             return
-        for step in (one for one in runbook.steps if one.delivery):
-            group = [state.steps[one.id] for one in runbook.steps if one.group == step.group]
-            later = group[group.index(state.steps[step.id]) :]
-            is_used = any(one.sends for one in later) or later[-1].status.is_done
-            is_used |= any(one.status is StepStatus.SENDING for one in group)
-            if not is_used and lacks_delivery(store, state, runbook, step):
-                body = {"step": step.id, "group": step.group, "why": NOT_DELIVERED_HERE}
-                steps = [one.id for one in group]
-                restart = draft(
-                    kit.home.clock(), RecordType.GENERATION_ENDED, {**body, "steps": steps}, ENGINE
-                )
+        for step in runbook.steps:
+            if not step.delivery:
+                continue
+            group = [state.steps[peer.id] for peer in runbook.steps if peer.group == step.group]
+            if _is_delivery_used(group, state.steps[step.id]):
+                continue
+            if lacks_delivery(store, state, runbook, step):
+                body = {
+                    "step": step.id,
+                    "group": step.group,
+                    "why": NOT_DELIVERED_HERE,
+                    "steps": [peer.id for peer in group],
+                }
+                restart = draft(kit.home.clock(), RecordType.GENERATION_ENDED, body, ENGINE)
                 append(store, lease, state, restart)
                 kit.reporter.warning(f"⚠ {step.id}: {NOT_DELIVERED_HERE} when the run asks.")
                 return
+
+
+def _is_delivery_used(group: list[StepState], delivery: StepState) -> bool:
+    """Return whether a group of steps may have sent the blob that its step `delivery` receives."""
+    from_delivery = group[group.index(delivery) :]
+    if any(step.sends for step in from_delivery):
+        return True
+    if from_delivery[-1].status.is_done:
+        return True
+    return any(step.status is StepStatus.SENDING for step in group)
 
 
 def _download(kit: Kit, head: CopyHead, folder: Path) -> None:
@@ -196,15 +229,16 @@ def _download(kit: Kit, head: CopyHead, folder: Path) -> None:
     try:
         files = read_copy(kit, head)
     except KitRefused as error:
-        raise kit.problem or _refusal(head, error.message) from None
+        raise kit.problem or _copy_refused_error(head, error.message) from None
     for name, data in files.items():
-        if not (path := folder / name).resolve().is_relative_to(folder.resolve()):
-            raise _refusal(head, f"it has a file with the name {name!r}")
+        path = folder / name
+        if not path.resolve().is_relative_to(folder.resolve()):
+            raise _copy_refused_error(head, f"it has a file with the name {name!r}")
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(data)
 
 
-def _refusal(head: CopyHead, why: str) -> KitRefused:
+def _copy_refused_error(head: CopyHead, why: str) -> KitRefused:
     return KitRefused(
         f"the kit's copy of run {head.run} is refused: {why}; nothing was imported",
         hint=command(

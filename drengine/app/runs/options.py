@@ -61,9 +61,11 @@ class KitAccess:
     """Where the kit is, and how to open the operator's key, which may ask for a passphrase.
 
     Parameters:
-        record_result: queues what a run means for the daily check, which itself drives runs.
-        create_key: takes who has joined, a name to suggest, and why a key is needed. Returns the
-            person with a new key; None if they can't be asked, or want none.
+        record_result: queues a run's result in the kit, for the daily check. It is passed in
+            because the daily check itself drives runs.
+        create_key: takes the person who has joined on this machine, a name to suggest, and why a
+            key is needed. Returns the person with a new key; None if they can't be asked, or
+            decline.
     """
 
     options: KitOptions

@@ -66,7 +66,10 @@ _NO_CUSTODIANS: Final = (
 
 
 class Relay:
-    """The messages of one root run. Without a key of either kind it only takes replies."""
+    """Sends the requests of one root run to people, and submits their responses.
+
+    With neither an operator's key nor an unverified sender, it only submits responses.
+    """
 
     def __init__(
         self,
@@ -76,28 +79,42 @@ class Relay:
         signer: Signer | None,
         unverified: UnverifiedSender | None = None,
     ) -> None:
+        self._store = store
+        self._plan = plan
+        self._signer = signer
         self._unverified = unverified
-        self._store, self._plan, self._signer, self._reporter = store, plan, signer, kit.reporter
+        self._reporter = kit.reporter
+        self._run_kit = kit
         # Each thread needs its own outage state, and the journal's copy uses that of `kit`.
-        self._remote = replace(kit, reporter=SILENT, skipped={})
-        self._local = replace(self._remote, skipped={}, problem=KitUnavailable("it is not read"))
+        self._remote_kit = replace(kit, reporter=SILENT, skipped={})
+        self._local_kit = replace(
+            self._remote_kit, skipped={}, problem=KitUnavailable("it is not read")
+        )
         self._folder = exchange_folder(kit.home.folder, plan.run_id)
         self._follower = Follower(store, plan.run_id)
-        self._replies, self._submitting = Replies(self._local, store, plan.run_id), Lock()
+        self._replies = Replies(self._local_kit, store, plan.run_id)
+        self._submit_lock = Lock()
         self._call: Call | None = None
         self._announced: Call | None = None
-        self._seen: dict[CeremonyCall | None, set[str]] = {}
-        self._opened, self._version, self._next_check, self._is_down = kit, 0, 0.0, False
+        # The files that were handled for each ceremony. The key None stands for decisions.
+        self._seen_replies: dict[CeremonyCall | None, set[str]] = {}
+        self._kit_version = 0
+        self._next_check = 0.0
+        self._is_down = False
         self._refusals = 0
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Take the replies that are there, relay while the block runs, then send the last call."""
+        """Relay on two threads while the block runs.
+
+        Responses that are already there are submitted first. After the block, each thread makes a
+        last round, which sends the final state of the requests.
+        """
         if signer := self._signer:
-            self._try(lambda: close_ended_calls(self._local, self._store, signer))
+            self._run_or_warn(lambda: close_ended_calls(self._local_kit, self._store, signer))
         elif sender := self._unverified:
-            self._try(lambda: sender.close_ended_calls(self._local, self._store))
-        self._try(self._take_carried_replies)  # the kit's first round needs the call
+            self._run_or_warn(lambda: sender.close_ended_calls(self._local_kit, self._store))
+        self._run_or_warn(self._take_carried_replies)  # the kit's first round needs the call
         with (
             self._repeating(self.use_kit, self._kit_pause),
             self._repeating(self.use_folder, lambda: _FOLDER_SECONDS),
@@ -105,44 +122,50 @@ class Relay:
             yield
 
     def use_folder(self) -> None:
-        """Take carried replies, and sign a new call if the run needs something else now."""
+        """Submit the responses in the exchange folder, and sign new requests if they changed."""
         call = self._take_carried_replies()
         if call and self._unverified:
             call = self._unverified.with_stage(self._store, self._follower.view, call)
         if call is None or call == self._announced:
             return
-        # People take a repeated call as the sign that their answer wasn't accepted.
+        # People take a repeated request as the sign that their response wasn't accepted.
         if self._has_unread_decisions() and call == self._last_call(call.run):
             return
         if self._signer:
-            announce(self._local, call, self._signer)
+            announce(self._local_kit, call, self._signer)
         elif self._unverified:
-            self._unverified.announce(self._local, self._store, self._follower.view, call)
+            self._unverified.announce(self._local_kit, self._store, self._follower.view, call)
         else:
             return
         self._announced = call
-        for line in contacts_for(self._local.content.people, call, self._reporter.is_news):
+        for line in contacts_for(self._local_kit.content.people, call, self._reporter.is_news):
             self._reporter.notice(line)
 
     def _last_call(self, run: str) -> Call | None:
         if self._unverified:
-            return self._unverified.last_call(self._local, run)
-        return newest_call(self._local, run)
+            return self._unverified.last_call(self._local_kit, run)
+        return newest_call(self._local_kit, run)
 
     def _take_carried_replies(self) -> Call | None:
-        """Submit the replies in the exchange folder; return the call, if the run has started."""
-        view, version = self._follower.view, self._local.version.number
+        """Submit the responses in the exchange folder, and return the run's current requests.
+
+        Returns None if the run hasn't started yet.
+        """
+        view = self._follower.view
+        version = self._local_kit.version.number
         if self._follower.advance():
             self._call = None
         if not view.states:
             return None
-        if version != self._version:
-            add_newer_versions(self._store, view.root_run, self._local.chain)
-            # An answer that was refused may be from a person who is admitted now.
-            self._seen.pop(None, None)
-            self._call, self._version = None, version
+        if version != self._kit_version:
+            add_newer_versions(self._store, view.root_run, self._local_kit.chain)
+            # A decision that was refused may be from a person who is admitted now.
+            self._seen_replies.pop(None, None)
+            self._call = None
+            self._kit_version = version
             self._announced = None  # approvers refuse a file that lacks a removal
-        self._call = call = self._call or call_of(self._local, self._store, self._plan, view)
+        call = self._call or call_of(self._local_kit, self._store, self._plan, view)
+        self._call = call
         self._warn_if_unanswerable(call)
         if call.is_open and self._folder.is_dir():
             for name in Folder(self._folder).names(""):
@@ -154,8 +177,9 @@ class Relay:
         return any(signal.kind in DECISIONS for signal in self._follower.view.inbox)
 
     def use_kit(self) -> None:
-        """Upload the calls, and take the kit's replies."""
-        kit, call = self._remote, self._call
+        """Upload the queued requests to the kit, and submit the new responses that it has."""
+        kit = self._remote_kit
+        call = self._call
         kit.flush()
         if call is None:
             return
@@ -170,22 +194,31 @@ class Relay:
                 self._announced = None
         if not call.is_open:
             return
-        for ceremony in (*([None] if call.gates else []), *_waiting(call)):
-            kind = Reply.CEREMONY_RESULT if ceremony else Reply.DECISION
-            seen = self._seen.setdefault(ceremony, set())
-            for name, data in new_replies(kit, call.run, kind, set(seen)):
-                self._follow_versions()  # its signer may just have been removed
-                self._submit(f"{name} in the kit", data, ceremony)
-                seen.add(name)
+        if call.gates:
+            self._take_kit_replies(call, None)
+        for ceremony in _ceremonies_with_certificate(call):
+            self._take_kit_replies(call, ceremony)
         self._report_outage()
 
+    def _take_kit_replies(self, call: Call, ceremony: CeremonyCall | None) -> None:
+        """Submit the kit's new results of a ceremony or, for None, its new decisions."""
+        kind = Reply.CEREMONY_RESULT if ceremony else Reply.DECISION
+        seen_names = self._seen_replies.setdefault(ceremony, set())
+        for name, data in new_replies(self._remote_kit, call.run, kind, set(seen_names)):
+            self._follow_versions()  # its signer may just have been removed
+            self._submit(f"{name} in the kit", data, ceremony)
+            seen_names.add(name)
+
     def _follow_versions(self) -> None:
-        self._remote.refresh()
-        if self._remote.version.number > self._local.version.number:
-            self._opened.chain = self._local.chain = self._remote.chain
+        """Read the kit's newer versions, and pass them to the other thread and to the run."""
+        self._remote_kit.refresh()
+        if self._remote_kit.version.number > self._local_kit.version.number:
+            self._run_kit.chain = self._local_kit.chain = self._remote_kit.chain
 
     def _report_outage(self) -> None:
-        was_down, self._is_down = self._is_down, self._remote.problem is not None
+        """Warn when the kit becomes unavailable, and when it is available again."""
+        was_down = self._is_down
+        self._is_down = self._remote_kit.problem is not None
         if self._is_down and not was_down:
             how = for_someone_else(
                 "Approvers run 'drengine approve FILE'; custodians and the combiner run"
@@ -199,37 +232,39 @@ class Relay:
             self._reporter.warning("✓ Requests pass through the kit again.")
 
     def _kit_pause(self) -> float:
-        return _OUTAGE_SECONDS if self._remote.problem else _KIT_SECONDS
+        return _OUTAGE_SECONDS if self._remote_kit.problem else _KIT_SECONDS
 
     def _take_file(self, path: Path, call: Call) -> None:
+        """Handle a new or changed file of the exchange folder: kit versions, or a response."""
         stat = path.lstat()
-        version = f"{path}:{stat.st_size}:{stat.st_mtime_ns}"  # it may still be being copied
-        for ceremony in (None, *_waiting(call)):
-            seen = self._seen.setdefault(ceremony, set())
-            if stat.st_size and version not in seen:
+        file_version = f"{path}:{stat.st_size}:{stat.st_mtime_ns}"  # it may still be being copied
+        for ceremony in (None, *_ceremonies_with_certificate(call)):
+            seen_files = self._seen_replies.setdefault(ceremony, set())
+            if stat.st_size and file_version not in seen_files:
                 data = Folder(path.parent).read(path.name) or b""
                 if is_lock(data):
-                    self._take_versions(path)
+                    self._take_carried_versions(path)
                 elif is_ceremony_result(data) == bool(ceremony):
                     self._submit(str(path), data, ceremony)
-                seen.add(version)
+                seen_files.add(file_version)
 
-    def _take_versions(self, path: Path) -> None:
-        known_number = self._local.version.number
+    def _take_carried_versions(self, path: Path) -> None:
+        known_number = self._local_kit.version.number
         try:
-            follow_carried_versions(self._local, path)
+            follow_carried_versions(self._local_kit, path)
         except KitRefused as error:
-            self._refuse(str(path), error)
-        if self._local.version.number > known_number:
-            self._opened.chain = self._local.chain
+            self._report_refusal(str(path), error)
+        if self._local_kit.version.number > known_number:
+            self._run_kit.chain = self._local_kit.chain
             self._reporter.warning(
-                f"✓ Read version {self._local.version.number} of the kit from {path.name}. Send"
+                f"✓ Read version {self._local_kit.version.number} of the kit from {path.name}. Send"
                 f" {CALL_FILE} again to those who haven't answered."
             )
 
     def _submit(self, name: str, data: bytes, ceremony: CeremonyCall | None) -> None:
+        """Submit a ceremony's result or, for None, a decision. A refusal is only a warning."""
         try:
-            with self._submitting:
+            with self._submit_lock:
                 if ceremony:
                     self._replies.submit_result(ceremony, data)
                 else:
@@ -237,24 +272,27 @@ class Relay:
         except StoreFailed:
             raise  # the reply may be fine, so the next round tries it again
         except DrError as error:
-            self._refuse(name, error)
+            self._report_refusal(name, error)
 
     def _warn_if_unanswerable(self, call: Call) -> None:
-        is_frozen = KIT_VERSION not in self._follower.view.root.first_record
-        if is_frozen and any(not gate.people for gate in call.gates):
+        """Warn if no one can approve a gate, or if a request can't reach the people it needs."""
+        has_fixed_approvers = KIT_VERSION not in self._follower.view.root.first_record
+        if has_fixed_approvers and any(not gate.people for gate in call.gates):
             self._reporter.warning(_NOBODY_LEFT)
         if self._unverified:
-            if _waiting(call) and not self._unverified.can_call_custodians(self._follower.view):
+            if _ceremonies_with_certificate(call) and not self._unverified.can_call_custodians(
+                self._follower.view
+            ):
                 self._reporter.warning(_NO_CUSTODIANS)
         elif call.gates and not self._signer:
             self._reporter.warning(_NOT_SENT)
 
-    def _refuse(self, name: str, error: DrError) -> None:
+    def _report_refusal(self, name: str, error: DrError) -> None:
         self._refusals += 1
         if self._refusals <= _MAX_REFUSALS:  # anyone who can write to the kit can add files
             self._reporter.warning(one_line(f"⚠ Refused {name}: {error.message}."))
 
-    def _try(self, work: Callable[[], object]) -> None:
+    def _run_or_warn(self, work: Callable[[], object]) -> None:
         try:
             work()
         except Exception as error:  # noqa: BLE001 - the other commands for decisions still work
@@ -264,17 +302,21 @@ class Relay:
 
     @contextmanager
     def _repeating(self, work: Callable[[], None], pause: Callable[[], float]) -> Iterator[None]:
-        """Repeat work on a thread; wait briefly for the first round, and for one after the end."""
+        """Repeat `work` on a thread while the block runs, and once more afterwards.
+
+        Waits a limited time for the first round and for the last one.
+        """
         has_begun, has_ended = Event(), Event()
 
         def repeat() -> None:
-            self._try(work)
+            self._run_or_warn(work)
             has_begun.set()
             while not has_ended.wait(pause()):
-                self._try(work)
-            self._try(work)
+                self._run_or_warn(work)
+            self._run_or_warn(work)
 
-        (thread := Thread(target=repeat, name="relay", daemon=True)).start()
+        thread = Thread(target=repeat, name="relay", daemon=True)
+        thread.start()
         has_begun.wait(_WAIT_SECONDS)
         try:
             yield
@@ -283,5 +325,5 @@ class Relay:
             thread.join(_WAIT_SECONDS)
 
 
-def _waiting(call: Call) -> list[CeremonyCall]:
-    return [one for one in call.ceremonies if one.certificate]
+def _ceremonies_with_certificate(call: Call) -> list[CeremonyCall]:
+    return [ceremony for ceremony in call.ceremonies if ceremony.certificate]

@@ -31,7 +31,11 @@ DECISIONS: Final = ("approve", "reject", "withdraw")
 
 @dataclass(frozen=True, slots=True)
 class Replies:
-    """The way into one root run. Submitting a reply again changes nothing."""
+    """Submits people's responses to one root run. Submitting one again changes nothing.
+
+    Only two things are accepted: a decision that one of the run's approvers signed, and the result
+    of a ceremony that the kit's custodians held. The rest is refused before it reaches the journal.
+    """
 
     kit: Kit
     store: JournalStore
@@ -53,21 +57,23 @@ class Replies:
         if state is None or signed.decision not in DECISIONS:
             raise InputError("it is not a decision on a gate of this run")
         add_newer_versions(self.store, self.run, self.kit.chain)  # its key may be new
-        found = signer_in(envelope, signed.asked, current_approvers(self.store, self.run))
-        if isinstance(found, str):
-            raise InputError(found)
+        signer = signer_in(envelope, signed.asked, current_approvers(self.store, self.run))
+        if isinstance(signer, str):  # the reason why the signature doesn't count
+            raise InputError(signer)
         if signed.nonce not in state.signals:
             submit_signed(self.kit.home, self.store, envelope, signed)
 
     def submit_result(self, ceremony: CeremonyCall, data: bytes) -> None:
-        """Submit a blob with its transcript, unless the step has a blob.
+        """Submit a restore blob with its transcript, unless the step already has a blob.
 
         Results stay in the kit, so an older one must never replace the one that people have seen.
 
         Raises:
             DrError: it is not the result of this ceremony.
         """
-        view, run, step = read_run(self.store, self.run), RunId(ceremony.run), ceremony.step
+        view = read_run(self.store, self.run)
+        run = RunId(ceremony.run)
+        step = ceremony.step
         if view.asks(run, step) and not view.handed_in(run, step, "deliver"):
             register = register_folder(self.kit)
             submit_ceremony_result(self.kit.home, self.store, run, step, data, register)

@@ -10,7 +10,7 @@ from typing import Any
 
 
 class Stop:
-    """Stops one call of `drive`.
+    """Stops one call of `drive`, from any thread.
 
     After the first request nothing new is started, and current requests to Azure get a moment to
     finish. The second request ends `drive` at once. Both are safe, because the journal has

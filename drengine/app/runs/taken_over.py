@@ -21,27 +21,39 @@ from drengine.model.ids import RunId, root_of
 
 
 def notice_take_overs(kit: Kit) -> None:
-    """Stop treating such runs as open in this home, where they would prevent every backup."""
+    """Mark the open runs that another machine has continued, according to the kit.
+
+    Otherwise they would stay open on this machine, where they would prevent every backup.
+    """
     with kit.home.open() as store:
         for row in store.roots(routine=False, only_open=True):
             with suppress(DrError):
-                _notice(kit, store, row.run)
+                _check_for_take_over(kit, store, row.run)
 
 
 def refuse_if_taken_over(home: Home, store: JournalStore, run: RunId) -> None:
-    """Refuse to act on an outdated journal. A kit that can't be read prevents nothing."""
-    root, refusal = root_of(run), None
+    """Raise `HandedOver` if the kit shows that another machine has continued a run.
+
+    A kit that can't be read prevents nothing.
+    """
+    root = root_of(run)
+    refusal = None
     with suppress(DrError):
+        link = kit_link(store, root)
         # A process that drives the run asks the kit itself, and stopping it must not wait.
-        if (link := kit_link(store, root)) and read_run(store, root, home.clock()).owner is None:
+        if link and read_run(store, root, home.clock()).owner is None:
             sign_in = sign_in_for(store, root, SignIn())
             with open_linked_kit(home, link, KitOptions(), sign_in, SILENT) as kit:
-                refusal = _notice(kit, store, root)
+                refusal = _check_for_take_over(kit, store, root)
     if refusal:
         raise refusal
 
 
-def _notice(kit: Kit, store: JournalStore, run: RunId) -> HandedOver | None:
+def _check_for_take_over(kit: Kit, store: JournalStore, run: RunId) -> HandedOver | None:
+    """If another machine has continued a run, mark it and return the error; else return None.
+
+    If the run has ended there, its reservations on this machine are released.
+    """
     try:
         KitCopy(kit, store, run, None).check()
     except HandedOver as refusal:

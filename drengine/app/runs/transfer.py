@@ -63,7 +63,7 @@ def import_journals(
 
     Parameters:
         take_over: the reason for importing a run that its host did not hand over.
-        may_lag: as for `import_run`.
+        may_lag: that host may have sent requests that the export doesn't show.
     """
     clock = home.clock()
     with home.open() as store:
@@ -78,7 +78,6 @@ def import_journals(
             may_lag=may_lag,
         )
         view = read_run(store, run)
-    has_ended = view.root.status.is_over
-    return Imported(
-        run, command("drengine report {}", run) if has_ended else resume_command(view).text
-    )
+    if view.root.status.is_over:
+        return Imported(run, command("drengine report {}", run))
+    return Imported(run, resume_command(view).text)

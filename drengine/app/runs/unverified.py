@@ -38,7 +38,7 @@ _ASKED_AGAIN: Final = "an unverified person continues the run, whom the approver
 
 
 def open_personal_key(kit: Kit, access: KitAccess, name: str) -> tuple[Identity, Signer]:
-    """Open the key of this home's person, and create one if they have none that they can use.
+    """Open the key of the person who has joined on this machine; offer a new one if that fails.
 
     Parameters:
         name: the name to suggest if nobody has joined here.
@@ -51,7 +51,7 @@ def open_personal_key(kit: Kit, access: KitAccess, name: str) -> tuple[Identity,
     if me is None:
         hint = "To create a key, use a terminal, or add --passphrase env:NAME, file:PATH or fd:N."
         problem = UsageError("you haven't joined the kit on this machine", hint=hint)
-    elif (known := kit.content.people.register.owner_of(me.key.keyid)) and has_end(known[1]):
+    elif _is_retired(kit, me):
         hint = "Create a new one: drengine join --new-key"
         problem = UsageError(f"this key of {me.name} was retired", hint=hint)
     else:
@@ -63,17 +63,22 @@ def open_personal_key(kit: Kit, access: KitAccess, name: str) -> tuple[Identity,
     created = access.create_key(me, name, problem.message)
     if created is None:
         raise problem
-    same_name = kit.content.people.named(created.name)
-    created = replace(created, name=same_name.name if same_name else created.name, kit=kit.address)
+    namesake = kit.content.people.named(created.name)
+    created = replace(created, name=namesake.name if namesake else created.name, kit=kit.address)
     save_identity(kit.home, created)
     return created, access.open_key(created)
 
 
+def _is_retired(kit: Kit, me: Identity) -> bool:
+    person_and_key = kit.content.people.register.owner_of(me.key.keyid)
+    return person_and_key is not None and has_end(person_and_key[1])
+
+
 def ask_gates_again(home: Home, store: JournalStore, run: RunId, keyid: str) -> None:
-    """Void the open requests that weren't made for the unverified person who continues a run.
+    """Void the open approval requests, except those made for the person who continues a run.
 
     Parameters:
-        keyid: that person's key; empty if they have none.
+        keyid: the key of that unverified person; empty if they have none.
     """
     for state in read_run(store, run).states.values():
         for step in state.steps.values():
@@ -93,20 +98,27 @@ def ask_gates_again(home: Home, store: JournalStore, run: RunId, keyid: str) -> 
 
 @dataclass(frozen=True, slots=True)
 class UnverifiedSender:
-    """Signs a run's calls with a key that isn't an operator's."""
+    """Signs a run's requests with a personal key that isn't an operator's.
+
+    The person also requests to join the kit, so that an owner can admit them afterwards.
+    """
 
     signer: Signer
     join_request: bytes
 
     @classmethod
     def asking_to_join(cls, kit: Kit, me: Identity, signer: Signer) -> UnverifiedSender:
-        """Use the person's waiting request to join, so that their code stays; or queue one."""
+        """Return a sender with the person's request to join, and queue one if none is waiting.
+
+        A waiting request is reused, so that the person's code stays the same.
+        """
         for request in reversed(waiting(kit)):
-            if request.key.keyid == signer.keyid and (
-                data := kit.unverified(request_name(request))
-            ):
-                kit.local.keep(request_name(request), data)
-                return cls(signer, data)
+            if request.key.keyid != signer.keyid:
+                continue
+            stored = kit.unverified(request_name(request))
+            if stored:
+                kit.local.keep(request_name(request), stored)
+                return cls(signer, stored)
         request = JoinRequest(me.name, me.key, kit.home.clock().now_ms(), (OPERATOR,))
         data = request.signed(signer)
         kit.put_file(request_name(read_request(data)), data)
@@ -118,7 +130,7 @@ class UnverifiedSender:
         return read_request(self.join_request).code
 
     def last_call(self, kit: Kit, run: str) -> Call | None:
-        """Return this key's current call for a root run."""
+        """Return the newest call that this key has signed for a root run, or None."""
         return newest_call_by(kit, run, self.signer.keyid)
 
     def is_call_damaged(self, kit: Kit, run: str) -> bool:
@@ -131,7 +143,7 @@ class UnverifiedSender:
         return any(confirms_operator(step, self.signer.keyid) for step in view.steps)
 
     def with_stage(self, store: JournalStore, view: RunView, call: Call) -> Call:
-        """Return a call that says how far its run is, once two people have confirmed this key."""
+        """Return `call` with the run's progress; unchanged until two people confirm this key."""
         if not self.can_call_custodians(view):
             return call
         state = view.root
@@ -146,12 +158,18 @@ class UnverifiedSender:
         return replace(call, stage=stage)
 
     def announce(self, kit: Kit, store: JournalStore, view: RunView, call: Call) -> None:
-        """Queue a call for the kit and write it as a file, unless nobody is or was needed."""
-        call, last = self.with_stage(store, view, call), self.last_call(kit, call.run)
+        """Sign a run's requests, queue them for the kit, and write them to the exchange folder.
+
+        Nothing is written if neither this call nor the previous one asks for anything, unless
+        two people have confirmed this key.
+        """
+        call = self.with_stage(store, view, call)
+        previous = self.last_call(kit, call.run)
         confirmation = next(self._confirmations(store, view), None)
-        if not (call.is_open or confirmation or (last and last.is_open)):
+        was_open = previous is not None and previous.is_open
+        if not (call.is_open or confirmation or was_open):
             return
-        at_ms = max(kit.home.clock().now_ms(), last.at_ms + 1 if last else 0)
+        at_ms = max(kit.home.clock().now_ms(), previous.at_ms + 1 if previous else 0)
         name, data = sign_unverified_call(
             kit.id, call, self.join_request, confirmation, at_ms, self.signer
         )
@@ -159,7 +177,7 @@ class UnverifiedSender:
         write_call_file(kit, call.run, call_file(kit, data))
 
     def close_ended_calls(self, kit: Kit, store: JournalStore) -> None:
-        """Close this key's calls for runs that have ended; `cancel` has no key to do that."""
+        """Withdraw this key's requests for runs that have ended; `drengine cancel` opens no key."""
         for call in unverified_calls(kit):
             is_own = call.unverified and call.unverified.keyid == self.signer.keyid
             seems_open = call.is_open or call.stage in (Stage.RECOVERING, Stage.WORKING)
@@ -169,7 +187,7 @@ class UnverifiedSender:
                     self.announce(kit, store, view, Call(call.run, call.run_class, call.title))
 
     def _confirmations(self, store: JournalStore, view: RunView) -> Iterator[JsonObject]:
-        """Yield the request and the signed approvals of each gate that two passed for this key."""
+        """Yield the request and approvals of each gate at which two people confirmed this key."""
         for state in view.states.values():
             for step in state.steps.values():
                 if step.gate is None or not confirms_operator(step, self.signer.keyid):

@@ -1,7 +1,7 @@
 """Give a run its approvers, notifications and journal copy from the kit.
 
-A new run needs verified approvers. After that, only a take-over by another machine stops it. Every
-other problem is a warning and a note in the journal.
+A new run needs verified approvers. After that, the kit stops a run only if another machine has
+continued it. Every other problem is a warning and a note in the journal.
 """
 
 from __future__ import annotations
@@ -65,13 +65,17 @@ _NO_KEY: Final = "The journal isn't copied to the kit, and no request is sent th
 
 @contextmanager
 def open_linked_kit(
-    home: Home, link: KitLink | None, given: KitOptions, sign_in: SignIn, reporter: Reporter
+    home: Home, link: KitLink | None, options: KitOptions, sign_in: SignIn, reporter: Reporter
 ) -> Iterator[Kit]:
-    """Open the kit of a run or, if it has none yet, the one that the options name."""
+    """Open the kit of a run or, if it has none yet, the kit that the options name.
+
+    Raises:
+        KitRefused: the kit at that address isn't the run's kit.
+    """
     if link and link.address:
-        found_by = FoundBy.FLAG if given.address else FoundBy.RUN
-        given = given.at(given.address or link.address, found_by)
-    with open_kit(home, replace(given, uses_joined=False), sign_in, Use.READ, reporter) as kit:
+        found_by = FoundBy.FLAG if options.address else FoundBy.RUN
+        options = options.at(options.address or link.address, found_by)
+    with open_kit(home, replace(options, uses_joined=False), sign_in, Use.READ, reporter) as kit:
         if link and link.kit_id not in ("", kit.id):
             hint = "Give the run's own kit with --kit ADDRESS."
             raise KitRefused(f"the run belongs to another kit than {kit.address}", hint=hint)
@@ -79,8 +83,13 @@ def open_linked_kit(
 
 
 def operator_signer(kit: Kit, access: KitAccess) -> Signer:
-    """Open the key of this home's person, who must be an operator of the kit."""
-    if (me := read_identity(kit.home)) is None:
+    """Open the key of the person who has joined on this machine.
+
+    Raises:
+        UsageError: no one has joined here, or the person isn't an admitted operator of the kit.
+    """
+    me = read_identity(kit.home)
+    if me is None:
         hint = command("To join: drengine join {}", kit.address)
         raise UsageError("you haven't joined the kit on this machine", hint=hint)
     if not kit.content.people.register.owner_of(me.key.keyid):
@@ -94,8 +103,8 @@ def operator_signer(kit: Kit, access: KitAccess) -> Signer:
 
 
 def is_signed_register(kit: Kit, digest: object) -> bool:
-    """Return whether a register of approvers is that of a version of the kit."""
-    return any(one.content.people.register.digest == digest for one in kit.chain)
+    """Return whether a signed version of the kit has the approvers with this digest."""
+    return any(version.content.people.register.digest == digest for version in kit.chain)
 
 
 @dataclass(slots=True)
@@ -117,18 +126,23 @@ class RunKit:
     _signer: Signer | None = None
     _unverified: UnverifiedSender | None = None
     _copier: Copier | None = None
-    _intents: set[RunId] = field(default_factory=set)
+    _runs_with_new_intent: set[RunId] = field(default_factory=set)
     _has_ended: bool = False
     _is_announced: bool = False
     _shown_problem: str = ""
 
     def open(self, stack: ExitStack, sign_in: SignIn, start: Start, outputs: Outputs) -> Start:
-        """Open the kit until the stack closes, and return `start` with what the kit adds."""
+        """Open the kit until the stack closes, and return `start` with what the kit adds.
+
+        Raises:
+            DrError: the kit can't be opened, and the run is new and has no other approvers.
+        """
         run = self.plan.run_id
         link = kit_link(self.store, run) if self.store.exists(run) else None
         try:
-            wanted, options = link or self._planned_link(), self.access.options
-            opening = open_linked_kit(self.home, wanted, options, sign_in, self.reporter)
+            expected_link = link or self._planned_link()
+            options = self.access.options
+            opening = open_linked_kit(self.home, expected_link, options, sign_in, self.reporter)
             kit = stack.enter_context(opening)
             match_versions(kit, self.store, run)
             self.kit = kit
@@ -143,18 +157,20 @@ class RunKit:
                 )
                 raise
             self._warn(f"⚠ The run continues without the kit: {error.message}.", error.hint)
-        found = KitLink(self.kit.address, self.kit.id) if self.kit else link
-        link_to_kit(self.store, run, found or KitLink())
+        if self.kit:
+            link_to_kit(self.store, run, KitLink(self.kit.address, self.kit.id))
+        else:
+            link_to_kit(self.store, run, link or KitLink())
         starters: tuple[str, ...] = ()
-        with self._tolerating("Your name in the kit is unknown"):
+        with self._warn_on_error("Your name in the kit is unknown"):
             starters = add_own_starters(self.home, self.kit, self.store, run)
-        if link:
+        if link:  # the run exists, so its starters and approvers are settled
             return start
-        start = self._started_by(starters, start)
-        return self._for_new_run(self.kit, start, outputs) if self.kit else start
+        start = self._with_starters(starters, start)
+        return self._prepare_new_run(self.kit, start, outputs) if self.kit else start
 
-    def _started_by(self, starters: tuple[str, ...], start: Start) -> Start:
-        """Return `start` with this home's person, who is also the default initiator."""
+    def _with_starters(self, starters: tuple[str, ...], start: Start) -> Start:
+        """Return `start` with the names of this machine's person, who is the default initiator."""
         if not starters:
             return start
         name = starters[0].removeprefix(DRIVER)
@@ -165,24 +181,32 @@ class RunKit:
 
     def _planned_link(self) -> KitLink:
         """Return the plan's kit; without its address if a valid `drengine.yaml` names it, too."""
-        planned, path = SignedEstate.of_plan(self.plan.summary), self.access.options.config_path
+        planned = SignedEstate.of_plan(self.plan.summary)
+        path = self.access.options.config_path
         with suppress(DrError):
             if path and load_config(path).address == planned.address:
                 return KitLink("", planned.id)
         return KitLink(planned.address, planned.id)
 
-    def _for_new_run(self, kit: Kit, start: Start, outputs: Outputs) -> Start:
-        planned = SignedEstate.of_plan(self.plan.summary).version
-        if loss := first_loss_after(kit.chain, planned) if planned else "":
+    def _prepare_new_run(self, kit: Kit, start: Start, outputs: Outputs) -> Start:
+        """Store the kit's addresses to notify, and return `start` with the kit's approvers.
+
+        Addresses and approvers that were given as options take precedence.
+        """
+        planned_version = SignedEstate.of_plan(self.plan.summary).version
+        loss = first_loss_after(kit.chain, planned_version) if planned_version else ""
+        if loss:
             self._warn(
-                f"⚠ This plan was made with version {planned} of the kit, and {loss}.",
+                f"⚠ This plan was made with version {planned_version} of the kit, and {loss}.",
                 "If that key signed the plan's inventory, cancel the run and plan again.",
             )
-        with self._tolerating("Some notifications can't be sent"):
-            if outputs.notify is None and (file := notify_file(kit)):
-                store_addresses(self.store, self.plan.run_id, addresses := read_addresses(file))
+        with self._warn_on_error("Some notifications can't be sent"):
+            file = notify_file(kit) if outputs.notify is None else None
+            if file:
+                addresses = read_addresses(file)
+                store_addresses(self.store, self.plan.run_id, addresses)
                 for address in addresses:
-                    with_secrets(address, SecretResolver())
+                    with_secrets(address, SecretResolver())  # raises if a secret can't be read
         if start.approvers is None:
             return replace(start, approvers=trust_folder(kit), kit_version=kit.version)
         if not is_signed_register(kit, read_trust(start.approvers).register.digest):
@@ -191,47 +215,56 @@ class RunKit:
 
     @property
     def can_call(self) -> bool:
-        """Whether a key was opened that signs the run's calls to people."""
+        """Whether a key is open that can sign the run's requests to people."""
         return bool(self._signer or self._unverified)
 
     def unlock(self, start: Start, *, no_copy: bool = False) -> Start:
-        """Open the key that signs the calls and the copy.
+        """Open the key that signs the run's requests to people and its journal copy.
 
         Returns:
-            `start`; a new run with gates is marked as unverified unless it is an operator's key.
+            `start`. A new run with gates is marked as unverified unless the key is an operator's.
         """
         if self.store.exists(self.plan.run_id):
             self._unlock_to_continue(start, no_copy=no_copy)
             return start
-        if (kit := self.kit) is None:
+        kit = self.kit
+        if kit is None:
             return start
-        asks_people = self._asks_people(kit, start)
+        asks_people = self._needs_kit_approvals(kit, start)
         if no_copy:
             is_operator = asks_people and self._has_operator_key(kit)
         else:
             self._open_signing_key(kit, start, asks_people=asks_people)
             is_operator = self._signer is not None
-        return self._as_unverified(kit, start) if asks_people and not is_operator else start
+        if asks_people and not is_operator:
+            return self._mark_start_unverified(kit, start)
+        return start
 
     def _unlock_to_continue(self, start: Start, *, no_copy: bool) -> None:
-        """Mark the run if an unverified key drives it, or no operator's key since its import."""
-        kit, state = self.kit, fold(self.store.read(self.plan.run_id))
+        """Open the key for an existing run, and set `continued_by` if the person is unverified.
+
+        That is the case if an unverified key signs the requests, or if no operator's key has
+        driven the run since it was imported.
+        """
+        kit = self.kit
+        state = fold(self.store.read(self.plan.run_id))
         needs_operator = lacks_operator(self.store, state)
         if kit is None:  # an outage must not be a way around the second person
             has_gates = self.plan.summary.get("gates")
             asks_people = bool(has_gates and state.first_record.get("approvers"))
             is_operator = False
         elif no_copy:
-            asks_people = self._asks_people(kit, start)
+            asks_people = self._needs_kit_approvals(kit, start)
             is_operator = asks_people and needs_operator and self._has_operator_key(kit)
         else:
-            asks_people = self._asks_people(kit, start)
+            asks_people = self._needs_kit_approvals(kit, start)
             self._open_signing_key(kit, start, asks_people=asks_people)
             is_operator = self._signer is not None
         if is_operator:
             note_operator(self.store, state)
         elif self._unverified or (asks_people and needs_operator):
-            self.continued_by = operator = self._person_here(start)
+            operator = self._unverified_operator(start)
+            self.continued_by = operator
             if operator != state.unverified and self.plan.run_class is not RunClass.TABLETOP:
                 self._warn(
                     "⚠ No operator's key continues this run, so its next gate also needs a second"
@@ -240,32 +273,32 @@ class RunKit:
 
     def _has_operator_key(self, kit: Kit) -> bool:
         signer = None
-        with self._tolerating("You can't show that you are an operator"):
+        with self._warn_on_error("You can't show that you are an operator"):
             signer = operator_signer(kit, self.access)
         return signer is not None
 
     def _open_signing_key(self, kit: Kit, start: Start, *, asks_people: bool) -> None:
-        """Open any personal key if there are calls to sign, and otherwise only an operator's."""
+        """Open any personal key if there are requests to sign, and otherwise only an operator's."""
         if asks_people:
-            with self._tolerating(_NO_KEY):
+            with self._warn_on_error(_NO_KEY):
                 self._open_personal_key(kit, start)
         else:
-            with self._tolerating("The journal isn't copied to the kit"):
+            with self._warn_on_error("The journal isn't copied to the kit"):
                 self._signer = operator_signer(kit, self.access)
 
-    def _asks_people(self, kit: Kit, start: Start) -> bool:
+    def _needs_kit_approvals(self, kit: Kit, start: Start) -> bool:
         """Return whether the run has gates, and the kit's people approve them."""
         run = self.plan.run_id
         if not self.plan.summary.get("gates"):
             return False
         if self.store.exists(run):
-            return is_signed_register(
-                kit, as_first_record(next(self.store.read(run))).get("approvers")
-            )
+            first_record = as_first_record(next(self.store.read(run)))
+            return is_signed_register(kit, first_record.get("approvers"))
         register = read_trust(start.approvers).register if start.approvers else None
         return register is not None and is_signed_register(kit, register.digest)
 
     def _open_personal_key(self, kit: Kit, start: Start) -> None:
+        """Open this person's key as an operator's or, if it isn't one, as an unverified sender."""
         run = self.plan.run_id
         me, signer = open_personal_key(kit, self.access, self._stated_name(start))
         add_own_starters(self.home, kit, self.store, run)
@@ -283,17 +316,18 @@ class RunKit:
     def _stated_name(self, start: Start) -> str:
         return (start.initiator or self.home.user).rpartition(":")[2]
 
-    def _person_here(self, start: Start) -> UnverifiedOperator:
+    def _unverified_operator(self, start: Start) -> UnverifiedOperator:
+        """Return this machine's person; only with the stated name if they have no usable key."""
         with suppress(DrError):  # a damaged identity has had its warning
             if me := read_identity(self.home):
                 return UnverifiedOperator(me.name, me.key.keyid)
         return UnverifiedOperator(self._stated_name(start))
 
-    def _as_unverified(self, kit: Kit, start: Start) -> Start:
-        operator = self._person_here(start)
+    def _mark_start_unverified(self, kit: Kit, start: Start) -> Start:
+        operator = self._unverified_operator(start)
         if operator.keyid and not start.begun_by:  # the key has just been created
             starters = add_own_starters(self.home, kit, self.store, self.plan.run_id)
-            start = self._started_by(starters, start)
+            start = self._with_starters(starters, start)
         if self.plan.run_class is not RunClass.TABLETOP and start.standing is None:
             self._warn(
                 "⚠ No operator's key starts this run, so its first gate also needs a second"
@@ -302,8 +336,8 @@ class RunKit:
             )
         return replace(start, unverified=operator)
 
-    def _signer_of_journal(self) -> Signer | None:
-        """Return the operator's key, unless the run needs their review first."""
+    def _journal_signer(self) -> Signer | None:
+        """Return the operator's key; None if none is open, or the run needs their review first."""
         run = self.plan.run_id
         if self._signer is None or not self.store.exists(run):
             return self._signer
@@ -317,8 +351,14 @@ class RunKit:
 
     @contextmanager
     def copying(self, is_stopping: Callable[[], bool], *, no_copy: bool) -> Iterator[None]:
-        """Copy the journals and relay messages while the block runs, then record its result."""
-        kit, run, signer = self.kit, self.plan.run_id, self._signer_of_journal()
+        """Copy the journals and relay requests while the block runs, then record the result.
+
+        Raises:
+            JournalError, HandedOver: another machine has continued the run.
+        """
+        kit = self.kit
+        run = self.plan.run_id
+        signer = self._journal_signer()
         copy = KitCopy(kit, self.store, run, signer) if kit else None
         if copy:
             copy.check()
@@ -327,16 +367,19 @@ class RunKit:
         if copy and not no_copy:
             meanwhile = "the run continues without a current copy"
             self._copier = Copier(
-                lambda _: self._update(copy, signer), "the kit", self._warn_of_copy, meanwhile
+                lambda _: self._update_copy(copy, signer), "the kit", self._warn_of_copy, meanwhile
             )
         relay = Relay(kit, self.store, self.plan, self._signer, self._unverified) if kit else None
         note_sender(self.home.folder, run, has_key=self.can_call)
+
         try:
             with relay.running() if relay else nullcontext():
                 yield
         finally:
             is_copied = self._copier is not None and self._copier.finish(soon=is_stopping())
-        if kit and signer and (is_copied or self._has_ended) and self.store.exists(run):
+
+        has_result = is_copied or self._has_ended
+        if kit and signer and has_result and self.store.exists(run):
             try:
                 self.access.record_result(kit, self.store, run, signer)
                 is_copied = is_copied and kit.flush()
@@ -344,40 +387,50 @@ class RunKit:
                     note_signature(self.store, run, self.home.clock().now_ms())
             except Exception as error:  # noqa: BLE001 - the run's own result must still be shown
                 self.reporter.warning(f"⚠ The result wasn't recorded in the kit: {error}")
+        self._advise_on_copy(signer, is_copied=is_copied, no_copy=no_copy)
+
+    def _advise_on_copy(self, signer: Signer | None, *, is_copied: bool, no_copy: bool) -> None:
+        """Show how to get the run into the kit, if the kit lacks a current, signed copy."""
+        run = self.plan.run_id
         if not signer and waits_for_signature(self.store, run):
             return  # the result names the one command that signs the recovery and its follow-ups
         if self._unverified:
             name = read_request(self._unverified.join_request).name
             self.reporter.notice(f"To get this run into the kit: {how_to_sign(run, name)}")
-        elif not (is_copied and signer) and (self._has_ended or not no_copy):
+            return
+        if is_copied and signer:
+            return
+        if self._has_ended or not no_copy:
             self.reporter.notice(command("To update the kit: drengine journal copy {}", run))
 
-    def _update(self, copy: KitCopy, signer: Signer | None) -> None:
+    def _update_copy(self, copy: KitCopy, signer: Signer | None) -> None:
+        """Update the journal copy. The first time, also record the run for the daily check."""
         copy.update()
         # Other machines must know of an incident even if this process is killed or never stops.
         if self.kit and signer and not self._is_announced:
             self._is_announced = True
-            with self._tolerating("The daily check doesn't know of this run"):
+            with self._warn_on_error("The daily check doesn't know of this run"):
                 self.access.record_result(self.kit, self.store, self.plan.run_id, signer)
                 self.kit.flush()
 
     def follow(self, _: RunState, record: Record) -> None:
-        """Request a copy if the record must not be lost."""
-        self._has_ended |= record.run == self.plan.run_id and record.type in ENDINGS
+        """Note the run's end and its intents, and request a copy if the record must not be lost."""
+        if record.run == self.plan.run_id and record.type in ENDINGS:
+            self._has_ended = True
         if record.type in (R.INTENT, R.UNDO_INTENT):
-            self._intents.add(record.run)
+            self._runs_with_new_intent.add(record.run)
         if self._copier:
             self._copier.follow(record)
 
     def copy_documents(self, run: RunId) -> None:
-        """Request a copy of documents that no record has followed."""
+        """Request a copy of the documents stored since the last record."""
         if self._copier:
             self._copier.copy_documents(run)
 
     async def copied(self, state: RunState) -> None:
         """Wait briefly until the kit has a new intent, unless the copy is already behind."""
-        is_sending = state.run in self._intents
-        self._intents.discard(state.run)
+        is_sending = state.run in self._runs_with_new_intent
+        self._runs_with_new_intent.discard(state.run)
         if self._copier is None:
             return
         self._copier.raise_if_refused()
@@ -392,13 +445,14 @@ class RunKit:
 
         This matters if the run doesn't follow the kit: an earlier release or --approvers began it.
         """
-        if (kit := self.kit) is None or judge is None:
+        kit = self.kit
+        if kit is None or judge is None:
             return judge
 
         def judge_by_both(doc: object, terms: Terms) -> Judged:
             judged = judge(doc, terms)
-            ended = kit.content.people.refuses(judged.keyid, terms.at_ms)
-            return replace(judged, why=judged.why or ended)
+            why_ended = kit.content.people.refuses(judged.keyid, terms.at_ms)
+            return replace(judged, why=judged.why or why_ended)
 
         return judge_by_both
 
@@ -408,18 +462,20 @@ class RunKit:
             yield self._notes.popleft()
 
     def _warn(self, text: str, hint: str = "") -> None:
+        """Show a warning, and keep it as a note for the journal."""
         self._notes.append(text.removeprefix("⚠ "))
         self.reporter.warning(f"{text} {hint}".strip())
 
     def _warn_of_copy(self, text: str) -> None:
-        """Warn without the kit's error if the screen has it already. The journal keeps it."""
+        """Warn about the copy without repeating an error that was shown. The journal keeps it."""
         self._notes.append(text.lstrip("⚠✓ "))
         if self._shown_problem:
             text = text.replace(self._shown_problem, "it is still unavailable")
         self.reporter.warning(text)
 
     @contextmanager
-    def _tolerating(self, effect: str) -> Iterator[None]:
+    def _warn_on_error(self, effect: str) -> Iterator[None]:
+        """Turn a `DrError` in the block into a warning that begins with `effect`."""
         try:
             yield
         except DrError as error:

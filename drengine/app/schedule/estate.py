@@ -33,9 +33,12 @@ REFRESH_ROLES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Estate:
-    """The HSM and then its standby, the storage accounts by container URL, and the keys' users.
+    """The Azure resources that the scheduled jobs must reach.
 
     Attributes:
+        hsms: the production HSM, and then its standby if it has one.
+        accounts: the storage accounts, by the URL of the container.
+        users: the consumers of the HSM's keys.
         endpoints: the HSM's private endpoints, both as they are now and as they were recorded.
     """
 
@@ -47,33 +50,40 @@ class Estate:
 
     @property
     def is_private(self) -> bool:
-        """Whether a part of it can't be reached from the internet."""
-        return any(one.is_private for one in self.accounts.values()) or any(
-            one.public_access.lower() == "disabled"
-            or str(one.network.get("defaultAction")).lower() == "deny"
-            for one in self.hsms
-        )
+        """Whether a storage account or an HSM can't be reached from the internet."""
+        if any(account.is_private for account in self.accounts.values()):
+            return True
+        for hsm in self.hsms:
+            if hsm.public_access.lower() == "disabled":
+                return True
+            if str(hsm.network.get("defaultAction")).lower() == "deny":
+                return True
+        return False
 
 
 def read_estate(kit: Kit, names: Sequence[str], sign_in: SignIn) -> Estate:
     """Read the estate of an HSM and its standby. Nothing is changed."""
     inventory = previous_inventory(kit, names[0])
-    recorded = [Endpoint.from_json(entry) for entry in inventory.get("endpoints") or ()]
+    recorded = [Endpoint.from_json(endpoint) for endpoint in inventory.get("endpoints") or ()]
 
     async def read() -> Estate:
         async with (
             signed_in(kit.home, sign_in, kit.reporter, only_reads=True, hsms=names) as session,
             kit.reporter.reading("reading Azure for the job's roles"),
         ):
-            cloud, accounts = session.cloud, {}
-            listed = await cloud.hsms.all()
-            hsms = [find_named(listed, name) or _not_found(name) for name in names]
+            cloud = session.cloud
+            accounts = {}
+            all_hsms = await cloud.hsms.all()
+            hsms = [find_named(all_hsms, name) or _raise_not_found(name) for name in names]
             for url in filter(is_container, (config_for(kit, names[0]).container_url, kit.address)):
                 name = url.split("/")[2].partition(".")[0]
-                accounts[url] = await cloud.subscription.storage_account(name) or _not_found(name)
+                accounts[url] = await cloud.subscription.storage_account(name) or _raise_not_found(
+                    name
+                )
             users = await find_users(cloud, session.where, names[0], inventory=inventory)
-            suffix, ids = session.where.hsm_suffix, hsms[0].private_endpoints
-            endpoints = await read_endpoints(cloud, names[0], suffix, ids, recorded)
+            suffix = session.where.hsm_suffix
+            endpoint_ids = hsms[0].private_endpoints
+            endpoints = await read_endpoints(cloud, names[0], suffix, endpoint_ids, recorded)
             return Estate(session.where, hsms, accounts, users, [*endpoints, *recorded])
 
     return run_in_loop(read())
@@ -84,13 +94,13 @@ def standby_group(kit: Kit, name: str, sign_in: SignIn) -> str:
 
     async def read() -> str:
         async with signed_in(kit.home, sign_in, only_reads=True, hsms=(name,)) as session:
-            hsm = find_named(await session.cloud.hsms.all(), name) or _not_found(name)
+            hsm = find_named(await session.cloud.hsms.all(), name) or _raise_not_found(name)
             return hsm.resource_group
 
     return run_in_loop(read())
 
 
-def _not_found(name: str) -> NoReturn:
+def _raise_not_found(name: str) -> NoReturn:
     raise InputError(
         f"{name} wasn't found in any subscription that this account can read",
         hint="Check the name in drengine.yaml, and that the account has the role Reader there.",
@@ -103,12 +113,17 @@ def hsm_roles(estate: Estate, *, refreshes: bool) -> list[tuple[str, str, str]]:
     Both HSMs get the same ones, because a refresh replaces the standby's with the source's. Azure
     doesn't say that it restores custom roles, so the check reads a standby with a built-in one.
     """
-    roles = REFRESH_ROLES if refreshes else READING_ROLES if estate.hsms[1:] else {}
-    return [(hsm.name, *one) for hsm in estate.hsms for one in roles.items()]
+    if refreshes:
+        roles = REFRESH_ROLES
+    elif len(estate.hsms) > 1:  # the check reads the standby
+        roles = READING_ROLES
+    else:
+        roles = {}
+    return [(hsm.name, name, role_id) for hsm in estate.hsms for name, role_id in roles.items()]
 
 
 def _network_ids(endpoints: Sequence[Endpoint]) -> Iterator[str]:
-    """Yield what the check reads of the network. Each may be in a subscription of its own."""
+    """Yield the ids of the network resources that the check reads, in whichever subscription."""
     for endpoint in endpoints:
         if endpoint.unread != GONE:  # such as a service's managed endpoint, in another tenant
             yield from (endpoint.id, endpoint.subnet, *endpoint.zones, *endpoint.records)
@@ -117,9 +132,12 @@ def _network_ids(endpoints: Sequence[Endpoint]) -> Iterator[str]:
 def azure_roles(kit: Kit, estate: Estate, *, refreshes: bool) -> Iterator[tuple[str, str]]:
     """Yield the name and scope of each Azure role that a job needs."""
     config = config_for(kit, estate.hsms[0].name)
-    instances = [one.instance.id for one in estate.users.instances]
-    ids = [one.id for one in estate.hsms] + [one.id for one in estate.accounts.values()]
-    ids += [*instances, *(one.id for one in estate.users.consumers), config.storage_identity]
+    instance_ids = [user.instance.id for user in estate.users.instances]
+    ids = [hsm.id for hsm in estate.hsms]
+    ids += [account.id for account in estate.accounts.values()]
+    ids += instance_ids
+    ids += [consumer.id for consumer in estate.users.consumers]
+    ids.append(config.storage_identity)
     ids += estate.users.expected  # also the instances that can't be read today
     if not refreshes:
         ids += [*_network_ids(estate.endpoints), config.fleet_database]
@@ -128,13 +146,15 @@ def azure_roles(kit: Kit, estate: Estate, *, refreshes: bool) -> Iterator[tuple[
     for subscription in sorted(subscriptions - {""}):
         yield "Reader", f"/subscriptions/{subscription}"
     for url, account in estate.accounts.items():
-        mints = url != kit.address and config.storage_sas.startswith("mint:")
-        writes = mints or (url == kit.address and not refreshes)
+        mints_sas = url != kit.address and config.storage_sas.startswith("mint:")
+        writes = mints_sas or (url == kit.address and not refreshes)
         container = f"{account.id}/blobServices/default/containers/{url.split('/')[3]}"
         yield f"Storage Blob Data {'Contributor' if writes else 'Reader'}", container
-        if mints:
+        if mints_sas:
             yield "Storage Blob Delegator", account.id
     if refreshes:
         yield "Managed HSM contributor", estate.hsms[1].id
-        yield from (("Managed Identity Operator", one) for one in estate.hsms[1].identities)
-        yield from (("SQL Managed Instance Contributor", one) for one in instances)
+        for identity in estate.hsms[1].identities:
+            yield "Managed Identity Operator", identity
+        for instance_id in instance_ids:
+            yield "SQL Managed Instance Contributor", instance_id

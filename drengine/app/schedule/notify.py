@@ -36,56 +36,68 @@ def send_test(kit: Kit, heartbeat: str = "") -> list[tuple[str, str]]:
         )
     text = "This is a test message. No action is needed."
     message = job_message(kit.config.hsm_name, text, (), lab=kit.content.is_lab)
-    results = _send_once(kit.home, _addresses(kit), message)
-    return [*results, ("heartbeat", send_heartbeat(kit.home, heartbeat))] if heartbeat else results
+    results = _send_once(kit.home, _read_addresses(kit), message)
+    if heartbeat:
+        results.append(("heartbeat", send_heartbeat(kit.home, heartbeat)))
+    return results
 
 
 def notify_findings(kit: Kit, hsm: str, headline: str, todo: Sequence[Todo]) -> None:
-    """Send one message with all findings, if any, and whatever else is due. Failures only warn."""
+    """Send one message with all findings, if there are any, and the queued messages that are due.
+
+    A failure is only a warning.
+    """
     message = job_message(hsm, headline, todo, lab=kit.content.is_lab) if todo else None
-    _send(kit.home, kit, message, kit.reporter)
+    _queue_and_send(kit.home, kit, message, kit.reporter)
 
 
 def notify_without_kit(
-    home: Home, file: ConfigFile, found: HsmReadiness, reporter: Reporter
+    home: Home, file: ConfigFile, readiness: HsmReadiness, reporter: Reporter
 ) -> None:
-    """Do the same on a machine that has only `drengine.yaml`."""
-    message = job_message(found.hsm, found.headline, found.todo, lab=found.last.is_lab)
-    _send(home, file, message, reporter)
+    """Send the findings as `notify_findings` does, on a machine that has only `drengine.yaml`."""
+    message = job_message(
+        readiness.hsm, readiness.headline, readiness.todo, lab=readiness.last.is_lab
+    )
+    _queue_and_send(home, file, message, reporter)
 
 
 def queue_overdue(kit: Kit, hsm: str, last_ms: int, lines: Sequence[str]) -> bool:
-    """Queue that no check has followed the one at `last_ms`; return whether that is new."""
-    if not (addresses := _addresses(kit)):
+    """Queue the message that no check followed the one at `last_ms`; return whether it is new."""
+    addresses = _read_addresses(kit)
+    if not addresses:
         return False
     title = f"{'LAB-' if kit.content.is_lab else ''}CHECK ({hsm}): The daily check is overdue"
     with kit.home.open() as store:
         return queue_event(store, addresses, "check.overdue", f"{hsm}/{last_ms}", title, lines)
 
 
-def _send(
+def _queue_and_send(
     home: Home, source: Kit | ConfigFile, message: Message | None, reporter: Reporter
 ) -> None:
+    """Queue a message, and send what is due. If queueing fails, try once to send it directly."""
     addresses: list[Address] = []
     try:
-        if (addresses := _addresses(source)) and message:
+        addresses = _read_addresses(source)
+        if addresses and message:
             with home.open() as store:
                 queue(store, addresses, message)
     except DrError as error:  # the finding may be that the store is down
         reporter.warning(f"⚠ The notification can't be queued: {error.message}")
-        for name, why in _send_once(home, addresses, message) if message else ():
-            if why:
-                reporter.warning(f"⚠ Not notified: {name}: {why}")
+        if message:
+            for name, why in _send_once(home, addresses, message):
+                if why:
+                    reporter.warning(f"⚠ Not notified: {name}: {why}")
     else:
         with sending(home, reporter, addresses):
             pass
 
 
-def _addresses(source: Kit | ConfigFile) -> list[Address]:
-    found = notify_addresses(source)
-    return checked_addresses(found, Path(CONFIG_FILE)) if found else []
+def _read_addresses(source: Kit | ConfigFile) -> list[Address]:
+    configured = notify_addresses(source)
+    return checked_addresses(configured, Path(CONFIG_FILE)) if configured else []
 
 
 def _send_once(home: Home, addresses: Sequence[Address], message: Message) -> list[tuple[str, str]]:
+    """Send a message now; return each address's name with why it failed, or an empty string."""
     reasons = send_now(addresses, message._asdict(), lab=home.lab is not None)
     return list(zip(map(name_of, addresses), reasons, strict=True))

@@ -71,29 +71,38 @@ def _without_edits(kit: Kit) -> Kit:
 
 
 def _refresh(kit: Kit, hsm: str, sign_in: SignIn, stop: Stop) -> Result:
+    """End the interrupted refreshes, then plan and drive a new one.
+
+    If an interrupted refresh doesn't end, or a stop is requested, its result is returned instead.
+    """
     if kit.unconfirmed:  # the newer version may have removed the approver or the standby
         raise KitRefused(
             "the standby wasn't refreshed, because drengine.yaml names an outdated kit version",
             hint="An owner runs 'drengine init', and commits drengine.yaml and drengine.lock.",
         )
-    home, standby, name = kit.home, signed_standby(kit, hsm), "standing.json"
-    approval = kit.local.unpacked("standing", {name: current_standing(kit, hsm).data}) / name
+    home = kit.home
+    standby = signed_standby(kit, hsm)
+    name = "standing.json"
+    approval_file = kit.local.unpacked("standing", {name: current_standing(kit, hsm).data}) / name
     outputs = Outputs(no_copy=True)
-    run = partial(drive, home, sign_in=sign_in, outputs=outputs, stop=stop, reporter=kit.reporter)
-    for earlier in _interrupted(home, standby):
+    drive_run = partial(
+        drive, home, sign_in=sign_in, outputs=outputs, stop=stop, reporter=kit.reporter
+    )
+    for earlier in _interrupted_refreshes(home, standby):
         kit.reporter.notice(f"Ending the interrupted refresh {earlier} first.")
-        if not (result := run(earlier)).view.root.status.is_over or stop.is_requested:
+        result = drive_run(earlier)
+        if not result.view.root.status.is_over or stop.is_requested:
             return result
     group = standby_group(kit, standby, sign_in)
     inputs = {"source_hsm": hsm, "target_hsm": standby, "resource_group": group}
     request = with_kit(kit, PlanRequest(REFRESH_RUNBOOK, RunClass.ROUTINE, inputs))
     plan = make_plan(home, request, sign_in, kit.reporter).plan
-    return run(plan, start=Start(_INITIATOR, trust_folder(kit), approval))
+    return drive_run(plan, start=Start(_INITIATOR, trust_folder(kit), approval_file))
 
 
-def _interrupted(home: Home, standby: str) -> list[RunId]:
+def _interrupted_refreshes(home: Home, standby: str) -> list[RunId]:
     """Return this job's open runs, which still reserve the standby."""
     with home.open() as store:
         runs = store.holders(RunId(""), [f"hsm:{standby.lower()}"])
         roots = [read_run(store, root_of(run)).root for run in runs]
-    return [one.run for one in roots if one.first_record["initiator"] == _INITIATOR]
+    return [root.run for root in roots if root.first_record["initiator"] == _INITIATOR]

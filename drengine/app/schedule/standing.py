@@ -33,8 +33,13 @@ _FOLDER: Final = "standing"
 _SOON_MS: Final = 30 * DAY_MS
 
 
-class Stored(NamedTuple):
-    """An approval with a genuine signature; `problem` says why it doesn't count now."""
+class StoredApproval(NamedTuple):
+    """A standing approval with a genuine signature.
+
+    Attributes:
+        data: the content of its file.
+        problem: why it doesn't count now; empty if it does.
+    """
 
     standing: Standing
     data: bytes
@@ -57,28 +62,35 @@ def signed_standby(kit: Kit, hsm: str) -> str:
 
 
 def approve_refreshes(
-    kit: Kit, given: StandingRequest, open_signer: Callable[[], Signer]
+    kit: Kit, partial_request: StandingRequest, open_signer: Callable[[], Signer]
 ) -> tuple[Standing, str]:
-    """Complete a request from the kit, sign it and store it there; also return the key's id.
+    """Sign a standing approval and store it in the kit; return it with the id of the key.
+
+    The kit supplies the values that `partial_request` lacks.
 
     Raises:
         DrError: the approval wouldn't count for this estate, or the kit can't be written.
     """
-    hsm, runbook = serving_hsm(kit), _runbook(kit)
-    standby, roles = signed_standby(kit, hsm), _roles(runbook)
-    person = kit.content.people.named(given.by)
-    held = [one for one in (person.roles if person else ()) if one in roles or not roles]
-    if person is None or not held:
-        text = f"{given.by} doesn't have the role {' or '.join(roles) or 'of an approver'}"
-        raise GuardError(f"{text}; nothing was signed", hint=_advice(kit, runbook))
+    hsm = serving_hsm(kit)
+    runbook = _load_refresh_runbook(kit)
+    standby = signed_standby(kit, hsm)
+    roles = _approver_roles(runbook)
+    person = kit.content.people.named(partial_request.by)
+    own_roles = person.roles if person else ()
+    suitable_roles = [role for role in own_roles if role in roles or not roles]
+    if person is None or not suitable_roles:
+        text = (
+            f"{partial_request.by} doesn't have the role {' or '.join(roles) or 'of an approver'}"
+        )
+        raise GuardError(f"{text}; nothing was signed", hint=_how_to_approve(kit, runbook))
     request = replace(
-        given,
-        source_hsm=given.source_hsm or hsm,
-        standby_hsm=given.standby_hsm or standby,
-        until=given.until or utc_seconds(kit.home.clock().now_ms() + 365 * DAY_MS)[:10],
-        role=given.role or held[0],
+        partial_request,
+        source_hsm=partial_request.source_hsm or hsm,
+        standby_hsm=partial_request.standby_hsm or standby,
+        until=partial_request.until or utc_seconds(kit.home.clock().now_ms() + 365 * DAY_MS)[:10],
+        role=partial_request.role or suitable_roles[0],
         by=person.name,
-        runbook=given.runbook or runbook_for(kit, REFRESH_RUNBOOK),
+        runbook=partial_request.runbook or runbook_for(kit, REFRESH_RUNBOOK),
     )
     kit.reporter.notice(
         f"You approve that each refresh until {request.until} replaces all keys and roles of"
@@ -86,29 +98,33 @@ def approve_refreshes(
     )
     standing, data, keyid = sign_standing(kit.home, request, open_signer)
     try:
-        problem = _verified(kit, data, runbook, hsm).problem
+        problem = _verify_approval(kit, data, runbook, hsm).problem
     except ValueError as error:
         problem = f"isn't valid: {error}"
     if problem:
-        raise GuardError(f"the approval {problem}; it wasn't stored", hint=_advice(kit, runbook))
+        raise GuardError(
+            f"the approval {problem}; it wasn't stored", hint=_how_to_approve(kit, runbook)
+        )
     if not kit.storage.create(f"{_FOLDER}/{sha256_hex(data)[:24]}.json", data):
         raise KitUnavailable("the approval couldn't be stored", hint="Repeat the command.")
     return standing, keyid
 
 
-def current_standing(kit: Kit, hsm: str) -> Stored:
+def current_standing(kit: Kit, hsm: str) -> StoredApproval:
     """Return the valid approval that lasts longest.
 
     Raises:
         GuardError: there is none; the message says what is wrong with the newest one.
     """
-    runbook = _runbook(kit)
-    found = list(_stored(kit, runbook, hsm))
-    if valid := [one for one in found if not one.problem]:
-        return max(valid, key=lambda one: one.standing.expires_ms)
-    newest = max(found, key=lambda one: one.standing.issued_ms, default=None)
+    runbook = _load_refresh_runbook(kit)
+    approvals = list(_read_approvals(kit, runbook, hsm))
+    if valid := [approval for approval in approvals if not approval.problem]:
+        return max(valid, key=lambda approval: approval.standing.expires_ms)
+    newest = max(approvals, key=lambda approval: approval.standing.issued_ms, default=None)
     why = f"its standing approval {newest.problem}" if newest else "it has no standing approval"
-    raise GuardError(f"{kit.config.standby} can't be refreshed: {why}", hint=_advice(kit, runbook))
+    raise GuardError(
+        f"{kit.config.standby} can't be refreshed: {why}", hint=_how_to_approve(kit, runbook)
+    )
 
 
 def standing_findings(kit: Kit, hsm: str) -> list[Todo]:
@@ -116,36 +132,49 @@ def standing_findings(kit: Kit, hsm: str) -> list[Todo]:
     if not kit.config.standby:
         return []
     try:
-        standby, end_ms = signed_standby(kit, hsm), current_standing(kit, hsm).standing.expires_ms
+        standby = signed_standby(kit, hsm)
+        end_ms = current_standing(kit, hsm).standing.expires_ms
     except (GuardError, InputError) as error:
         return [Todo("standing", error.message, error.hint)]
     if end_ms - kit.home.clock().now_ms() > _SOON_MS:
         return []
     text = f"the standing approval for {standby} expires on {utc_seconds(end_ms)[:10]}"
-    return [Todo("standing-expires", text, _advice(kit, _runbook(kit)))]
+    return [Todo("standing-expires", text, _how_to_approve(kit, _load_refresh_runbook(kit)))]
 
 
-def _stored(kit: Kit, runbook: Runbook, hsm: str) -> Iterator[Stored]:
+def _read_approvals(kit: Kit, runbook: Runbook, hsm: str) -> Iterator[StoredApproval]:
+    """Yield the kit's approvals that have a genuine signature, and keep them on this machine."""
     for name in kit.names(_FOLDER):
-        if (data := kit.unverified(name)) is not None:
-            try:
-                yield _verified(kit, data, runbook, hsm)
-                kit.local.keep(name, data)
-            except ValueError as error:
-                kit.skip(name, f"it isn't a valid standing approval ({error})")
+        data = kit.unverified(name)
+        if data is None:
+            continue
+        try:
+            yield _verify_approval(kit, data, runbook, hsm)
+            kit.local.keep(name, data)
+        except ValueError as error:
+            kit.skip(name, f"it isn't a valid standing approval ({error})")
 
 
-def _verified(kit: Kit, data: bytes, runbook: Runbook, hsm: str) -> Stored:
+def _verify_approval(kit: Kit, data: bytes, runbook: Runbook, hsm: str) -> StoredApproval:
+    """Return the approval in a file, with the reason why it doesn't count now, if there is one.
+
+    Raises:
+        ValueError: it isn't signed by the person whom it names, or is for another estate.
+    """
     envelope, standing = read_standing(parse_json(data))
-    if isinstance(signer := signer_in(envelope, None, kit.content.people.register), str):
+    signer = signer_in(envelope, None, kit.content.people.register)
+    if isinstance(signer, str):  # the reason why the signature doesn't count
         raise ValueError(signer)
-    (person, key), now_ms, role, why = signer, kit.home.clock().now_ms(), standing.role, ""
+    person, key = signer
+    now_ms = kit.home.clock().now_ms()
     if (standing.by, standing.lab) != (person.name, kit.content.is_lab):
         raise ValueError("it names another person or estate")
-    source, target = (standing.inputs.get(runbook.name_of(x)) for x in ("source_hsm", "target_hsm"))
+
+    source = standing.inputs.get(runbook.name_of("source_hsm"))
+    target = standing.inputs.get(runbook.name_of("target_hsm"))
     if key.refuses(now_ms):
         why = f"was signed by {person.name}, who was removed or has a new key"
-    elif role not in person.roles or role not in (_roles(runbook) or (role,)):
+    elif standing.role not in person.roles or not _gate_accepts_role(runbook, standing.role):
         why = f"was signed by {person.name}, who lacks the role for it"
     elif standing.expires_ms < now_ms:
         why = f"expired on {utc_seconds(standing.expires_ms)[:10]}"
@@ -156,19 +185,28 @@ def _verified(kit: Kit, data: bytes, runbook: Runbook, hsm: str) -> Stored:
         why = "is for another version of the runbook; an upgrade or edit has voided it"
     elif f"{source} {target}".lower() != f"{hsm} {kit.config.standby}".lower():
         why = f"is for {source} and {target}, not for {hsm} and {kit.config.standby}"
-    return Stored(standing, data, why)
+    else:
+        why = ""
+    return StoredApproval(standing, data, why)
 
 
-def _runbook(kit: Kit) -> Runbook:
+def _load_refresh_runbook(kit: Kit) -> Runbook:
     return load_runbook(runbook_for(kit, REFRESH_RUNBOOK))[0]
 
 
-def _roles(runbook: Runbook) -> tuple[str, ...]:
-    return gate.roles if (gate := gate_of_refresh(runbook).gate) else ()
+def _approver_roles(runbook: Runbook) -> tuple[str, ...]:
+    """Return the roles that may approve a refresh; empty if any approver may."""
+    gate = gate_of_refresh(runbook).gate
+    return gate.roles if gate else ()
 
 
-def _advice(kit: Kit, runbook: Runbook) -> str:
-    roles = _roles(runbook)
-    names = sorted({one.name for role in roles for one in kit.content.people.with_role(role)})
+def _gate_accepts_role(runbook: Runbook, role: str) -> bool:
+    roles = _approver_roles(runbook)
+    return not roles or role in roles
+
+
+def _how_to_approve(kit: Kit, runbook: Runbook) -> str:
+    roles = _approver_roles(runbook)
+    names = sorted({person.name for role in roles for person in kit.content.people.with_role(role)})
     who = " or ".join(names) or f"someone with the role {' or '.join(roles) or 'of an approver'}"
     return f"Ask {who} to run: drengine approval standing"

@@ -41,7 +41,7 @@ _AUDIENCES: Final = {"AzureUSGovernment": "USGov", "AzureChinaCloud": "China"}
 _CHECKSUM: Final = (
     "# Written by 'drengine check --schedule', which detects edits by this checksum: "
 )
-_SETTINGS: Final = re.compile(
+_INHERITED_VARIABLES: Final = re.compile(
     rf"(?i){DATABASE}|(HTTPS|ALL|NO)_PROXY|SSL_CERT_(FILE|DIR)|(CURL|REQUESTS)_CA_BUNDLE"
 )
 """Variables that a job on this machine needs, too. Some can contain a password."""
@@ -49,7 +49,7 @@ _SETTINGS: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """The written files, the shell script that installs them, and what else people must know."""
+    """The written files, the shell script that installs them, and notes for the user."""
 
     files: list[Path]
     install: str
@@ -67,21 +67,26 @@ def write_schedule(
     if kit.file is None:
         hint = "Run it in the folder of that file, or add --config FILE."
         raise UsageError("--schedule writes its files next to drengine.yaml", hint=hint)
-    hsm, config = serving_hsm(kit), kit.file.path.absolute()
-    names = [*dict.fromkeys(name.lower() for name in (hsm, kit.config.standby) if name)]
-    values = _secrets(kit, job_key, scheduler)
-    estate = read_estate(kit, names, sign_in)
-    values |= _values(kit, estate, config, scheduler)
-    jobs = [_job(kit, estate, kind) for kind in ("check", "refresh")[: len(names)]]
-    files = {
-        config.with_name(f"{name}.{suffix}"): render_text(
-            f"schedule/job.{suffix}.j2", **values, job=job, if_due=name != job["name"]
-        )
-        for job in jobs
-        for suffix in ("sh", *_SUFFIXES[scheduler])
-        for name in (job["units"] if suffix in _SUFFIXES["systemd"] else [job["name"]])
-    }
-    if not overwrite and (edited := [path.name for path in files if _is_edited(path)]):
+    hsm = serving_hsm(kit)
+    config = kit.file.path.absolute()
+    hsm_names = [*dict.fromkeys(name.lower() for name in (hsm, kit.config.standby) if name)]
+    values = _locate_secrets(kit, job_key, scheduler)
+    estate = read_estate(kit, hsm_names, sign_in)
+    values |= _template_values(kit, estate, config, scheduler)
+    kinds = ("check", "refresh")[: len(hsm_names)]  # only an HSM with a standby has a refresh
+    jobs = [_describe_job(kit, estate, kind) for kind in kinds]
+
+    files = {}
+    for job in jobs:
+        for suffix in ("sh", *_SUFFIXES[scheduler]):
+            names = job["units"] if suffix in _SUFFIXES["systemd"] else [job["name"]]
+            for name in names:
+                path = config.with_name(f"{name}.{suffix}")
+                files[path] = render_text(
+                    f"schedule/job.{suffix}.j2", **values, job=job, if_due=name != job["name"]
+                )
+    edited = [] if overwrite else [path.name for path in files if _is_edited(path)]
+    if edited:
         raise InputFileError(
             f"these files were edited: {', '.join(edited)}; nothing was written",
             hint="Save your changes, and add --overwrite to replace the files.",
@@ -89,31 +94,50 @@ def write_schedule(
     for path, text in files.items():
         replace_file(path, _with_checksum(text).encode(), "the job", mode=0o644)
     notes = render_text("schedule/notes.txt.j2", **values, jobs=jobs).splitlines()
-    notes += [f"{one.message}. {one.advice}" for one in standing_findings(kit, hsm)]
+    notes += [f"{finding.message}. {finding.advice}" for finding in standing_findings(kit, hsm)]
     return Schedule([*files], render_text("schedule/install.sh.j2", **values, jobs=jobs), notes)
 
 
-def _job(kit: Kit, estate: Estate, kind: str) -> dict[str, Any]:
+def _describe_job(kit: Kit, estate: Estate, kind: str) -> dict[str, Any]:
+    """Return what the templates need to know of the job `check` or `refresh`."""
     # The first HSM's name, so that the jobs written after a recovery replace the earlier ones.
-    name, refreshes = f"drengine-{kind}-{kit.chain[0].content.config.hsm_name}", kind == "refresh"
-    hsm = estate.hsms[0].name
+    name = f"drengine-{kind}-{kit.chain[0].content.config.hsm_name}"
+    refreshes = kind == "refresh"
+    if refreshes:
+        title = "Refresh the standby HSM"
+        hour = 2
+        units = [name, f"{name}-if-due"]
+        custom_role = None
+    else:
+        title = "Back up and check the HSM"
+        hour = 4
+        units = [name]
+        custom_role = job_role(kit, newest_inventory(kit, estate.hsms[0].name))
     return {
         "name": name,
-        "title": "Refresh the standby HSM" if refreshes else "Back up and check the HSM",
+        "title": title,
         "refreshes": refreshes,
-        "hour": 2 if refreshes else 4,
-        "units": [name, f"{name}-if-due"] if refreshes else [name],
+        "hour": hour,
+        "units": units,
         "hsm_roles": hsm_roles(estate, refreshes=refreshes),
-        "custom_role": None if refreshes else job_role(kit, newest_inventory(kit, hsm)),
+        "custom_role": custom_role,
         "azure_roles": [*azure_roles(kit, estate, refreshes=refreshes)],
     }
 
 
-def _values(kit: Kit, estate: Estate, config: Path, scheduler: str) -> dict[str, Any]:
-    root = next((one for one in config.parents if (one / ".git").exists()), config.parent)
-    if not (paths := f"{config} {kit.home.folder}").isprintable() or re.search(r"\\|\$\{\{", paths):
+def _template_values(kit: Kit, estate: Estate, config: Path, scheduler: str) -> dict[str, Any]:
+    """Return the values that the templates of all jobs share.
+
+    Raises:
+        InputError: a scheduler can't use the path of `drengine.yaml` or of the state directory.
+    """
+    root = next((folder for folder in config.parents if (folder / ".git").exists()), config.parent)
+    paths = f"{config} {kit.home.folder}"
+    if not paths.isprintable() or re.search(r"\\|\$\{\{", paths):
         text = "a scheduler can't use a path with a backslash, a control character or ${{"
         raise InputError(f"{text}: {paths}", hint="Rename the folder.")
+    other_kit = kit.address if kit.file and kit.address != kit.file.address else ""
+    uses_apprise = any("apprise" in address for address in kit.config.notify)
     return {
         "q": lambda value: shlex.quote(str(value)),
         "quoted": lambda value: json.dumps(str(value), ensure_ascii=False),
@@ -127,16 +151,16 @@ def _values(kit: Kit, estate: Estate, config: Path, scheduler: str) -> dict[str,
         "home": kit.home,
         "keys": own_folder(kit.home),
         "config": config,
-        "other_kit": kit.address if kit.file and kit.address != kit.file.address else "",
+        "other_kit": other_kit,
         "repository": root,
         "python": sys.executable,
         "source": installed_from(),
         "wheel": f"drengine-{__version__}-py3-none-any.whl",
-        "extras": "[notify]" if any("apprise" in one for one in kit.config.notify) else "",
+        "extras": "[notify]" if uses_apprise else "",
     }
 
 
-def _secrets(kit: Kit, job_key: str, scheduler: str) -> dict[str, Any]:
+def _locate_secrets(kit: Kit, job_key: str, scheduler: str) -> dict[str, Any]:
     """Return where the jobs' secrets are now; never their values."""
     if job_key and not is_reference(job_key):
         raise UsageError(
@@ -144,24 +168,32 @@ def _secrets(kit: Kit, job_key: str, scheduler: str) -> dict[str, Any]:
         )
     if job_key:
         job_signer(kit.home, kit.content.people, job_key)
-    values = [kit.config.storage_sas, *(str(x) for one in kit.config.notify for x in one.values())]
-    values.append(kit.config.heartbeat)
-    references = sorted({one.partition(":") for one in values if is_reference(one)})
+    settings = [kit.config.storage_sas]
+    settings += [str(setting) for address in kit.config.notify for setting in address.values()]
+    settings.append(kit.config.heartbeat)
+    references = sorted({setting.partition(":") for setting in settings if is_reference(setting)})
     variables = [name for scheme, _, name in references if scheme == "env"]
     for name in variables:
         if not (name.isascii() and name.isidentifier()):
             hint = "Use letters, digits and underscores in drengine.yaml."
             raise InputError(f"a scheduled job can't have the variable {name!r}", hint=hint)
     if scheduler != "github":
-        variables += sorted(filter(_SETTINGS.fullmatch, os.environ))
+        variables += sorted(filter(_INHERITED_VARIABLES.fullmatch, os.environ))
     key_file = job_key_file(kit.home, kit.content.people.job_keys[-1])
-    scheme, _, place = (job_key or f"file:{key_file}").partition(":")
-    read = ["printenv", place] if scheme == "env" else ["cat", Path(place).expanduser().absolute()]
+    key_scheme, _, key_location = (job_key or f"file:{key_file}").partition(":")
+    if key_scheme == "env":
+        print_command = ["printenv", key_location]
+    else:
+        print_command = ["cat", str(Path(key_location).expanduser().absolute())]
+    secret_files = {
+        path: local_path(kit, path) for scheme, _, path in references if scheme == "file"
+    }
+    has_key = job_key or key_file.exists()
     return {
         "variables": [] if kit.home.lab else variables,
-        "secret_files": {x: local_path(kit, x) for scheme, _, x in references if scheme == "file"},
+        "secret_files": secret_files,
         "key_file": key_file,
-        "print_key": shlex.join(map(str, read)) if job_key or key_file.exists() else "",
+        "print_key": shlex.join(print_command) if has_key else "",
     }
 
 
@@ -170,6 +202,7 @@ def _with_checksum(text: str) -> str:
 
 
 def _is_edited(path: Path) -> bool:
+    """Return whether a job's file exists and no longer matches the checksum in its last line."""
     if not path.exists():
         return False
     text = read_text(path, "the job's file").replace("\r\n", "\n").strip()
