@@ -20,9 +20,8 @@ from drengine.app.home import Home
 from drengine.app.plans.make_plan import PlanRequest, make_plan
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.runs.create import stored_plan
-from drengine.app.runs.drive import drive
+from drengine.app.runs.drive import Stop, drive
 from drengine.app.runs.options import Outputs, Start
-from drengine.app.runs.stop import Stop
 from drengine.app.sign_in import SignIn
 from drengine.azure.pace import BUCKET, PER_SECOND, Budget, sharing
 from drengine.azure.ports import AuthKind

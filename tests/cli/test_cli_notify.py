@@ -36,7 +36,7 @@ from drengine.errors import InputError, StoreFailed
 from drengine.journal.copies import JournalCopy
 from drengine.lab.tls import TrustAnchor
 from drengine.model.canonical import canonical
-from drengine.model.plan import Plan, read_plan
+from drengine.model.plan import Plan
 from drengine.model.records import RecordType as R
 from drengine.model.records import Signal
 from drengine.model.run import WORK_LEFT
@@ -501,7 +501,7 @@ def test_a_wrong_file_is_refused_before_anything_is_sent(tmp_path, entries, why)
 def test_run_notifies_the_addresses_of_its_option(story, hook, command, tmp_path, monkeypatch):
     def asks(work):
         work.close()
-        story(read_plan((tmp_path / "plan.json").read_bytes()).run_id).asks()
+        story(Plan.from_json(other.store.get_document(other.run, "plan")).run_id).asks()
 
     monkeypatch.setattr(drive, "run_in_loop", asks)  # in the place of Azure
     monkeypatch.setattr(drive, "check_lab", lambda *_, **__: None)

@@ -14,8 +14,7 @@ from drengine.app.check import findings
 from drengine.app.check.run import Job
 from drengine.app.estate_tenant import follow_hsm
 from drengine.app.incident.index import open_index
-from drengine.app.incident.summary import IncidentSummary, current, summarize_incidents
-from drengine.app.incident.tasks import all_tasks
+from drengine.app.incident.summary import IncidentSummary, all_tasks, current, summarize_incidents
 from drengine.app.kit.closures import queue_missing_closures
 from drengine.app.kit.config_file import ConfigFile, load_config
 from drengine.app.kit.history import History
@@ -31,8 +30,7 @@ from drengine.app.kit.unpack import absolute_reference
 from drengine.app.kit.unsigned_recoveries import open_recovery_times
 from drengine.app.notify.heartbeat import send_heartbeat
 from drengine.app.recovery_plan.approval import SIGN
-from drengine.app.recovery_plan.document import RecoveryPlan, read_plan
-from drengine.app.recovery_plan.publish import keep_current
+from drengine.app.recovery_plan.document import RecoveryPlan, keep_current, read_plan
 from drengine.app.runs.taken_over import notice_take_overs
 from drengine.app.schedule.notify import notify_findings, notify_without_kit
 from drengine.app.schedule.standing import standing_findings

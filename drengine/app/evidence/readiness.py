@@ -1,8 +1,8 @@
-"""Read the history of each HSM from this machine's runs and its kits, for `drengine ready`."""
+"""Assess each HSM from this machine's runs and its kits, and accept findings: `drengine ready`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import cache
@@ -10,7 +10,7 @@ from itertools import permutations
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.evidence.first_check import first_check_command
+from drengine.actions.lookup.inventory import read_inventory
 from drengine.app.home import Home
 from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.history import (
@@ -33,6 +33,7 @@ from drengine.app.status.recoveries import (
     closing_inventory,
     finished_ms,
     finished_recoveries,
+    list_runs,
     successor_of,
 )
 from drengine.engine.core.fold import fold
@@ -63,17 +64,22 @@ from drengine.evidence.report.render import render_readiness
 from drengine.files import replace_file
 from drengine.journal.store import JournalStore
 from drengine.model.addresses import hsm_name
+from drengine.model.backup_folders import BACKUP_CONTAINER
 from drengine.model.canonical import parse_strict
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import root_of
+from drengine.model.inventory import Inventory
 from drengine.model.protected import Protected
 from drengine.model.run import RunStatus, StepStatus
 from drengine.model.runbook import RunClass
 from drengine.model.times import utc_text
+from drengine.shell import command
 from drengine.trust.signatures import Signer
 
 _ONLY_KNOWN_KITS: Final = KitOptions(has_file=False)
 _POSSIBLE_CHANGES: Final = "there are later checks, acceptances or incidents on other machines"
+
+_PLAN_COMMAND: Final = "drengine plan mhsm-backup-readiness --class drill"
 
 
 @dataclass(frozen=True, slots=True)
@@ -437,3 +443,48 @@ def _write_inventory(runs: _LocalRuns, results: list[HsmReadiness], path: Path) 
     if not checks_with_inventory:
         raise InputError("--inventory: no check of this home has taken one; nothing was written")
     replace_file(path, runs.store.get_object(checks_with_inventory[-1].inventory), "the inventory")
+
+
+def first_check_command(store: JournalStore, hsm: str) -> str:
+    """Return the command that plans the first daily check, filled in from the newest recovery.
+
+    A value that no recovery has is a placeholder in capitals.
+
+    Parameters:
+        hsm: only a recovery of this HSM counts; empty for any.
+    """
+    name = hsm_name(hsm).lower()
+    for known in reversed(list_runs(store)):
+        has_recovered = known.is_recovery and known.is_finished and known.target
+        if has_recovered and name in ("", known.source, known.target):
+            inputs = _inputs_of_check(store, known.inputs)
+            words = [word for assignment in inputs for word in ("--input", assignment)]
+            note = "   # FILE is its security-domain file" if "sd_file=FILE" in words else ""
+            return command(_PLAN_COMMAND + " {} --out check.json", words) + note
+    return f"{_PLAN_COMMAND} --inputs FILE"
+
+
+def _inputs_of_check(store: JournalStore, recovery_inputs: Mapping[str, Any]) -> Iterator[str]:
+    """Yield `name=value` for each input of the check that follows a recovery."""
+    inventory: Inventory = {}
+    if recovery_inputs.get("inventory"):  # an undelete has no inputs for storage
+        with suppress(DrError):
+            inventory = read_inventory(store, recovery_inputs["inventory"])
+    container = (
+        recovery_inputs.get("target_container_url")
+        or recovery_inputs.get("container_url")
+        or (inventory.get(BACKUP_CONTAINER) or {}).get("url")
+    )
+    hsm_identities = (inventory.get("hsm") or {}).get("identities") or []
+    identity = recovery_inputs.get("storage_identity")
+    if not identity and len(hsm_identities) == 1:
+        identity = hsm_identities[0]
+
+    yield f"source_hsm={recovery_inputs['target_hsm']}"
+    domain_file = recovery_inputs.get("sd_file") or {}
+    yield f"sd_file={domain_file.get('path') or 'FILE'}"
+    yield f"container_url={container or 'URL'}"
+    if recovery_inputs.get("storage_sas") and not recovery_inputs.get("storage_identity"):
+        yield f"storage_sas={recovery_inputs['storage_sas']}"  # a reference, never the secret
+    else:
+        yield f"storage_identity={identity or 'RESOURCE_ID'}"

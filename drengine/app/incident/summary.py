@@ -1,4 +1,4 @@
-"""Describe an incident in the same terms for every command and machine."""
+"""Describe incidents and their manual tasks in the same terms for every command and machine."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.app.incident.index import Incident, IncidentResult, Index, State
-from drengine.app.incident.tasks import describe_open_tasks
 from drengine.app.kit.open_work import lost_journal_id, protection_key
 from drengine.app.status.checklist import Task
 from drengine.app.status.needed import who_types
 from drengine.app.status.planned import UNREADABLE
 from drengine.app.status.waits import Wait, waits_of
+from drengine.errors import JournalDamaged
 from drengine.evidence.text import minute
+from drengine.model.findings import counted
 from drengine.model.follow_up import CONTINUE_RECOVERY
 from drengine.model.runbook import RunClass
 from drengine.model.times import DAY_MS
@@ -150,3 +151,24 @@ def current(summaries: Sequence[IncidentSummary], now_ms: int) -> list[IncidentS
     if summaries and now_ms - summaries[-1].incident.recovery.created_ms < _RECENT_MS:
         recent = summaries[-1]
     return [summary for summary in summaries if summary == recent or not summary.is_settled]
+
+
+def all_tasks(index: Index) -> list[Task]:
+    """Return the manual tasks of all incidents; a task that a later one inherited appears once.
+
+    They are those of `RunView.checklist`, read through the index. So every machine that can read
+    the kit has the same runs and the same closures, and computes the same list.
+    """
+    tasks: dict[str, Task] = {}
+    for known in index.runs:
+        lacks_recovery = bool(known.follows) and index.incident_of(known.follows) is None
+        if known.is_recovery or lacks_recovery:
+            with suppress(JournalDamaged):  # `status` reports it; it must not hide other tasks
+                tasks |= {task.id: task for task in index.view(known.run).checklist}
+    return list(tasks.values())
+
+
+def describe_open_tasks(tasks: Sequence[Task]) -> str:
+    """Return a line that counts the open tasks and says how to list them; empty for none."""
+    count = counted(len(tasks), "open manual task")
+    return f"{count}. For the details: drengine actions list" if tasks else ""

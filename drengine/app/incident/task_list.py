@@ -9,7 +9,7 @@ from pathlib import Path
 
 from drengine.app.home import Home
 from drengine.app.incident.index import Index, open_index
-from drengine.app.incident.tasks import all_tasks
+from drengine.app.incident.summary import all_tasks
 from drengine.app.kit.closures import queue_missing_closures
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import read_kit

@@ -1,22 +1,32 @@
-"""Tell an approver's command which runs are one incident, and when that incident has ended.
+"""Follow an incident for a waiting approver, and keep their key unlocked only for that incident.
 
-Everything here rests on what an operator has signed, so the kit's writers can't change it.
+Which runs form an incident, and when it has ended, follows from what an operator has signed. So
+people who can only write to the kit can't change it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import Final
 
+from drengine.app.decisions.waiting import OpenGate
 from drengine.app.incident.index import Incident, Index, State, open_index, read_copies
 from drengine.app.kit.journals import CopyHead, kit_runs
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.messages import newest_call, open_calls
 from drengine.app.kit.open_work import OpenWork
 from drengine.app.status.recoveries import Kind
+from drengine.clock import SystemClock
 from drengine.kit.call import Stage
 from drengine.model.runbook import RunClass
+from drengine.model.times import HOUR_MS
+from drengine.trust.signatures import Signer
+
+IDLE_MS: Final = HOUR_MS
+LONGEST_MS: Final = 8 * HOUR_MS
+_CLOCK: Final = SystemClock()
 
 
 def find_open_run(kit: Kit) -> str:
@@ -103,3 +113,61 @@ def _describe_ending(index: Index, incident: Incident) -> str:
     if not (is_followed_up or state in (State.CANCELLED, State.SUPERSEDED)):
         return ""
     return f"The incident {incident.id} has ended. Result: {state.words}."
+
+
+def elapsed_ms() -> int:
+    """Return the machine's time, also in a lab. It counts sleep, and can't be set back."""
+    _CLOCK.catch_up()
+    return _CLOCK.now_ms()
+
+
+@dataclass(slots=True)
+class UnlockedKey:
+    """Keeps an approver's key unlocked for one incident and one sender, for a limited time.
+
+    Attributes:
+        open_signer: asks for the passphrase each time, and doesn't keep it.
+        report: tells the person why the key was dropped.
+    """
+
+    kit: Kit
+    open_signer: Callable[[], Signer]
+    report: Callable[[str], None]
+    _signer: Signer | None = None
+    _unlocked_for: OpenGate | None = None
+    _unlocked_ms: int = 0
+    _used_ms: int = 0
+
+    def signer_for(self, gate: OpenGate) -> Signer:
+        """Return the key for a decision on a gate.
+
+        The passphrase is needed again if the time is up, or if the gate has another sender or
+        incident than the one that the key was unlocked for. Both come from the signed request.
+        """
+        first_gate = self._unlocked_for
+        if first_gate and gate.sender != first_gate.sender:
+            self._drop("this request is from another sender")
+        elif first_gate and not are_one_incident(self.kit, first_gate.root_run, gate.root_run):
+            self._drop(
+                f"this request isn't known to belong to the incident of {first_gate.root_run}"
+            )
+        self.drop_if_expired()
+        if self._signer is None:
+            self._signer = self.open_signer()
+            self._unlocked_for = gate
+            self._unlocked_ms = elapsed_ms()
+        self._used_ms = elapsed_ms()
+        return self._signer
+
+    def drop_if_expired(self) -> None:
+        """Drop the key after an hour without a decision, and eight hours after it was unlocked."""
+        if self._signer is None:
+            return
+        if elapsed_ms() - self._unlocked_ms >= LONGEST_MS:
+            self._drop("it was unlocked eight hours ago")
+        elif elapsed_ms() - self._used_ms >= IDLE_MS:
+            self._drop("you have made no decision for an hour")
+
+    def _drop(self, why: str) -> None:
+        self._signer = self._unlocked_for = None
+        self.report(f"Your key is locked again, because {why}.")

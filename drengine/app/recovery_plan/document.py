@@ -1,35 +1,56 @@
-"""Collect the recovery plan from verified parts of the kit, and render its files."""
+"""Build the recovery plan from verified parts of the kit, and write its files and its card."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any, Final
 
 from drengine import __version__
-from drengine.app.kit.history import CHECK_EVERY_MS, History
+from drengine.app.kit.history import CHECK_EVERY_MS, YEAR_MS, History
 from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.people import members
+from drengine.app.kit.people import Member, members
 from drengine.app.kit.runbooks import InUse, Runbooks
 from drengine.app.plans.from_kit import config_for, objectives_for
 from drengine.app.recover.options import FAIL_OVER, PROTECT, REBUILD, TAKE_OVER, UNDELETE
-from drengine.app.recovery_plan.approval import HTML, Approval, last_approval
-from drengine.app.recovery_plan.card import join_command, possible_combiners
+from drengine.app.recovery_plan.approval import (
+    HTML,
+    Approval,
+    last_approval,
+    owner_of,
+    put_approval,
+)
 from drengine.app.runbooks.show import described
+from drengine.app.status.card import Card
+from drengine.app.status.command_prefix import prefixed
 from drengine.app.whatif.daily import last_forecast, with_findings
-from drengine.errors import InputError
+from drengine.errors import InputError, InputFileError
 from drengine.evidence.report.key_register import NOTE, KeyRow, key_register, register_csv
 from drengine.evidence.report.pdf import pdf_of, why_no_pdf
 from drengine.evidence.report.readiness import Accepted, HsmReadiness, Todo
 from drengine.evidence.report.render import render_page
+from drengine.files import replace_file
+from drengine.kit.version import OPERATOR
+from drengine.model.canonical import sha256_hex
 from drengine.model.consumers import kind_of
 from drengine.model.forecast import Forecast
 from drengine.model.inventory import Inventory
 from drengine.model.key_users import with_remedy
+from drengine.model.times import utc_seconds
+from drengine.trust.signatures import Signer
 
 _ANNEX_ROWS: Final = 200
 """More would make the PDF slow and unreadable. The CSV file has every key."""
+
+_EDITIONS_FOLDER: Final = "recovery-plans"
+
+_MAX_ARGUMENT: Final = 72
+"""With what precedes it, a longer argument wouldn't fit on one line of the printed card."""
+
+_WORDS_ON_FIRST_LINE: Final = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,3 +201,146 @@ def _people_rows(kit: Kit) -> list[list[Any]]:
     for name, contact in sorted(kit.config.contacts.items()):
         rows.setdefault(name.lower(), [name, [], ""])[2] = contact
     return list(rows.values())
+
+
+def keep_current(kit: Kit, plan: RecoveryPlan) -> None:
+    """Queue a new edition of the plan if more than its dates changed, and at least once a month.
+
+    Files of the kit are never replaced, so an edition each day would only pile up.
+    """
+    now = utc_seconds(plan.at_ms)
+    month = now[:7]
+    approved_ms = plan.approval.at_ms if plan.approval else None
+    forecast_rows = plan.forecast.losses if plan.forecast else ()
+    losses = [
+        (loss.state, loss.way, loss.keys_back_ms, loss.left_behind, loss.risks)
+        for loss in forecast_rows
+    ]
+    findings = sorted(finding.same for finding in plan.findings or ())
+    undated_keys = [replace(key, as_of="") for key in plan.keys]
+    content = (month, plan.substance, plan.drills, approved_ms, losses, findings, undated_keys)
+    digest = sha256_hex(repr(content).encode())[:12]
+
+    newest_file = max(kit.names(_EDITIONS_FOLDER), default="")
+    if f"-{digest}/" not in newest_file:
+        stamp = f"{_EDITIONS_FOLDER}/{now.replace(':', '')}"
+        for name, data in plan.files().items():
+            kit.put_file(f"{stamp}-{digest}/{name}", data)
+
+
+def with_approval(kit: Kit, plan: RecoveryPlan, keyid: str, review_by: str) -> RecoveryPlan:
+    """Return the plan as it will read once it is signed; by default it is reviewed in a year.
+
+    Raises:
+        InputError: the key is no owner's, the date is past, or the configuration isn't signed.
+    """
+    review_by = review_by or utc_seconds(plan.at_ms + YEAR_MS)[:10]
+    if review_by <= utc_seconds(plan.at_ms)[:10]:
+        raise InputError(f"--review-by {review_by} isn't in the future; nothing was signed")
+    if kit.edits:
+        hint = "Sign them first with 'drengine init', or undo them."
+        raise InputError("drengine.yaml has unsigned changes; nothing was signed", hint=hint)
+    owner = owner_of(kit, keyid)
+    findings = plan.findings
+    if findings:
+        settled_by_signing = ("recovery-plan", "card")
+        findings = [
+            finding for finding in findings if not finding.rule.startswith(settled_by_signing)
+        ]
+    approval = Approval(owner, plan.at_ms, review_by, plan.substance)
+    return replace(plan, approval=approval, findings=findings)
+
+
+def sign_plan(kit: Kit, plan: RecoveryPlan, signer: Signer) -> None:
+    """Sign a plan that `with_approval` has returned, and store it in the kit.
+
+    Raises:
+        DrError: the kit can't be written; the next command that writes to it catches up.
+    """
+    if plan.approval:
+        put_approval(kit, plan.approval, plan.html().encode(), signer)
+    keep_current(kit, plan)
+    if not kit.flush() and kit.problem:
+        raise kit.problem
+
+
+def write_plan(kit: Kit, plan: RecoveryPlan, folder: Path) -> list[Path]:
+    """Write the plan's current files and the last signed page to a folder; return their paths.
+
+    Raises:
+        InputFileError: the folder can't be written.
+    """
+    files = plan.files()
+    if plan.approval:
+        signed_page = kit.get_object(plan.approval.html) if plan.approval.html else files[HTML]
+        if signed_page:
+            files[f"signed-{HTML}"] = signed_page
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        # Without WeasyPrint, an earlier PDF would stay beside the new page, and be printed.
+        (folder / "recovery-plan.pdf").unlink(missing_ok=True)
+    except OSError as error:
+        hint = "Give another folder with --out."
+        raise InputFileError(f"writing to {folder}: {error.strerror}", hint=hint) from None
+    for name, data in files.items():
+        replace_file(folder / name, data, "the recovery plan")
+    return [folder / name for name in files]
+
+
+def write_card(run: Card | None, plan: RecoveryPlan | None, out: Path, at_ms: int) -> None:
+    """Write a run's card, a plan's emergency card, or both; as PDF if `out` ends in `.pdf`."""
+    join = plan and join_command(plan.address, plan.substance["card"]["words"])
+    page = render_page(
+        "card.html.j2", card=run, prefixed=prefixed, plan=plan, version=__version__, join=join
+    )
+    content = pdf_of(page, at_ms) if out.suffix.lower() == ".pdf" else page.encode()
+    replace_file(out, content, "the card")
+
+
+def join_command(address: str, words: str) -> str:
+    """Return the shell lines that join a kit, each short enough to be printed without wrapping.
+
+    They are for a POSIX shell whichever system writes the plan, because a recovery runs on Linux.
+    """
+    assignments = []
+    argument = shlex.quote(address)
+    if len(argument) > _MAX_ARGUMENT:
+        # A backslash inside the address would turn the next line's indentation into a part of it.
+        first, *others = map(shlex.quote, _split_address(address))
+        assignments = [f"KIT={first}", *(f"KIT=${{KIT}}{part}" for part in others)]
+        argument = '"$KIT"'
+    spoken = words.split()
+    return "\n".join(
+        [
+            *assignments,
+            "drengine join --key person.key \\",
+            f"  {argument} \\",
+            f"  --words '{' '.join(spoken[:_WORDS_ON_FIRST_LINE])}",
+            f"  {' '.join(spoken[_WORDS_ON_FIRST_LINE:])}'",
+        ]
+    )
+
+
+def _split_address(address: str) -> Iterator[str]:
+    """Yield parts that each fit on a line when quoted. They end after a slash where possible."""
+    rest = address
+    while len(shlex.quote(rest)) > _MAX_ARGUMENT:
+        end = _MAX_ARGUMENT
+        while len(shlex.quote(rest[:end])) > _MAX_ARGUMENT:
+            end -= 1
+        end = rest.rfind("/", 1, end) + 1 or end
+        yield rest[:end]
+        rest = rest[end:]
+    if rest:
+        yield rest
+
+
+def possible_combiners(people: Iterable[Member]) -> list[str]:
+    """Return who may combine the custodians' shares, the most suitable first.
+
+    The combiner checks the operator's words, and an approver checks the combiner's. So someone
+    without a role comes first, and an operator last.
+    """
+    candidates = [person for person in people if not person.custodian]
+    candidates.sort(key=lambda person: (OPERATOR in person.roles, bool(person.roles)))
+    return [person.name for person in candidates]

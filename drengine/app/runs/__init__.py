@@ -3,12 +3,13 @@
 drive            check a plan, sign in, create its run, and drive it until it stops
 create           create a run without driving it, as the fleet does
 options          `Start` and `Outputs`, the values that both take
-stop             `Stop`, which stops `drive` from any thread
-follow_ups       an open follow-up of a recovery blocks no other run
-give_way         recoveries have priority over scheduled runs
-copy_journals    copy the journals there while a run is driven
+give_way         recoveries have priority over scheduled runs and follow-up runs
+holds            hold a fleet's open runs if its database went back in time
+copy_journals    copy the journals to another host while a run is driven
 with_kit         take approvers and notifications from the kit, and copy the journals there
-kit_transfer     take a run over from the kit, or update its copy there
+calls            build and sign a run's requests to people
+relay            send those requests, and submit the responses
+kit_transfer     continue a run from the kit's copy, or update that copy
+taken_over       learn from the kit that another machine has continued a run
 transfer         export a run, hand it over, and import it on another host
-relay            carry calls to people, and their replies back
 """

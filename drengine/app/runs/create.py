@@ -22,8 +22,7 @@ from drengine.app.notify.addresses import read_addresses, store_addresses
 from drengine.app.plans.follow_up import refuse_if_superseded
 from drengine.app.plans.incident import check_incident
 from drengine.app.reporter import SILENT, Reporter
-from drengine.app.runs.follow_ups import is_follow_up
-from drengine.app.runs.give_way import make_way, step_back
+from drengine.app.runs.give_way import is_follow_up, make_way, step_back
 from drengine.app.runs.options import Outputs, Start
 from drengine.app.sign_in import USUAL_AUTH, SignIn
 from drengine.app.store import note_store

@@ -1,4 +1,4 @@
-"""Start or resume a run, and drive it until it stops.
+"""Start or resume a run, and drive it until it stops. `drive` has every step, in order.
 
 The order of the checks is part of the safety. Everything that can be checked locally is checked
 before the sign-in, and the run is created only after the session was compared with the plan.
@@ -7,12 +7,13 @@ before the sign-in, and the run is created only after the session was compared w
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from drengine import failpoints
 from drengine.app.connect import (
@@ -35,7 +36,6 @@ from drengine.app.runs.copy_journals import Copier, copying
 from drengine.app.runs.create import create_or_reserve, sign_in_for, stored_plan, warn_if_unsigned
 from drengine.app.runs.holds import refuse_if_held
 from drengine.app.runs.options import KitAccess, Outputs, Start
-from drengine.app.runs.stop import Stop
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
 from drengine.app.status.notices import left_by
@@ -416,3 +416,49 @@ def _read_result(
     if outcome is None:
         return Result(view, None, tuple(view.root.waiting_for), evidence)
     return Result(view, outcome.stop_reason, outcome.reasons, evidence)
+
+
+class Stop:
+    """Stops one call of `drive`, from any thread.
+
+    After the first request nothing new is started, and current requests to Azure get a moment to
+    finish. The second request ends `drive` at once. Both are safe, because the journal has
+    everything that is needed to continue.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()  # a signal handler may interrupt the thread that has it
+        self._requests = 0
+        self._forward: Callable[[int], object] | None = None
+
+    @property
+    def is_requested(self) -> bool:
+        """Whether `request` was called."""
+        return self._requests > 0
+
+    def request(self) -> None:
+        """Ask `drive` to stop. A request during the sign-in takes effect before the first step."""
+        with self._lock:
+            self._requests += 1
+            if self._forward is not None:
+                self._forward(self._requests)
+
+    @contextmanager
+    def while_driving(self, stopping: asyncio.Event, work: asyncio.Future[Any]) -> Iterator[None]:
+        """Forward requests to the engine while the block runs; `drive` calls this in its loop."""
+        loop = asyncio.get_running_loop()
+
+        def apply(requests: int) -> None:
+            if requests > 0:
+                stopping.set()
+            if requests > 1:
+                work.cancel()
+
+        with self._lock:
+            self._forward = lambda requests: loop.call_soon_threadsafe(apply, requests)
+            apply(self._requests)
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._forward = None

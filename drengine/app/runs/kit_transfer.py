@@ -16,11 +16,10 @@ from drengine.app.kit.messages import newest_call
 from drengine.app.kit.run_approvers import add_own_starters, extend_chain, match_versions
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit
 from drengine.app.reporter import SILENT, Reporter
-from drengine.app.runs.calls import announce, call_of
+from drengine.app.runs.calls import UnverifiedSender, announce, call_of
 from drengine.app.runs.create import sign_in_for, stored_plan
 from drengine.app.runs.options import KitAccess
 from drengine.app.runs.transfer import Imported, import_journals
-from drengine.app.runs.unverified import UnverifiedSender
 from drengine.app.runs.with_kit import is_signed_register, open_linked_kit, operator_signer
 from drengine.app.sign_in import SignIn
 from drengine.app.status.planned import runbook_of

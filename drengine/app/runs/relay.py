@@ -1,7 +1,7 @@
-"""Carry a run's calls to people, and their replies back, while a process drives it.
+"""Send a run's requests to people, and submit their responses, while a process drives it.
 
-The exchange folder and the kit have a thread each, so that carried files still work while a share
-hangs. No failure here stops the run.
+The exchange folder and the kit have a thread each, so that offline transfer still works while a
+share hangs. No failure here stops the run.
 """
 
 from __future__ import annotations
@@ -9,12 +9,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from threading import Event, Lock, Thread
 from typing import Final
 
-from drengine.app.decisions.deliver import is_ceremony_result
+from drengine.app.approvers import current_approvers
+from drengine.app.decisions.deliver import is_ceremony_result, submit_ceremony_result
+from drengine.app.decisions.signed import submit_signed
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.lock import is_lock
 from drengine.app.kit.messages import (
@@ -26,19 +28,29 @@ from drengine.app.kit.messages import (
 )
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.kit.storage import Folder
+from drengine.app.kit.unpack import register_folder
 from drengine.app.reporter import SILENT
 from drengine.app.run_versions import add_newer_versions
-from drengine.app.runs.calls import announce, call_of, close_ended_calls, contacts_for
-from drengine.app.runs.replies import DECISIONS, Replies
-from drengine.app.runs.unverified import UnverifiedSender
+from drengine.app.runs.calls import (
+    UnverifiedSender,
+    announce,
+    call_of,
+    close_ended_calls,
+    contacts_for,
+)
 from drengine.app.status.command_prefix import for_someone_else
-from drengine.app.status.view import Follower
-from drengine.errors import DrError, KitRefused, KitUnavailable, StoreFailed
+from drengine.app.status.view import Follower, read_run
+from drengine.errors import DrError, InputError, KitRefused, KitUnavailable, StoreFailed
 from drengine.journal.store import JournalStore
 from drengine.kit.call import Call, CeremonyCall
+from drengine.kit.signed import untrusted
+from drengine.model.ids import RunId
 from drengine.model.kit_version import KIT_VERSION
 from drengine.model.plan import Plan
-from drengine.text import one_line
+from drengine.text import one_line, utf8_bytes
+from drengine.trust.approval import read_approval
+from drengine.trust.check_approval import signer_in
+from drengine.trust.dsse import parse_json
 from drengine.trust.signatures import Signer
 
 _FOLDER_SECONDS: Final = 0.5
@@ -63,6 +75,8 @@ _NO_CUSTODIANS: Final = (
     " this key. Have an owner admit you as an operator, and run this command again. Or hold the"
     " ceremony with files: drengine ceremony --help"
 )
+
+DECISIONS: Final = ("approve", "reject", "withdraw")
 
 
 class Relay:
@@ -327,3 +341,53 @@ class Relay:
 
 def _ceremonies_with_certificate(call: Call) -> list[CeremonyCall]:
     return [ceremony for ceremony in call.ceremonies if ceremony.certificate]
+
+
+@dataclass(frozen=True, slots=True)
+class Replies:
+    """Submits people's responses to one root run. Submitting one again changes nothing.
+
+    Only two things are accepted: a decision that one of the run's approvers signed, and the result
+    of a ceremony that the kit's custodians held. The rest is refused before it reaches the journal.
+    """
+
+    kit: Kit
+    store: JournalStore
+    run: RunId
+
+    def submit_decision(self, data: bytes) -> None:
+        """Submit a signed decision. The engine checks it again, and records it.
+
+        Raises:
+            DrError: it is not a decision about this run by one of its approvers.
+        """
+        try:
+            with untrusted():
+                envelope, signed = read_approval(parse_json(utf8_bytes(data)))
+        except ValueError:
+            raise InputError("it is neither a signed decision nor a ceremony's result") from None
+        view = read_run(self.store, self.run)
+        state = view.states.get(RunId(signed.asked.run))
+        if state is None or signed.decision not in DECISIONS:
+            raise InputError("it is not a decision on a gate of this run")
+        add_newer_versions(self.store, self.run, self.kit.chain)  # its key may be new
+        signer = signer_in(envelope, signed.asked, current_approvers(self.store, self.run))
+        if isinstance(signer, str):  # the reason why the signature doesn't count
+            raise InputError(signer)
+        if signed.nonce not in state.signals:
+            submit_signed(self.kit.home, self.store, envelope, signed)
+
+    def submit_result(self, ceremony: CeremonyCall, data: bytes) -> None:
+        """Submit a restore blob with its transcript, unless the step already has a blob.
+
+        Results stay in the kit, so an older one must never replace the one that people have seen.
+
+        Raises:
+            DrError: it is not the result of this ceremony.
+        """
+        view = read_run(self.store, self.run)
+        run = RunId(ceremony.run)
+        step = ceremony.step
+        if view.asks(run, step) and not view.handed_in(run, step, "deliver"):
+            register = register_folder(self.kit)
+            submit_ceremony_result(self.kit.home, self.store, run, step, data, register)

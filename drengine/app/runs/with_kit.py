@@ -24,10 +24,10 @@ from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit, note_sende
 from drengine.app.kit.unpack import notify_file, trust_folder
 from drengine.app.notify.addresses import read_addresses, store_addresses, with_secrets
 from drengine.app.reporter import Reporter
+from drengine.app.runs.calls import UnverifiedSender, ask_gates_again, open_personal_key
 from drengine.app.runs.copy_journals import Copier
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.runs.relay import Relay
-from drengine.app.runs.unverified import UnverifiedSender, ask_gates_again, open_personal_key
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
 from drengine.app.status.protection import waits_for_signature

@@ -14,9 +14,8 @@ from drengine.app.kit.results import serving_hsm
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest, make_plan
-from drengine.app.runs.drive import Result, drive
+from drengine.app.runs.drive import Result, Stop, drive
 from drengine.app.runs.options import Outputs, Start
-from drengine.app.runs.stop import Stop
 from drengine.app.schedule.estate import standby_group
 from drengine.app.schedule.notify import notify_findings
 from drengine.app.schedule.standing import current_standing, signed_standby

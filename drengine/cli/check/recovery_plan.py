@@ -13,8 +13,13 @@ from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import serving_hsm
 from drengine.app.recovery_plan.approval import SIGN
-from drengine.app.recovery_plan.document import RecoveryPlan, read_plan
-from drengine.app.recovery_plan.publish import sign_plan, with_approval, write_plan
+from drengine.app.recovery_plan.document import (
+    RecoveryPlan,
+    read_plan,
+    sign_plan,
+    with_approval,
+    write_plan,
+)
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options, passphrase_option

@@ -23,8 +23,14 @@ from drengine.app.decisions.offline import check_offline_answer, signed_answer
 from drengine.app.decisions.submit import Person
 from drengine.app.decisions.waiting import OpenGate, Outcome
 from drengine.app.home import Home
-from drengine.app.incident.unlocked_key import IDLE_MS, LONGEST_MS, UnlockedKey, elapsed_ms
-from drengine.app.incident.watch import IncidentWatch, find_open_run
+from drengine.app.incident.watch import (
+    IDLE_MS,
+    LONGEST_MS,
+    IncidentWatch,
+    UnlockedKey,
+    elapsed_ms,
+    find_open_run,
+)
 from drengine.app.kit.carried import open_with_files
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.options import KitOptions

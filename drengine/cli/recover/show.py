@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from drengine.app.home import bundle_folder
 from drengine.app.incident.session import Session
-from drengine.app.incident.tasks import describe_open_tasks
+from drengine.app.incident.summary import describe_open_tasks
 from drengine.app.plans.from_kit import inventory_before_loss
 from drengine.app.plans.make_plan import Planned
 from drengine.app.recover.compare import Outcome, UserSearch, rank_options

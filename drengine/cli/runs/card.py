@@ -12,8 +12,7 @@ from drengine.app.kit.find import require_kit
 from drengine.app.kit.open import read_kit
 from drengine.app.kit.options import FoundBy, KitOptions
 from drengine.app.kit.results import serving_hsm
-from drengine.app.recovery_plan.document import RecoveryPlan, read_plan
-from drengine.app.recovery_plan.publish import write_card
+from drengine.app.recovery_plan.document import RecoveryPlan, read_plan, write_card
 from drengine.app.sign_in import SignIn
 from drengine.app.status.card import card_of_plan, card_of_run
 from drengine.cli import output

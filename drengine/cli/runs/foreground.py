@@ -19,9 +19,8 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.kit.run_view import with_kit
 from drengine.app.plans.routine import is_scheduled_plan
 from drengine.app.runs.create import read_plan_file
-from drengine.app.runs.drive import Result, drive
+from drengine.app.runs.drive import Result, Stop, drive
 from drengine.app.runs.options import Outputs, Start
-from drengine.app.runs.stop import Stop
 from drengine.app.sign_in import SignIn
 from drengine.app.status.auto_heal import stopped_lines
 from drengine.app.status.needed import operator_commands

@@ -15,9 +15,8 @@ from drengine.app.home import Home
 from drengine.app.plans.make_plan import PlanRequest, make_plan
 from drengine.app.reporter import Reporter
 from drengine.app.runs.create import create, sign_in_for
-from drengine.app.runs.drive import drive
+from drengine.app.runs.drive import Stop, drive
 from drengine.app.runs.options import Outputs, Start
-from drengine.app.runs.stop import Stop
 from drengine.app.sign_in import SignIn
 from drengine.engine.core.commands import StopReason
 from drengine.errors import GuardError, InputError, LabMismatch, UsageError

@@ -18,9 +18,8 @@ from drengine.app.decisions.waiting import open_gates
 from drengine.app.home import Home
 from drengine.app.incident import summary
 from drengine.app.incident.index import State, find_lost_runs, open_index
-from drengine.app.incident.known_runs import known_runs
-from drengine.app.incident.unlocked_key import UnlockedKey
-from drengine.app.incident.watch import IncidentWatch, find_open_run
+from drengine.app.incident.session import known_runs
+from drengine.app.incident.watch import IncidentWatch, UnlockedKey, find_open_run
 from drengine.app.kit import remote
 from drengine.app.kit.history import History, accept
 from drengine.app.kit.journals import KitCopy

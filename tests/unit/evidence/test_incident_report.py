@@ -351,7 +351,7 @@ def test_an_interrupted_copy_leaves_no_half_bundle(night, monkeypatch):
     run_id = night.sealed(night.estate.recover()).run
     folder = night.site.home().folder / "incidents" / run_id
     with monkeypatch.context() as patch:
-        patch.setattr("drengine.app.incident.evidence_folder._move_to_free_name", interrupt)
+        patch.setattr("drengine.app.incident.report._move_to_free_name", interrupt)
         night.command("report", code=3)
     assert not (folder / run_id).exists()
     night.command("verify", night.folder(), *night.trust)

@@ -23,11 +23,10 @@ from drengine.app.kit.unpack import trust_folder
 from drengine.app.kit.unsigned_recoveries import unsigned_incidents
 from drengine.app.reporter import SILENT
 from drengine.app.runs import kit_transfer
-from drengine.app.runs.calls import call_of
+from drengine.app.runs.calls import UnverifiedSender, call_of
 from drengine.app.runs.kit_transfer import copy_to_kit, import_from_kit
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.runs.transfer import export_journals, import_journals
-from drengine.app.runs.unverified import UnverifiedSender
 from drengine.app.runs.with_kit import RunKit
 from drengine.app.sign_in import SignIn
 from drengine.app.status.protection import Protection, Stage, _with_unsigned_journal

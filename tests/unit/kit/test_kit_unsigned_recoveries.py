@@ -21,9 +21,9 @@ from drengine.app.plans.from_kit import config_for, is_of_estate, kit_for_planni
 from drengine.app.plans.marks import recovery_marks, unsigned_recovery_warnings
 from drengine.app.recover.find_options import RecoverRequest, named_hsm
 from drengine.app.reporter import SILENT
+from drengine.app.runs.calls import UnverifiedSender
 from drengine.app.runs.kit_transfer import copy_to_kit
 from drengine.app.runs.options import KitAccess
-from drengine.app.runs.unverified import UnverifiedSender
 from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
 from drengine.engine.request_gate import unverified_terms

@@ -22,10 +22,9 @@ from drengine.app.kit.unsigned_recoveries import unsigned_incidents, unverified_
 from drengine.app.recover.options import REBUILD, Way
 from drengine.app.recover.people import needs_second_person
 from drengine.app.reporter import SILENT
-from drengine.app.runs.calls import call_of
+from drengine.app.runs.calls import UnverifiedSender, ask_gates_again, call_of
 from drengine.app.runs.kit_transfer import copy_to_kit
 from drengine.app.runs.options import KitAccess, Outputs, Start
-from drengine.app.runs.unverified import UnverifiedSender, ask_gates_again
 from drengine.app.runs.with_kit import RunKit
 from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run

@@ -11,7 +11,7 @@ import pytest
 from campaigns.simulation.scene import plan, planned_runbook, runbook_of, shipped
 
 from drengine.actions.registry import REGISTRY
-from drengine.app.runs import follow_ups, give_way
+from drengine.app.runs import give_way
 from drengine.app.runs.give_way import make_way, step_back
 from drengine.app.status.view import read_run
 from drengine.clock import SystemClock
@@ -171,7 +171,7 @@ def test_a_follow_up_leaves_no_irreversible_request_unfollowed(
     sent = {"it": StepState("it", status, sends=1, effect=Effect.IN_FLIGHT)}
     child = replace(root, first_record={"actions": {"it": action}}, steps=sent)
     view = SimpleNamespace(states={"root": root, "child": child}, owner=owner)
-    monkeypatch.setattr(follow_ups, "read_run", lambda *_: view)
+    monkeypatch.setattr(give_way, "read_run", lambda *_: view)
     of = planned(recovery)
     with nullcontext() if gives_way else pytest.raises(Locked, match="the step it of"):
         begun(store, of)
@@ -187,7 +187,7 @@ def test_a_refresh_runs_beside_a_follow_up_only_after_the_attachment(store, foll
         store.claim(refresh.run_id, make_way(env, wanted))
     state = fold(store.read(follow_up.run_id))
     done = {**state.steps, "standby": StepState("standby", StepStatus.SUCCEEDED)}
-    monkeypatch.setattr(follow_ups, "fold", lambda _: replace(state, steps=done))
+    monkeypatch.setattr(give_way, "fold", lambda _: replace(state, steps=done))
     assert make_way(env, wanted) == ["hsm:spare"]
     store.claim(refresh.run_id, ["hsm:spare"])
     assert store.holders(refresh.run_id, ["group"]) == [follow_up.run_id]

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from drengine.app.runs.stop import Stop
+from drengine.app.runs.drive import Stop
 
 
 async def test_the_first_request_asks_to_stop_and_the_second_cancels():

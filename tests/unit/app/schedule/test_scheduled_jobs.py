@@ -20,7 +20,7 @@ from drengine.app.init.roles import job_role
 from drengine.app.kit.lock import lock_path, write_lock
 from drengine.app.kit.options import KitOptions
 from drengine.app.reporter import SILENT
-from drengine.app.runs.stop import Stop
+from drengine.app.runs.drive import Stop
 from drengine.app.schedule import write
 from drengine.app.schedule.estate import Estate
 from drengine.app.schedule.notify import notify_findings, send_test

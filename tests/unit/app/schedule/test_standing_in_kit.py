@@ -10,7 +10,7 @@ from support.kits import CONFIG, Site, first_content, signer, with_person
 from drengine.app.check.findings import kit_findings
 from drengine.app.decisions.standing import REFRESH_RUNBOOK, StandingRequest
 from drengine.app.kit.open import Use
-from drengine.app.runs.stop import Stop
+from drengine.app.runs.drive import Stop
 from drengine.app.schedule import refresh
 from drengine.app.schedule.refresh import refresh_standby
 from drengine.app.schedule.standing import approve_refreshes, standing_findings
