@@ -25,6 +25,7 @@ from pydantic import (
 from pydantic.config import JsonDict, JsonValue
 from pydantic_core import ErrorDetails, PydanticCustomError
 
+from drengine.errors import ExpressionError
 from drengine.model.canonical import Json, sha256_hex
 from drengine.model.catalogue import CHECKED_COMMAND, COMMAND, READ_COMMAND, WORK, WORK_ACTION
 from drengine.model.ids import STEP_ID
@@ -88,7 +89,12 @@ def _validate_role(value: str) -> str:
 
 
 def _or_expression(value: object, validate: ValidatorFunctionWrapHandler) -> Any:
-    return value if isinstance(value, str) and is_expression(value) else validate(value)
+    try:
+        if isinstance(value, str) and is_expression(value):
+            return value
+    except ExpressionError:
+        return value  # `check_expressions` reports the mistake, with its line
+    return validate(value)
 
 
 _NAMED: Final[JsonDict] = {"propertyNames": {"pattern": f"^{NAME}$"}}

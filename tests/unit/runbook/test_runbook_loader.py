@@ -505,3 +505,17 @@ def test_a_truth_value_is_known_in_every_common_spelling(load: Load, good: str, 
     runbook = load(text)
     assert runbook.inputs["protects"].optional is True
     assert runbook.step("create").irreversible == "${true}"
+
+
+def test_a_broken_expression_for_parallel_is_reported_with_its_line(
+    load: Load, with_steps: Steps
+) -> None:
+    text = with_steps(
+        "  - id: fan\n"
+        "    runbook: child\n"
+        "    foreach: {in: '${plan.backup.groups}', as: group, parallel: '${inputs.'}\n"
+        "    with: {name: x}\n"
+    )
+    with pytest.raises(RunbookError) as refused:
+        load(text)
+    assert "parallel" in text.splitlines()[refused.value.line - 1]
