@@ -62,19 +62,29 @@ def signature_ms(store: JournalStore, run: RunId) -> int:
 def note_daily_check(store: JournalStore, followed: Mapping[RunId, bool]) -> None:
     """Store for each recovery whether the daily check follows it to its new HSM.
 
-    That the check follows a recovery is stored only if it didn't before.
+    Only changes are stored, and a recovery counts as followed at first. Documents can't be removed,
+    so each change gets a document of its own.
     """
     for run, is_followed in followed.items():
-        if not is_followed and store.exists(run):
-            store.put_document(run, _NOT_FOLLOWED, {})
-        elif is_not_followed(store, run):
-            store.put_document(run, _FOLLOWED, {})
+        if not store.exists(run):
+            continue
+        was_followed = not is_not_followed(store, run)
+        if is_followed == was_followed:
+            continue
+        mark = _FOLLOWED if is_followed else _NOT_FOLLOWED
+        earlier = _count_marks(store, run, mark)
+        store.put_document(run, f"{mark}-{earlier + 1}" if earlier else mark, {})
 
 
 def is_not_followed(store: JournalStore, run: RunId) -> bool:
     """Return whether the daily check still watched another HSM when the kit was last read."""
-    documents = store.documents(run) if store.exists(run) else ()
-    return _NOT_FOLLOWED in documents and _FOLLOWED not in documents
+    if not store.exists(run):
+        return False
+    return _count_marks(store, run, _NOT_FOLLOWED) > _count_marks(store, run, _FOLLOWED)
+
+
+def _count_marks(store: JournalStore, run: RunId, mark: str) -> int:
+    return sum(name.startswith(mark) for name in store.documents(run))
 
 
 def require_review(
