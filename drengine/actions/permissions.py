@@ -26,7 +26,7 @@ from drengine.actions.sql import protectors
 from drengine.actions.sql.fail_over import FAIL_OVER
 from drengine.actions.sql.switching import switched_groups
 from drengine.errors import AzureError, DrError, NotAuthorized
-from drengine.model.azure_actions import lacking
+from drengine.model.azure_actions import DENY_ASSIGNMENT, EVERYONE, Restriction, lacking
 from drengine.model.backup_folders import folder_prefix
 from drengine.model.catalogue import ActionSpec, Needs
 from drengine.model.cloud import Permission, StorageTarget, find_named
@@ -36,7 +36,6 @@ from drengine.model.findings import Finding, Refusal, Severity, named, warn
 from drengine.model.gather import each, gather
 from drengine.model.hsm_roles import BUILT_IN, roles_for
 from drengine.model.ids import group_id, group_of, part_of_id
-from drengine.model.restrictions import DENY_ASSIGNMENT, EVERYONE, Restriction
 from drengine.rules.roles import restriction_warnings
 from drengine.shell import command
 

@@ -33,10 +33,9 @@ from drengine.kit.chain import judge_in_version, version_label
 from drengine.kit.version import OWNER, Version
 from drengine.model.canonical import parse_file
 from drengine.model.ids import RunId, root_of
-from drengine.model.kit_version import KIT_VERSION
 from drengine.model.known import SignedEstate
 from drengine.model.plan import Plan, PlanPart
-from drengine.model.records import Signal
+from drengine.model.records import KIT_VERSION, Signal
 from drengine.model.run import RunState
 from drengine.model.runbook import Gate, Runbook, RunClass
 from drengine.shell import command

@@ -14,10 +14,10 @@ from drengine.app.status.unreached import Unreached
 from drengine.engine.core.commands import StopReason
 from drengine.installation import template_folder
 from drengine.model.findings import Severity
+from drengine.model.outcome import Verdict
 from drengine.model.plan import CloudIdentity
 from drengine.model.run import RunStatus, StepStatus, UndoStatus
 from drengine.model.runbook import RunClass
-from drengine.model.verdict import Verdict
 from drengine.runbook.yaml import parse_yaml
 
 _JSON_TYPES: Final = {str: "string", int: "integer", bool: "boolean", type(None): "null"}

@@ -13,7 +13,7 @@ from drengine.kit.version import Version, read_version
 from drengine.model.canonical import canonical
 from drengine.model.first_record import FirstRecord, as_first_record
 from drengine.model.ids import RunId, root_of
-from drengine.model.kit_version import KIT_VERSION
+from drengine.model.records import KIT_VERSION
 
 
 def first_record_of(store: JournalStore, run: RunId) -> FirstRecord | None:

@@ -41,7 +41,7 @@ from drengine.model.consumers import (
     STORAGE_ACCOUNT,
     kind_of,
 )
-from drengine.model.gather import each, gather
+from drengine.model.gather import Listing, each, gather
 from drengine.model.ids import part_of_id, region_key
 from drengine.model.key_users import (
     KeyUsers,
@@ -50,7 +50,6 @@ from drengine.model.key_users import (
     describe_gaps,
     list_path,
 )
-from drengine.model.listing import Listing
 
 _Errors: TypeAlias = dict[str, AzureError]
 _Documents: TypeAlias = Mapping[str, Mapping[str, Any]]

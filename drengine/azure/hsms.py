@@ -22,16 +22,16 @@ from drengine.model.canonical import JsonObject
 from drengine.model.cloud import (
     DeletedHsm,
     HsmResource,
+    HsmSurvey,
+    HsmTrace,
     NameCheck,
     NewHsm,
     Operation,
     find_named,
 )
-from drengine.model.gather import gather
-from drengine.model.hsm_presence import HsmSurvey, HsmTrace
+from drengine.model.gather import Listing, gather
 from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
 from drengine.model.key_users import gap_text
-from drengine.model.listing import Listing
 from drengine.model.standby import OF_TAG
 
 T = TypeVar("T")

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, Protocol, TypeAlias
 
+from drengine.model.azure_actions import Restriction
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import (
     BlobItem,
@@ -21,6 +22,8 @@ from drengine.model.cloud import (
     HsmDeletion,
     HsmOffer,
     HsmResource,
+    HsmSurvey,
+    HsmTrace,
     Instance,
     InstanceKey,
     KeptBackup,
@@ -39,14 +42,12 @@ from drengine.model.cloud import (
     Vault,
 )
 from drengine.model.findings import Findings
-from drengine.model.hsm_presence import HsmSurvey, HsmTrace
+from drengine.model.gather import Listing
 from drengine.model.inventory import RetentionEntry
 from drengine.model.key_users import KeyUsers, ResourceListing
-from drengine.model.lifecycle import LifecycleRule
-from drengine.model.listing import Listing
 from drengine.model.plan import CloudIdentity
-from drengine.model.restrictions import Restriction
 from drengine.model.secret import Secret
+from drengine.model.storage_survival import LifecycleRule
 
 AuthKind: TypeAlias = Literal["azure-cli", "environment", "managed-identity"]
 """The sign-in methods. There is no fallback from one to another."""

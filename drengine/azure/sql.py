@@ -34,10 +34,9 @@ from drengine.model.cloud import (
     Protector,
     group_policy,
 )
-from drengine.model.gather import gather
+from drengine.model.gather import WITHOUT_RESOURCES, gather
 from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
 from drengine.model.inventory import RetentionEntry
-from drengine.model.listing import WITHOUT_RESOURCES
 from drengine.model.retention import EVERY
 
 _GroupedResource = TypeVar("_GroupedResource", Instance, FailoverGroup)

@@ -15,11 +15,11 @@ from drengine.azure.hsms import API_VERSION, hsm_body
 from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API
 from drengine.azure.tenant import Tenant, permission_of
 from drengine.errors import AzureError
+from drengine.model.azure_actions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
 from drengine.model.cloud import HsmDeletion, HsmOffer, NewHsm, Permission, StorageAccount
+from drengine.model.gather import Listing
 from drengine.model.ids import group_id, part_of_id, region_key
-from drengine.model.lifecycle import LifecycleRule, expiring_rules
-from drengine.model.listing import Listing
-from drengine.model.restrictions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
+from drengine.model.storage_survival import LifecycleRule, expiring_rules
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from drengine.azure.arm import ArmDocuments
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.azure_actions import lacking
 from drengine.model.cloud import Permission
-from drengine.model.listing import Listing, read_subscriptions
+from drengine.model.gather import Listing, read_subscriptions
 
 T = TypeVar("T")
 

@@ -28,9 +28,8 @@ from drengine.errors import DrError
 from drengine.evidence.facts.proofs import RECOVERY
 from drengine.model.keep_known import UNREAD
 from drengine.model.key_users import SUBJECT
-from drengine.model.kit_version import is_version_note
 from drengine.model.plan import Plan
-from drengine.model.records import Record
+from drengine.model.records import Record, is_version_note
 from drengine.model.records import RecordType as R
 from drengine.model.run import (
     RunState,

@@ -55,12 +55,12 @@ from drengine.model.facts import EvidenceFacts
 from drengine.model.findings import counted
 from drengine.model.ids import RunId
 from drengine.model.inventory import Inventory
+from drengine.model.outcome import Verdict
 from drengine.model.people_times import ASSUMPTION
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.run import RunState, StepStatus
 from drengine.model.times import utc_text
-from drengine.model.verdict import Verdict
 from drengine.runbook.suggest import did_you_mean
 from drengine.trust.register import read_trust
 from drengine.trust.signatures import key_signer

@@ -31,8 +31,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Draft, Lease, Record, RecordType, Signal
-from drengine.model.run import RunState
-from drengine.model.unverified import UNVERIFIED
+from drengine.model.run import UNVERIFIED, RunState
 from drengine.shell import command
 
 ENGINE = "engine"

@@ -32,13 +32,12 @@ from drengine.errors import DrError, JournalError
 from drengine.model.canonical import sha256_hex
 from drengine.model.catalogue import Repeat
 from drengine.model.cloud import Exchange
-from drengine.model.excerpts import excerpted
 from drengine.model.findings import Findings
 from drengine.model.ids import root_of
 from drengine.model.known import SignedEstate
 from drengine.model.known_inputs import KnownValues
 from drengine.model.plan import PlanPart
-from drengine.model.records import RecordType
+from drengine.model.records import RecordType, excerpted
 from drengine.model.run import GateState, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, RunClass, Step, StepKind
 from drengine.runbook.graph import upstream

@@ -11,12 +11,11 @@ from drengine.engine.environment import RunSetup
 from drengine.model.canonical import JsonObject, digest
 from drengine.model.first_record import FirstRecord, ToolFacts
 from drengine.model.ids import RunId
-from drengine.model.kit_version import KIT_VERSION
 from drengine.model.known import KIT
 from drengine.model.plan import Plan, PlanPart
-from drengine.model.records import RecordType
+from drengine.model.records import KIT_VERSION, RecordType
+from drengine.model.run import UNVERIFIED, UnverifiedOperator
 from drengine.model.runbook import Objectives, Runbook, RunClass
-from drengine.model.unverified import UNVERIFIED, UnverifiedOperator
 
 
 def targets_of(

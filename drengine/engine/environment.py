@@ -20,10 +20,9 @@ from drengine.model.first_record import KitVersionLabel
 from drengine.model.ids import RunId
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.records import Record
-from drengine.model.run import RunState
+from drengine.model.run import RunState, UnverifiedOperator
 from drengine.model.runbook import Runbook
 from drengine.model.secret import Secret
-from drengine.model.unverified import UnverifiedOperator
 from drengine.trust.approval import Judged, Terms
 
 Listener = Callable[[RunState, Record], None]

@@ -47,10 +47,9 @@ from drengine.errors import (
 from drengine.model.canonical import JsonObject, digest
 from drengine.model.catalogue import ActionSpec
 from drengine.model.cloud import Exchange, Operation, OperationState, OperationStatus
-from drengine.model.excerpts import excerpted
 from drengine.model.findings import Findings, all_hold
 from drengine.model.ids import RunId
-from drengine.model.records import RecordType
+from drengine.model.records import RecordType, excerpted
 from drengine.model.run import ENDS_RUN, StepState
 from drengine.model.runbook import Step
 from drengine.shell import command

@@ -17,11 +17,9 @@ from drengine.engine.core.scope import confirms_operator, evaluate_text, scope_o
 from drengine.engine.environment import Environment
 from drengine.errors import DrError
 from drengine.model.canonical import digest
-from drengine.model.excerpts import excerpted
-from drengine.model.records import RecordType
-from drengine.model.run import RunState
+from drengine.model.records import RecordType, excerpted
+from drengine.model.run import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED, RunState
 from drengine.model.runbook import Gate, RunClass
-from drengine.model.unverified import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED
 from drengine.runbook.gate_context import gate_context
 from drengine.runbook.production import question_at
 from drengine.trust.approval import read_standing

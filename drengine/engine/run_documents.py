@@ -20,7 +20,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical, digest, sha256_hex
 from drengine.model.first_record import FirstRecord
 from drengine.model.ids import RunId, root_of
-from drengine.model.kit_version import KIT_VERSION, register_in, signed_payload
+from drengine.model.records import KIT_VERSION, register_in, signed_payload
 from drengine.model.run import RunState
 
 _STARTERS_PREFIX: Final = "starters-"

@@ -17,10 +17,10 @@ from drengine.fleet.campaign_tables import Held, Started, current
 from drengine.fleet.schedule import Drill
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
+from drengine.model.outcome import Verdict
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunStatus
 from drengine.model.times import typed_ms, utc_text
-from drengine.model.verdict import Verdict
 from drengine.runbook.in_words import role_in_words
 
 if TYPE_CHECKING:

@@ -21,8 +21,8 @@ from drengine.kit.signed import file_bytes, is_signed, read_unverified, sign_doc
 from drengine.kit.version import People, Version, has_end, read_version
 from drengine.model.canonical import JsonObject, canonical, digest, parse_file, plain
 from drengine.model.ids import RunId, root_of
+from drengine.model.run import TWO_PEOPLE, unverified_operator
 from drengine.model.times import DAY_MS, describe_clock_ahead
-from drengine.model.unverified import TWO_PEOPLE, unverified_operator
 from drengine.text import utf8_bytes
 from drengine.trust.approval import Approval, read_approval
 from drengine.trust.check_approval import signer_in

@@ -21,7 +21,7 @@ from drengine.kit.changes import losses, why_outdated
 from drengine.kit.version import OWNER, Content, People, Version, read_version
 from drengine.model.findings import counted
 from drengine.model.first_record import FirstRecord, KitVersionLabel
-from drengine.model.kit_version import KIT_VERSION
+from drengine.model.records import KIT_VERSION
 from drengine.trust.approval import Judged, Terms
 from drengine.trust.check_approval import judge
 from drengine.trust.register import Register

@@ -15,8 +15,7 @@ from drengine.kit.chain import Chain
 from drengine.kit.version import OPERATOR
 from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import follow_recoveries
-from drengine.model.kit_version import KIT_VERSION, is_version_note
-from drengine.model.records import Record, RecordType
+from drengine.model.records import KIT_VERSION, Record, RecordType, is_version_note
 from drengine.model.runbook import RunClass
 from drengine.trust.approval import read_approval
 from drengine.trust.check_approval import judge, terms_of

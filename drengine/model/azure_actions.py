@@ -1,11 +1,29 @@
-"""Decide whether Azure role assignments allow an action."""
+"""Decide whether role assignments allow an Azure action, and define the locks that refuse it."""
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
 
 from drengine.model.cloud import Permission
+from drengine.shell import command
+
+DENY_ASSIGNMENT: Final = "deny assignment"
+EVERYONE: Final = "00000000-0000-0000-0000-000000000000"
+"""The id of "All Principals" in a deny assignment."""
+
+LOCK_LEVELS: Final = {
+    "ReadOnly": Permission(("*",), ("*/read", "*/assign/action")),
+    "CanNotDelete": Permission(("*/delete",)),
+}
+"""The actions that each level refuses.
+
+A ReadOnly lock doesn't refuse to assign an identity: that request goes to the resource that gets
+the identity.
+"""
 
 
 def lacking(permissions: Sequence[Permission], actions: Iterable[str]) -> list[str]:
@@ -32,3 +50,42 @@ def _matches_any(action: str, patterns: Iterable[str]) -> bool:
 def _pattern_to_regex(pattern: str) -> str:
     # `/*/` also matches no segment: Managed Identity Operator has only `…/*/assign/action`.
     return re.escape(pattern).replace(r"/\*/", "/(?:.*/)?").replace(r"\*", ".*")
+
+
+@dataclass(frozen=True, slots=True)
+class Restriction:
+    """A lock or a deny assignment, which refuses a request whatever its sender's roles allow.
+
+    Attributes:
+        kind: `ReadOnly lock`, `CanNotDelete lock` or `DENY_ASSIGNMENT`.
+        scope: the id of what it is set on; a management group is possible for a deny assignment.
+        refuses: the actions, in the notation of role definitions.
+        principals, excluded: object ids in lower case, which may be those of groups.
+        is_inherited: whether it also applies to everything below its scope.
+    """
+
+    id: str
+    name: str
+    kind: str
+    scope: str
+    refuses: tuple[Permission, ...]
+    principals: tuple[str, ...] = (EVERYONE,)
+    excluded: tuple[str, ...] = ()
+    is_inherited: bool = True
+    notes: str = ""
+
+
+def lock_commands(lock: Mapping[str, Any]) -> tuple[str, str]:
+    """Return the command that removes a lock, and the command that creates it again.
+
+    Both work at any scope.
+    """
+    properties = {"level": lock["kind"].removesuffix(" lock")}
+    if lock.get("notes"):
+        properties["notes"] = lock["notes"]
+    body = json.dumps({"properties": properties}, separators=(",", ":"))
+    url = f"{lock['id']}?api-version=2016-09-01"
+    return (
+        command("az lock delete --ids {}", lock["id"]),
+        command("az rest --method put --url {} --body {}", url, body),
+    )

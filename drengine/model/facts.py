@@ -16,8 +16,7 @@ from typing import Final
 from drengine.model.canonical import SCALARS, Json, JsonObject, plain
 from drengine.model.incident import NoteFacts, TimeFacts
 from drengine.model.listeners import LostListener
-from drengine.model.outcome import LossFacts, ProtectionFacts, UsersFacts
-from drengine.model.verdict import Holds, Reached, Verdict
+from drengine.model.outcome import Holds, LossFacts, ProtectionFacts, Reached, UsersFacts, Verdict
 
 FACTS_SCHEMA: Final = "drengine/evidence-facts/v1"
 

@@ -1,12 +1,16 @@
-"""Await several coroutines concurrently, and leave none of them running after an error."""
+"""Await calls concurrently: a few calls, one for each item, or one for each subscription.
+
+No call is left running after an error.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from typing import Any, Final, TypeVar, overload
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, Generic, TypeVar, overload
 
-from drengine.errors import DrError, UnknownOutcome
+from drengine.errors import AzureError, DrError, UnknownOutcome
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -14,6 +18,18 @@ U = TypeVar("U")
 
 AT_ONCE: Final = 32
 """How many items of a list are processed concurrently; a list may have thousands."""
+
+WITHOUT_RESOURCES: Final = frozenset(
+    {
+        # The provider was never registered in the subscription.
+        "MissingSubscriptionRegistration",
+        "SubscriptionNotRegistered",
+        # The offer allows no resources, as with "Access to Azure Active Directory".
+        "DisallowedOperation",
+        "DisallowedProvider",
+    }
+)
+"""Error codes that prove that a subscription has no resource of the requested type."""
 
 
 @overload
@@ -89,3 +105,55 @@ async def send_each(call: Callable[[S], Awaitable[T]], items: Iterable[S]) -> li
     if errors:
         raise next((error for error in errors if isinstance(error, UnknownOutcome)), errors[0])
     return [response for response in responses if not isinstance(response, DrError)]
+
+
+@dataclass(frozen=True, slots=True)
+class Listing(Generic[T]):
+    """The resources of some subscriptions.
+
+    A subscription that can't have such resources is in neither mapping.
+
+    Attributes:
+        by_subscription: the entries of each subscription that returned a list.
+        gaps: the error of each subscription whose contents are unknown.
+    """
+
+    by_subscription: Mapping[str, Sequence[T]] = field(default_factory=dict)
+    gaps: Mapping[str, AzureError] = field(default_factory=dict)
+
+    @property
+    def entries(self) -> list[T]:
+        """The entries of all subscriptions."""
+        return [entry for entries in self.by_subscription.values() for entry in entries]
+
+    def require_all(self) -> list[T]:
+        """Return the entries, for a caller that can't work with a part of them.
+
+        Raises:
+            AzureError: the error of the first subscription that could not be read.
+        """
+        for error in self.gaps.values():
+            raise error
+        return self.entries
+
+
+async def read_subscriptions(
+    subscriptions: Iterable[str], read: Callable[[str], Awaitable[Sequence[T]]]
+) -> Listing[T]:
+    """Read each subscription. An AzureError isn't raised: it becomes a gap of the listing."""
+
+    async def attempt(subscription: str) -> Sequence[T] | AzureError:
+        try:
+            return await read(subscription)
+        except AzureError as error:
+            return error
+
+    subscriptions = list(subscriptions)
+    responses = await each(attempt, subscriptions)
+    entries, gaps = {}, {}
+    for subscription, response in zip(subscriptions, responses, strict=True):
+        if not isinstance(response, AzureError):
+            entries[subscription] = response
+        elif response.service_code not in WITHOUT_RESOURCES:
+            gaps[subscription] = response
+    return Listing(entries, gaps)

@@ -258,3 +258,16 @@ def format_key_count(with_key: int, total: int) -> str:
     if total == 1:
         return f"{with_key} of 1 consumer has its key"
     return f"{with_key} of {total} consumers have their key"
+
+
+@dataclass(frozen=True, slots=True)
+class Remedy:
+    """What would give a consumer its key.
+
+    Attributes:
+        advice: what would help, as a clause.
+        command: the command that does it, or that shows more.
+    """
+
+    advice: str
+    command: str

@@ -1,23 +1,43 @@
-"""Describe the records of a journal.
+"""Describe the records of a journal, the kit versions they name, and their excerpts of long lists.
 
-`journal/codec` converts them to bytes, and `engine/core/lifecycle` defines which of them change
+`journal/codec` converts records to bytes, and `engine/core/lifecycle` defines which of them change
 the status of a step.
+
+A record's size is limited, and a bank's list of keys or databases exceeds the limit. Such a list is
+stored as a document next to the journal. The record has an excerpt: the number of rows, the first
+rows, and the SHA-256 of the document. Short lists stay as they are.
 """
 
 from __future__ import annotations
 
+from base64 import b64decode
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Any, Final
 
 import msgspec
 
-from drengine.model.canonical import JsonObject
+from drengine.model.canonical import JsonObject, canonical, parse_canonical, parse_strict
 from drengine.model.ids import RunId
 
 FIRST_PREV = "0" * 64
 
 KEPT_COPY = "kept_copy"
 """The output of a clean-up step that did not delete the run's HSM, because a person keeps it."""
+
+KIT_VERSION: Final = "kit_version"
+"""The key for the `number` and `digest` of the kit version whose people may approve the run.
+
+In record 0, it names the version that the run began with. In a note, it names the attached version,
+whose people count from that record on.
+"""
+
+LONG_BYTES: Final = 32 * 1024
+"""A list counts as long if its canonical form has more bytes than this."""
+
+_SHOWN_BYTES: Final = 4 * 1024
+_EXCERPT_MEMBERS: Final = {"first", "more", "rows", "sha256"}
 
 
 class RecordType(StrEnum):
@@ -177,3 +197,98 @@ class Signal:
     actor: str
     body: JsonObject
     at_ms: int
+
+
+def is_version_note(record: Record) -> bool:
+    """Return whether a record attaches a version of the kit."""
+    return record.type is RecordType.NOTE and KIT_VERSION in record.body
+
+
+def signed_payload(envelope: Any) -> bytes:
+    """Return what owners have signed in a kit version's file, without checking a signature."""
+    return b64decode(envelope["payload"])
+
+
+def register_in(envelope: Any) -> Any:
+    """Return the register of approvers in a kit version's file, without checking a signature."""
+    content: Any = parse_strict(signed_payload(envelope).decode())
+    return content["approvers"]
+
+
+def excerpted(value: Any, keep: Callable[[bytes], str]) -> Any:
+    """Return `value` with each long list replaced by an excerpt.
+
+    Equal values have equal excerpts, so facts can be compared by their excerpts.
+
+    Parameters:
+        keep: stores the document with a full list, and returns its SHA-256.
+    """
+    if isinstance(value, Mapping):
+        return {name: excerpted(member, keep) for name, member in value.items()}
+    if not isinstance(value, (list, tuple)):
+        return value
+    document = canonical({"rows": value})
+    if len(document) <= LONG_BYTES:
+        return value
+    first = list(_first_rows(value))
+    more = len(value) - len(first)
+    return {"rows": len(value), "first": first, "more": more, "sha256": keep(document)}
+
+
+def _first_rows(rows: list[Any] | tuple[Any, ...]) -> Iterator[Any]:
+    bytes_left = _SHOWN_BYTES
+    for row in rows:
+        bytes_left -= len(canonical(row))
+        if bytes_left < 0:
+            return
+        yield row
+
+
+def is_excerpt(value: Any) -> bool:
+    """Whether a value is the excerpt of a longer list."""
+    return isinstance(value, Mapping) and value.keys() == _EXCERPT_MEMBERS
+
+
+def documents_of(value: Any) -> Iterator[str]:
+    """Yield the SHA-256 of each document that excerpts in `value` name."""
+    if is_excerpt(value):
+        yield str(value["sha256"])
+    elif isinstance(value, Mapping):
+        for member in value.values():
+            yield from documents_of(member)
+
+
+def whole(value: Any, load: Callable[[str], bytes]) -> Any:
+    """Return `value` with each excerpt replaced by its full list.
+
+    Parameters:
+        load: returns the document with a SHA-256, or empty bytes if it is known to be lost. The
+            list is then empty, so that its first rows are not mistaken for all of it.
+
+    Raises:
+        ValueError: a document doesn't match its excerpt.
+    """
+    if is_excerpt(value):
+        document = load(str(value["sha256"]))
+        if not document:
+            return []
+        rows = parse_canonical(document).get("rows")
+        first = list(value["first"])
+        if not isinstance(rows, list) or (len(rows), rows[: len(first)]) != (value["rows"], first):
+            raise ValueError(f"the document {value['sha256']} has other rows than its excerpt")
+        return rows
+    if isinstance(value, Mapping):
+        return {name: whole(member, load) for name, member in value.items()}
+    if isinstance(value, (list, tuple)):
+        return [whole(member, load) for member in value]
+    return value
+
+
+def readable(value: Any, where: str) -> Any:
+    """Return `value` with each excerpt replaced by its first rows and where to find the others."""
+    if is_excerpt(value):
+        more = f"and {value['more']} more: {where} (SHA-256 of the list: {value['sha256']})"
+        return [*value["first"], more]
+    if isinstance(value, Mapping):
+        return {name: readable(member, where) for name, member in value.items()}
+    return value

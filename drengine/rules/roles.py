@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from drengine.model.azure_actions import DENY_ASSIGNMENT, lock_commands
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Finding, Findings, Refusal, named, ok, warn
 from drengine.model.hsm_roles import BUILT_IN
-from drengine.model.restrictions import DENY_ASSIGNMENT, lock_commands
 from drengine.rules.contract import BACKUPS, Rule, RuleContext, rule_of
 from drengine.shell import command
 

@@ -22,9 +22,9 @@ from drengine.app.store import find_run
 from drengine.errors import DrError, InputError, JournalError
 from drengine.fleet.board import read_board
 from drengine.fleet.open import open_fleet
-from drengine.model.excerpts import documents_of
 from drengine.model.ids import RunId, root_of
 from drengine.model.incident import SEALED, done_text
+from drengine.model.records import documents_of
 from drengine.web.decide import Desk, name_in_trust
 from drengine.web.parts import Part, Parts
 from drengine.web.run_page import TONES, work_id

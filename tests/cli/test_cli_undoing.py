@@ -14,8 +14,8 @@ from drengine.evidence.facts import collect
 from drengine.evidence.report import outcome
 from drengine.model.facts import ObjectiveFacts
 from drengine.model.ids import RunId
+from drengine.model.outcome import Reached, Verdict
 from drengine.model.records import RecordType as R
-from drengine.model.verdict import Reached, Verdict
 
 RUN = "r-0123456789ab"
 HOUR = 3_600_000

@@ -14,7 +14,7 @@ from drengine.app.status.waits import waits_of
 from drengine.model.incident import SEALED
 from drengine.model.records import RecordType as R
 from drengine.model.records import Signal
-from drengine.model.unverified import SECOND_PERSON, UNVERIFIED
+from drengine.model.run import SECOND_PERSON, UNVERIFIED
 from drengine.shell import next_command
 from drengine.trust.register import Register
 

@@ -22,8 +22,8 @@ from drengine.installation import tool_facts
 from drengine.model.first_record import FirstRecord
 from drengine.model.plan import PLAN_SCHEMA
 from drengine.model.plan_summary import PlanSummary
+from drengine.model.run import UnverifiedOperator
 from drengine.model.runbook import RunClass
-from drengine.model.unverified import UnverifiedOperator
 from drengine.runbook.loader import load_runbook
 from drengine.runbook.planner import make_plan
 

@@ -13,7 +13,7 @@ from support.ceremony_people import WORDS, AtTerminal
 from support.night import PASS, Night
 
 from drengine.app.home import Home
-from drengine.model.unverified import NOT_INDEPENDENT
+from drengine.model.run import NOT_INDEPENDENT
 
 pytestmark = [pytest.mark.slow, pytest.mark.situations, pytest.mark.timeout(900)]
 

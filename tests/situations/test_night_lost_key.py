@@ -9,7 +9,7 @@ import sys
 import pytest
 from support.night import ROLES, Night
 
-from drengine.model.kit_version import is_version_note
+from drengine.model.records import is_version_note
 
 pytestmark = [pytest.mark.situations, pytest.mark.slow, pytest.mark.timeout(900)]
 

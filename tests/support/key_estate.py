@@ -8,6 +8,7 @@ from typing import Any
 
 from drengine.model.cloud import (
     Consumer,
+    HsmTrace,
     Instance,
     InstanceKey,
     KeyVersion,
@@ -16,7 +17,6 @@ from drengine.model.cloud import (
     Protector,
     RoleAssignment,
 )
-from drengine.model.hsm_presence import HsmTrace
 from drengine.model.hsm_roles import CRYPTO_USER
 from drengine.model.key_users import KeyUsers
 from drengine.model.times import instant_ms

@@ -22,8 +22,8 @@ from drengine.ceremony.documents.spoken import blob_words
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.canonical import digest
 from drengine.model.records import RecordType as R
+from drengine.model.run import UnverifiedOperator
 from drengine.model.runbook import RunClass
-from drengine.model.unverified import UnverifiedOperator
 from drengine.trust.approval import read_approval
 from drengine.trust.enroll import Entry, enrol, list_address
 from drengine.trust.passkeys import fingerprint, read_passkey

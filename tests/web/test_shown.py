@@ -16,10 +16,10 @@ from drengine.app.home import Home
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.status.command_prefix import VARIABLE, program
 from drengine.app.status.result import Ended
-from drengine.model.excerpts import excerpted
 from drengine.model.incident import SEALED
 from drengine.model.known import SignedEstate
 from drengine.model.records import RecordType as R
+from drengine.model.records import excerpted
 from drengine.model.run import WORK_LEFT
 from drengine.trust.register import NAME
 from drengine.web.sign_in import SignIns

@@ -32,9 +32,8 @@ from drengine.model.consumers import (
 from drengine.model.follow_up import CONSUMERS, mark_tasks
 from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
 from drengine.model.ids import group_of
-from drengine.model.key_state import DISABLED, EXPIRED, NOT_VALID_YET, Cause, KeyState
+from drengine.model.key_state import DISABLED, EXPIRED, NOT_VALID_YET, Cause, KeyState, Remedy
 from drengine.model.key_users import key_and_version
-from drengine.model.remedy import Remedy
 from drengine.model.run import WORK_LEFT, StepStatus
 from drengine.shell import and_then, command
 

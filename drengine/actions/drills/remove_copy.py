@@ -52,13 +52,13 @@ from drengine.model.catalogue import ActionSpec, Irreversible, Needs, Permission
 from drengine.model.cloud import (
     DeletedHsm,
     HsmResource,
+    HsmTrace,
     Operation,
     OperationState,
     OperationStatus,
     find_named,
 )
 from drengine.model.findings import block, ok, warn
-from drengine.model.hsm_presence import HsmTrace
 from drengine.model.ids import is_same_id, part_of_id
 from drengine.model.known_inputs import as_names
 from drengine.model.records import KEPT_COPY

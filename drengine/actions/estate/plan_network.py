@@ -33,13 +33,13 @@ from drengine.model.catalogue import Parameter
 from drengine.model.cloud import find_named, hsm_entry
 from drengine.model.endpoints import (
     Endpoint,
+    choose_first_endpoints,
     count_free_addresses,
     endpoint_entry,
     is_same_network,
     subnet_in,
     zone_name,
 )
-from drengine.model.first_endpoints import choose_first_endpoints
 from drengine.model.gather import each
 from drengine.model.ids import group_id, group_of, region_key
 from drengine.model.inventory import HsmEntry, InstanceEntry, Inventory

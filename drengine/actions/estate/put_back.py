@@ -64,6 +64,7 @@ from drengine.actions.sql.compare_settings import (
 )
 from drengine.actions.standby.compare import standby_changes
 from drengine.errors import AzureError, InputError
+from drengine.model.azure_actions import DENY_ASSIGNMENT
 from drengine.model.canonical import JsonObject, decode, encode
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import Operation, OperationStatus, find_named
@@ -73,7 +74,6 @@ from drengine.model.gather import each
 from drengine.model.inventory import OptionalMember
 from drengine.model.key_state import Cause
 from drengine.model.resources import Change, ConsumerChange, Next, one_line
-from drengine.model.restrictions import DENY_ASSIGNMENT
 
 _RULE: Final = "put-back"
 _PROBLEM: Final = "problem"

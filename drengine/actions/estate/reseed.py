@@ -69,13 +69,13 @@ from drengine.actions.sql.reseed_checks import (
     with_passed_test,
 )
 from drengine.errors import AzureError, GuardError
+from drengine.model.azure_actions import DENY_ASSIGNMENT, lock_commands
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Irreversible, Parameter, Permissions, Repeat
 from drengine.model.cloud import Operation, OperationState, OperationStatus
 from drengine.model.findings import Finding, block, counted, named, ok, warn
 from drengine.model.ids import group_of
 from drengine.model.listeners import DELETED_LISTENERS, listener_outputs
-from drengine.model.restrictions import DENY_ASSIGNMENT, lock_commands
 from drengine.model.run import LOST_LISTENERS, WORK_LEFT
 from drengine.rules.dropping import (
     DropDecision,

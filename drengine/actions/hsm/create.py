@@ -37,10 +37,9 @@ from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Irreversible, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import HsmResource, NewHsm, Operation, find_named
+from drengine.model.cloud import HsmResource, HsmTrace, NewHsm, Operation, find_named
 from drengine.model.findings import Findings, block, ok
 from drengine.model.gather import each
-from drengine.model.hsm_presence import HsmTrace
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import Inventory
 from drengine.model.lineage import predecessor_tag

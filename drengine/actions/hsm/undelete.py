@@ -30,9 +30,8 @@ from drengine.actions.lookup.storage import try_read
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import DeletedHsm, HsmResource, Operation
+from drengine.model.cloud import DeletedHsm, HsmResource, HsmTrace, Operation
 from drengine.model.findings import Finding, block, ok, warn
-from drengine.model.hsm_presence import HsmTrace
 from drengine.model.ids import group_of, is_same_id, part_of_id
 from drengine.model.runbook import RunClass
 from drengine.model.times import HOUR_MS, instant_ms, utc_text

@@ -14,13 +14,13 @@ from typing import Any, Final
 from drengine.actions.action import StepContext
 from drengine.actions.inventory.compare_endpoints import GIVEN_UP, explain_full_subnet
 from drengine.actions.lookup.storage import try_read
+from drengine.model.azure_actions import lock_commands
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import named
 from drengine.model.follow_up import item_id, protect_command
 from drengine.model.ids import part_of_id
 from drengine.model.known_inputs import given_object
 from drengine.model.resources import Change, Next
-from drengine.model.restrictions import lock_commands
 
 _PRINCIPAL_NOT_FOUND: Final = "PrincipalNotFound"
 _DISCONNECT: Final = "Microsoft.KeyVault/managedHSMs/privateEndpointConnectionProxies/delete"

@@ -17,7 +17,7 @@ from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, Instance, RoleAssignment, find_named
 from drengine.model.consumers import MANAGED_INSTANCE, SCOPE, SWITCHED, as_consumer
-from drengine.model.gather import each, gather
+from drengine.model.gather import each, gather, read_subscriptions
 from drengine.model.hsm_roles import BUILT_IN, allows_key_use
 from drengine.model.ids import is_same_id, part_of_id
 from drengine.model.inventory import InstanceKeyEntry, Inventory, ProtectorEntry, ResourceEntry
@@ -29,7 +29,6 @@ from drengine.model.key_users import (
     list_path,
     with_remedy,
 )
-from drengine.model.listing import read_subscriptions
 from drengine.model.plan import CloudIdentity
 from drengine.model.stopped import STARTING, likely_protector
 

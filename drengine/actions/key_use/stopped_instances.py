@@ -11,7 +11,7 @@ from drengine.model.cloud import Consumer
 from drengine.model.consumers import MANAGED_INSTANCE, change_command
 from drengine.model.gather import each
 from drengine.model.ids import part_of_id
-from drengine.model.remedy import Remedy
+from drengine.model.key_state import Remedy
 from drengine.model.stopped import start_command
 from drengine.shell import command
 

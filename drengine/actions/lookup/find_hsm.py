@@ -15,9 +15,8 @@ from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, NotAuthorized
-from drengine.model.cloud import find_named
+from drengine.model.cloud import HsmTrace, find_named
 from drengine.model.gather import gather
-from drengine.model.hsm_presence import HsmTrace
 from drengine.model.ids import is_same_id
 
 T = TypeVar("T")

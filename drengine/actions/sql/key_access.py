@@ -24,9 +24,9 @@ from drengine.errors import AzureError, NotAuthorized
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import READ_ACCESS, ActionSpec, Needs, Permissions, Repeat
 from drengine.model.cloud import HsmResource, RoleAssignment
-from drengine.model.excerpts import excerpted
 from drengine.model.findings import counted, ok
 from drengine.model.gather import each, gather
+from drengine.model.records import excerpted
 from drengine.rules.key_access import DELETED, GONE, MISSING, causes_of
 
 _AT_ONCE: Final = 16

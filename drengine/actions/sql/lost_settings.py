@@ -34,7 +34,6 @@ from drengine.actions.sql.group_history import recorded_groups as groups_of_inve
 from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.catalogue import READ_ACCESS, ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import DEFAULT_VALIDITY_SECONDS, Database, expiry_text, group_policy
-from drengine.model.excerpts import whole
 from drengine.model.findings import BRIEF, Finding, named, ok, warn
 from drengine.model.follow_up import FAILOVER_GROUPS, mark_tasks, protect_command
 from drengine.model.gather import each, gather
@@ -42,6 +41,7 @@ from drengine.model.ids import is_same_id, part_of_id
 from drengine.model.inventory import InstanceEntry, objects_in
 from drengine.model.listeners import LostListener, listener_outputs
 from drengine.model.outcome import LOSSES, Loss
+from drengine.model.records import whole
 from drengine.model.resources import Change, Next, one_line
 from drengine.model.retention import long_term
 from drengine.model.run import WORK_LEFT

@@ -32,11 +32,10 @@ from drengine.model.canonical import (
     plain,
     sha256_hex,
 )
-from drengine.model.excerpts import documents_of, whole
 from drengine.model.ids import RunId
-from drengine.model.records import Signal
+from drengine.model.records import Signal, documents_of, whole
+from drengine.model.run import SECOND_PERSON
 from drengine.model.times import utc_text
-from drengine.model.unverified import SECOND_PERSON
 from drengine.shell import command
 from drengine.system import CARRIED_MODE
 from drengine.text import one_line

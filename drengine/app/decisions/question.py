@@ -13,8 +13,8 @@ from drengine.app.status.view import RunView, read_run
 from drengine.engine.core.rollback import rejection_rolls_back
 from drengine.engine.inbox import approval_request_of
 from drengine.journal.store import JournalStore
-from drengine.model.excerpts import readable
 from drengine.model.ids import RunId
+from drengine.model.records import readable
 from drengine.model.run import GateState, RunState
 from drengine.text import one_line
 from drengine.trust.approval import Asked

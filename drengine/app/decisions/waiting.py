@@ -34,8 +34,8 @@ from drengine.files import write_new
 from drengine.kit.call import Call
 from drengine.model.canonical import digest, sha256_hex
 from drengine.model.ids import RunId, root_of
+from drengine.model.run import SECOND_PERSON
 from drengine.model.times import DAY_MS, SKEW_MS, utc_text
-from drengine.model.unverified import SECOND_PERSON
 from drengine.system import CARRIED_MODE
 from drengine.trust.approval import Approval, read_approval
 from drengine.trust.approvers import Approver

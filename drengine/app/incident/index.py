@@ -39,10 +39,9 @@ from drengine.evidence.report.outcome import DatabaseCount, count_databases
 from drengine.journal.combined import CombinedStore, CopyStore, temporary_store
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId, root_of
-from drengine.model.outcome import KeyCount
+from drengine.model.outcome import KeyCount, Verdict
 from drengine.model.run import RunStatus
 from drengine.model.runbook import RunClass
-from drengine.model.verdict import Verdict
 from drengine.shell import command
 
 _COPY_COMMAND: Final = "drengine journal copy {}"

@@ -18,9 +18,8 @@ from drengine.kit.config import Config
 from drengine.kit.version import Content
 from drengine.model.addresses import hsm_name
 from drengine.model.backup_folders import primary_url
-from drengine.model.cloud import HsmResource, find_named
+from drengine.model.cloud import HsmResource, HsmSurvey, find_named
 from drengine.model.findings import named
-from drengine.model.hsm_presence import HsmSurvey
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import Inventory, SecurityDomainEntry
 from drengine.model.key_users import gap_text, with_remedy

@@ -19,9 +19,8 @@ from drengine.ceremony.domain_file import read_domain_file, split_reference
 from drengine.errors import InputFileError
 from drengine.files import require_file, typed_path
 from drengine.kit.config import Config
-from drengine.model.cloud import HsmResource
+from drengine.model.cloud import HsmResource, HsmSurvey
 from drengine.model.findings import named
-from drengine.model.hsm_presence import HsmSurvey
 from drengine.model.runbook import InputType
 
 _KIT_QUESTION: Final = "The kit's place (a blob container in another region, or a shared folder)"

@@ -41,9 +41,9 @@ from drengine.model.facts import EvidenceFacts
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.known_inputs import as_names
+from drengine.model.outcome import Verdict
 from drengine.model.run import RunState, RunStatus, StepStatus
 from drengine.model.runbook import RunClass
-from drengine.model.verdict import Verdict
 from drengine.trust.signatures import Signer
 
 OUTCOMES: Final = "outcomes"

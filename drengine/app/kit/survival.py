@@ -17,9 +17,9 @@ from drengine.model.addresses import is_on_host
 from drengine.model.backup_folders import account_of, secondary_url
 from drengine.model.cloud import HsmResource, StorageAccount
 from drengine.model.findings import Finding, Severity, warn
-from drengine.model.lifecycle import LifecycleRule
 from drengine.model.storage_survival import (
     REMEDY,
+    LifecycleRule,
     Survival,
     key_remedy,
     secondary_access_notes,

@@ -26,9 +26,9 @@ from drengine.journal.store import JournalStore
 from drengine.kit.call import UNVERIFIED_CALLS, Call, Stage, caller_folder, read_unverified_call
 from drengine.kit.succession import Serving, Succession, stated_succession
 from drengine.model.ids import RunId
+from drengine.model.run import how_to_sign
 from drengine.model.runbook import RunClass
 from drengine.model.times import DAY_MS
-from drengine.model.unverified import how_to_sign
 from drengine.shell import command
 
 _MAX_NAMES: Final = 5_000

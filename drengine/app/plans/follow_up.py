@@ -27,8 +27,8 @@ from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import protect_command
 from drengine.model.ids import RunId, group_of, root_of
 from drengine.model.inventory import Inventory
+from drengine.model.keep_known import with_earlier, with_given
 from drengine.model.known_inputs import as_names
-from drengine.model.merge_inventories import with_earlier, with_given
 from drengine.model.plan import Plan
 from drengine.model.run import RunStatus, StepStatus
 from drengine.model.runbook import Runbook

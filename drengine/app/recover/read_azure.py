@@ -32,13 +32,12 @@ from drengine.model.cloud import (
     find_named,
 )
 from drengine.model.consumers import SWITCHED, as_consumer
-from drengine.model.gather import each, gather
+from drengine.model.gather import Listing, each, gather
 from drengine.model.ids import group_of, region_key
 from drengine.model.inventory import Inventory
 from drengine.model.key_state import KeyHomes, KeyState
 from drengine.model.key_users import InstanceWithKeys, gap_text
 from drengine.model.lineage import Lineage, lineage_of, lineage_of_tags
-from drengine.model.listing import Listing
 from drengine.model.outage import (
     InaccessibleDatabase,
     Outage,

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from drengine.journal.store import JournalStore
     from drengine.kit.version import Version
     from drengine.model.ids import RunId
-    from drengine.model.unverified import UnverifiedOperator
+    from drengine.model.run import UnverifiedOperator
     from drengine.trust.signatures import Signer
 
 

@@ -45,8 +45,8 @@ from drengine.journal.store import JournalStore
 from drengine.kit.call import Call, CeremonyCall
 from drengine.kit.signed import untrusted
 from drengine.model.ids import RunId
-from drengine.model.kit_version import KIT_VERSION
 from drengine.model.plan import Plan
+from drengine.model.records import KIT_VERSION
 from drengine.text import one_line, utf8_bytes
 from drengine.trust.approval import read_approval
 from drengine.trust.check_approval import signer_in

@@ -51,9 +51,8 @@ from drengine.model.known import SignedEstate
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
-from drengine.model.run import RunState
+from drengine.model.run import RunState, UnverifiedOperator, how_to_sign
 from drengine.model.runbook import RunClass
-from drengine.model.unverified import UnverifiedOperator, how_to_sign
 from drengine.shell import command
 from drengine.trust.approval import Judged, Terms
 from drengine.trust.register import read_trust

@@ -12,8 +12,8 @@ from drengine.app.status.protection import Stage
 from drengine.app.status.view import RunView
 from drengine.app.status.waits import CEREMONY, Wait, ceremonies_of, waits_of
 from drengine.ceremony.documents.spoken import exchange_words
-from drengine.model.kit_version import KIT_VERSION
 from drengine.model.known import SignedEstate
+from drengine.model.records import KIT_VERSION
 from drengine.model.run import TO_KIT
 from drengine.model.runbook import RunClass
 from drengine.shell import NextCommand, next_command

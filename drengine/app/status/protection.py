@@ -30,8 +30,7 @@ from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import protect_command, still_unwanted
 from drengine.model.ids import RunId
 from drengine.model.outcome import MissingFacts, ProtectionFacts
-from drengine.model.run import RunState, RunStatus
-from drengine.model.unverified import how_to_sign
+from drengine.model.run import RunState, RunStatus, how_to_sign
 from drengine.shell import command
 
 _FOLLOW_UP: Final = "follow-up"

@@ -184,7 +184,7 @@ def exit_of_evidence(store: JournalStore, view: RunView) -> Ended:
     """Return the result of a finished run, with the verdict of its evidence and its exit code."""
     from drengine.evidence.facts.missed_objectives import missed_of  # noqa: PLC0415 - only at the end
     from drengine.evidence.report.outcome import key_count_of, lines_at_end, reservation  # noqa: PLC0415 - only at the end
-    from drengine.model.verdict import Reached, Verdict  # noqa: PLC0415 - only at the end
+    from drengine.model.outcome import Reached, Verdict  # noqa: PLC0415 - only at the end
 
     facts = read_facts(store, view.root.run, view.states)
     is_met = facts.verdict in {Verdict.RECOVERED, Verdict.FINISHED}

@@ -15,8 +15,7 @@ from drengine.errors import GuardError, JournalDamaged
 from drengine.journal.store import JournalStore
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
-from drengine.model.run import RunState
-from drengine.model.unverified import UnverifiedOperator, unverified_operator
+from drengine.model.run import RunState, UnverifiedOperator, unverified_operator
 
 _SIGNED: Final = "signed-in-kit"
 _NOT_FOLLOWED: Final = "not-followed"

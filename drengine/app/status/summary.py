@@ -29,9 +29,9 @@ from drengine.evidence.text import hsm_names
 from drengine.journal.chain import RunRow
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import plain
-from drengine.model.excerpts import whole
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
+from drengine.model.records import whole
 from drengine.model.run import OVER, RunState, RunStatus, StepState
 
 MOST_JUDGED: Final = 20

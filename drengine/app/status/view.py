@@ -43,7 +43,6 @@ from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import EARLIER_RECOVERIES
 from drengine.model.ids import RunId, root_of
 from drengine.model.incident import NOTED, SEALED, done_text
-from drengine.model.kit_version import KIT_VERSION, is_version_note
 from drengine.model.known_inputs import as_names
 from drengine.model.listeners import (
     DELETED_LISTENERS,
@@ -53,7 +52,7 @@ from drengine.model.listeners import (
 )
 from drengine.model.plan import Plan
 from drengine.model.plan_summary import PlannedLeg, PlanSummary
-from drengine.model.records import Record, Signal
+from drengine.model.records import KIT_VERSION, Record, Signal, is_version_note
 from drengine.model.records import RecordType as R
 from drengine.model.run import WAITS_FOR_COPY, RunState, RunStatus, StepState, manual_tasks
 from drengine.model.runbook import Runbook, Step

@@ -25,9 +25,9 @@ from drengine.app.status.planned import UNREADABLE, runbook_in
 from drengine.app.status.view import RunView
 from drengine.engine.core.scope import confirms_operator
 from drengine.model.ids import RunId
-from drengine.model.kit_version import KIT_VERSION
 from drengine.model.known_inputs import domain_digest
 from drengine.model.plan import Plan
+from drengine.model.records import KIT_VERSION
 from drengine.model.run import GateState, RunState, StepState, StepStatus, UndoStatus
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import RunClass

@@ -22,16 +22,17 @@ from drengine.model.backup_folders import account_of, is_secondary
 from drengine.model.cloud import (
     DeletedHsm,
     HsmResource,
+    HsmSurvey,
+    HsmTrace,
     NameCheck,
     Permission,
     StorageTarget,
     find_named,
 )
 from drengine.model.forecast import DELETED, PURGED, REGION_LOST, Unread
-from drengine.model.hsm_presence import HsmSurvey, HsmTrace
+from drengine.model.gather import WITHOUT_RESOURCES, Listing
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.key_users import gap_text
-from drengine.model.listing import WITHOUT_RESOURCES, Listing
 from drengine.model.stopped import REFUSED_AS_STOPPED
 from drengine.model.storage_survival import REMEDY, key_remedy, why_unreadable
 from drengine.model.times import DAY_MS, utc_seconds

@@ -10,7 +10,7 @@ from drengine.app.decisions.offline import RequestFile
 from drengine.app.decisions.question import request_lines
 from drengine.cli import output
 from drengine.model.findings import counted
-from drengine.model.unverified import SECOND_PERSON
+from drengine.model.run import SECOND_PERSON
 from drengine.text import one_line
 
 details_option = click.option(

@@ -28,9 +28,9 @@ from drengine.model.fast_replace import changed, overwritten
 from drengine.model.findings import warnings_of
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
-from drengine.model.kit_version import KIT_VERSION
-from drengine.model.records import Draft, Head, Record, RecordType
+from drengine.model.records import KIT_VERSION, Draft, Head, Record, RecordType
 from drengine.model.run import (
+    SECOND_PERSON,
     AbsentBy,
     ChildState,
     Effect,
@@ -40,9 +40,10 @@ from drengine.model.run import (
     StepState,
     StepStatus,
     UndoStatus,
+    UnverifiedMark,
+    unverified_operator,
 )
 from drengine.model.runbook import RunClass
-from drengine.model.unverified import SECOND_PERSON, UnverifiedMark, unverified_operator
 
 Changes = dict[str, Any]
 """Field of a `RunState` or `StepState` -> its new value."""

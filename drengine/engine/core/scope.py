@@ -8,9 +8,8 @@ from typing import Any
 from drengine.model.canonical import Json, canonical
 from drengine.model.known_inputs import domain_digest, given_object
 from drengine.model.plan import PlanPart
-from drengine.model.run import RunState, StepState, StepStatus
+from drengine.model.run import TWO_PEOPLE, RunState, StepState, StepStatus
 from drengine.model.runbook import Delivery, Runbook, Step
-from drengine.model.unverified import TWO_PEOPLE
 from drengine.runbook.expressions import evaluate, resolve
 
 

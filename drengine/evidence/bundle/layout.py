@@ -14,12 +14,10 @@ from typing import Any, Final
 
 from drengine.evidence.bundle.merkle import Tree, content_of
 from drengine.model.canonical import Json, JsonObject, canonical, sha256_hex
-from drengine.model.excerpts import documents_of
 from drengine.model.facts import EvidenceFacts, ObjectiveFacts
 from drengine.model.ids import RunId, run_file_name
-from drengine.model.kit_version import is_version_note
 from drengine.model.plan import Plan, PlanPart
-from drengine.model.records import Record
+from drengine.model.records import Record, documents_of, is_version_note
 from drengine.model.records import RecordType as R
 from drengine.trust.dsse import STATEMENT
 

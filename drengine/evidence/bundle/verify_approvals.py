@@ -23,13 +23,12 @@ from drengine.kit.version import Version, read_version
 from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.first_record import FirstRecord, as_first_record
 from drengine.model.incident import NOTED
-from drengine.model.kit_version import KIT_VERSION, is_version_note
 from drengine.model.plan import Plan
-from drengine.model.records import Record
+from drengine.model.records import KIT_VERSION, Record, is_version_note
 from drengine.model.records import RecordType as R
+from drengine.model.run import NOT_INDEPENDENT, SECOND_PERSON, UNVERIFIED
 from drengine.model.runbook import Runbook
 from drengine.model.times import SKEW_MS, utc_seconds
-from drengine.model.unverified import NOT_INDEPENDENT, SECOND_PERSON, UNVERIFIED
 from drengine.trust.approval import (
     DECISIONS,
     NOTE,

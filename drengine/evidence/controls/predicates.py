@@ -19,8 +19,8 @@ from drengine.evidence.text import duration, short
 from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts
 from drengine.model.findings import counted
 from drengine.model.ids import region_key
+from drengine.model.outcome import Holds, Reached
 from drengine.model.run import StepStatus
-from drengine.model.verdict import Holds, Reached
 
 _FOUR_HOURS: Final = 4 * 3_600_000
 _TWO: Final = 2

@@ -68,8 +68,7 @@ from drengine.model.incident import NoteFacts
 from drengine.model.listeners import reported_listeners
 from drengine.model.plan import Plan
 from drengine.model.records import Record
-from drengine.model.run import PROVED_BY_USE, RunStatus, StepState, manual_tasks
-from drengine.model.unverified import NOT_INDEPENDENT
+from drengine.model.run import NOT_INDEPENDENT, PROVED_BY_USE, RunStatus, StepState, manual_tasks
 
 
 def collect(

@@ -27,8 +27,7 @@ from drengine.evidence.facts.planned import Outline
 from drengine.model.canonical import JsonObject, digest, parse_line
 from drengine.model.facts import DecisionFacts, DeliveryFacts, GateFacts, PointOfNoReturn
 from drengine.model.first_record import FirstRecord
-from drengine.model.kit_version import register_in
-from drengine.model.records import Record
+from drengine.model.records import Record, register_in
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, StepStatus
 from drengine.model.runbook import Step

@@ -28,8 +28,7 @@ from drengine.model.first_record import FirstRecord
 from drengine.model.incident import NOTED, TIMES
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
-from drengine.model.run import RunState, RunStatus
-from drengine.model.unverified import unverified_operator
+from drengine.model.run import RunState, RunStatus, unverified_operator
 
 VIRTUAL: Final = "virtual time went back"
 """The kind of the deviation that a lab's virtual time jumped back."""

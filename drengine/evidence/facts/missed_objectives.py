@@ -12,7 +12,7 @@ from typing import Final
 
 from drengine.evidence.text import duration
 from drengine.model.facts import EvidenceFacts, ObjectiveFacts, Share
-from drengine.model.verdict import Reached
+from drengine.model.outcome import Reached
 
 _MAX_CAUSES: Final = 5
 _ACTIVITIES: Final = {

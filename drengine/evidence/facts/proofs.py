@@ -20,7 +20,6 @@ from drengine.evidence.facts.json_fields import count, flag, mapping, objects, t
 from drengine.evidence.facts.planned import outline_of_part, planned_child, planned_items
 from drengine.evidence.facts.purpose import PROVES_PROTECTION, steps_that
 from drengine.evidence.facts.trace import StepTrace, Trace
-from drengine.model.excerpts import whole
 from drengine.model.facts import (
     Criterion,
     DatabaseFacts,
@@ -36,6 +35,7 @@ from drengine.model.outcome import (
     NONE_EXPECTED,
     NOT_IN_PLAN,
     ConsumerFacts,
+    Holds,
     KeyCount,
     LossFacts,
     MissingFacts,
@@ -43,10 +43,10 @@ from drengine.model.outcome import (
     UsersFacts,
 )
 from drengine.model.plan import PlanPart
+from drengine.model.records import whole
 from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE, RunState, StepStatus
 from drengine.model.runbook import Step
 from drengine.model.times import instant_ms
-from drengine.model.verdict import Holds
 
 KEYS: Final = "proof.keys"
 ROLES: Final = "proof.roles"

@@ -29,7 +29,6 @@ from drengine.evidence.facts.json_fields import (
 )
 from drengine.evidence.facts.planned import Outline, outline_of
 from drengine.model.canonical import JsonObject
-from drengine.model.excerpts import whole
 from drengine.model.facts import (
     FIRST_MEASURE,
     MEASURE,
@@ -46,9 +45,8 @@ from drengine.model.facts import (
 )
 from drengine.model.first_record import as_first_record
 from drengine.model.incident import NOTED, TIMES, NoteFacts, TimeFacts
-from drengine.model.kit_version import is_version_note
 from drengine.model.plan import Plan
-from drengine.model.records import Record
+from drengine.model.records import Record, is_version_note, whole
 from drengine.model.records import RecordType as R
 from drengine.model.run import NOT_NEEDED, RunState, RunStatus, StepStatus, UndoStatus
 from drengine.model.runbook import Step

@@ -42,11 +42,10 @@ from drengine.model.facts import (
 )
 from drengine.model.findings import counted
 from drengine.model.incident import TIMES, TimeFacts
-from drengine.model.outcome import UsersFacts
+from drengine.model.outcome import Holds, Reached, UsersFacts, Verdict
 from drengine.model.plan import Plan
 from drengine.model.run import RunStatus, StepStatus
 from drengine.model.times import instant_ms
-from drengine.model.verdict import Holds, Reached, Verdict
 
 RESTORES: Final = ("hsm.restore", "living.restore")
 _TABLETOP: Final = "a tabletop recovers and proves nothing"

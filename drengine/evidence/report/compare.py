@@ -11,7 +11,7 @@ from drengine.evidence.facts.corrective_actions import follow_up_of
 from drengine.evidence.report.summary import happened
 from drengine.model.canonical import JsonObject
 from drengine.model.facts import EvidenceFacts
-from drengine.model.verdict import Verdict
+from drengine.model.outcome import Verdict
 
 NEVER: Final = "never tested"
 

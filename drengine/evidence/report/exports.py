@@ -17,8 +17,8 @@ from drengine.evidence.facts.corrective_actions import FollowUp, follow_up_of
 from drengine.evidence.text import duration, visible
 from drengine.model.canonical import JsonObject
 from drengine.model.facts import Criterion, EvidenceFacts, ObjectiveFacts
+from drengine.model.outcome import Holds, Reached
 from drengine.model.times import utc_text
-from drengine.model.verdict import Holds, Reached
 
 OSCAL_VERSION: Final = "1.1.3"
 _NAMESPACE: Final = "urn:drengine:oscal"

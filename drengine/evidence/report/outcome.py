@@ -35,9 +35,8 @@ from drengine.model.facts import EvidenceFacts
 from drengine.model.findings import counted
 from drengine.model.follow_up import FAILOVER_GROUPS
 from drengine.model.listeners import LostListener
-from drengine.model.outcome import KeyCount, Loss, ProtectionFacts, to_reseed
+from drengine.model.outcome import KeyCount, Loss, ProtectionFacts, Verdict, to_reseed
 from drengine.model.run import StepStatus as S
-from drengine.model.verdict import Verdict
 
 TOO_LATE: Final = "past the auto-heal window"
 _INSTANCE: Final = "microsoft.sql/managedinstances"

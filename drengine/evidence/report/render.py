@@ -60,8 +60,7 @@ from drengine.evidence.report.summary import (
 from drengine.installation import build_name, template_folder
 from drengine.model.canonical import JsonObject, digest, plain
 from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
-from drengine.model.outcome import qualify_verdict
-from drengine.model.verdict import Holds, Reached, Verdict
+from drengine.model.outcome import Holds, Reached, Verdict, qualify_verdict
 
 
 def render_html(facts: EvidenceFacts, actions: JsonObject | None = None) -> str:

@@ -35,8 +35,8 @@ from drengine.evidence.report.standby import old_key_lived, refreshed, switched,
 from drengine.evidence.text import cut, duration, enumerated, minute, protection_sentence
 from drengine.model.facts import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
 from drengine.model.incident import DAILY_CHECK
+from drengine.model.outcome import Reached, Verdict
 from drengine.model.recorded_text import counts_inaccessible, is_routine_event, unchecked_result
-from drengine.model.verdict import Reached, Verdict
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 _FINISHED: Final = (Verdict.FINISHED, Verdict.FINISHED_LATE)

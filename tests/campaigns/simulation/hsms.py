@@ -17,6 +17,7 @@ from drengine.model.cloud import (
     BlobItem,
     DeletedHsm,
     HsmResource,
+    HsmTrace,
     NameCheck,
     NewHsm,
     Operation,
@@ -27,7 +28,6 @@ from drengine.model.cloud import (
     TransferKey,
     find_named,
 )
-from drengine.model.hsm_presence import HsmTrace
 from drengine.model.hsm_roles import find_key_operations
 from drengine.model.standby import REFRESHED_TAG, STATE_TAG
 from drengine.model.times import utc_text

@@ -24,7 +24,7 @@ from drengine.model.canonical import sha256_hex
 from drengine.model.cloud import Permission
 from drengine.model.findings import Severity
 from drengine.model.follow_up import item_id
-from drengine.model.merge_inventories import with_earlier
+from drengine.model.keep_known import with_earlier
 from drengine.model.resources import Next
 
 GROUP = "/subscriptions/s/resourceGroups/rg"

@@ -16,6 +16,7 @@ from drengine.actions.registry import REGISTRY
 from drengine.errors import InputError, NotAuthorized
 from drengine.model.cloud import (
     DeletedHsm,
+    HsmTrace,
     NameCheck,
     Operation,
     OperationKind,
@@ -23,7 +24,6 @@ from drengine.model.cloud import (
     OperationStatus,
 )
 from drengine.model.findings import Severity
-from drengine.model.hsm_presence import HsmTrace
 from drengine.model.run import Effect, StepState
 from drengine.rules.key_access import causes_of
 

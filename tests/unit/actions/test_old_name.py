@@ -13,9 +13,8 @@ from support.fake_reads import context, ours
 from drengine.actions.lookup.target import HOLDER_TAG, our_target
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized
-from drengine.model.cloud import DeletedHsm, NameCheck, Operation, OperationKind
+from drengine.model.cloud import DeletedHsm, HsmTrace, NameCheck, Operation, OperationKind
 from drengine.model.findings import Severity, all_hold
-from drengine.model.hsm_presence import HsmTrace
 from drengine.model.run import Effect, StepState
 from drengine.rules.catalogue import RULES
 

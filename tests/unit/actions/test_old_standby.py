@@ -17,10 +17,16 @@ from drengine.actions.registry import REGISTRY
 from drengine.actions.standby.compare import standby_changes
 from drengine.app.library import Library, catalogue
 from drengine.errors import AzureError, GuardError
-from drengine.model.cloud import Consumer, HsmResource, KeyVersion, NameCheck, RoleAssignment
+from drengine.model.cloud import (
+    Consumer,
+    HsmResource,
+    HsmTrace,
+    KeyVersion,
+    NameCheck,
+    RoleAssignment,
+)
 from drengine.model.consumers import DISK_SET
 from drengine.model.findings import Severity
-from drengine.model.hsm_presence import HsmTrace
 from drengine.model.hsm_roles import CRYPTO_USER
 from drengine.model.key_users import KeyUsers
 from drengine.model.known import SignedEstate

@@ -22,8 +22,8 @@ from drengine.model.backup_folders import folder_time_ms
 from drengine.model.canonical import sha256_hex
 from drengine.model.cloud import KeyVersion, Permission
 from drengine.model.findings import Severity
+from drengine.model.keep_known import with_earlier
 from drengine.model.key_state import Cause, KeyState
-from drengine.model.merge_inventories import with_earlier
 from drengine.model.resources import Change, ConsumerChange, Next
 from drengine.model.run import WORK_LEFT, StepStatus
 

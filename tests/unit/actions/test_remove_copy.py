@@ -20,6 +20,7 @@ from drengine.model.cloud import (
     BlobItem,
     Consumer,
     DeletedHsm,
+    HsmTrace,
     Instance,
     InstanceKey,
     Operation,
@@ -30,7 +31,6 @@ from drengine.model.cloud import (
 )
 from drengine.model.consumers import DISK_SET
 from drengine.model.findings import all_hold
-from drengine.model.hsm_presence import HsmTrace
 from drengine.model.key_users import KeyUsers
 from drengine.model.run import WORK_LEFT, Effect, StepState
 

@@ -18,11 +18,11 @@ from drengine.actions.estate.plan_reseed import discover_reseed
 from drengine.actions.estate.reseed import DELETE_GROUP, DROP_COPIES
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, GuardError
+from drengine.model.azure_actions import LOCK_LEVELS, Restriction
 from drengine.model.canonical import sha256_hex
 from drengine.model.cloud import Database, OperationState, OperationStatus, Protector
 from drengine.model.findings import all_hold
 from drengine.model.resources import Next
-from drengine.model.restrictions import LOCK_LEVELS, Restriction
 from drengine.model.times import utc_seconds
 
 from . import test_copies as copies

@@ -18,10 +18,10 @@ from drengine.azure.auth import Session
 from drengine.azure.subscription import parse_deny_assignment, parse_lock
 from drengine.engine.rule_checks import check_rules
 from drengine.errors import NotAuthorized
+from drengine.model.azure_actions import EVERYONE
 from drengine.model.cloud import Permission
 from drengine.model.consumers import DISK_SET
 from drengine.model.findings import Severity, warn
-from drengine.model.restrictions import EVERYONE
 
 SUBSCRIPTION = "/subscriptions/s"
 GROUP = f"{SUBSCRIPTION}/resourceGroups/rg"

@@ -19,8 +19,8 @@ from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError
 from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.cloud import Instance, KeyVersion
-from drengine.model.excerpts import excerpted
 from drengine.model.findings import all_hold
+from drengine.model.records import excerpted
 
 KEYS, VERSIONS = 5_000, 100
 FIRST = KeyVersion(

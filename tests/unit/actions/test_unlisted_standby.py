@@ -11,8 +11,7 @@ from support.fake_reads import context
 
 from drengine.actions.standby.mark import discover_standby
 from drengine.errors import InputError
-from drengine.model.cloud import DeletedHsm
-from drengine.model.hsm_presence import HsmTrace
+from drengine.model.cloud import DeletedHsm, HsmTrace
 
 REBUILD = "drengine recover --hsm source"
 

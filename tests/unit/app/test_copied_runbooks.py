@@ -33,11 +33,11 @@ from drengine.evidence.report.compare import coverage_of
 from drengine.evidence.report.readiness import is_check
 from drengine.evidence.report.summary import not_proved, summary_of
 from drengine.model.catalogue import ActionSpec, Repeat
+from drengine.model.outcome import Verdict
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.run import RunState, StepStatus
 from drengine.model.runbook import Runbook, RunClass
 from drengine.model.times import DAY_MS, utc_seconds
-from drengine.model.verdict import Verdict
 from drengine.runbook.loader import load_runbook
 from drengine.runbook.production import production_changes
 from drengine.runbook.recovery import recovers

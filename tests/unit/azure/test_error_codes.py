@@ -11,7 +11,7 @@ from drengine.azure import hsm_data, hsms, operations, storage, subscription
 from drengine.azure import sql as arm_sql
 from drengine.azure.answers import code_text, service_error
 from drengine.engine.core.retry import _DENIAL_CODES, TRANSIENT_CODES
-from drengine.model.listing import WITHOUT_RESOURCES
+from drengine.model.gather import WITHOUT_RESOURCES
 
 DECIDING = {
     *TRANSIENT_CODES,

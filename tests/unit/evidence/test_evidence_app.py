@@ -12,8 +12,8 @@ from drengine.app.evidence.verify import verify
 from drengine.app.home import Home
 from drengine.errors import InputError, UsageError
 from drengine.model.incident import SEALED
+from drengine.model.outcome import Verdict
 from drengine.model.times import DAY_MS
-from drengine.model.verdict import Verdict
 
 
 @pytest.fixture

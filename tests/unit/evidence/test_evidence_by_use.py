@@ -6,8 +6,8 @@ import pytest
 
 from drengine.evidence.facts.proofs import Proof, key_criteria
 from drengine.evidence.facts.trace import StepTrace
+from drengine.model.outcome import Holds
 from drengine.model.run import StepStatus
-from drengine.model.verdict import Holds
 
 
 @pytest.mark.parametrize(("without", "all_there"), [(True, Holds.NOT_ASKED), (False, Holds.YES)])

@@ -17,9 +17,9 @@ from drengine.evidence.report.render import render_html
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.canonical import canonical
 from drengine.model.facts import Criterion, Share
+from drengine.model.outcome import Holds, Reached, Verdict
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
-from drengine.model.verdict import Holds, Reached, Verdict
 
 MINUTE = 60_000
 

@@ -22,8 +22,8 @@ from drengine.evidence.report.render import (
     render_markdown,
     reports_of,
 )
+from drengine.model.outcome import Reached
 from drengine.model.runbook import RunClass
-from drengine.model.verdict import Reached
 
 quiet = pytest.mark.filterwarnings(  # WeasyPrint leaves a file for the collector to close
     "ignore::DeprecationWarning", "ignore::pytest.PytestUnraisableExceptionWarning"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from drengine.evidence.facts.proofs import has_lost_copies
 from drengine.evidence.report.render import render_executive, render_html
+from drengine.model.outcome import Verdict
 from drengine.model.records import RecordType as R
-from drengine.model.verdict import Verdict
 
 LEAVER = ["/", "role", "the-leaver"]
 DROPPED = {"instance": "mi-a", "name": "scratch", "status": "not listed"}

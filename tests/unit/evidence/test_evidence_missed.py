@@ -7,8 +7,8 @@ import pytest
 from drengine.drills.drill import explain_verdict
 from drengine.evidence.facts.missed_objectives import missed_of
 from drengine.evidence.report.render import render_html, render_markdown
+from drengine.model.outcome import Reached, Verdict
 from drengine.model.records import RecordType as R
-from drengine.model.verdict import Reached, Verdict
 
 HOUR = 3_600_000
 

@@ -9,10 +9,10 @@ from drengine.evidence.facts.collect import collect
 from drengine.evidence.report.people import people_of
 from drengine.evidence.report.render import render_executive, render_html
 from drengine.evidence.report.summary import summary_of
+from drengine.model.outcome import Holds
 from drengine.model.plan import DerivedStep
 from drengine.model.records import RecordType as R
 from drengine.model.times import utc_ms
-from drengine.model.verdict import Holds
 from drengine.trust.approval import Standing
 from drengine.trust.dsse import IN_TOTO, Envelope, Signature
 

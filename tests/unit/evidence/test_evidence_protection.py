@@ -35,8 +35,8 @@ from drengine.kit.people import remove
 from drengine.model.follow_up import mark_tasks
 from drengine.model.incident import NOTED, done_text
 from drengine.model.records import RecordType as R
+from drengine.model.run import UNVERIFIED
 from drengine.model.times import instant_ms
-from drengine.model.unverified import UNVERIFIED
 from drengine.web.run_page import Known, parts_of
 
 

@@ -18,8 +18,8 @@ from drengine.evidence.report.render import (
     timeline_svg,
 )
 from drengine.model.facts import FindingFacts
+from drengine.model.outcome import Verdict
 from drengine.model.runbook import RunClass
-from drengine.model.verdict import Verdict
 
 
 class Page(HTMLParser):

@@ -9,9 +9,9 @@ from drengine.evidence.facts.earlier_plans import _RECOVERING_NOTHING
 from drengine.evidence.report.people import people_of
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
 from drengine.evidence.report.summary import happened, summary_of
+from drengine.model.outcome import Verdict
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
-from drengine.model.verdict import Verdict
 
 ROOT = """\
 apiVersion: drengine/v1

@@ -16,7 +16,7 @@ from drengine.evidence.report.render import render_executive, render_html, rende
 from drengine.evidence.report.summary import happened, not_proved, summary_of
 from drengine.model.facts import Criterion, DatabaseLook, DeviationFacts, FindingFacts, Moment
 from drengine.model.incident import NoteFacts, done_text
-from drengine.model.verdict import Holds, Verdict
+from drengine.model.outcome import Holds, Verdict
 from drengine.rules.consumers import what_is_left
 
 

@@ -13,8 +13,8 @@ from drengine.evidence.report.people import people_of
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
 from drengine.evidence.report.summary import happened, not_proved, summary_of
 from drengine.model.facts import DatabaseLook, FindingFacts, LeftFacts
+from drengine.model.outcome import Verdict
 from drengine.model.records import RecordType as R
-from drengine.model.verdict import Verdict
 
 
 @pytest.fixture

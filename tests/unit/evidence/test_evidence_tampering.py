@@ -22,8 +22,8 @@ from drengine.evidence.bundle import compare_facts
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.evidence.facts.collect import collect
 from drengine.model.canonical import canonical, digest, sha256_hex
+from drengine.model.outcome import Verdict
 from drengine.model.times import utc_ms, utc_text
-from drengine.model.verdict import Verdict
 from drengine.trust.enroll import Entry, add_tsa, enrol
 from drengine.trust.keys import make_key, public_pem
 from drengine.trust.register import read_trust

@@ -17,8 +17,8 @@ from drengine.evidence.report.outcome import count_databases
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
 from drengine.evidence.report.summary import summary_of
 from drengine.model.incident import NOTED, done_text
+from drengine.model.outcome import Holds, Reached, Verdict
 from drengine.model.records import RecordType as R
-from drengine.model.verdict import Holds, Reached, Verdict
 from drengine.web.run_page import Known, parts_of
 
 ACTIONS = {

@@ -28,9 +28,9 @@ from drengine.installation import template_folder
 from drengine.journal.codec import encode
 from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.ids import RunId
+from drengine.model.outcome import Verdict
 from drengine.model.records import FIRST_PREV, Draft, RecordType
 from drengine.model.runbook import RunClass
-from drengine.model.verdict import Verdict
 
 
 @pytest.fixture(scope="session")

@@ -38,8 +38,7 @@ from drengine.errors import GuardError, KitUnavailable, UsageError
 from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.model.outcome import ProtectionFacts
 from drengine.model.records import RecordType as R
-from drengine.model.run import StepStatus
-from drengine.model.unverified import NOT_INDEPENDENT
+from drengine.model.run import NOT_INDEPENDENT, StepStatus
 
 ADA, BEN = Person("ada", "security-officer"), Person("ben")
 

@@ -36,7 +36,7 @@ from drengine.kit.version import sign_version
 from drengine.model.canonical import digest
 from drengine.model.marks import UNSIGNED, Mark, MarkKind
 from drengine.model.records import RecordType as R
-from drengine.model.unverified import UnverifiedOperator
+from drengine.model.run import UnverifiedOperator
 from drengine.trust.approval import Judged, Standing, read_approval
 from drengine.trust.register import read_trust
 from drengine.trust.signatures import signed

@@ -17,7 +17,7 @@ from drengine.app.sign_in import SignIn
 from drengine.errors import AzureError, KitUnavailable, NotAuthorized
 from drengine.model.cloud import StorageAccount
 from drengine.model.findings import Severity
-from drengine.model.lifecycle import expiring_rules
+from drengine.model.storage_survival import expiring_rules
 
 HSM = SimpleNamespace(name="one", uri="https://one.managedhsm.azure.net/", location="West Europe")
 KIT, SECONDARY = (f"https://{one}.blob.core.windows.net/kit" for one in ("a", "a-secondary"))

@@ -34,8 +34,8 @@ from drengine.model.canonical import digest
 from drengine.model.ids import RunId
 from drengine.model.records import Draft
 from drengine.model.records import RecordType as R
+from drengine.model.run import UnverifiedOperator
 from drengine.model.times import DAY_MS
-from drengine.model.unverified import UnverifiedOperator
 
 OLD, NEW, ROLE = "contoso-hsm", "contoso-new", "security-officer"
 ADA, BEN = Person("ada", ROLE), Person("ben")

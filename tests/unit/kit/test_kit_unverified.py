@@ -34,8 +34,8 @@ from drengine.kit.call import CeremonyCall, sign_unverified_call
 from drengine.kit.people import JoinRequest, admit, change_roles, remove
 from drengine.model.known import KIT
 from drengine.model.records import RecordType as R
+from drengine.model.run import UnverifiedMark, UnverifiedOperator
 from drengine.model.runbook import RunClass
-from drengine.model.unverified import UnverifiedMark, UnverifiedOperator
 
 ROLE = "security-officer"
 ADA, BEN, CYD = Person("ada", ROLE), Person("ben"), Person("cyd")

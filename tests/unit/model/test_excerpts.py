@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine.model.canonical import canonical, sha256_hex
-from drengine.model.excerpts import documents_of, excerpted, whole
+from drengine.model.records import documents_of, excerpted, whole
 
 ROWS = [{"name": f"key-{number:05}", "status": "present"} for number in range(50_000)]
 

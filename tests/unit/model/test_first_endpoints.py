@@ -6,8 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.model.endpoints import Endpoint
-from drengine.model.first_endpoints import choose_first_endpoints
+from drengine.model.endpoints import Endpoint, choose_first_endpoints
 
 NORTH = Endpoint("north", "hsm", "northeurope", zones=("north-zone",))
 WEST = Endpoint("west", "hsm", "westeurope", records={"west-zone": 10})

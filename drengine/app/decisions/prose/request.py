@@ -19,7 +19,7 @@ from drengine.app.decisions.prose.wording import (
 )
 from drengine.evidence.text import visible
 from drengine.model.marks import MARK_PREFIXES
-from drengine.model.unverified import SECOND_PERSON, UNVERIFIED, unverified_operator
+from drengine.model.run import SECOND_PERSON, UNVERIFIED, unverified_operator
 from drengine.shell import command
 from drengine.text import one_line
 from drengine.trust.approval import Asked

@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from drengine.model.canonical import plain
-from drengine.model.excerpts import is_excerpt
 from drengine.model.findings import counted
 from drengine.model.hsm_roles import BUILT_IN
 from drengine.model.marks import marks_in
 from drengine.model.plan_summary import CommandLine, ComparedOption, GateEffect
+from drengine.model.records import is_excerpt
 from drengine.model.times import instant_ms, utc_text
 
 _Keys = tuple[str, ...]

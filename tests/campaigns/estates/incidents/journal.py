@@ -15,7 +15,7 @@ from drengine.app.status.waits import RESTORE_BLOB
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.ids import RunId
 from drengine.model.records import Record
-from drengine.model.unverified import SECOND_PERSON
+from drengine.model.run import SECOND_PERSON
 
 FOLLOW_UP = "mhsm-protect-again"
 _NO_RECOVERIES = (FOLLOW_UP, "mhsm-standby-build", "mhsm-standby-attach", "sqlmi-repoint")

@@ -11,7 +11,7 @@ from typing import Any
 from campaigns.estates.incidents.journal import PassedGate
 from campaigns.estates.judge import is_recovered, lost_keys
 from campaigns.estates.truth import Truth, User, Version
-from drengine.model.verdict import Reached
+from drengine.model.outcome import Reached
 
 Document = Mapping[str, Any]
 

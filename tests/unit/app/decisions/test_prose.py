@@ -14,8 +14,8 @@ from drengine.actions.registry import REGISTRY
 from drengine.app.decisions.offline import RequestFile
 from drengine.app.decisions.prose import describe_request
 from drengine.model.canonical import sha256_hex
-from drengine.model.excerpts import excerpted
 from drengine.model.hsm_roles import CRYPTO_USER
+from drengine.model.records import excerpted
 from drengine.trust.approval import Asked
 
 RECORDED = Path(__file__).parents[3] / "replay" / "7725837a"

@@ -18,13 +18,13 @@ from drengine.model.cloud import (
     DeletedHsm,
     FailoverGroup,
     HsmDeletion,
+    HsmTrace,
     KeyLoss,
     NameCheck,
 )
-from drengine.model.hsm_presence import HsmTrace
+from drengine.model.gather import Listing
 from drengine.model.key_users import KeyUsers
 from drengine.model.lineage import Lineage, succession
-from drengine.model.listing import Listing
 from drengine.model.outage import first_loss
 from drengine.model.plan import CloudIdentity
 from drengine.model.times import instant_ms
