@@ -352,7 +352,7 @@ def fill_rebuild(
         if restore.is_identity_confirmed:
             reason = "it may write to the container"
         else:
-            reason = "on record for backups; no role to write to the container was found"
+            reason = "the first known identity; no role to write to the container was found"
         proposal.add("storage_identity", restore.storage_identity, reason)
     if not proposal.has("storage_identity"):
         proposal.add("storage_sas", USER_DELEGATION, "no identity was found that may write there")

@@ -51,8 +51,8 @@ class RestoreOptions:
 
     Attributes:
         container_url: where the backups are; empty if none was found.
-        storage_identity: an identity that may write there, or else the one that earlier backups
-            used; empty if there is neither.
+        storage_identity: an identity that may write there, or else the first known one;
+            empty if there is neither.
         target_hsm: a free name.
         doubt: why the backup that would be chosen may be an empty restore point.
         is_listed: False if the container refuses this machine. An HSM may still reach it.
