@@ -1,7 +1,7 @@
-"""Keep the corrective actions that follow from drills and recoveries.
+"""Store the corrective actions that follow from drills and recoveries.
 
-They are in one file of the home folder, because they outlive the run that showed them. An
-action is never removed; closing it is a change that stays in its history.
+They are in one file of the state directory, because they outlive the run that revealed them. An
+action is never removed: closing it is a change that stays in its history.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ ACCEPTS: Final = "accepts"
 
 
 def read_actions(home: Path) -> list[dict[str, Any]]:
-    """Return every corrective action of a home.
+    """Return every corrective action in the state directory `home`.
 
     Raises:
         JournalDamaged: the file cannot be read; nothing was changed.
@@ -37,17 +37,19 @@ def read_actions(home: Path) -> list[dict[str, Any]]:
 
 
 def read_acceptances(home: Path) -> dict[str, Acceptance]:
-    """Return what was accepted without a kit, by key. Reopening an action withdraws that.
+    """Return the findings accepted without a kit, by key. Reopening an action withdraws one.
 
     Raises:
         JournalDamaged: the file cannot be read.
     """
     accepted = {}
-    for row in read_actions(home):
-        if row["status"] == "closed" and ACCEPTS in row:
-            closed = row["history"][-1]
-            at_ms = instant_ms(closed["at"]) or 0
-            accepted[row[ACCEPTS]] = Acceptance(row["title"], closed["note"], row["owner"], at_ms)
+    for action in read_actions(home):
+        if action["status"] == "closed" and ACCEPTS in action:
+            closing = action["history"][-1]
+            at_ms = instant_ms(closing["at"]) or 0
+            accepted[action[ACCEPTS]] = Acceptance(
+                action["title"], closing["note"], action["owner"], at_ms
+            )
     return accepted
 
 
@@ -61,14 +63,16 @@ def changed_tasks(home: Path) -> list[dict[str, Any]]:
 
 
 def _read(home: Path) -> dict[str, list[dict[str, Any]]]:
+    """Return the file's lists by name; they are empty if the file doesn't exist yet."""
     file = home / FILE
     if not file.exists():
         return {"actions": [], "reviews": []}
     try:
-        doc = parse_strict(decode_text(file.read_bytes()))
-        rows = {"actions": doc["actions"], "reviews": doc.get("reviews", [])}
-        rows |= {"tasks": doc["tasks"]} if "tasks" in doc else {}
-        return {name: [dict(row) for row in listed] for name, listed in rows.items()}
+        document = parse_strict(decode_text(file.read_bytes()))
+        sections = {"actions": document["actions"], "reviews": document.get("reviews", [])}
+        if "tasks" in document:
+            sections["tasks"] = document["tasks"]
+        return {name: [dict(row) for row in rows] for name, rows in sections.items()}
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise JournalDamaged(f"reading {file}: {error}") from None
 
@@ -79,29 +83,33 @@ def open_action(home: Path, fields: Mapping[str, str], at: str) -> dict[str, Any
     Raises:
         InputFileError: the file cannot be written.
     """
-    with _changing(home) as kept:
-        rows = kept["actions"]
-        row: dict[str, Any] = {
-            "id": f"CA-{len(rows) + 1}",
+    with _edit_file(home) as sections:
+        actions = sections["actions"]
+        action: dict[str, Any] = {
+            "id": f"CA-{len(actions) + 1}",
             **fields,
             "status": "open",
             "history": [{"at": at, "status": "open", "note": ""}],
         }
-        rows.append(row)
-    return row
+        actions.append(action)
+    return action
 
 
 def change_action(home: Path, name: str, status: str, note: str, at: str) -> dict[str, Any]:
-    """Change an action's status; what it was before stays in its history."""
+    """Change an action's status, add the change to its history, and return the action.
+
+    Raises:
+        InputError: the status or the action is unknown, or the action has that status already.
+    """
     if status not in STATES:
         raise InputError(f"'{status}' is none of: {', '.join(STATES)}")
-    with _changing(home) as kept:
-        row = find_action(kept["actions"], name)
-        if row["status"] == status:
+    with _edit_file(home) as sections:
+        action = find_action(sections["actions"], name)
+        if action["status"] == status:
             raise InputError(f"{name} is {status} already; nothing was changed")
-        row["status"] = status
-        row["history"] = [*row["history"], {"at": at, "status": status, "note": note}]
-    return row
+        action["status"] = status
+        action["history"] = [*action["history"], {"at": at, "status": status, "note": note}]
+    return action
 
 
 def change_task(home: Path, task: Mapping[str, str], change: Mapping[str, str]) -> None:
@@ -110,29 +118,37 @@ def change_task(home: Path, task: Mapping[str, str], change: Mapping[str, str]) 
     Parameters:
         change: the entry for its history, with `at`, `status` and `note`.
     """
-    with _changing(home) as kept:
-        rows = kept.setdefault("tasks", [])
-        if all(row["id"] != task["id"] for row in rows):
-            rows.append({**task, "history": []})
-        row = find_action(rows, task["id"])
+    with _edit_file(home) as sections:
+        tasks = sections.setdefault("tasks", [])
+        if all(row["id"] != task["id"] for row in tasks):
+            tasks.append({**task, "history": []})
+        row = find_action(tasks, task["id"])
         row.update(task, status=change["status"], history=[*row["history"], dict(change)])
 
 
 def review_run(home: Path, run: RunId, by: str, note: str, at: str) -> dict[str, Any]:
-    """Record that a run needs no corrective action, and return the statement."""
-    with _changing(home) as kept:
-        mine = [str(row["id"]) for row in kept["actions"] if row.get("run") == run]
-        if mine:
-            raise InputError(f"{run} showed {', '.join(mine)}; nothing was recorded")
-        row = {"run": str(run), "by": by, "note": note, "at": at}
-        kept["reviews"].append(row)
-    return row
+    """Record that a run needs no corrective action, and return that review.
+
+    Raises:
+        InputError: the run already has corrective actions.
+    """
+    with _edit_file(home) as sections:
+        action_ids = [str(row["id"]) for row in sections["actions"] if row.get("run") == run]
+        if action_ids:
+            raise InputError(f"{run} showed {', '.join(action_ids)}; nothing was recorded")
+        review = {"run": str(run), "by": by, "note": note, "at": at}
+        sections["reviews"].append(review)
+    return review
 
 
 def find_action(
     rows: Sequence[dict[str, Any]], name: str, what: str = "corrective action"
 ) -> dict[str, Any]:
-    """Return the action or manual task of that id, in upper or lower case."""
+    """Return the action or manual task whose id is `name`, ignoring case.
+
+    Raises:
+        InputError: no row has that id. The message calls the row `what`.
+    """
     for row in rows:
         if row["id"].lower() == name.lower():
             return row
@@ -145,18 +161,18 @@ def is_overdue(row: Mapping[str, Any], today: str) -> bool:
 
 
 def kept_actions(home: Path) -> dict[str, Any]:
-    """Return every action and statement that a home keeps, as one document."""
+    """Return every action, review and changed task of the state directory as one document."""
     return {"schema": SCHEMA, **_read(home)}
 
 
 @contextmanager
-def _changing(home: Path) -> Iterator[dict[str, list[dict[str, Any]]]]:
-    """Give the rows to change; they are written if the block ends well, one process at a time."""
+def _edit_file(home: Path) -> Iterator[dict[str, list[dict[str, Any]]]]:
+    """Lock the file and yield its lists; they are written back unless the block raises."""
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         with waiting_lock(home / f".{FILE}.lock"):
-            kept = _read(home)
-            yield kept
-            write_whole(home / FILE, canonical({"schema": SCHEMA, **kept}) + b"\n")
+            sections = _read(home)
+            yield sections
+            write_whole(home / FILE, canonical({"schema": SCHEMA, **sections}) + b"\n")
     except OSError as error:
         raise InputFileError(f"writing {home / FILE}: {error.strerror}") from None

@@ -46,12 +46,16 @@ def clock(ms: int) -> str:
 
 
 def minute(ms: int) -> str:
-    """Return a time as a sentence has it: `2026-11-22 at 10:00 UTC`."""
+    """Return a time for use in a sentence: `2026-11-22 at 10:00 UTC`."""
     return f"{utc(ms)[:10]} at {clock(ms)} UTC"
 
 
 def enumerated(names: Sequence[str]) -> str:
-    """Return names as a sentence has them; of many it has the first."""
+    """Join names as `a, b and c`. Beyond `MOST_NAMES`, only their number is given.
+
+    Raises:
+        ValueError: `names` is empty.
+    """
     shown = [*names[:MOST_NAMES]]
     if more := len(names) - len(shown):
         shown.append(f"{more} more")
@@ -60,13 +64,13 @@ def enumerated(names: Sequence[str]) -> str:
 
 
 def hsm_names(inputs: Any) -> str:
-    """Return the names of a run's HSMs, which tell apart runs with the same title."""
+    """Return the names of a run's HSMs, which distinguish runs with the same title."""
     names = (inputs.get(name) for name in ("hsm", "source_hsm", "standby_hsm", "target_hsm"))
     return " → ".join(dict.fromkeys(name for name in names if name and isinstance(name, str)))
 
 
 def split_task(task: str) -> tuple[str, str]:
-    """Return the words of a manual task, and its command; that is empty if it has none."""
+    """Split a manual task into its description and its command; the command may be empty."""
     words, *rest = _COMMAND.split(task, maxsplit=1)
     return words, "".join(rest)
 
@@ -88,7 +92,7 @@ def where_it_ran(*, is_lab: bool) -> str:
 
 
 def duration(ms: int | None) -> str:
-    """Return milliseconds as `1h12m`, `4m30s`, `12s`; never more than two units."""
+    """Return milliseconds as `1h12m`, `4m30s` or `12s`, with at most two units; a dash for None."""
     if ms is None:
         return "—"
     if ms < 0:
@@ -112,26 +116,29 @@ def short(digest: str) -> str:
 
 
 def cut(text: str, most: int) -> str:
-    """Return `text` if it has at most so many characters, else its beginning and a mark."""
+    """Shorten `text` to at most `most` characters; a shortened text ends with an ellipsis."""
     return text if len(text) <= most else f"{text[: most - 1]}…"
 
 
 def visible(text: str) -> str:
-    """Return `text` with every character that hides or reorders others written out."""
-    return INVISIBLE.sub(_written_out, text)
+    """Replace every character that hides or reorders text with its code point."""
+    return INVISIBLE.sub(_escape_invisible, text)
 
 
-def _written_out(found: re.Match[str]) -> str:
-    """Keep a single joiner inside a word of another script: Persian and emoji are spelled so."""
-    around = found.string[max(found.start() - 1, 0) : found.end() + 1 : 2]
-    is_inside = len(around) > 1 and all(ord(each) >= _ARABIC for each in around)
-    if found[0] in "\u200c\u200d" and is_inside and not INVISIBLE.search(around):
-        return found[0]
-    return f"⟦U+{ord(found[0]):04X}⟧"
+def _escape_invisible(match: re.Match[str]) -> str:
+    """Return the code point of an invisible character, such as `⟦U+202E⟧`.
+
+    A single joiner inside a word of another script stays: Persian and emoji are spelled with it.
+    """
+    neighbours = match.string[max(match.start() - 1, 0) : match.end() + 1 : 2]
+    is_inside_word = len(neighbours) > 1 and all(ord(char) >= _ARABIC for char in neighbours)
+    if match[0] in "\u200c\u200d" and is_inside_word and not INVISIBLE.search(neighbours):
+        return match[0]
+    return f"⟦U+{ord(match[0]):04X}⟧"
 
 
 def size(count: int) -> str:
-    """Return a number of bytes with thousands set apart."""
+    """Return a number of bytes with thousands separators."""
     return f"{count:,} bytes"
 
 
@@ -144,24 +151,28 @@ NOT_COMPARED: Final = "Not protected yet"
 """Begins the state of an estate that no follow-up run has compared with its inventory."""
 
 
-def protected_as_of(found: ProtectionFacts) -> str:
+def protected_as_of(protection: ProtectionFacts) -> str:
     """Return the result of a comparison that confirms an earlier one."""
-    return "Protected." if found.at_ms is None else f"Protected as of {minute(found.at_ms)}."
+    if protection.at_ms is None:
+        return "Protected."
+    return f"Protected as of {minute(protection.at_ms)}."
 
 
-def protection_sentence(found: ProtectionFacts) -> str:
+def protection_sentence(protection: ProtectionFacts) -> str:
     """Return whether the estate is protected again, and since when, or how much is missing."""
-    if found.at_ms is None:
+    if protection.at_ms is None:
         return "Not protected: the estate was not compared with its inventory."
-    after = "" if found.after_ms is None else f", {duration(found.after_ms)} after the incident"
-    if found.is_protected:
-        return f"{PROTECTED_AGAIN} {minute(found.at_ms)}{after}."
-    many = counted(len(found.missing), "item was", "items were")
-    return f"Not protected: {many} missing on {minute(found.at_ms)}{after}."
+    after = ""
+    if protection.after_ms is not None:
+        after = f", {duration(protection.after_ms)} after the incident"
+    if protection.is_protected:
+        return f"{PROTECTED_AGAIN} {minute(protection.at_ms)}{after}."
+    count = counted(len(protection.missing), "item was", "items were")
+    return f"Not protected: {count} missing on {minute(protection.at_ms)}{after}."
 
 
-def _item(item: MissingFacts) -> str:
-    return item.what.rstrip(".") + (f", id {item.id}" if item.id else "")
+def _describe_missing(missing: MissingFacts) -> str:
+    return missing.what.rstrip(".") + (f", id {missing.id}" if missing.id else "")
 
 
 def format_database_count(online: int, total: int) -> str:
@@ -169,22 +180,27 @@ def format_database_count(online: int, total: int) -> str:
     return f"{online} of {counted(total, 'managed instance database')} online"
 
 
-def protection_details(found: ProtectionFacts) -> list[str]:
+def protection_details(protection: ProtectionFacts) -> list[str]:
     """Return the count of databases, and a sentence for all that is missing or was not checked."""
-    missing = () if found.at_ms is None else found.missing
-    ids = ",".join([*(each.id for each in found.accepted), "ID"])
-    how = f"If an item is no longer wanted, plan again with --input accept_missing={ids}."
-    if any(each.is_whole_comparison for each in missing):
-        how = (
-            "If you have an inventory from before the loss, plan again with --input inventory=FILE."
-            " Otherwise, compare the estate yourself, and ask an approver to accept that with"
-            f" --input accept_missing={ids}."
-        )
-    online = f"{format_database_count(found.databases_online, found.databases)}."
-    return [
-        *([online] if found.databases else []),
-        *(f"Missing: {_item(each)}." for each in missing),
-        *([how] if any(each.id for each in missing) else []),
-        *(f"Accepted as missing: {_item(each)}." for each in found.accepted),
-        *(f"Not checked: {each.rstrip('.')}." for each in found.not_checked),
+    missing = () if protection.at_ms is None else protection.missing
+    lines = []
+    if protection.databases:
+        lines.append(f"{format_database_count(protection.databases_online, protection.databases)}.")
+    lines += [f"Missing: {_describe_missing(resource)}." for resource in missing]
+    if any(resource.id for resource in missing):
+        ids = ",".join([*(accepted.id for accepted in protection.accepted), "ID"])
+        if any(resource.is_whole_comparison for resource in missing):
+            lines.append(
+                "If you have an inventory from before the loss, plan again with --input"
+                " inventory=FILE. Otherwise, compare the estate yourself, and ask an approver to"
+                f" accept that with --input accept_missing={ids}."
+            )
+        else:
+            lines.append(
+                f"If an item is no longer wanted, plan again with --input accept_missing={ids}."
+            )
+    lines += [
+        f"Accepted as missing: {_describe_missing(accepted)}." for accepted in protection.accepted
     ]
+    lines += [f"Not checked: {sentence.rstrip('.')}." for sentence in protection.not_checked]
+    return lines

@@ -16,13 +16,14 @@ INSTEAD: Final = (
 def adoptable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Only an HSM whose security domain and administrators are known is taken over."""
     del ctx
-    if not (seen := facts["abandoned-hsm"]):
+    hsm = facts["abandoned-hsm"]
+    if not hsm:
         return ()
-    rule, name = "adoptable", seen["name"]
-    if problems := seen["problems"]:
+    rule, name = "adoptable", hsm["name"]
+    if problems := hsm["problems"]:
         return (block(rule, f"{name} can't be adopted: {'; '.join(problems)}", INSTEAD),)
-    domain = "has the security domain of this plan" if seen["domain"] else "has no security domain"
-    return (ok(rule, f"{name}, which run {seen['run']} created and left, {domain}"),)
+    domain = "has the security domain of this plan" if hsm["domain"] else "has no security domain"
+    return (ok(rule, f"{name}, which run {hsm['run']} created and left, {domain}"),)
 
 
 RULES: Final[tuple[Rule, ...]] = (

@@ -10,41 +10,45 @@ from drengine.model.findings import Finding, counted, ok, warn
 from drengine.model.lineage import doubt_text
 
 
-def was_compared(seen: Mapping[str, Any], planned: Mapping[str, Any]) -> bool:
-    """Whether the folder was listed both for the plan and now."""
-    return not seen.get(UNLISTED) and not planned.get(UNLISTED)
+def was_compared(listing: Mapping[str, Any], planned: Mapping[str, Any]) -> bool:
+    """Whether the backup folder was listed both for the plan and now, so that a change shows."""
+    return not listing.get(UNLISTED) and not planned.get(UNLISTED)
 
 
 def listing_findings(
-    source: str, seen: Mapping[str, Any], planned: Mapping[str, Any]
+    source: str, listing: Mapping[str, Any], planned: Mapping[str, Any]
 ) -> list[Finding]:
-    """Return what is known of a folder that is neither empty nor changed, as far as it's listed."""
-    folder, found = str(seen["folder"]), []
-    if not was_compared(seen, planned):
-        earlier = f"{folder} was not listed for the plan, so a change since then can't be seen"
+    """Return the findings of H04 about the listing of a backup folder.
+
+    The caller has already refused a folder that is empty or has changed since the plan.
+    """
+    folder = str(listing["folder"])
+    findings = []
+    if not was_compared(listing, planned):
+        not_in_plan = f"{folder} was not listed for the plan, so a change since then can't be seen"
         advice = (
             "Whether it exists, is complete, is the newest or is only an empty restore point was"
             " not checked. The HSM reads it as a trusted service, and refuses a folder that it"
             " can't restore."
         )
-        found.append(warn("H04", unlisted_text(folder) if seen.get(UNLISTED) else earlier, advice))
+        text = unlisted_text(folder) if listing.get(UNLISTED) else not_in_plan
+        findings.append(warn("H04", text, advice))
     if doubt := planned.get("may_be_empty"):
-        found.append(warn("H04", *doubt_text(source, folder, doubt)))
+        findings.append(warn("H04", *doubt_text(source, folder, doubt)))
     # A warning, so that the HSM can be created and activated while the blobs are rehydrated.
     if archived := planned.get("archived"):
         text = (
             f"{folder} had {counted(archived, 'blob')} in the archive tier when the plan was made:"
             " the HSM can't restore an archived backup"
         )
-        found.append(
-            warn("H04", text, rehydrate_advice(str(planned["container"]), folder)).refusing()
-        )
-    return found or [
-        ok("H04", f"{folder}: {counted(seen['blobs'], 'blob')}, unchanged since the plan")
-    ]
+        advice = rehydrate_advice(str(planned["container"]), folder)
+        findings.append(warn("H04", text, advice).refusing())
+    if findings:
+        return findings
+    return [ok("H04", f"{folder}: {counted(listing['blobs'], 'blob')}, unchanged since the plan")]
 
 
-def unlisted_restore_point(seen: Mapping[str, Any]) -> Finding:
+def unlisted_restore_point(listing: Mapping[str, Any]) -> Finding:
     """Return the finding of H02 for a backup of the target that this machine can't list."""
     advice = "Only the HSM's backup job, which succeeded, shows that it was written."
-    return warn("H02", unlisted_text(str(seen["folder"])), advice)
+    return warn("H02", unlisted_text(str(listing["folder"])), advice)

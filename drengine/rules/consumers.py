@@ -18,16 +18,16 @@ _SOURCE: Final = f"{DOCS}security/fundamentals/encryption-customer-managed-keys-
 
 def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The target is another HSM, active, with purge protection and the keys of the consumers."""
-    seen, rule = facts["consumer-keys"], "consumer-keys"
-    target, missing = seen["target"], seen["missing"]
-    if seen["is_source"]:
+    keys, rule = facts["consumer-keys"], "consumer-keys"
+    target, missing = keys["target"], keys["missing"]
+    if keys["is_source"]:
         text = f"{target} is the HSM that the consumers use: there is nothing to switch"
         return (block(rule, text, "Name the new HSM as target_hsm, then plan again."),)
-    if seen["activation"] != "Active":
-        state = seen["activation"] or "not there"
+    if keys["activation"] != "Active":
+        state = keys["activation"] or "not there"
         advice = "Recover the HSM first (drengine recover), or correct its name and plan again."
         return (block(rule, f"{target} is {state}: nothing could use its keys", advice),)
-    if not seen["purge_protection"]:
+    if not keys["purge_protection"]:
         advice = (
             f"az keyvault update-hsm --enable-purge-protection true --hsm-name {target}"
             + subscription_option(ctx.inputs.get("resource_group"))
@@ -35,46 +35,46 @@ def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (
             block(rule, f"{target} has no purge protection, which all consumers ask for", advice),
         )
-    lacking = {name for names in missing.values() for name in names}
+    without_key = {name for names in missing.values() for name in names}
     advice = "Others are switched. These stay without a key until a backup that has it is restored."
-    found = tuple(
+    warnings = tuple(
         warn(rule, f"{named(names)}: {key}", advice) for key, names in sorted(missing.items())
     )
     # A recovery has verified the keys, and must reach its end even if no consumer can use them.
     has_other_work = ctx.plan.get("groups") or ctx.inputs.get("own_target")
-    if len(lacking) == seen["consumers"] > 0 and not has_other_work:
-        text = f"{target} has no key that one of the {len(lacking)} consumers could use"
-        return (block(rule, text, "Restore the backup into it, or correct its name."), *found)
-    count = seen["consumers"]
-    text = (
-        f"{target} has the keys of {counted(count, 'consumer')}"
-        if count
-        else "no consumer needs a key"
-    )
-    return found or (ok(rule, text),)
+    if len(without_key) == keys["consumers"] > 0 and not has_other_work:
+        text = f"{target} has no key that one of the {len(without_key)} consumers could use"
+        return (block(rule, text, "Restore the backup into it, or correct its name."), *warnings)
+    count = keys["consumers"]
+    if warnings:
+        return warnings
+    if not count:
+        return (ok(rule, "no consumer needs a key"),)
+    return (ok(rule, f"{target} has the keys of {counted(count, 'consumer')}"),)
 
 
-def what_is_left(facts: JsonObject, ctx: RuleContext) -> Findings:
+def consumers_can_switch(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Consumers that no run can switch, or perhaps not after a loss, are known beforehand."""
-    seen, rule = facts["planned-consumers"], "consumers"
-    found = [
+    planned, rule = facts["planned-consumers"], "consumers"
+    switched = planned["switched"]
+    findings = [
         warn(rule, f"{named(names)}: {why}", "The run's end lists them, each with its command.")
-        for why, names in _by(seen["people"], "why").items()
+        for why, names in _names_by(planned["people"], "why").items()
     ]
-    found += [*after_loss(rule, _by(seen["switched"], "kind"), _IF_REFUSED)]
-    found += [
-        warn(rule, f"not everything could be searched: {one}", "Others may use the keys, too.")
-        for one in seen["unread"]
+    findings += after_loss(rule, _names_by(switched, "kind"), _IF_REFUSED)
+    findings += [
+        warn(rule, f"not everything could be searched: {scope}", "Others may use the keys, too.")
+        for scope in planned["unread"]
     ]
-    disks = [one["name"] for one in seen["switched"] if one["kind"] == KINDS[DISK_SET].title]
-    if len(disks) > 1 and not any(one["first"] for one in seen["switched"]):
-        text = f"none of {len(disks)} disk encryption sets is switched before the others"
-        found.append(warn(rule, text, _NAME_FIRST))
-    if not seen["switched"] and not ctx.plan.get("groups"):
+    disk_sets = [consumer for consumer in switched if consumer["kind"] == KINDS[DISK_SET].title]
+    if len(disk_sets) > 1 and not any(consumer["first"] for consumer in switched):
+        text = f"none of {len(disk_sets)} disk encryption sets is switched before the others"
+        findings.append(warn(rule, text, _CHOOSE_FIRST_DISK_SET))
+    if not switched and not ctx.plan.get("groups"):
         text = "nothing was found that a run can switch"
-        found.append(warn(rule, text, "SQL Managed Instances are switched by sqlmi-repoint."))
-    text = f"{counted(len(seen['switched']), 'consumer is', 'consumers are')} switched"
-    return tuple(found) or (ok(rule, text),)
+        findings.append(warn(rule, text, "SQL Managed Instances are switched by sqlmi-repoint."))
+    text = f"{counted(len(switched), 'consumer is', 'consumers are')} switched"
+    return tuple(findings) or (ok(rule, text),)
 
 
 def new_address(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -83,8 +83,10 @@ def new_address(facts: JsonObject, ctx: RuleContext) -> Findings:
     source, target = str(ctx.inputs["source_hsm"]), str(ctx.inputs["target_hsm"])
     if source.lower() == target.lower():
         return ()
-    titles = {kind.title for kind in KINDS.values() if kind.was_refused or kind.switch is Switch.NO}
-    names = [f"{name} ({title})" for name, title in _known_consumers(ctx) if title in titles]
+    refusing_kinds = {
+        kind.title for kind in KINDS.values() if kind.was_refused or kind.switch is Switch.NO
+    }
+    names = [f"{name} ({title})" for name, title in _list_consumers(ctx) if title in refusing_kinds]
     if not names:
         return ()
     text = f"under the new name {target}, these will probably have no key: {named(names)}"
@@ -96,7 +98,7 @@ def new_address(facts: JsonObject, ctx: RuleContext) -> Findings:
     return (warn(NEW_ADDRESS, text, advice),)
 
 
-def _known_consumers(ctx: RuleContext) -> list[tuple[str, str]]:
+def _list_consumers(ctx: RuleContext) -> list[tuple[str, str]]:
     """Return the name and kind of each consumer: from the plan's search, else the inventory."""
     if searched := ctx.plan.get("consumers"):
         switched = [(row["name"], kind_of(row["type"]).title) for row in searched["switched"]]
@@ -105,30 +107,31 @@ def _known_consumers(ctx: RuleContext) -> list[tuple[str, str]]:
     return [(name, kind_of(resource_type).title) for name, resource_type in recorded]
 
 
-_NAME_FIRST: Final = (
+_CHOOSE_FIRST_DISK_SET: Final = (
     "If domain controllers use one of them, plan again with --input first=NAME, or after you gave"
     f" it the tag {FIRST_TAG}=yes."
 )
 
 
 def after_loss(rule: str, kinds: Mapping[str, Sequence[str]], advice: str = "") -> list[Finding]:
-    """Return what is known of the switch after a loss, for each kind where that is not a yes.
+    """Return a warning for each kind of consumer that may not be switchable after a loss.
 
     Parameters:
         kinds: title of a kind -> names of its consumers.
-        advice: by default what owners can do while the HSM lives.
+        advice: the default says what owners can do while the HSM still works.
     """
-    known = {kind.title: kind for kind in (*KINDS.values(), OTHER)}
-    return [
-        warn(
-            rule,
+    kind_by_title = {kind.title: kind for kind in (*KINDS.values(), OTHER)}
+    warnings = []
+    for title, names in sorted(kinds.items()):
+        kind = kind_by_title[title]
+        if kind.switch is Switch.YES:
+            continue
+        text = (
             f"{title}: whether they can be switched after a loss: {kind.switch} ({kind.why};"
-            f" {kind.page}): {named(names)}",
-            advice or _WHILE_ALIVE,
+            f" {kind.page}): {named(names)}"
         )
-        for title, names in sorted(kinds.items())
-        if (kind := known[title]).switch is not Switch.YES
-    ]
+        warnings.append(warn(rule, text, advice or _WHILE_ALIVE))
+    return warnings
 
 
 _IF_REFUSED: Final = (
@@ -140,11 +143,12 @@ _WHILE_ALIVE: Final = (
 )
 
 
-def _by(rows: Sequence[Mapping[str, Any]], part: str) -> dict[str, list[str]]:
-    found: dict[str, list[str]] = {}
+def _names_by(rows: Sequence[Mapping[str, Any]], column: str) -> dict[str, list[str]]:
+    """Return the names of the rows, grouped by their value in `column`."""
+    names: dict[str, list[str]] = {}
     for row in rows:
-        found.setdefault(str(row[part]), []).append(str(row["name"]))
-    return found
+        names.setdefault(str(row[column]), []).append(str(row["name"]))
+    return names
 
 
 RULES: Final[tuple[Rule, ...]] = (
@@ -161,7 +165,7 @@ RULES: Final[tuple[Rule, ...]] = (
         "Which consumers can be switched",
         ("planned-consumers",),
         _SOURCE,
-        what_is_left,
+        consumers_can_switch,
         reads=("sqlmi.groups",),
     ),
     rule_of(

@@ -1,4 +1,4 @@
-"""Define what a rule is: a function from facts to findings that reaches nothing else."""
+"""Define a rule: a pure function from observed facts to findings."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ class RuleCheck(Protocol):
     """A pure function from observed facts to findings."""
 
     def __call__(self, facts: JsonObject, ctx: RuleContext) -> Findings:
-        """Return what the rule says about `facts` (observation name -> facts)."""
+        """Return the rule's findings for `facts` (observation name -> facts)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RuleContext:
-    """What a rule may know besides the observed facts; nothing that could reach outside.
+    """The data that a check may read besides the facts. Nothing in it gives access to Azure.
 
     Attributes:
-        root: the id of the root run: what the target is tagged with.
+        root: the id of the root run. The target HSM is tagged with it.
         step: the step's id, empty for an observation made for a plan.
         values: the step's `with`, resolved.
         inputs: the runbook's inputs; `plan`: its frozen discovery; `outputs`: step -> outputs.
@@ -60,8 +60,8 @@ class RuleContext:
 
     def first_outputs(self, action: str) -> JsonObject:
         """Return the outputs of the first step that has run an action; empty if none has."""
-        found = (self.outputs.get(step.id) for step in self.steps if step.action == action)
-        return next(filter(None, found), {})
+        outputs = (self.outputs.get(step.id) for step in self.steps if step.action == action)
+        return next(filter(None, outputs), {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class Rule:
         id: stable; runbooks and evidence contain it.
         needs: the facts that are read before `check` is called.
         source: where the rule comes from, such as the address of a page.
-        advice: what to do when it does not hold.
+        advice: what to do when the rule fails.
         needs_inputs, reads: the required and the optional inputs and discoveries of `check`, like
             `needs` and `reads` of an `ActionSpec`. Its facts declare their own.
     """
@@ -98,6 +98,9 @@ def rule_of(
     needs_inputs: Needs = NO_NEEDS,
     reads: tuple[str, ...] = (),
 ) -> Rule:
-    """Return a rule whose advice is the docstring of its check."""
+    """Return a rule whose advice is the docstring of its check.
+
+    Users read that docstring, so notes for developers belong in comments.
+    """
     advice = " ".join(str(check.__doc__).split())
     return Rule(rule, title, needs, source, advice, check, needs_inputs=needs_inputs, reads=reads)

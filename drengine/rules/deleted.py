@@ -1,4 +1,4 @@
-"""Check whether a soft-deleted HSM can be brought back, and whether it is back."""
+"""Check whether a soft-deleted HSM can be recovered, and whether its recovery has succeeded."""
 
 from __future__ import annotations
 
@@ -18,45 +18,42 @@ _READY: Final = ("succeeded", "activated")
 
 def recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A soft-deleted HSM can be brought back until its scheduled purge; then its keys are gone."""
-    seen, rule = facts["deleted-hsm"], "recoverable"
-    name, deleted = seen["name"], seen["soft_deleted"]
-    if deleted is None and seen["state"]:
-        return (ok(rule, f"{name} is not deleted: it is {seen['state']}"),)
-    if why := seen.get("unknown"):
+    hsm, rule = facts["deleted-hsm"], "recoverable"
+    name, deleted = hsm["name"], hsm["soft_deleted"]
+    if deleted is None and hsm["state"]:
+        return (ok(rule, f"{name} is not deleted: it is {hsm['state']}"),)
+    if why := hsm.get("unknown"):
         text = f"whether {name} is still soft-deleted is not known: {why}"
         return (block(rule, text, "Try again once it can be read."),)
     if deleted is None:
-        return (
-            block(
-                rule,
-                f"{name} is neither alive nor soft-deleted: it was purged, and its keys with it",
-                command(
-                    "drengine plan mhsm-full-recovery --class {}   # from its backup", ctx.run_class
-                ),
-            ),
+        text = f"{name} is neither alive nor soft-deleted: it was purged, and its keys with it"
+        advice = command(
+            "drengine plan mhsm-full-recovery --class {}   # from its backup", ctx.run_class
         )
-    return tuple(_findings(seen, ctx.now_ms))
+        return (block(rule, text, advice),)
+    return tuple(_soft_delete_findings(hsm, ctx.now_ms))
 
 
-def _findings(seen: JsonObject, now_ms: int) -> Iterator[Finding]:
-    rule, name, deleted = "recoverable", seen["name"], seen["soft_deleted"]
-    until = deleted["scheduled_purge_date"]
-    ends_ms = instant_ms(until)
-    days = None if ends_ms is None else max(ends_ms - now_ms, 0) // DAY_MS
-    if days is not None and days < _SOON_DAYS:
-        left = f"{days} days" if days > 1 else "less than two days"
+def _soft_delete_findings(hsm: JsonObject, now_ms: int) -> Iterator[Finding]:
+    """Yield how long a soft-deleted HSM can be recovered, and what to check before that."""
+    rule, name, deleted = "recoverable", hsm["name"], hsm["soft_deleted"]
+    purge_date = deleted["scheduled_purge_date"]
+    purge_ms = instant_ms(purge_date)
+    days_left = None if purge_ms is None else max(purge_ms - now_ms, 0) // DAY_MS
+    if days_left is not None and days_left < _SOON_DAYS:
+        remaining = f"{days_left} days" if days_left > 1 else "less than two days"
         yield warn(
             rule,
-            f"SOON PURGED: Azure destroys {name} with all its keys at {until}, in {left}",
+            f"SOON PURGED: Azure destroys {name} with all its keys at {purge_date}, in {remaining}",
             "No one can postpone that. Decide before then.",
         )
     else:
-        yield ok(rule, f"{name} can be recovered until {until}")
-    if group := seen["lost_group"]:
+        yield ok(rule, f"{name} can be recovered until {purge_date}")
+    if group := hsm["lost_group"]:
         text = f"the resource group {group} was deleted too, and {name} comes back into it"
         advice = "Create it again, then approve: az group create -g {} -l {}"
         yield block(rule, text, command(advice, group, deleted["location"]))
-    if not seen["deleted_by"]:
+    if not hsm["deleted_by"]:
         text = (
             "who deleted it is not known: the activity log has no entry (it can be 20 minutes"
             " late), or you lack permission to read it"
@@ -64,14 +61,14 @@ def _findings(seen: JsonObject, now_ms: int) -> Iterator[Finding]:
         yield warn(rule, text, "Ask its administrators whether it was deleted on purpose.")
 
 
-def recovered(facts: JsonObject, ctx: RuleContext) -> Findings:
+def is_recovered(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM is back, and active."""
     del ctx
-    seen, rule = facts["deleted-hsm"], "recovered"
-    if str(seen["state"]).lower() in _READY and seen["activation"] == "Active":
-        return (ok(rule, f"{seen['name']} is back and active"),)
-    state = ", ".join(filter(None, (seen["state"], seen["activation"]))) or "not alive"
-    return (block(rule, f"{seen['name']} is {state}"),)
+    hsm, rule = facts["deleted-hsm"], "recovered"
+    if str(hsm["state"]).lower() in _READY and hsm["activation"] == "Active":
+        return (ok(rule, f"{hsm['name']} is back and active"),)
+    state = ", ".join(filter(None, (hsm["state"], hsm["activation"]))) or "not alive"
+    return (block(rule, f"{hsm['name']} is {state}"),)
 
 
 RULES: Final[tuple[Rule, ...]] = (
@@ -82,5 +79,5 @@ RULES: Final[tuple[Rule, ...]] = (
         _SOURCE,
         recoverable,
     ),
-    rule_of("recovered", "The HSM is back", ("deleted-hsm",), _SOURCE, recovered),
+    rule_of("recovered", "The HSM is back", ("deleted-hsm",), _SOURCE, is_recovered),
 )

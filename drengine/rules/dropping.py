@@ -29,7 +29,7 @@ LOG_DELAY_MS: Final = 20 * 60_000
 
 @dataclass(frozen=True, slots=True)
 class Obstacle:
-    """A condition that is not met.
+    """A condition for dropping the copies that is not met.
 
     Attributes:
         endangers: whether the secondary may have data that the primary lacks.
@@ -49,9 +49,9 @@ class Obstacle:
 
 @dataclass(frozen=True, slots=True)
 class LostCopy:
-    """A copy that isn't online, with what was recorded about its loss. None means not known.
+    """A secondary database that isn't online, with the recorded times of its loss of the key.
 
-    No time here is one that a person stated.
+    None means that a time is not known. No time here was stated by a person.
 
     Attributes:
         lost_ms: when the activity log says that it last lost its key.
@@ -69,7 +69,7 @@ class LostCopy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DropFacts:
-    """Everything that the decision depends on.
+    """Everything that `decide_drop` depends on.
 
     Attributes:
         copies: the approved copies that still exist and aren't online.
@@ -171,6 +171,7 @@ def healing_ends_ms(copy: LostCopy, key_proved_ms: int) -> int:
 
 
 def _has_key_returned_late(copy: LostCopy) -> bool:
+    """Whether the records prove that the key was still absent when the auto-heal window closed."""
     if copy.key_absent_ms is None:
         return False
     if copy.lost_ms is not None and copy.lost_ms > copy.key_absent_ms:
@@ -185,7 +186,7 @@ def _has_key_returned_late(copy: LostCopy) -> bool:
 
 
 def _logged_window_end_ms(copy: LostCopy) -> int | None:
-    """Return when the window ended, if the log has that entry.
+    """Return when the auto-heal window ended; None if the activity log has no entry for that.
 
     The start of a loss isn't enough: the copy may have healed, and a new loss is logged late.
     """
@@ -197,7 +198,7 @@ def _logged_window_end_ms(copy: LostCopy) -> int | None:
 
 
 def format_reasons(obstacles: Sequence[Obstacle]) -> str:
-    """Return the first reasons as one clause."""
-    shown = 3
-    more = f"; and {len(obstacles) - shown} more" if len(obstacles) > shown else ""
-    return "; ".join(obstacle.why for obstacle in obstacles[:shown]) + more
+    """Return the reasons of the first three obstacles as one clause, and how many more exist."""
+    limit = 3
+    more = f"; and {len(obstacles) - limit} more" if len(obstacles) > limit else ""
+    return "; ".join(obstacle.why for obstacle in obstacles[:limit]) + more

@@ -28,7 +28,8 @@ def check_earlier_failovers(facts: JsonObject, ctx: RuleContext) -> Findings:
     groups = [_as_history(row) for row in rows]
     failed_over = [group for group in groups if _needs_warning(group)]
     findings = [_warn_of_failover(group) for group in failed_over]
-    if unread := [group for group in groups if group.unread and group not in failed_over]:
+    unread = [group for group in groups if group.unread and group not in failed_over]
+    if unread:
         findings.append(_warn_of_unread(unread))
     if findings:
         return tuple(findings)
@@ -40,7 +41,7 @@ def check_earlier_failovers(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _as_history(row: Any) -> GroupHistory:
-    logged = tuple(LoggedFailover(*entry) for entry in row["logged"])
+    logged = tuple(LoggedFailover(*failover) for failover in row["logged"])
     return GroupHistory(**{**row, "lost_at": tuple(row["lost_at"]), "logged": logged})
 
 
@@ -59,42 +60,55 @@ def _warn_of_unread(groups: Sequence[GroupHistory]) -> Finding:
 
 
 def _warn_of_failover(group: GroupHistory) -> Finding:
-    old = group.present_secondary.rpartition("/")[2]
-    new = group.present_primary.rpartition("/")[2]
+    """Return the warning about a group that has failed over, with whether to fail it back."""
+    old_primary = group.present_secondary.rpartition("/")[2]
+    new_primary = group.present_primary.rpartition("/")[2]
     target = group.name, group.present_secondary, group.fail_back_location
     event = _describe_failover(group)
-    turned = f"{event}. Its primary is now {new}, not {old}"
+    roles_changed = f"{event}. Its primary is now {new_primary}, not {old_primary}"
     match decide_fail_back(group):
         case FailBack.NOT_NEEDED:
-            advice = f"Don't drop the databases of {old}: they may have writes that {new} lacks."
+            advice = (
+                f"Don't drop the databases of {old_primary}: they may have writes that"
+                f" {new_primary} lacks."
+            )
             return warn(_RULE, event, advice)
         case FailBack.IMPOSSIBLE:
-            advice = f"Don't fail back: {old} is written off, with what it had not replicated."
-            return warn(_RULE, turned, advice)
+            advice = (
+                f"Don't fail back: {old_primary} is written off, with what it had not replicated."
+            )
+            return warn(_RULE, roles_changed, advice)
         case FailBack.WOULD_LOSE_WRITES:
-            advice = f"Don't force it back: that would lose what was written to {new} since."
+            advice = (
+                f"Don't force it back: that would lose what was written to {new_primary} since."
+            )
             if group.forced_at:
-                advice += f" Don't drop the databases of {old}: they may have unreplicated writes."
+                advice += (
+                    f" Don't drop the databases of {old_primary}: they may have unreplicated"
+                    " writes."
+                )
             if group.location:
                 advice += " To restore the roles after the recovery, when the group is in sync:"
                 advice += f" {set_primary_command(*target)}"
-            return warn(_RULE, turned, advice)
+            return warn(_RULE, roles_changed, advice)
         case _ if not group.fail_back_location:
-            advice = f"It may have to be failed back, but {old} can't be read. Ask its owner."
-            return warn(_RULE, turned, advice)
+            advice = (
+                f"It may have to be failed back, but {old_primary} can't be read. Ask its owner."
+            )
+            return warn(_RULE, roles_changed, advice)
         case FailBack.NOW:
             text = (
-                f"{turned}. The databases became inaccessible while {old} was the primary, and"
-                " Azure restores them only in those roles. Fail back now"
+                f"{roles_changed}. The databases became inaccessible while {old_primary} was the"
+                " primary, and Azure restores them only in those roles. Fail back now"
             )
             return warn(_RULE, text, fail_back_command(*target, is_certain=True))
         case FailBack.ORDER_UNKNOWN:
             text = (
-                f"{turned}. The primary must be the instance that was the primary when the"
-                f" databases became inaccessible. If that was {old}, fail back. If it was {new}, a"
-                " failback loses what was written to it. The activity log, which can be 30 minutes"
-                " late, doesn't prove the order. If you don't know it, approve without a failback:"
-                " the run stops if Azure refuses"
+                f"{roles_changed}. The primary must be the instance that was the primary when the"
+                f" databases became inaccessible. If that was {old_primary}, fail back. If it was"
+                f" {new_primary}, a failback loses what was written to it. The activity log, which"
+                " can be 30 minutes late, doesn't prove the order. If you don't know it, approve"
+                " without a failback: the run stops if Azure refuses"
             )
             return warn(_RULE, text, fail_back_command(*target, is_certain=False))
 

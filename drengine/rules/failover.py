@@ -18,14 +18,15 @@ FAILOVER_GROUPS: Final = f"{DOCS}azure-sql/managed-instance/failover-group-sql-m
 def has_access(facts: JsonObject, ctx: RuleContext) -> Findings:
     """G06: no database is inaccessible where the group fails over: give it back its key first."""
     del ctx
-    seen = facts["failover"]
-    if not (sick := seen["inaccessible"]):
+    failover = facts["failover"]
+    inaccessible = failover["inaccessible"]
+    if not inaccessible:
         return (ok("G06", "no database of the group is inaccessible"),)
-    text = "; ".join(f"{instance}: {named(names)}" for instance, names in sick.items())
+    text = "; ".join(f"{instance}: {named(names)}" for instance, names in inaccessible.items())
     return (
         block(
             "G06",
-            f"{seen['group']} has inaccessible databases ({text})",
+            f"{failover['group']} has inaccessible databases ({text})",
             "Azure refuses the failover, or the databases stay inaccessible in their new role."
             " Restore their key access first (sqlmi-repoint), then resume.",
         ),
@@ -35,85 +36,85 @@ def has_access(facts: JsonObject, ctx: RuleContext) -> Findings:
 def has_failed_over(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The region that was named has the group's primary."""
     del ctx
-    seen = facts["failover"]
-    if seen["role"].lower() == "primary":
-        return (ok("failed-over", f"{seen['group']}: the primary is in {seen['to']}"),)
-    text = f"{seen['group']}: {seen['to']} has the {seen['role'].lower()}"
+    failover = facts["failover"]
+    if failover["role"].lower() == "primary":
+        return (ok("failed-over", f"{failover['group']}: the primary is in {failover['to']}"),)
+    text = f"{failover['group']}: {failover['to']} has the {failover['role'].lower()}"
     return (block("failed-over", text, "Check the group in Azure, then resume."),)
 
 
 def sides_are_apart(facts: JsonObject, ctx: RuleContext) -> Findings:
     """No data is lost while both sides are in sync: a planned failover then loses none."""
-    seen, group = facts["failover"], ctx.values["group"]
-    if seen["data_loss"] and seen["in_sync"] and not group.get("in_sync"):
+    failover, group = facts["failover"], ctx.values["group"]
+    if failover["data_loss"] and failover["in_sync"] and not group.get("in_sync"):
         return (
             block(
                 "sides-apart",
-                f"{seen['group']}: both sides are in sync again, and this failover would lose"
+                f"{failover['group']}: both sides are in sync again, and this failover would lose"
                 " data; nothing was sent",
                 "The old primary is available again. Cancel this run. If the group should still"
                 " move, plan again: its failover is then a planned one, which loses nothing.",
             ),
         )
-    return (ok("sides-apart", f"{seen['group']}: no data is lost that could be kept"),)
+    return (ok("sides-apart", f"{failover['group']}: no data is lost that could be kept"),)
 
 
 def region_is_lost(facts: JsonObject, ctx: RuleContext) -> Findings:
     """An HSM that lives on in another region is not rebuilt, and one that does not is."""
     lost, rule = facts["lost-region"], "region-lost"
     region, name = lost["region"], lost["hsm"]
-    elsewhere = [one for one in lost["hsm_regions"] if one != region]
+    other_regions = [hsm_region for hsm_region in lost["hsm_regions"] if hsm_region != region]
     rebuilds = str(ctx.inputs["target_hsm"]).lower() != str(name).lower()
-    answers, why = facts["hsm-answer"]["answers"], facts["hsm-answer"]["why"]
+    responds, why = facts["hsm-answer"]["answers"], facts["hsm-answer"]["why"]
     if region not in lost["hsm_regions"] and not lost["instances"]:
         text = f"neither {name} nor an instance that uses its keys is in {region}"
         return (block(rule, text, "Correct the input region, and plan again."),)
-    if rebuilds and (elsewhere or answers):
-        where = f"lives on in {', '.join(elsewhere)}" if elsewhere else "still answers"
-        return (
-            block(
-                rule,
-                f"{name} {where}: it must not be rebuilt",
+
+    if rebuilds:
+        if other_regions or responds:
+            state = f"lives on in {', '.join(other_regions)}" if other_regions else "still answers"
+            advice = (
                 f"Plan with target_hsm={name}, and its own resource group: then only the failover"
-                " groups move.",
-            ),
+                " groups move."
+            )
+            return (block(rule, f"{name} {state}: it must not be rebuilt", advice),)
+        if region_key(str(ctx.inputs.get("location") or "")) == region:
+            text = f"the new HSM would be in {region}, the region that is lost"
+            return (block(rule, text, "Plan with another location."),)
+        return (ok(rule, f"{name} is rebuilt elsewhere"),)
+
+    # The plan keeps the HSM, so the HSM must exist in another region.
+    if not other_regions:
+        text = f"{name} was in no other region than {region}: its keys are gone with it"
+        advice = (
+            "Name a new HSM: plan with another target_hsm, and with what mhsm-full-recovery"
+            " needs (location, sd_file, container_url …)."
         )
-    if rebuilds and region_key(str(ctx.inputs.get("location") or "")) == region:
-        text = f"the new HSM would be in {region}, the region that is lost"
-        return (block(rule, text, "Plan with another location."),)
-    if not rebuilds and not elsewhere:
-        return (
-            block(
-                rule,
-                f"{name} was in no other region than {region}: its keys are gone with it",
-                "Name a new HSM: plan with another target_hsm, and with what mhsm-full-recovery"
-                " needs (location, sd_file, container_url …).",
-            ),
-        )
-    if not rebuilds and not answers:
-        text = f"{name} is in {', '.join(elsewhere)}, too, and does not answer from here: {why}"
+        return (block(rule, text, advice),)
+    if not responds:
+        text = f"{name} is in {', '.join(other_regions)}, too, and does not answer from here: {why}"
         return (warn(rule, text, "Check this machine's network and DNS. Do not rebuild the HSM."),)
-    what = "is rebuilt elsewhere" if rebuilds else f"lives on in {', '.join(elsewhere)}"
-    return (ok(rule, f"{name} {what}"),)
+    return (ok(rule, f"{name} lives on in {', '.join(other_regions)}"),)
 
 
-def data_is_given_up(facts: JsonObject, ctx: RuleContext) -> Findings:
+def warn_of_data_loss(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Who approves a forced failover knows what may be lost with it."""
-    since = instant_ms(ctx.inputs.get("incident_at"))
+    incident_ms = instant_ms(ctx.inputs.get("incident_at"))
     when = "the region was lost"
-    if since is not None:  # it is the time of the plan if no one named another
-        when += f" (no later than {utc_seconds(since)})"
-    return tuple(
-        warn(
-            "data-loss",
-            f"{one['group']}: {', '.join(one['from'])} is unreachable. Data that it had not yet"
-            f" replicated to {one['to']} when {when} is lost. Azure documents no upper limit for"
-            " this loss, and only the old primary knows its last replication",
-            "Compare the last transactions that applications know of with the new primary.",
+    if incident_ms is not None:  # this is the time of the plan, unless someone named another
+        when += f" (no later than {utc_seconds(incident_ms)})"
+    warnings = []
+    for failover in facts["failovers"]:
+        if not failover["data_loss"]:
+            continue
+        text = (
+            f"{failover['group']}: {', '.join(failover['from'])} is unreachable. Data that it had"
+            f" not yet replicated to {failover['to']} when {when} is lost. Azure documents no upper"
+            " limit for this loss, and only the old primary knows its last replication"
         )
-        for one in facts["failovers"]
-        if one["data_loss"]
-    ) or (ok("data-loss", "no failover loses data"),)
+        advice = "Compare the last transactions that applications know of with the new primary."
+        warnings.append(warn("data-loss", text, advice))
+    return tuple(warnings) or (ok("data-loss", "no failover loses data"),)
 
 
 def may_fail_over(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -122,45 +123,49 @@ def may_fail_over(facts: JsonObject, ctx: RuleContext) -> Findings:
     return told_rights(facts["failover-rights"], "failover-rights")
 
 
-def copies_are_given_up(facts: JsonObject, ctx: RuleContext) -> Findings:
+def warn_of_dropped_copies(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Check that no one needs these copies: a secondary has no backups to restore them from."""
     del ctx
-    found = []
+    findings = []
     only_if = (
         "Only if the secondary proves that it can use the key, the copy can no longer heal, and its"
         " primary is online."
     )
-    for one in facts["reseed"]:
-        name = one["failover_group"].rsplit("/", 1)[-1]
-        copies = named([_short_database_name(copy) for copy in one["drop"]])
+    for group in facts["reseed"]:
+        name = group["failover_group"].rsplit("/", 1)[-1]
+        copies = named([_short_database_name(copy) for copy in group["drop"]])
         brief = f"Once approved, the run permanently drops {copies}, unless they heal."
-        if one.get("discards_writes"):
+        if group.get("discards_writes"):
             text = (
                 f"{name} has failed over, so {copies} may have writes that the primary lacks. A tag"
                 " on the instance says that they may be lost permanently"
             )
-            found.append(warn("reseed", text, "Reject unless the database owner has decided that."))
-        elif one.get("failed_over"):
+            advice = "Reject unless the database owner has decided that."
+            findings.append(warn("reseed", text, advice))
+        elif group.get("failed_over"):
             text = (
                 f"{name} has failed over and back. The activity log shows {copies} as inaccessible"
                 " since before that, but its entries can be late"
             )
-            found.append(warn("reseed", text, "Reject if applications wrote to them meanwhile."))
-        found += [
+            advice = "Reject if applications wrote to them meanwhile."
+            findings.append(warn("reseed", text, advice))
+        findings += [
             warn("reseed", f"drops permanently: {copy}", only_if, **{BRIEF: brief})
-            for copy in one["drop"]
+            for copy in group["drop"]
         ]
-        if one["delete_group_first"]:
+        if group["delete_group_first"]:
             text = f"{name} is deleted and created again; its listener is down until seeding ends"
         else:
             text = f"{name} is gone; its listener is down until seeding ends"
-        primary = one["primary"].rsplit("/", 1)[-1]
+        primary = group["primary"].rsplit("/", 1)[-1]
         advice = f"That can take hours or days. Until then, applications must connect to {primary}."
-        # The recovery has reported a group that is already gone.
-        marks = {} if one["delete_group_first"] else {BRIEF: ""}
-        found.append(warn("reseed", text, advice, **marks))
-        found.append(ok("reseed", f"creates {one['failover_group']}"))
-    return tuple(found)
+        if group["delete_group_first"]:
+            findings.append(warn("reseed", text, advice))
+        else:
+            # The recovery has already reported that the group is gone, so the brief is empty.
+            findings.append(warn("reseed", text, advice, **{BRIEF: ""}))
+        findings.append(ok("reseed", f"creates {group['failover_group']}"))
+    return tuple(findings)
 
 
 def _short_database_name(database_id: str) -> str:
@@ -171,15 +176,15 @@ def _short_database_name(database_id: str) -> str:
 def originals_are_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The primary must keep every database whose copy is reseeded."""
     del ctx
-    seen = facts["originals"]
-    if seen["missing"]:
-        text = f"{seen['primary']} lacks, or can't open: {named(seen['missing'])}"
+    originals = facts["originals"]
+    if originals["missing"]:
+        text = f"{originals['primary']} lacks, or can't open: {named(originals['missing'])}"
         return (block("originals-kept", text, "Bring them online on the primary, then resume."),)
-    return (ok("originals-kept", f"{seen['primary']} has its databases"),)
+    return (ok("originals-kept", f"{originals['primary']} has its databases"),)
 
 
 RULES: Final[tuple[Rule, ...]] = (
-    rule_of("reseed", "What reseeding drops", ("reseed",), SQL_KEYS, copies_are_given_up),
+    rule_of("reseed", "What reseeding drops", ("reseed",), SQL_KEYS, warn_of_dropped_copies),
     rule_of(
         "originals-kept",
         "The primary has its databases",
@@ -209,7 +214,7 @@ RULES: Final[tuple[Rule, ...]] = (
         "What a forced failover loses",
         ("failovers",),
         FAILOVER_GROUPS,
-        data_is_given_up,
+        warn_of_data_loss,
         reads=("incident_at",),
     ),
     rule_of(

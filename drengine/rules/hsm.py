@@ -28,36 +28,36 @@ def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
     source = facts["source-hsm"]
     rule, name = "source-not-recoverable", source["name"]
     if deleted := source["soft_deleted"]:
-        return (
-            block(
-                rule,
-                f"{name} is only soft-deleted (until {deleted['scheduled_purge_date']}):"
-                " recovering it restores the same URI, keys and roles in minutes",
-                _to_recover(name, ctx)
-                + command(
-                    "   # manually: az keyvault recover --hsm-name {} --location {}",
-                    name,
-                    deleted["location"],
-                )
-                + subscription_option(deleted.get("hsm_id"))
-                + "; by REST: PUT the HSM with its location, createMode Recover (capital R)"
-                f" and tenantId {ctx.where.tenant}",
-            ),
+        text = (
+            f"{name} is only soft-deleted (until {deleted['scheduled_purge_date']}):"
+            " recovering it restores the same URI, keys and roles in minutes"
         )
-    reached = facts.get("source-regions") or {}
-    if source["exists"] and reached.get("answers"):
-        return (
-            block(
-                rule,
-                f"{name} still answers: it was extended to {', '.join(reached['regions'])}, and one"
-                " region is enough for reading, writing and using keys",
-                "It is not lost: do not rebuild it. If instances cannot reach it, check their"
-                " network and DNS first.",
-            ),
+        advice = _plan_recovery_command(name, ctx)
+        advice += command(
+            "   # manually: az keyvault recover --hsm-name {} --location {}",
+            name,
+            deleted["location"],
         )
+        advice += subscription_option(deleted.get("hsm_id"))
+        advice += (
+            "; by REST: PUT the HSM with its location, createMode Recover (capital R)"
+            f" and tenantId {ctx.where.tenant}"
+        )
+        return (block(rule, text, advice),)
+    replicas = facts.get("source-regions") or {}
+    if source["exists"] and replicas.get("answers"):
+        text = (
+            f"{name} still answers: it was extended to {', '.join(replicas['regions'])}, and one"
+            " region is enough for reading, writing and using keys"
+        )
+        advice = (
+            "It is not lost: do not rebuild it. If instances cannot reach it, check their"
+            " network and DNS first."
+        )
+        return (block(rule, text, advice),)
     written_off = hsm_name(str(ctx.inputs.get("written_off") or "")).lower()
     if source["exists"] and written_off == str(name).lower():
-        listed = warn(
+        still_listed = warn(
             rule,
             f"{name} is still listed ({source['provisioning']}, {source['activation']}) and"
             " the plan says that it is lost (written_off)",
@@ -65,39 +65,39 @@ def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
         )
         region = region_key(str(source.get("location") or ""))
         if not region or region_key(str(ctx.inputs.get("location"))) != region:
-            return (listed,)
+            return (still_listed,)
         text = f"the new HSM would be in {region}, as {name} is"
-        return (listed, warn(rule, text, "If that region is lost, plan with another location."))
+        advice = "If that region is lost, plan with another location."
+        return (still_listed, warn(rule, text, advice))
     if source["exists"]:
-        return (
-            block(
-                rule,
-                f"{name} exists and is {source['provisioning']}, {source['activation']}",
-                "Is it really lost? If it is only unreachable, check the network first. If its"
-                f" region is lost and you can't wait for it, plan with written_off={name}",
-            ),
+        text = f"{name} exists and is {source['provisioning']}, {source['activation']}"
+        advice = (
+            "Is it really lost? If it is only unreachable, check the network first. If its"
+            f" region is lost and you can't wait for it, plan with written_off={name}"
         )
+        return (block(rule, text, advice),)
     if unknown := describe_unknown_source(facts):
-        advice = f"If it is only soft-deleted, recovering it is faster: {_to_recover(name, ctx)}"
+        recover = _plan_recovery_command(name, ctx)
+        advice = f"If it is only soft-deleted, recovering it is faster: {recover}"
         return (warn(rule, unknown, advice),)
     return (ok(rule, f"{name} is neither alive nor soft-deleted in any readable subscription"),)
 
 
 def describe_unknown_source(facts: JsonObject) -> str:
-    """Return that it is not known what became of the source, and why; empty if it is known."""
+    """Return a sentence on why the state of the source HSM is not known; empty if it is known."""
     why = (facts.get("source-unknown") or {}).get("why")
     if not why:
         return ""
     return f"whether {facts['source-hsm']['name']} exists or is soft-deleted is not known: {why}"
 
 
-def _to_recover(name: str, ctx: RuleContext) -> str:
+def _plan_recovery_command(name: str, ctx: RuleContext) -> str:
     """Return the command that plans the recovery of a deleted HSM."""
-    inventory = ctx.inputs.get("inventory")
-    given = ["--input", f"hsm={name}"]
-    given += ["--input", f"inventory={inventory['path']}"] if inventory else []
+    options = ["--input", f"hsm={name}"]
+    if inventory := ctx.inputs.get("inventory"):
+        options += ["--input", f"inventory={inventory['path']}"]
     return command(
-        "drengine plan mhsm-recover-deleted --class {} {} --out plan.json", ctx.run_class, given
+        "drengine plan mhsm-recover-deleted --class {} {} --out plan.json", ctx.run_class, options
     )
 
 
@@ -107,8 +107,8 @@ def hsm_provisioned(facts: JsonObject, ctx: RuleContext) -> Findings:
     target, rule = facts["target-hsm"], "hsm-provisioned"
     if target["exists"] and target["provisioned"]:
         return (ok(rule, f"{target['name']} is provisioned at {target['uri']}"),)
-    found = "is not provisioned yet" if target["exists"] else "does not exist"
-    return (block(rule, f"{target['name']} {found}"),)
+    state = "is not provisioned yet" if target["exists"] else "does not exist"
+    return (block(rule, f"{target['name']} {state}"),)
 
 
 def hsm_active(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -128,24 +128,25 @@ def source_active(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (ok(rule, f"{source['name']} is active"),)
     if unknown := describe_unknown_source(facts):
         return (block(rule, unknown, "Check the sign-in, its tenant and its roles."),)
-    # Azure filters lists by permission, so an HSM that none has may well exist.
-    found = "was not found: it was purged, or this identity lacks the role Reader on it"
-    if source["exists"]:
-        found = f"is {source['activation']}"
     advice = "Its last inventory: drengine ready --inventory inventory.json. "
     if deleted := source["soft_deleted"]:
-        found = f"is deleted, and can be recovered until {deleted['scheduled_purge_date']}"
+        state = f"is deleted, and can be recovered until {deleted['scheduled_purge_date']}"
         advice += command(
             "Then: drengine plan mhsm-recover-deleted --class incident --input hsm={}"
             " --input inventory=inventory.json",
             source["name"],
         )
+        return (block(rule, f"{source['name']} {state}", advice),)
+    if source["exists"]:
+        state = f"is {source['activation']}"
     else:
-        advice += "If it is permanently lost: drengine explain mhsm-full-recovery"
-    return (block(rule, f"{source['name']} {found}", advice),)
+        # Azure filters lists by permission, so an HSM that is in no list may still exist.
+        state = "was not found: it was purged, or this identity lacks the role Reader on it"
+    advice += "If it is permanently lost: drengine explain mhsm-full-recovery"
+    return (block(rule, f"{source['name']} {state}", advice),)
 
 
-def recovery_level(facts: JsonObject, ctx: RuleContext) -> Findings:
+def purge_protection_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     """K09: a target that will hold a protector needs purge protection; a drill must not have it."""
     target = facts["target-hsm"]
     if not target["exists"]:
@@ -158,22 +159,22 @@ def recovery_level(facts: JsonObject, ctx: RuleContext) -> Findings:
         )
         return (block("K09", text, advice),)
     has_consumers = (ctx.plan.get("consumers") or {}).get("exist")
-    if not (ctx.inputs.get("protects_sql", True) or has_consumers):
+    needs_protection = ctx.inputs.get("protects_sql", True) or has_consumers
+    if not needs_protection:
         if target["purge_protection"]:
             text = "purge protection is on although no SQL instance needs it"
             return (warn("K09", text, "It is billed for the whole retention after a delete."),)
         return (ok("K09", "purge protection is off, and no SQL instance needs it"),)
     if not target["purge_protection"]:
-        return (
-            block(
-                "K09",
-                "purge protection is off: SQL Managed Instance refuses keys whose recovery level"
-                " is purgeable (SecurityInvalidAzureKeyVaultRecoveryLevel)",
-                "az keyvault update-hsm --enable-purge-protection true"
-                f" --hsm-name {target['name']}"
-                + subscription_option(ctx.inputs.get("resource_group")),
-            ),
+        text = (
+            "purge protection is off: SQL Managed Instance refuses keys whose recovery level"
+            " is purgeable (SecurityInvalidAzureKeyVaultRecoveryLevel)"
         )
+        advice = (
+            f"az keyvault update-hsm --enable-purge-protection true --hsm-name {target['name']}"
+        )
+        advice += subscription_option(ctx.inputs.get("resource_group"))
+        return (block("K09", text, advice),)
     return (ok("K09", f"purge protection on, retention {target['soft_delete_days']} days"),)
 
 
@@ -181,85 +182,88 @@ def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H01: security domain, quorum and inventory belong together, before anything is created."""
     recorded: SecurityDomainEntry | None = facts["inventory"].get("security_domain")
     rule = "H01"
-    given: Mapping[str, Any] = ctx.plan["domain"]
+    domain: Mapping[str, Any] = ctx.plan["domain"]
     findings: list[Finding] = []
     if not recorded:
-        none = "the inventory records no security domain"
-        if not facts["inventory"]:
-            none = "there is no inventory"
-        findings.append(
-            warn(
-                rule,
-                f"{none}: that the security-domain file belongs to the backup is shown only by the"
-                " restore itself",
-                "Ask its custodians before it is uploaded, which cannot be undone. Take the"
-                " inventory with --sd-file next time.",
+        if facts["inventory"]:
+            reason = "the inventory records no security domain"
+        else:
+            reason = "there is no inventory"
+        text = (
+            f"{reason}: that the security-domain file belongs to the backup is shown only by the"
+            " restore itself"
+        )
+        advice = (
+            "Ask its custodians before it is uploaded, which cannot be undone. Take the"
+            " inventory with --sd-file next time."
+        )
+        findings.append(warn(rule, text, advice))
+    elif recorded["sha256"] != domain["sha256"]:
+        has_same_quorum = (
+            recorded["custodians"] == domain["custodians"]
+            and recorded["required"] == domain["required"]
+        )
+        if not has_same_quorum:
+            text = (
+                f"security-domain file {domain['sha256'][:12]}… is not the one that the inventory"
+                f" records ({recorded['sha256'][:12]}…), and its custodians differ"
             )
-        )
-    elif recorded["sha256"] != given["sha256"] and (
-        recorded["custodians"] != given["custodians"] or recorded["required"] != given["required"]
-    ):
-        return (
-            block(
-                rule,
-                f"security-domain file {given['sha256'][:12]}… is not the one that the inventory"
-                f" records ({recorded['sha256'][:12]}…), and its custodians differ",
-                "Find the file that belongs to this HSM before anything is created.",
-            ),
-        )
-    elif recorded["sha256"] != given["sha256"]:
+            advice = "Find the file that belongs to this HSM before anything is created."
+            return (block(rule, text, advice),)
         text = "the file's bytes differ from the inventory's record, its custodians are the same"
         findings.append(warn(rule, text, "It may be a later download of the same domain."))
-    have = ctx.inputs.get("custodians")
-    if isinstance(have, (list, tuple, str)):  # thumbprints; a document is of the new custodians
-        reachable = [x5t for x5t in given["custodians"] if x5t in have]
-        if len(reachable) < given["required"]:
+    # The input is either thumbprints, or a document that describes the new custodians.
+    thumbprints = ctx.inputs.get("custodians")
+    if isinstance(thumbprints, (list, tuple, str)):
+        reachable = [custodian for custodian in domain["custodians"] if custodian in thumbprints]
+        if len(reachable) < domain["required"]:
             text = (
-                f"{len(reachable)} of the domain's custodians are named, {given['required']} needed"
+                f"{len(reachable)} of the domain's custodians are named,"
+                f" {domain['required']} needed"
             )
             return (block(rule, text, "Without a quorum nothing can be recovered. Do not begin."),)
-    required, holders = given["required"], len(given["custodians"])
+    required, holders = domain["required"], len(domain["custodians"])
     findings.append(ok(rule, f"the domain needs {required} of {holders} custodians"))
     return tuple(findings)
 
 
 def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H04: the folder is the source's, is as it was planned, and is not empty."""
-    seen, planned = facts["backup-folder"], ctx.plan["backup"]
+    listing, planned = facts["backup-folder"], ctx.plan["backup"]
     source = str(ctx.inputs["source_hsm"])
-    if not is_restorable(source, str(seen["folder"]), lineage_of(planned)):
-        text = f"folder {seen['folder']} is not a backup of {source}, whose folders are named"
+    if not is_restorable(source, str(listing["folder"]), lineage_of(planned)):
+        text = f"folder {listing['folder']} is not a backup of {source}, whose folders are named"
         text += f" {folder_form(source)}"
         return (block("H04", text, "Plan again with the right folder."),)
-    if not seen.get(UNLISTED) and not seen["blobs"]:
-        return (block("H04", f"folder {seen['folder']} is empty or gone", "Plan again."),)
-    if was_compared(seen, planned) and seen["digest"] != planned["digest"]:
-        return (
-            block(
-                "H04",
-                f"folder {seen['folder']} is not what it was when the plan was made"
-                f" ({counted(seen['blobs'], 'blob')} now, {planned['blobs']} then)",
-                "It was probably still being written. Plan again when it is finished."
-                if planned.get("may_be_unfinished")
-                else "Someone changed the backup. Find out who, then plan again.",
-            ),
+    if not listing.get(UNLISTED) and not listing["blobs"]:
+        return (block("H04", f"folder {listing['folder']} is empty or gone", "Plan again."),)
+    if was_compared(listing, planned) and listing["digest"] != planned["digest"]:
+        text = (
+            f"folder {listing['folder']} is not what it was when the plan was made"
+            f" ({counted(listing['blobs'], 'blob')} now, {planned['blobs']} then)"
         )
-    taken_ms = seen.get("taken_at_ms") or ctx.now_ms
+        if planned.get("may_be_unfinished"):
+            advice = "It was probably still being written. Plan again when it is finished."
+        else:
+            advice = "Someone changed the backup. Find out who, then plan again."
+        return (block("H04", text, advice),)
+    taken_ms = listing.get("taken_at_ms") or ctx.now_ms
     external = [key for key in facts.get("external-keys") or () if key["created_ms"] <= taken_ms]
     if names := sorted({str(key["name"]) for key in external}):
-        return (
-            block(
-                "H04",
-                f"the backup holds {counted(len(names), 'external key')}"
-                f" ({', '.join(names[:5])}): such keys cannot be restored, and trying can"
-                " leave the HSM degraded",
-                "Plan with a backup from before they were made, or ask Microsoft's support first.",
-            ),
+        text = (
+            f"the backup holds {counted(len(names), 'external key')}"
+            f" ({', '.join(names[:5])}): such keys cannot be restored, and trying can"
+            " leave the HSM degraded"
         )
-    out = listing_findings(source, seen, planned)
+        advice = "Plan with a backup from before they were made, or ask Microsoft's support first."
+        return (block("H04", text, advice),)
+
+    # The backup can be restored. Everything below only warns.
+    findings = listing_findings(source, listing, planned)
     if original := planned.get("copy_of"):
-        text = f"{seen['folder']} has the names and sizes of the one in {original}: it is a copy"
-        out.append(warn("H04", text, "What it holds is checked by the HSM when it is restored."))
+        text = f"{listing['folder']} has the names and sizes of the one in {original}: it is a copy"
+        advice = "What it holds is checked by the HSM when it is restored."
+        findings.append(warn("H04", text, advice))
     if planned.get("external_keys"):
         text = (
             "whether the backup holds external keys is not known: the inventory was taken with an"
@@ -269,21 +273,24 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             "They cannot be restored, and trying can leave the HSM degraded. Ask whoever created"
             " the keys. If the source still exists, take a new inventory."
         )
-        out.append(warn("H04", text, advice))
-    out += (*_not_current(source, planned), *_broken_off(planned), *_unfinished(planned))
-    out += _unlisted(ctx)
+        findings.append(warn("H04", text, advice))
+    findings += _backup_origin_warnings(source, planned)
+    findings += _small_backup_warnings(planned)
+    findings += _recent_backup_warnings(planned)
+    findings += _old_inventory_warnings(ctx)
     if newer := planned.get("newer"):
-        some = counted(len(newer), "newer backup")
-        text = f"{some} existed when the plan was made, latest {newer[-1]}"
-        advice = "The plan uses an older backup. Check that this is intended."
+        count = counted(len(newer), "newer backup")
+        text = f"{count} existed when the plan was made, latest {newer[-1]}"
         if planned.get(SHARED_KEY):
             advice = f"Prefer one only if it was taken after {source} got its keys."
-        out.append(warn("H04", text, advice))
-    return tuple(out)
+        else:
+            advice = "The plan uses an older backup. Check that this is intended."
+        findings.append(warn("H04", text, advice))
+    return tuple(findings)
 
 
-def _not_current(source: str, planned: Mapping[str, Any]) -> Findings:
-    """Warn of another HSM's backup, and of a restore point that a person has named."""
+def _backup_origin_warnings(source: str, planned: Mapping[str, Any]) -> Findings:
+    """Warn if the planned backup is of another HSM, or is a restore point that a person named."""
     folder = str(planned["folder"])
     if evidence := planned.get(SHARED_KEY):
         text = f"{folder} is not a backup of {source}, but of an HSM that shares key material with"
@@ -301,24 +308,25 @@ def _not_current(source: str, planned: Mapping[str, Any]) -> Findings:
     return ()
 
 
-def _broken_off(planned: Mapping[str, Any]) -> Findings:
-    """Return which newest backups seem to be incomplete, by their size."""
-    if not (folders := planned.get("broken_off")):
+def _small_backup_warnings(planned: Mapping[str, Any]) -> Findings:
+    """Warn of the newest backups that are so small that they may be incomplete."""
+    folders = planned.get("broken_off")
+    if not folders:
         return ()
-    shown, taken = ", ".join(folders), planned["folder"]
+    names, chosen = ", ".join(folders), planned["folder"]
     text = (
-        f"{shown} holds less than half of what other backups hold: it may be incomplete, or a"
+        f"{names} holds less than half of what other backups hold: it may be incomplete, or a"
         " backup of an HSM without its keys"
     )
-    if taken in folders:
+    if chosen in folders:
         advice = "No larger one is in the container: look in other places before you begin."
         return (warn("H04", text, advice),)
     advice = f"If it is complete, because keys were purged, plan with backup={folders[0]}"
-    return (warn("H04", f"{text}; the one before, {taken}, is taken", advice),)
+    return (warn("H04", f"{text}; the one before, {chosen}, is taken", advice),)
 
 
-def _unfinished(planned: Mapping[str, Any]) -> Findings:
-    """Warn of a backup that may only pause: Azure marks no folder as finished."""
+def _recent_backup_warnings(planned: Mapping[str, Any]) -> Findings:
+    """Warn of a backup that may still be written: Azure doesn't mark a folder as finished."""
     if not planned.get("may_be_unfinished"):
         return ()
     text = f"{planned['folder']} began less than an hour before the plan, and may be unfinished"
@@ -329,13 +337,13 @@ def _unfinished(planned: Mapping[str, Any]) -> Findings:
     return (warn("H04", text, advice),)
 
 
-def _unlisted(ctx: RuleContext) -> list[Finding]:
-    """Warn of an inventory that is older than the backup: it lacks the keys made in between."""
-    listed = instant_ms((ctx.plan.get("known") or {}).get("taken_at"))
-    taken = instant_ms(ctx.plan["backup"].get("taken_at"))
-    if listed is None or taken is None or listed >= taken:
+def _old_inventory_warnings(ctx: RuleContext) -> list[Finding]:
+    """Warn of an inventory that is older than the backup: it lacks the keys created in between."""
+    inventory_ms = instant_ms((ctx.plan.get("known") or {}).get("taken_at"))
+    backup_ms = instant_ms(ctx.plan["backup"].get("taken_at"))
+    if inventory_ms is None or backup_ms is None or inventory_ms >= backup_ms:
         return []
-    text = f"the inventory is {_age(taken - listed)} older than the backup"
+    text = f"the inventory is {_format_age(backup_ms - inventory_ms)} older than the backup"
     advice = (
         "Keys and instances added since are not in it: after the restore nothing compares them with"
         " what they were."
@@ -345,84 +353,87 @@ def _unlisted(ctx: RuleContext) -> list[Finding]:
 
 def recovery_point(facts: JsonObject, ctx: RuleContext) -> Findings:
     """RPO: how much is lost between the backup and the incident."""
-    taken = facts["backup-folder"]["taken_at_ms"]
-    incident = instant_ms(ctx.inputs.get("incident_at"))
-    if not isinstance(taken, int) or incident is None:
+    backup_ms = facts["backup-folder"]["taken_at_ms"]
+    incident_ms = instant_ms(ctx.inputs.get("incident_at"))
+    if not isinstance(backup_ms, int) or incident_ms is None:
         return (warn("RPO", "the backup's age is not known"),)
-    if taken > incident:
-        text = f"the backup was taken {_age(taken - incident)} after the incident began"
+    if backup_ms > incident_ms:
+        text = (
+            f"the backup was taken {_format_age(backup_ms - incident_ms)} after the incident began"
+        )
         advice = "It may include the damage. To use an older one, set the input `backup`."
         return (warn("RPO", text, advice),)
-    age_ms = incident - taken
-    limit = ctx.inputs.get("rpo_ms")
+    age_ms = incident_ms - backup_ms
+    limit_ms = ctx.inputs.get("rpo_ms")
     # The plan's time may only be assumed, so the text names it.
-    began = utc_seconds(incident)
-    text = f"the backup is {_age(age_ms)} older than the incident time in the plan ({began})"
-    if isinstance(limit, int) and age_ms > limit:
+    began = utc_seconds(incident_ms)
+    text = f"the backup is {_format_age(age_ms)} older than the incident time in the plan ({began})"
+    if isinstance(limit_ms, int) and age_ms > limit_ms:
         advice = "Anything created or changed since then is lost."
-        return (
-            warn("RPO", f"{text}, the objective is {_age(limit)}", advice).refusing(
-                Refusal.POSSIBLE
-            ),
-        )
+        warning = warn("RPO", f"{text}, the objective is {_format_age(limit_ms)}", advice)
+        return (warning.refusing(Refusal.POSSIBLE),)
     return (ok("RPO", text),)
 
 
-def _age(ms: int) -> str:
+def _format_age(ms: int) -> str:
     minutes = ms // 60_000
     if minutes < 60:  # noqa: PLR2004 - an hour
         return f"{minutes}m"
-    return f"{minutes // 60}h{minutes % 60:02d}m" if minutes < 48 * 60 else f"{ms // DAY_MS} days"
+    if minutes < 48 * 60:
+        return f"{minutes // 60}h{minutes % 60:02d}m"
+    return f"{ms // DAY_MS} days"
 
 
 def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H03: a full restore replaces everything, so the target must hold nothing."""
     names = facts["target-keys"]["names"]
-    allowed = hsm_name(str(ctx.inputs.get("overwrite") or ""))
+    overwritable = hsm_name(str(ctx.inputs.get("overwrite") or ""))
     if not names:
         return (ok("H03", "the target holds no key"),)
-    shown = ", ".join(names[:5])
-    if allowed.lower() == str(ctx.inputs["target_hsm"]).lower():
-        text = (
-            f"the target holds {counted(len(names), 'key')} ({shown}) that the restore will replace"
-        )
+    content = f"the target holds {counted(len(names), 'key')} ({', '.join(names[:5])})"
+    if overwritable.lower() == str(ctx.inputs["target_hsm"]).lower():
+        text = f"{content} that the restore will replace"
         return (warn("H03", text, "The operator named it in `overwrite`."),)
-    return (
-        block(
-            "H03",
-            f"the target holds {counted(len(names), 'key')} ({shown}); a full restore would"
-            " replace them",
-            "Is this the right HSM? If the run was imported from an older copy, its restore may be"
-            " done already: check that, then use mark-done. Only to replace these keys, plan with"
-            " the input `overwrite` set to the HSM's name.",
-        ),
+    advice = (
+        "Is this the right HSM? If the run was imported from an older copy, its restore may be"
+        " done already: check that, then use mark-done. Only to replace these keys, plan with"
+        " the input `overwrite` set to the HSM's name."
     )
+    return (block("H03", f"{content}; a full restore would replace them", advice),)
 
 
-def blob_made(facts: JsonObject, ctx: RuleContext) -> Findings:
+def blob_origin(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Who made the blob and how: it becomes the domain for ever."""
     del ctx
-    made, rule = facts["restore-blob"].get("made") or {}, "CEREMONY"
-    if not made.get("transcript"):
-        met = "the person who delivered it says that the keys of a quorum met in one process"
-        message = met if made else "nobody has stated how it was created"
+    ceremony, rule = facts["restore-blob"].get("made") or {}, "CEREMONY"
+    if not ceremony.get("transcript"):
+        if ceremony:
+            message = (
+                "the person who delivered it says that the keys of a quorum met in one process"
+            )
+        else:
+            message = "nobody has stated how it was created"
         text = f"the ceremony's transcript is missing; {message}"
         advice = "Ask the combiner for it, and attach it before you approve."
         return (warn(rule, text, advice),)
-    gave, signed = len(made["custodians"]), len(made["signed"])
-    shown = f"transcript {made['transcript'][:12]}…"
-    if made["form"] == "combine":
-        text = f"the keys of a quorum met in one process on one machine; {shown}"
+    contributors, signed = len(ceremony["custodians"]), len(ceremony["signed"])
+    transcript = f"transcript {ceremony['transcript'][:12]}…"
+    if ceremony["form"] == "combine":
+        text = f"the keys of a quorum met in one process on one machine; {transcript}"
         findings = [warn(rule, text)]
     else:
-        text = f"{gave} custodians gave shares, {made['required']} are needed; {signed} signed"
-        findings = [ok(rule, f"{text}; {shown}")]
-    if made["form"] != "combine" and signed < gave:
-        findings.append(warn(rule, f"{gave - signed} contributions are not signed"))
+        text = (
+            f"{contributors} custodians gave shares, {ceremony['required']} are needed;"
+            f" {signed} signed"
+        )
+        findings = [ok(rule, f"{text}; {transcript}")]
+        if signed < contributors:
+            findings.append(warn(rule, f"{contributors - signed} contributions are not signed"))
     # A deviation begins with who noted it, which only matters if that was a person.
-    deviations = (text.removeprefix("drengine: ") for text in made["deviations"])
+    deviations = (text.removeprefix("drengine: ") for text in ceremony["deviations"])
     findings += [warn(rule, f"deviation of the ceremony: {text}") for text in deviations]
-    if (more := made["deviation_count"] - len(made["deviations"])) > 0:
+    more = ceremony["deviation_count"] - len(ceremony["deviations"])
+    if more > 0:
         findings.append(warn(rule, f"and {more} deviations more: read the transcript"))
     return tuple(findings)
 
@@ -430,30 +441,37 @@ def blob_made(facts: JsonObject, ctx: RuleContext) -> Findings:
 def target_backed_up(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H02: a backup of the target comes before any restore, even when it is empty."""
     del ctx
-    seen = facts["target-backup"]
-    if seen.get(UNLISTED):
-        return (unlisted_restore_point(seen),)
-    if not seen["blobs"]:
+    listing = facts["target-backup"]
+    if listing.get(UNLISTED):
+        return (unlisted_restore_point(listing),)
+    if not listing["blobs"]:
         return (block("H02", "storage has no backup of the target", "Resume from the backup."),)
-    return (ok("H02", f"{seen['folder']} holds {counted(seen['blobs'], 'blob')}"),)
+    return (ok("H02", f"{listing['folder']} holds {counted(listing['blobs'], 'blob')}"),)
 
 
 def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The restore replaces role assignments: who keeps a way in?"""
     roles: list[RoleEntry] | None = facts["inventory"].get("roles")
-    me, rule = ctx.where.principal, "LOCKOUT"
+    principal, rule = ctx.where.principal, "LOCKOUT"
     if roles is None:
         text = (
             "LOCK-OUT RISK: the restore replaces all role assignments, and no inventory lists those"
             " in the backup"
         )
-        advice = "A Global Administrator of the tenant can make someone its administrator: have one"
-        return (warn(rule, text, f"{advice} ready."),)
+        advice = (
+            "A Global Administrator of the tenant can make someone its administrator: have one"
+            " ready."
+        )
+        return (warn(rule, text, advice),)
     findings: list[Finding] = []
     groups = facts.get("operator-groups", ())
-    ids = {me.lower(), *(groups or ())}
+    own_ids = {principal.lower(), *(groups or ())}
     doubt = ", unless through a group: its token lists none" if groups is None else ""
-    admins = [r for r in roles if is_same_id(r["role"], ADMINISTRATOR) and r["scope"] == "/"]
+    admins = [
+        assignment
+        for assignment in roles
+        if is_same_id(assignment["role"], ADMINISTRATOR) and assignment["scope"] == "/"
+    ]
     if not admins:
         text = "LOCK-OUT RISK: the backup's role assignments have no administrator"
         advice = (
@@ -461,19 +479,22 @@ def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:
             " makes someone one: arrange that before, or choose another backup."
         )
         findings.append(block(rule, text, advice))
-    elif not any(r["principal"].lower() in ids for r in admins):
-        names = ", ".join(sorted({str(r["principal"]) for r in admins})[:5])
-        text = f"LOCK-OUT RISK: after the restore this principal ({me}) is not an administrator"
+    elif not any(assignment["principal"].lower() in own_ids for assignment in admins):
+        names = ", ".join(sorted({str(assignment["principal"]) for assignment in admins})[:5])
+        text = (
+            f"LOCK-OUT RISK: after the restore this principal ({principal}) is not an administrator"
+        )
         advice = f"Check that one of these can be reached: {names}."
         findings.append(warn(rule, text + doubt, advice))
     else:
         findings.append(ok(rule, f"{len(admins)} administrators remain, this principal among them"))
-    if not any(
-        r["principal"].lower() in ids
-        and is_same_id(r["role"], CRYPTO_USER)
-        and r["scope"] in ("/", "/keys")
-        for r in roles
-    ):
+    may_use_keys = any(
+        assignment["principal"].lower() in own_ids
+        and is_same_id(assignment["role"], CRYPTO_USER)
+        and assignment["scope"] in ("/", "/keys")
+        for assignment in roles
+    )
+    if not may_use_keys:
         text = "LOCK-OUT RISK: after the restore this principal may not list or use keys"
         advice = "The run could not verify the keys; an administrator must grant Crypto User."
         findings.append(warn(rule, text + doubt, advice))
@@ -483,17 +504,19 @@ def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:
 def rights_to_verify(facts: JsonObject, ctx: RuleContext) -> Findings:
     """After the restore: may this principal still read?"""
     del ctx
-    seen = facts["target-access"]
-    wrong = [f"{what}: {seen[what]}" for what in ("keys", "roles") if seen[what] is not True]
-    if wrong:
-        return (
-            block(
-                "access",
-                f"principal {seen['principal']} may not read {'; '.join(wrong)}",
-                "An administrator in the backup's role assignments must grant Managed HSM Crypto"
-                f" User ({CRYPTO_USER}) at /keys, then resume.",
-            ),
+    access = facts["target-access"]
+    refused = [
+        f"{resource}: {access[resource]}"
+        for resource in ("keys", "roles")
+        if access[resource] is not True
+    ]
+    if refused:
+        text = f"principal {access['principal']} may not read {'; '.join(refused)}"
+        advice = (
+            "An administrator in the backup's role assignments must grant Managed HSM Crypto"
+            f" User ({CRYPTO_USER}) at /keys, then resume."
         )
+        return (block("access", text, advice),)
     return (ok("access", "this principal may list keys and roles"),)
 
 
@@ -522,7 +545,7 @@ RULES: Final[tuple[Rule, ...]] = (
         "Purge protection fits what the target protects",
         ("target-hsm",),
         f"{SQL_KEYS}; SQL's error SecurityInvalidAzureKeyVaultRecoveryLevel",
-        recovery_level,
+        purge_protection_fits,
         reads=("resource_group", "consumers.of", "protects_sql"),
     ),
     rule_of(
@@ -571,7 +594,7 @@ RULES: Final[tuple[Rule, ...]] = (
         "How the restore blob was made",
         ("restore-blob",),
         "drengine explain ceremony",
-        blob_made,
+        blob_origin,
     ),
     rule_of(
         "LOCKOUT",

@@ -10,12 +10,13 @@ from drengine.model.findings import Findings, ok, warn
 from drengine.rules.contract import RECOVERY, Rule, RuleContext, rule_of
 
 
-def compared(facts: JsonObject, ctx: RuleContext) -> Findings:
+def has_inventory(facts: JsonObject, ctx: RuleContext) -> Findings:
     """An inventory lists what there was before; without one the keys are only proved by use."""
     del facts
     if ctx.inputs.get("inventory"):
         return (ok("compared", "an inventory lists what there was before"),)
-    text = f"without an inventory nothing is compared with before: {', '.join(_unknown(ctx))}"
+    uncompared = ", ".join(_uncompared_settings(ctx))
+    text = f"without an inventory nothing is compared with before: {uncompared}"
     advice = (
         "Look for one with the backups of the HSM, in evidence and in copies of journals:"
         " grep -rl drengine/inventory/v1 FOLDER. Without one, keys are proved by use only."
@@ -23,8 +24,8 @@ def compared(facts: JsonObject, ctx: RuleContext) -> Findings:
     return (warn("compared", text, advice),)
 
 
-def _unknown(ctx: RuleContext) -> Iterator[str]:
-    """Yield what only an inventory contains: of the HSM only if it is rebuilt."""
+def _uncompared_settings(ctx: RuleContext) -> Iterator[str]:
+    """Yield what can't be compared without an inventory; the HSM's part only if it is rebuilt."""
     if ctx.inputs.get("sd_file"):
         yield "security domain"
         yield "keys (external ones cannot be restored)"
@@ -40,7 +41,8 @@ def _unknown(ctx: RuleContext) -> Iterator[str]:
 def kept_values(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The inventory's values were read when it was taken. This only warns; it never blocks."""
     del ctx
-    if not (summary := facts["kept-values"]["summary"]):
+    summary = facts["kept-values"]["summary"]
+    if not summary:
         return ()
     return (warn("kept-values", summary, "The recovery doesn't know of later changes to these."),)
 
@@ -51,7 +53,7 @@ RULES: Final[tuple[Rule, ...]] = (
         "What the recovery is compared with",
         (),
         RECOVERY,
-        compared,
+        has_inventory,
         reads=("inventory", "protects_sql", "sd_file", "sku"),
     ),
     rule_of(

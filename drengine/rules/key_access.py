@@ -1,7 +1,7 @@
-"""Find what is between SQL Managed Instances and the keys of their databases.
+"""Find out why SQL Managed Instances can't use the keys of their databases.
 
-Of several causes each is named, with the smallest change that removes it, and who makes it: the
-run, people, or another runbook.
+Every cause is reported with the smallest change that removes it, and with who makes that change:
+the run, people, or another runbook.
 """
 
 from __future__ import annotations
@@ -44,14 +44,15 @@ class Fix(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """One thing that keeps databases from their key.
+    """One reason why databases can't use their key.
 
     Attributes:
-        id: its kind and what it is about; equal in two readings of the same state.
-        who: the instance that it concerns, empty where it concerns others as well.
-        holds_all: whether nothing can be known or done for any instance before it is removed.
-        how: what removes it: a sentence where the run does it, else advice with a command.
-        request: what the run sends for it.
+        id: the kind of cause and its subject; equal in two readings of the same state.
+        what: the description of the cause.
+        how: the remedy: a sentence if the run applies it, else advice with a command.
+        request: the change that the run sends to remove the cause.
+        who: the affected instance; empty if the cause isn't specific to one instance.
+        holds_all: whether nothing can be known or done for any instance until it is removed.
     """
 
     id: str
@@ -64,43 +65,43 @@ class Cause:
 
     @property
     def text(self) -> str:
-        """What it is, with whom it concerns."""
+        """The description, preceded by the instance's name if the cause is specific to one."""
         return ": ".join(filter(None, (self.who, self.what)))
 
 
 def causes_of(facts: JsonObject) -> tuple[Cause, ...]:
-    """Return what the facts `key-access` show, the most basic first.
+    """Return the causes that the facts `key-access` show, the most basic first.
 
-    Without the HSM nothing else can be known or matters.
+    If the HSM isn't active, that is the only cause: without it nothing else can be known.
     """
     hsm = facts["hsm"]
     if hsm["state"] != "Active":
-        return (_lost_hsm(hsm),)
-    return tuple(_causes(facts))
+        return (_inactive_hsm_cause(hsm),)
+    return tuple(_active_hsm_causes(facts))
 
 
-def _lost_hsm(hsm: JsonObject) -> Cause:
+def _inactive_hsm_cause(hsm: JsonObject) -> Cause:
     name, state = hsm["name"], str(hsm["state"])
-    kind = f"hsm:{name}"
+    cause_id = f"hsm:{name}"
     if state == DELETED:
         text = f"the HSM {name} was deleted; Azure keeps it until {hsm['purged_at']}"
         how = command("drengine plan mhsm-recover-deleted --class incident --input hsm={}", name)
-        return Cause(kind, text, Fix.RUNBOOK, f"Bring it back: {how}")
+        return Cause(cause_id, text, Fix.RUNBOOK, f"Bring it back: {how}")
     if why := hsm.get("unknown"):
         text = f"whether the HSM {name} exists is not known: {why}"
         how = command("drengine recover --hsm {}", name)
         return Cause(
-            kind, text, Fix.PEOPLE, f"Plan again once it can be read. If it is lost: {how}"
+            cause_id, text, Fix.PEOPLE, f"Plan again once it can be read. If it is lost: {how}"
         )
     if state == GONE:
         text = f"the HSM {name} is neither alive nor deleted: it was purged, and its keys with it"
         how = command("drengine recover --hsm {}", name)
-        return Cause(kind, text, Fix.RUNBOOK, f"Restore its backup into a new one: {how}")
+        return Cause(cause_id, text, Fix.RUNBOOK, f"Restore its backup into a new one: {how}")
     text = f"the HSM {name} is {state}, and answers no instance"
-    return Cause(kind, text, Fix.PEOPLE, "Wait until it is Active, then plan again")
+    return Cause(cause_id, text, Fix.PEOPLE, "Wait until it is Active, then plan again")
 
 
-def _causes(facts: JsonObject) -> Iterator[Cause]:
+def _active_hsm_causes(facts: JsonObject) -> Iterator[Cause]:
     hsm = str(facts["hsm"]["name"])
     if not facts["hsm"]["lets_in"]:
         yield Cause(
@@ -122,15 +123,16 @@ def _causes(facts: JsonObject) -> Iterator[Cause]:
             holds_all=True,
         )
     for instance in facts["instances"]:
-        yield from _of_identity(instance)
+        yield from _identity_causes(instance)
     for key in facts["keys"]:
         if key["problem"]:
-            yield _of_key(hsm, key)
+            yield _key_cause(hsm, key)
     if not facts["unread"]:
-        yield from _of_network(facts)
+        yield from _network_causes(facts)
 
 
-def _of_identity(instance: JsonObject) -> Iterator[Cause]:
+def _identity_causes(instance: JsonObject) -> Iterator[Cause]:
+    """Yield a cause if the instance has no managed identity, and one for each role it lacks."""
     name, principal = instance["name"], instance["principal"]
     if not principal:
         yield Cause(
@@ -154,19 +156,21 @@ def _of_identity(instance: JsonObject) -> Iterator[Cause]:
         )
 
 
-def _of_key(hsm: str, key: JsonObject) -> Cause:
+def _key_cause(hsm: str, key: JsonObject) -> Cause:
+    """Return the cause for a key that is deleted, missing, disabled or outside its validity."""
     name, problem, kid = key["name"], str(key["problem"]), key["kid"]
     is_missing = problem in (DELETED, GONE, MISSING)
-    kind, text = f"key:{name}:{MISSING if is_missing else problem}", f"the key {name} {problem}"
+    cause_id = f"key:{name}:{MISSING if is_missing else problem}"
+    text = f"the key {name} {problem}"
     if newer := key["newer"]:
         text += f"; its version {newer} is newer, and the databases do not use it yet"
     if problem == DELETED:
         text += f"; it can be recovered until {key['purged_at']}"
         how = "recovers the key, with all its versions"
-        return Cause(kind, text, Fix.RUN, how, {"recover": str(name).partition("/")[0]})
+        return Cause(cause_id, text, Fix.RUN, how, {"recover": str(name).partition("/")[0]})
     if problem in (MISSING, GONE):
-        went = "purged" if problem == GONE else "deleted or purged"
-        text += f"; it was {went}, or a restore replaced all keys of {hsm}: then cancel this run,"
+        fate = "purged" if problem == GONE else "deleted or purged"
+        text += f"; it was {fate}, or a restore replaced all keys of {hsm}: then cancel this run,"
         text += " and plan mhsm-rollback-restore"
     if problem == MISSING:
         how = "HSM administrator: let this account see deleted keys and recover them:" + command(
@@ -175,23 +179,23 @@ def _of_key(hsm: str, key: JsonObject) -> Cause:
             hsm,
             key["reader"],
         )
-        return Cause(kind, text, Fix.PEOPLE, how, holds_all=True)
+        return Cause(cause_id, text, Fix.PEOPLE, how, holds_all=True)
     if problem == GONE:
         how = "HSM administrator: restore it alone from a backup of the HSM:" + command(
             " az keyvault restore start --hsm-name {} --key-name {}", hsm, name.partition("/")[0]
         )
         how += " --use-managed-identity true --storage-account-name ACCOUNT --blob-container-name"
-        return Cause(kind, text, Fix.PEOPLE, f"{how} CONTAINER --backup-folder FOLDER")
+        return Cause(cause_id, text, Fix.PEOPLE, f"{how} CONTAINER --backup-folder FOLDER")
     change, how = {
         "is disabled": ({"enabled": True}, "enables the key version"),
         EXPIRED: ({"exp": None}, "moves the date on which the key version expires"),
         "is not valid yet": ({"nbf": None}, "lets the key version be valid from now on"),
     }[problem]
-    return Cause(kind, text, Fix.RUN, how, {"change": kid, "attributes": change})
+    return Cause(cause_id, text, Fix.RUN, how, {"change": kid, "attributes": change})
 
 
-def _of_network(facts: JsonObject) -> Iterator[Cause]:
-    """Yield which instances do not reach the HSM, by what SQL says of their databases."""
+def _network_causes(facts: JsonObject) -> Iterator[Cause]:
+    """Yield a cause for each instance whose databases report that they can't reach the HSM."""
     host = facts["hsm"]["host"]
     for instance in facts["instances"]:
         if codes := sorted(NETWORK_CODES & instance["reasons"].keys()):
@@ -208,34 +212,36 @@ def _of_network(facts: JsonObject) -> Iterator[Cause]:
 
 def key_access(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Each cause is named, with what removes it. A lost HSM needs another runbook."""
-    seen = facts["key-access"]
-    causes = causes_of(seen)
-    if not seen["instances"]:
-        text = f"no SQL Managed Instance was found that uses a key of {seen['hsm']['name']}"
+    access = facts["key-access"]
+    causes = causes_of(access)
+    if not access["instances"]:
+        text = f"no SQL Managed Instance was found that uses a key of {access['hsm']['name']}"
         return (block(_RULE, text, "Check its name: az sql mi tde-key show -g RG --mi INSTANCE"),)
     if causes:
-        return tuple(_findings(causes, ctx))
-    if sick := _inaccessible(seen["instances"]):
-        text = f"nothing keeps {named(sick)} from the key now"
+        return tuple(_cause_findings(causes, ctx))
+    if inaccessible := _inaccessible_instances(access["instances"]):
+        text = f"nothing keeps {named(inaccessible)} from the key now"
         return (ok(_RULE, f"{text}: the databases only have to revalidate it"),)
     text = "no database is inaccessible, and every instance may use its key"
     return (block(_RULE, text, "There is nothing to recover here."),)
 
 
-def _findings(causes: Sequence[Cause], ctx: RuleContext) -> Iterator[Finding]:
+def _cause_findings(causes: Sequence[Cause], ctx: RuleContext) -> Iterator[Finding]:
     """Yield one finding for each cause; instances that share one are named together."""
-    alike: dict[tuple[str, Fix, str], list[str]] = {}
+    instances_by_cause: dict[tuple[str, Fix, str], list[str]] = {}
     for cause in causes:
-        alike.setdefault((cause.what, cause.fix, cause.how), []).append(cause.who)
-    for (what, fix, how), who in alike.items():
-        text = ": ".join(filter(None, (named(who), what)))
+        instances_by_cause.setdefault((cause.what, cause.fix, cause.how), []).append(cause.who)
+    for (what, fix, how), instances in instances_by_cause.items():
+        text = ": ".join(filter(None, (named(instances), what)))
         if fix is Fix.RUNBOOK:
             yield block(_RULE, text, f"{how} --class {ctx.run_class}")
+        elif fix is Fix.RUN:
+            yield warn(_RULE, text, f"The run {how}.")
         else:
-            yield warn(_RULE, text, f"The run {how}." if fix is Fix.RUN else how)
+            yield warn(_RULE, text, how)
 
 
-def _inaccessible(instances: Sequence[Mapping[str, Any]]) -> list[str]:
+def _inaccessible_instances(instances: Sequence[Mapping[str, Any]]) -> list[str]:
     return [str(instance["name"]) for instance in instances if instance["reasons"]]
 
 

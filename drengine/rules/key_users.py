@@ -1,4 +1,7 @@
-"""Turn the result of a search for a key's users into findings: users block, and gaps warn."""
+"""Turn a search for the consumers of a key into findings.
+
+A consumer blocks the step. A scope that could not be checked only warns.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from drengine.model.key_users import APPLICATION
 
 
 def gap_warnings(rule: str, gaps: Iterable[str]) -> Iterator[Finding]:
-    """Yield a warning for each place where a user of the key may have been missed."""
+    """Yield a warning for each unchecked scope, where a consumer may have been missed."""
     advice = (
         "Approving accepts that it may lose the key. The HSM's audit log shows who used the key."
     )
@@ -19,8 +22,8 @@ def gap_warnings(rule: str, gaps: Iterable[str]) -> Iterator[Finding]:
 
 
 def application_advice(users: Iterable[str]) -> str:
-    """Return how to release a key from a named application; empty if no user is one."""
-    if not any(one.startswith(f"{APPLICATION} ") for one in users):
+    """Return how to release a key from a named application; empty if `users` has no application."""
+    if not any(user.startswith(f"{APPLICATION} ") for user in users):
         return ""
     return (
         " An application counts for every key that its roles on the HSM cover. If it doesn't need"
@@ -29,24 +32,28 @@ def application_advice(users: Iterable[str]) -> str:
     )
 
 
-def stranded_findings(rule: str, seen: JsonObject, *, blocks: bool = True) -> Iterator[Finding]:
-    """Yield each consumer that needs the key, although it still has the address of a lost HSM."""
-    for entry in seen.get("stranded") or ():
+def stranded_findings(rule: str, search: JsonObject, *, blocks: bool = True) -> Iterator[Finding]:
+    """Yield a finding for each consumer that needs the key under the address of a lost HSM.
+
+    The findings are only warnings if `blocks` is false.
+    """
+    report = block if blocks else warn
+    for consumer in search.get("stranded") or ():
         text = (
-            f"the {entry['user']} still uses the key from the lost HSM {entry['lost_hsm']}, and"
-            " this HSM may have the only copy"
+            f"the {consumer['user']} still uses the key from the lost HSM {consumer['lost_hsm']},"
+            " and this HSM may have the only copy"
         )
-        yield (block if blocks else warn)(rule, text, f"Switch it first: {entry['switch']}")
+        yield report(rule, text, f"Switch it first: {consumer['switch']}")
 
 
-def users_of_lost_keys(rule: str, seen: JsonObject) -> Iterator[Finding]:
-    """Yield who would lose a key by a restore, and the gaps in that answer."""
-    if users := seen["users"]:
+def users_of_lost_keys(rule: str, search: JsonObject) -> Iterator[Finding]:
+    """Block a restore that takes a key from a consumer, and warn of unchecked scopes."""
+    if users := search["users"]:
         text = f"the restore would take away key versions that are in use: {named(users)}"
         advice = (
             "Switch each to a key that stays (instances: drengine explain sqlmi-repoint; others:"
             " drengine explain consumers-repoint), and unlink the version from SQL servers."
         )
         yield block(rule, text, advice + application_advice(users))
-    yield from stranded_findings(rule, seen)
-    yield from gap_warnings(rule, seen["gaps"])
+    yield from stranded_findings(rule, search)
+    yield from gap_warnings(rule, search["gaps"])

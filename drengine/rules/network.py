@@ -26,36 +26,41 @@ def endpoints_prepared(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Private endpoints belong to one HSM: a new or recovered one needs new ones."""
     network = ctx.plan.get("network")
     if not isinstance(network, Mapping) or "endpoints" not in network:
-        return _without_plan(facts["network-before"], ctx)
+        return _findings_without_network_plan(facts["network-before"], ctx)
     if not any(step.action == _PUT_BACK for step in ctx.steps):
-        return _lacking(facts["planned-endpoints"], ctx)
-    found = (
-        *_firewall(network, facts["network-before"], ctx),
-        *_endpoints(facts["planned-endpoints"], ctx),
-        *_target_locks(facts["planned-endpoints"]),
+        return _missing_endpoint_warnings(facts["planned-endpoints"], ctx)
+    findings = (
+        *_firewall_warnings(network, facts["network-before"], ctx),
+        *_endpoint_findings(facts["planned-endpoints"], ctx),
+        *_target_lock_warnings(facts["planned-endpoints"]),
         *new_warnings(_RULE, facts["planned-endpoints"].get("new", ()), ctx),
-        *_gaps(network, ctx),
+        *_manual_task_warnings(network, ctx),
     )
-    if found or facts["network-before"]["needs_endpoint"] is None:
-        return found
+    if findings or facts["network-before"]["needs_endpoint"] is None:
+        return findings
     return (ok(_RULE, "no private endpoint is needed"),)
 
 
-def _lacking(seen: JsonObject, ctx: RuleContext) -> Findings:
-    """Return what an existing target lacks, for a run that creates no endpoint."""
+def _missing_endpoint_warnings(planned: JsonObject, ctx: RuleContext) -> Findings:
+    """Warn of each endpoint that an existing target lacks, in a run that creates no endpoint."""
     name = ctx.inputs["target_hsm"]
-    return tuple(
-        warn(_RULE, f"{name} lacks {one['title']}, so its users may not reach it", one["commands"])
-        for one in seen["missing"]
-    )
+    warnings = []
+    for endpoint in planned["missing"]:
+        text = f"{name} lacks {endpoint['title']}, so its users may not reach it"
+        warnings.append(warn(_RULE, text, endpoint["commands"]))
+    return tuple(warnings)
 
 
-def _option(ctx: RuleContext) -> str:
+def _firewall_advice(ctx: RuleContext) -> str:
+    """Return the advice to use `operator_addresses`; empty if that input would not help."""
     is_offered = "operator_addresses" in ctx.inputs and not ctx.inputs["operator_addresses"]
     return _FIREWALL_OPTION if is_offered and not ctx.inputs.get("allow_all_networks") else ""
 
 
-def _firewall(network: JsonObject, before: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
+def _firewall_warnings(
+    network: JsonObject, before: JsonObject, ctx: RuleContext
+) -> Iterator[Finding]:
+    """Warn if the HSM is public during the run, or if this machine may not reach it."""
     name = ctx.inputs["target_hsm"]
     if ctx.inputs.get("allow_all_networks") and ctx.inputs.get("public_access") is not False:
         if not ctx.inputs.get("operator_addresses"):
@@ -70,61 +75,71 @@ def _firewall(network: JsonObject, before: JsonObject, ctx: RuleContext) -> Iter
             "An instance that doesn't count as a trusted service, or has no route to the public"
             " address, can't be switched before its endpoint exists.",
         )
-    rules: Any = network["firewall"]
-    if rules is None and ctx.inputs.get("public_access") is not False:
+    firewall: Any = network["firewall"]
+    if firewall is None and ctx.inputs.get("public_access") is not False:
         return
-    is_disabled = rules is None or str(rules["publicNetworkAccess"]).lower() == "disabled"
-    allowed = (
-        [] if is_disabled else [one["value"] for one in rules["networkAcls"].get("ipRules", ())]
-    )
-    ways = [f"from {named(allowed)}"] if allowed else []
-    ways += ["through a private endpoint"] if network["endpoints"] or not ways else []
-    text = f"{name} is private: this machine must reach it {' or '.join(ways)}"
+    if firewall is None or str(firewall["publicNetworkAccess"]).lower() == "disabled":
+        allowed = []
+    else:
+        allowed = [ip_rule["value"] for ip_rule in firewall["networkAcls"].get("ipRules", ())]
+    routes = []
+    if allowed:
+        routes.append(f"from {named(allowed)}")
+    if network["endpoints"] or not allowed:
+        routes.append("through a private endpoint")
+    text = f"{name} is private: this machine must reach it {' or '.join(routes)}"
     if network["endpoints"]:
-        places = named([Endpoint.from_json(one).place for one in network["endpoints"]])
-        brief = f"The run waits unless this machine reaches {name} {' or '.join(ways)}."
+        places = named([Endpoint.from_json(endpoint).place for endpoint in network["endpoints"]])
+        brief = f"The run waits unless this machine reaches {name} {' or '.join(routes)}."
         yield warn(_RULE, f"{text} (in {places})", "If it can't, the run waits.", **{BRIEF: brief})
     elif allowed:
-        yield warn(_RULE, text, f"If it can't, the run waits. {_option(ctx)}".strip())
+        yield warn(_RULE, text, f"If it can't, the run waits. {_firewall_advice(ctx)}".strip())
     else:
-        yield warn(_RULE, f"{text}, and the run waits until someone creates one", _option(ctx))
+        yield warn(
+            _RULE, f"{text}, and the run waits until someone creates one", _firewall_advice(ctx)
+        )
 
 
-def _endpoints(seen: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
-    if not (missing := seen["missing"]):
+def _endpoint_findings(planned: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
+    """Yield which endpoints the run creates or, if it can't create any, the commands for people."""
+    missing = planned["missing"]
+    if not missing:
         return
-    if not seen["obstacles"]:
-        for one in missing:
-            if one["why"]:
-                yield warn(
-                    _RULE, f"the run can't create {one['title']}: {one['why']}", one["commands"]
-                ).refusing(Refusal.POSSIBLE)
-                continue
-            if one.get("deletes"):
-                advice = "A disconnected endpoint can't work again, even if its HSM is recovered."
-                yield warn(_RULE, f"the run creates {one['title']}", advice)
-                continue
-            verb = "replaces the disconnected one with" if one["replaces"] else "creates"
-            yield ok(_RULE, f"the run {verb} {one['title']}")
+    if not planned["obstacles"]:
+        yield from map(_creation_finding, missing)
         return
-    yield warn(
-        _RULE,
+    text = (
         f"the run can't create the private endpoints of {ctx.inputs['target_hsm']}:"
-        f" {named(seen['obstacles'])}",
+        f" {named(planned['obstacles'])}"
+    )
+    advice = (
         "Network Contributor and Private DNS Zone Contributor have the permissions; a lock must be"
-        " removed by its owner before you approve. Otherwise send"
-        " the following commands to the network team now."
-        " The estimate doesn't include their time. The commands work once the HSM exists;"
-        " `approve`"
-        f" needs a permission on the HSM. {_option(ctx)}".strip(),
-    ).refusing(Refusal.POSSIBLE)
-    for one in missing:
-        if one["commands"]:
-            yield warn(_RULE, f"to create {one['title']}", one["commands"])
+        " removed by its owner before you approve. Otherwise send the following commands to the"
+        " network team now. The estimate doesn't include their time. The commands work once the"
+        f" HSM exists; `approve` needs a permission on the HSM. {_firewall_advice(ctx)}"
+    )
+    yield warn(_RULE, text, advice.strip()).refusing(Refusal.POSSIBLE)
+    for endpoint in missing:
+        if endpoint["commands"]:
+            yield warn(_RULE, f"to create {endpoint['title']}", endpoint["commands"])
 
 
-def _target_locks(seen: JsonObject) -> Iterator[Finding]:
-    for lock in seen.get("target_locks") or ():
+def _creation_finding(endpoint: JsonObject) -> Finding:
+    """Return how the run creates a missing endpoint, or why it can't."""
+    title = endpoint["title"]
+    if endpoint["why"]:
+        text = f"the run can't create {title}: {endpoint['why']}"
+        return warn(_RULE, text, endpoint["commands"]).refusing(Refusal.POSSIBLE)
+    if endpoint.get("deletes"):
+        advice = "A disconnected endpoint can't work again, even if its HSM is recovered."
+        return warn(_RULE, f"the run creates {title}", advice)
+    if endpoint["replaces"]:
+        return ok(_RULE, f"the run replaces the disconnected one with {title}")
+    return ok(_RULE, f"the run creates {title}")
+
+
+def _target_lock_warnings(planned: JsonObject) -> Iterator[Finding]:
+    for lock in planned.get("target_locks") or ():
         text = (
             f"the {lock['kind']} '{lock['name']}' on {lock['scope']} covers the HSM of a"
             " disconnected endpoint, so Azure may refuse to delete that endpoint"
@@ -133,12 +148,14 @@ def _target_locks(seen: JsonObject) -> Iterator[Finding]:
         yield warn(_RULE, text, advice).refusing(Refusal.POSSIBLE)
 
 
-def _gaps(network: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
-    for one in network["left_out"]:
-        text = f"the private endpoint {one['id'].rpartition('/')[2]} is not created: {one['why']}"
-        advice = f"Whatever used it needs another path to the HSM. {_option(ctx)}".strip()
-        if one["commands"]:
-            advice += f"   Once that is possible, create it: {' && '.join(one['commands'])}"
+def _manual_task_warnings(network: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
+    """Warn of the endpoints and DNS records that the run doesn't create."""
+    for omitted in network["left_out"]:
+        name = omitted["id"].rpartition("/")[2]
+        text = f"the private endpoint {name} is not created: {omitted['why']}"
+        advice = f"Whatever used it needs another path to the HSM. {_firewall_advice(ctx)}".strip()
+        if omitted["commands"]:
+            advice += f"   Once that is possible, create it: {' && '.join(omitted['commands'])}"
         yield warn(_RULE, text, advice)
     for endpoint in map(Endpoint.from_json, network["endpoints"]):
         if not endpoint.zones and not endpoint.records:
@@ -151,7 +168,7 @@ def _gaps(network: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
             )
 
 
-def _without_plan(before: JsonObject, ctx: RuleContext) -> Findings:
+def _findings_without_network_plan(before: JsonObject, ctx: RuleContext) -> Findings:
     """Return the findings for a runbook without the discovery `hsm.network`."""
     name = ctx.inputs["target_hsm"]
     if ctx.inputs.get("public_access") is False:
@@ -164,11 +181,13 @@ def _without_plan(before: JsonObject, ctx: RuleContext) -> Findings:
         return ()  # there is no inventory, which the rule `compared` reports
     if not before["needs_endpoint"]:
         return (ok(_RULE, "no private endpoint is needed before the firewall is as it was"),)
-    had = f" ({', '.join(before['endpoints'])})" if before["endpoints"] else ""
-    stays = "allows trusted services" if ctx.inputs.get("operator_addresses") else "stays open"
+    former_endpoints = f" ({', '.join(before['endpoints'])})" if before["endpoints"] else ""
+    firewall_state = (
+        "allows trusted services" if ctx.inputs.get("operator_addresses") else "stays open"
+    )
     text = (
-        f"instances came to the lost HSM by private endpoints{had}, and {name} has none: its"
-        f" firewall {stays} until one is approved"
+        f"instances came to the lost HSM by private endpoints{former_endpoints}, and {name} has"
+        f" none: its firewall {firewall_state} until one is approved"
     )
     return (warn(_RULE, text, "Tell the network team now; the last step lists the commands."),)
 

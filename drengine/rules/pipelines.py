@@ -8,7 +8,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.findings import Findings, reminder
 from drengine.rules.contract import Rule, RuleContext, rule_of
 
-_RULE: Final = "pipelines"
+_PIPELINES: Final = "pipelines"
 
 
 def pause_pipelines(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -16,7 +16,7 @@ def pause_pipelines(facts: JsonObject, ctx: RuleContext) -> Findings:
     del facts, ctx  # Azure doesn't show whether code manages a resource
     return (
         reminder(
-            _RULE,
+            _PIPELINES,
             "pause the Terraform and Bicep pipelines that deploy this HSM or its users",
             "Their next apply can destroy the recovered HSM, or switch databases to another key."
             " After the recovery, mhsm-protect-again writes what to change in the code.",
@@ -26,7 +26,7 @@ def pause_pipelines(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 RULES: Final[tuple[Rule, ...]] = (
     rule_of(
-        _RULE,
+        _PIPELINES,
         "Terraform and Bicep pipelines are paused during a recovery",
         (),
         "the azurerm provider replaces an HSM whose name, region or administrators differ",

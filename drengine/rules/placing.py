@@ -26,7 +26,7 @@ from drengine.rules.contract import BACKUPS, Rule, RuleContext, rule_of
 from drengine.rules.roles import restriction_warnings
 from drengine.shell import command
 
-_SAS_MS: Final = 24 * 3_600_000
+_SAS_VALIDITY_MS: Final = 24 * 3_600_000
 _USUAL_QUOTA: Final = 5
 """HSMs of a subscription in one region. Source: "Azure Key Vault Managed HSM service limits"."""
 NO_RECORDED_TAGS: Final = "No inventory records the source's tags, so the new HSM doesn't get them."
@@ -34,55 +34,53 @@ NO_RECORDED_TAGS: Final = "No inventory records the source's tags, so the new HS
 
 def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H05: the way to the storage will do, before anything is created."""
-    seen = facts["storage-access"]
-    if problems := seen["problems"]:
-        what = "the SAS" if seen["by"] == "sas" else "the way to the storage"
-        advice = (
-            "A SAS needs the permissions crdwl and several hours of validity. The usual way is"
-            " storage_identity:"
-            " /subscriptions/…/providers/Microsoft.ManagedIdentity/userAssignedIdentities/NAME;"
-            " where there is none, storage_sas: mint:user-delegation makes a SAS with your own"
-            " sign-in"
-        )
-        if seen["by"] == "delegation":
+    access = facts["storage-access"]
+    if problems := access["problems"]:
+        subject = "the SAS" if access["by"] == "sas" else "the way to the storage"
+        if access["by"] == "delegation":
             advice = "Plan with storage_identity, or with a SAS that the storage takes as env:NAME."
-        return (block("H05", f"{what}: {'; '.join(problems)}", advice),)
-    if url := (facts.get("storage-container") or {}).get("read_only"):
+        else:
+            advice = (
+                "A SAS needs the permissions crdwl and several hours of validity. The usual way is"
+                " storage_identity:"
+                " /subscriptions/…/providers/Microsoft.ManagedIdentity/userAssignedIdentities/NAME;"
+                " where there is none, storage_sas: mint:user-delegation makes a SAS with your own"
+                " sign-in"
+            )
+        return (block("H05", f"{subject}: {'; '.join(problems)}", advice),)
+    container = facts.get("storage-container") or {}
+    if url := container.get("read_only"):
         text = f"{url} is a read-only secondary endpoint: no HSM can be backed up to it"
         return (block("H05", text, "Plan with a container of a primary endpoint."),)
-    if (facts.get("storage-container") or {}).get("immutable"):
+    if container.get("immutable"):
         text = "an immutability policy keeps the container's blobs: no HSM can be backed up to it"
         advice = (
             "Copy the source's backup folder to a container without one, and plan with that:"
             " az storage copy --recursive -s CONTAINER/FOLDER -d OTHER_CONTAINER"
         )
         return (block("H05", text, advice),)
-    if (facts.get("storage-container") or {}).get("legal_hold"):
+    if container.get("legal_hold"):
         text = "a legal hold keeps the container's blobs: whether HSMs back up to it is not known"
         return (warn("H05", text, "Another container, with a copy of the backup, is safer."),)
-    if (facts.get("storage-container") or {}).get("immutable_versions"):
+    if container.get("immutable_versions"):
         text = (
             "versions of the container's blobs can be immutable (version-level immutability):"
             " whether HSMs back up to it is not known"
         )
         return (warn("H05", text, "Another container, with a copy of the backup, is safer."),)
-    if seen.get("exists") is False:
+    if access.get("exists") is False:
         advice = (
             "az identity list --query '[].id' shows those that exist; the plan is frozen: make the"
             " identity under this id, with its role on the storage, or plan again"
         )
-        return (block("H05", f"the identity {seen['identity']} does not exist", advice),)
-    if unread := seen.get("unread"):
-        text = f"whether identity {seen['identity']} exists is not known: {unread}"
-        return (
-            warn(
-                "H05",
-                text,
-                f"Ask someone who may read it: az identity show --ids {seen['identity']}",
-            ),
-        )
-    if ctx.now_ms + _SAS_MS > int(seen.get("expires_ms") or ctx.now_ms + _SAS_MS):
-        text = f"the SAS ends within a day, at {utc_seconds(int(seen['expires_ms']))}"
+        return (block("H05", f"the identity {access['identity']} does not exist", advice),)
+    if unread := access.get("unread"):
+        text = f"whether identity {access['identity']} exists is not known: {unread}"
+        advice = f"Ask someone who may read it: az identity show --ids {access['identity']}"
+        return (warn("H05", text, advice),)
+    expires_ms = access.get("expires_ms")
+    if expires_ms and int(expires_ms) < ctx.now_ms + _SAS_VALIDITY_MS:
+        text = f"the SAS ends within a day, at {utc_seconds(int(expires_ms))}"
         advice = (
             "Azure requires 24 hours of validity at each backup and restore: use a SAS that"
             " expires later."
@@ -92,8 +90,8 @@ def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
         "sas": "a SAS with {rights}",
         "delegation": "a SAS with {rights} that the operator's sign-in makes",
         "identity": "identity {identity}",
-    }[seen["by"]]
-    return (ok("H05", f"storage is reached by {how.format_map(seen)}"),)
+    }[access["by"]]
+    return (ok("H05", f"storage is reached by {how.format_map(access)}"),)
 
 
 def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -119,18 +117,18 @@ def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (warn(rule, text, advice),)
     if facts["storage-role"]["writes"] is False:
         identity = ctx.inputs["storage_identity"]
-        return (
-            warn(
-                rule,
-                f"{identity} has no role that writes blobs: the HSM could"
-                " be neither backed up nor restored",
-                "Assign one now; it takes effect within ten minutes: az role assignment create"
-                " --role 'Storage Blob Data Contributor' --assignee-principal-type"
-                " ServicePrincipal --assignee-object-id PRINCIPAL --scope"
-                f" {account.get('id') or 'STORAGE_ACCOUNT'}   # PRINCIPAL: "
-                + command("az identity show --ids {} --query principalId", identity),
-            ).refusing(Refusal.POSSIBLE),
+        text = (
+            f"{identity} has no role that writes blobs: the HSM could"
+            " be neither backed up nor restored"
         )
+        advice = (
+            "Assign one now; it takes effect within ten minutes: az role assignment create"
+            " --role 'Storage Blob Data Contributor' --assignee-principal-type"
+            " ServicePrincipal --assignee-object-id PRINCIPAL --scope"
+            f" {account.get('id') or 'STORAGE_ACCOUNT'}   # PRINCIPAL: "
+        )
+        advice += command("az identity show --ids {} --query principalId", identity)
+        return (warn(rule, text, advice).refusing(Refusal.POSSIBLE),)
     if not ctx.inputs.get("storage_sas"):
         return (ok(rule, "the HSM reaches the storage by its managed identity"),)
     text = "the HSM reaches the storage by a SAS: that is deprecated, but still accepted"
@@ -143,50 +141,39 @@ def placeable(facts: JsonObject, ctx: RuleContext) -> Findings:
     place, rule = facts["target-place"], "H06"
     group, location = place["group"], place["location"]
     if not place["usable"]:
-        return (
-            block(
-                rule,
-                f"the subscription's provider Microsoft.KeyVault is {place['registration']}: no HSM"
-                " can be created",
-                "az provider register -n Microsoft.KeyVault --wait",
-            ),
+        text = (
+            f"the subscription's provider Microsoft.KeyVault is {place['registration']}: no HSM"
+            " can be created"
         )
+        return (block(rule, text, "az provider register -n Microsoft.KeyVault --wait"),)
     if not place["exists"]:
-        return (
-            block(
-                rule,
-                f"the subscription has no resource group {group!r}",
-                command(
-                    "Plan with one that exists, or: az group create -n {} -l {}", group, location
-                ),
-            ),
+        advice = command(
+            "Plan with one that exists, or: az group create -n {} -l {}", group, location
         )
-    here = ok(rule, f"the resource group {group} exists")
+        return (block(rule, f"the subscription has no resource group {group!r}", advice),)
+    group_exists = ok(rule, f"the resource group {group} exists")
     if place["unread"] or not (place["registration"] and place["regions"]):
         why = place["unread"] or "its provider does not say"
         text = f"whether Managed HSMs may be created in {location} is not known: {why}"
-        return (here, warn(rule, text, "az provider show -n Microsoft.KeyVault"))
+        return (group_exists, warn(rule, text, "az provider show -n Microsoft.KeyVault"))
     if location not in place["regions"]:
-        return (
-            block(
-                rule,
-                f"Managed HSMs are not offered in {location or 'no region'} to this subscription",
-                f"Plan with one of: {', '.join(place['regions'])}",
-            ),
-        )
+        text = f"Managed HSMs are not offered in {location or 'no region'} to this subscription"
+        return (block(rule, text, f"Plan with one of: {', '.join(place['regions'])}"),)
     if place["registration"].lower() == "registering":
         text = "the provider Microsoft.KeyVault is being registered, region by region"
-        return (here, warn(rule, text, "az provider show -n Microsoft.KeyVault"))
-    if (count := (facts.get("target-neighbours") or {}).get("hsms", 0)) >= _USUAL_QUOTA:
-        text = f"the subscription has {count} Managed HSMs in {location}, with those that are"
-        text += " deleted and not purged, and may have"
+        return (group_exists, warn(rule, text, "az provider show -n Microsoft.KeyVault"))
+    count = (facts.get("target-neighbours") or {}).get("hsms", 0)
+    if count >= _USUAL_QUOTA:
+        text = (
+            f"the subscription has {count} Managed HSMs in {location}, with those that are"
+            f" deleted and not purged, and may have {_USUAL_QUOTA} unless it was raised"
+        )
         advice = "Have the quota raised, or plan with another region: the create may be refused."
-        full = warn(rule, f"{text} {_USUAL_QUOTA} unless it was raised", advice)
-        return (here, full.refusing(Refusal.POSSIBLE))
-    return (here, ok(rule, f"Managed HSMs are offered in {location}"))
+        return (group_exists, warn(rule, text, advice).refusing(Refusal.POSSIBLE))
+    return (group_exists, ok(rule, f"Managed HSMs are offered in {location}"))
 
 
-def possible_options(facts: JsonObject, ctx: RuleContext) -> Findings:
+def settings_are_accepted(facts: JsonObject, ctx: RuleContext) -> Findings:
     """What the new HSM is asked to be is something that the service takes."""
     rule, days = "new-hsm", ctx.inputs.get("soft_delete_days")
     findings = [*_policy_findings(facts["policies"], ctx), *_tag_findings(facts["policies"])]
@@ -198,15 +185,16 @@ def possible_options(facts: JsonObject, ctx: RuleContext) -> Findings:
             text = f"{admin!r} in admins is not an object id"
             advice = f"Find it: az ad user show --id {quote(str(admin))} --query id -o tsv"
             findings.append(block(rule, text, advice))
-    findings += _unfit_addresses(ctx)
+    findings += _address_findings(ctx)
     return tuple(findings) or (ok(rule, "Azure accepts its retention and administrators"),)
 
 
-def _policy_findings(seen: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
-    """Yield what a policy has changed in the plan, and what one would still deny."""
+def _policy_findings(policies: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
+    """Yield how Azure Policy has changed the plan, and which policies would still deny the HSM."""
     rule, name = "new-hsm", ctx.inputs.get("target_hsm")
     planned = ctx.plan.get("policy")  # another runbook may have its own discovery of this name
-    if isinstance(planned, Mapping) and (required_by := planned.get("required_by")):
+    required_by = planned.get("required_by") if isinstance(planned, Mapping) else None
+    if required_by:
         text = (
             f"an Azure Policy requires purge protection, so {name} is created with it, and only"
             f" after the approval: {', '.join(required_by)}"
@@ -217,41 +205,49 @@ def _policy_findings(seen: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
         )
         brief = "Azure Policy requires purge protection: even a failed run's HSM stays billed."
         yield warn(rule, text, advice, **{BRIEF: brief})
-    if purge := seen.get("for_purge_protection"):
+    if needing_protection := policies.get("for_purge_protection"):
         text = (
             f"an Azure Policy would deny {name}, because it has no purge protection:"
-            f" {', '.join(purge)}"
+            f" {', '.join(needing_protection)}"
         )
-        advice = "Plan again: a new plan creates it with purge protection."
-        if "policy" not in ctx.plan:
+        if "policy" in ctx.plan:
+            advice = "Plan again: a new plan creates it with purge protection."
+        else:
             advice = (
                 "With purge protection it could not be removed: for at least 7 days after its"
                 " deletion it would keep every key and be billed (about 815 USD). Two options add"
                 " no cost. Use a subscription without this policy, such as a sandbox. Or have"
                 " someone with Microsoft.Authorization/policyExemptions/write exempt the resource"
-                f" group: {_exemption(ctx, purge[0])}"
+                f" group: {_exemption_command(ctx, needing_protection[0])}"
             )
         yield warn(rule, text, advice).refusing()
-    if denying := [one for one in seen["denying"] if one not in (purge or ())]:
-        ways = ""
-        if any("tags" in step.with_ for step in ctx.steps):
-            if "inventory" in ctx.inputs and not ctx.inputs["inventory"]:
-                ways += f"{NO_RECORDED_TAGS} "
-            ways += """If the policy requires a tag, plan with --input 'tags={"NAME": "VALUE"}'. """
-        if "public_access" in ctx.inputs:
-            ways += "If the policy forbids public access, plan with --input public_access=false. "
-        have = f"{ways}Else have" if ways else "Have"
-        yield warn(
-            rule,
-            f"an Azure Policy would deny {name}: {', '.join(denying)}",
-            f"{have} the resource group exempted now: {_exemption(ctx, denying[0])}",
-        ).refusing()
-    elif unread := seen.get("unread"):
+    denying = [policy for policy in policies["denying"] if policy not in (needing_protection or ())]
+    if denying:
+        text = f"an Azure Policy would deny {name}: {', '.join(denying)}"
+        yield warn(rule, text, _denial_advice(ctx, denying[0])).refusing()
+    elif unread := policies.get("unread"):
         text = f"whether an Azure Policy would deny {name} is not known: {unread}"
         yield warn(rule, text, "Where one does, the create is refused.").refusing(Refusal.POSSIBLE)
 
 
-def _exemption(ctx: RuleContext, assignment: str) -> str:
+def _denial_advice(ctx: RuleContext, assignment: str) -> str:
+    """Return the inputs that might satisfy a denying policy, then how to get an exemption."""
+    alternatives = ""
+    if any("tags" in step.with_ for step in ctx.steps):
+        if "inventory" in ctx.inputs and not ctx.inputs["inventory"]:
+            alternatives += f"{NO_RECORDED_TAGS} "
+        alternatives += (
+            """If the policy requires a tag, plan with --input 'tags={"NAME": "VALUE"}'. """
+        )
+    if "public_access" in ctx.inputs:
+        alternatives += (
+            "If the policy forbids public access, plan with --input public_access=false. "
+        )
+    opening = f"{alternatives}Else have" if alternatives else "Have"
+    return f"{opening} the resource group exempted now: {_exemption_command(ctx, assignment)}"
+
+
+def _exemption_command(ctx: RuleContext, assignment: str) -> str:
     return command(
         "az policy exemption create -n {} -g {} --exemption-category Waiver --policy-assignment {}",
         ctx.inputs["target_hsm"],
@@ -260,39 +256,40 @@ def _exemption(ctx: RuleContext, assignment: str) -> str:
     )
 
 
-def _tag_findings(seen: JsonObject) -> Iterator[Finding]:
-    for problem in seen.get("refused_tags") or ():
+def _tag_findings(policies: JsonObject) -> Iterator[Finding]:
+    for problem in policies.get("refused_tags") or ():
         yield block("new-hsm", f"the input tags has {problem}", "Plan again with other tags.")
-    if left_out := seen.get("left_out_tags"):
+    if left_out := policies.get("left_out_tags"):
         text = f"the new HSM doesn't get these tags of the source: {named(left_out)}"
         yield warn("new-hsm", text, "The tags in the input tags are set first.")
 
 
-def _unfit_addresses(ctx: RuleContext) -> Iterator[Finding]:
-    """Yield why the HSM's firewall would not take the addresses that it is to be open for."""
+def _address_findings(ctx: RuleContext) -> Iterator[Finding]:
+    """Yield why the HSM's firewall would refuse the input `operator_addresses`."""
     addresses = ctx.inputs.get("operator_addresses") or ()
     for address in addresses:
         try:
             firewall_range(str(address))
         except ValueError as error:
             yield block("new-hsm", f"operator_addresses: {error}", PUBLIC_ADDRESSES)
-    if len(addresses) > _MOST_ADDRESSES:
+    if len(addresses) > _MAX_ADDRESSES:
         text = f"operator_addresses has {len(addresses)} entries, and the firewall takes 10"
         yield block("new-hsm", text, "Plan again with ranges, as in 203.0.113.0/28.")
 
 
 def same_geography(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Whether the service takes a domain and backup of another geography is not known."""
-    seen, rule = facts["geography"], "geography"
-    source, target = seen["source"], seen["target"]
+    places, rule = facts["geography"], "geography"
+    source, target = places["source"], places["target"]
     if not (source["location"] or ctx.inputs.get("inventory")):
-        return ()  # `compared` says so
+        return ()  # the rule `compared` reports the missing inventory
     if not (source["geography"] and target["geography"]):
-        why = seen["unread"] or (
-            f"the geography of {target['location']} is not known"
-            if source["geography"]
-            else "the inventory does not say where the source was, or that region is not known"
-        )
+        if places["unread"]:
+            why = places["unread"]
+        elif source["geography"]:
+            why = f"the geography of {target['location']} is not known"
+        else:
+            why = "the inventory does not say where the source was, or that region is not known"
         return (warn(rule, f"whether the target is in the source's geography is not known: {why}"),)
     if source["geography"] != target["geography"]:
         text = (
@@ -306,8 +303,8 @@ def same_geography(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 _RETENTION_DAYS: Final = range(7, 91)
-_MOST_ADDRESSES: Final = 10
-_SHOWN: Final = 5
+_MAX_ADDRESSES: Final = 10
+_MAX_SCOPES_SHOWN: Final = 5
 _ROLES: Final = {
     "Microsoft.KeyVault/managedHSMs/": "Managed HSM contributor",
     "Microsoft.KeyVault/locations/deletedManagedHsms/": "Managed HSM contributor",
@@ -326,36 +323,39 @@ def rights_to_change(facts: JsonObject, ctx: RuleContext) -> Findings:
     return told_rights(facts["operator-rights"], "rights")
 
 
-def told_rights(seen: JsonObject, rule: str) -> Findings:
-    """Return what is lacking of the rights that a fact compared."""
-    who = f"principal {seen['principal']}"
-    findings = restriction_warnings(seen, rule)
-    places: dict[str, list[str]] = {}
-    for scope, action in seen["lacking"]:
-        places.setdefault(action, []).append(scope.rsplit("/", 1)[-1])
-    for action, names in places.items():
-        more = f" and {len(names) - _SHOWN} more" if len(names) > _SHOWN else ""
-        text = f"{who} may not do {action} on {', '.join(names[:_SHOWN])}{more}"
-        advice = f"{_name_roles(places)}; a grant takes minutes."
-        findings.append(warn(rule, text, advice).refusing())
-    if seen["unread"]:
-        scope, why = seen["unread"][0]
-        others = len(seen["unread"]) - 1
-        also = f" and {others} more" if others else ""
-        text = f"what {who} may do on {scope}{also} is not known: {why}"
-        findings.append(
-            warn(rule, text, "az role assignment list --all --assignee PRINCIPAL").refusing(
-                Refusal.POSSIBLE
-            )
+def told_rights(rights: JsonObject, rule: str) -> Findings:
+    """Warn of missing permissions, locks and deny assignments; else return one OK finding.
+
+    Scopes whose permissions could not be read also get a warning. Nothing here blocks.
+    """
+    principal = f"principal {rights['principal']}"
+    findings = restriction_warnings(rights, rule)
+    scopes_by_action: dict[str, list[str]] = {}
+    for scope, action in rights["lacking"]:
+        scopes_by_action.setdefault(action, []).append(scope.rsplit("/", 1)[-1])
+    for action, names in scopes_by_action.items():
+        more = (
+            f" and {len(names) - _MAX_SCOPES_SHOWN} more" if len(names) > _MAX_SCOPES_SHOWN else ""
         )
+        text = f"{principal} may not do {action} on {', '.join(names[:_MAX_SCOPES_SHOWN])}{more}"
+        advice = f"{_name_roles(scopes_by_action)}; a grant takes minutes."
+        findings.append(warn(rule, text, advice).refusing())
+    if rights["unread"]:
+        scope, why = rights["unread"][0]
+        others = len(rights["unread"]) - 1
+        more_scopes = f" and {others} more" if others else ""
+        text = f"what {principal} may do on {scope}{more_scopes} is not known: {why}"
+        advice = "az role assignment list --all --assignee PRINCIPAL"
+        findings.append(warn(rule, text, advice).refusing(Refusal.POSSIBLE))
     if findings:
         return tuple(findings)
-    return (ok(rule, f"{who} has the required permissions on {counted(seen['scopes'], 'scope')}"),)
+    scopes = counted(rights["scopes"], "scope")
+    return (ok(rule, f"{principal} has the required permissions on {scopes}"),)
 
 
 def role_allowing(action: str) -> str:
     """Return the built-in role that allows a Resource Manager action; empty if none is known."""
-    return next((role for start, role in _ROLES.items() if action.startswith(start)), "")
+    return next((role for prefix, role in _ROLES.items() if action.startswith(prefix)), "")
 
 
 def _name_roles(actions: Collection[str]) -> str:
@@ -398,7 +398,7 @@ RULES: Final[tuple[Rule, ...]] = (
         "Retention and administrators are what the service takes, and no policy forbids it",
         ("policies",),
         "PUT managedHSMs: softDeleteRetentionInDays, initialAdminObjectIds",
-        possible_options,
+        settings_are_accepted,
         needs_inputs=Needs(at_times=("target_hsm", "resource_group")),
         reads=(
             *("admins", "hsm.policies", "inventory"),

@@ -10,30 +10,36 @@ from drengine.model.known_inputs import as_names
 from drengine.rules.contract import Rule, RuleContext, rule_of
 from drengine.rules.unsigned import new_warnings
 
-_RULE: Final = "left-to-people"
-_SHOWN: Final = 10
+_LEFT_TO_PEOPLE: Final = "left-to-people"
+_MAX_TASKS_SHOWN: Final = 10
 
 
 def left_to_people(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Remove the cause and plan again, or do it manually: the run's end lists the commands."""
-    left = facts["planned-changes"]["left_to_people"]
-    items = list(left[:_SHOWN])
-    if more := len(left[_SHOWN:]):
-        items.append(counted(more, "further item"))
-    # The result names each of them as missing or as not checked.
-    found = [warn(_RULE, f"the run can't restore {what}", **{BRIEF: ""}) for what in items]
+    tasks = facts["planned-changes"]["left_to_people"]
+    listed = list(tasks[:_MAX_TASKS_SHOWN])
+    if more := len(tasks[_MAX_TASKS_SHOWN:]):
+        listed.append(counted(more, "further item"))
+    # The brief is empty, because the run's result names each of these as missing or not checked.
+    findings = [
+        warn(_LEFT_TO_PEOPLE, f"the run can't restore {task}", **{BRIEF: ""}) for task in listed
+    ]
     if earlier := as_names(ctx.inputs.get("earlier_recoveries")):
         text = (
             f"the estate was never protected after {named(earlier)}, so what it had before counts"
         )
-        found.append(warn(_RULE, text, "Name what is no longer wanted in accept_missing."))
-    found += new_warnings(_RULE, facts["planned-changes"].get("new", ()), ctx)
-    return tuple(found) or (ok(_RULE, "the run can restore everything that is missing"),)
+        findings.append(
+            warn(_LEFT_TO_PEOPLE, text, "Name what is no longer wanted in accept_missing.")
+        )
+    findings += new_warnings(_LEFT_TO_PEOPLE, facts["planned-changes"].get("new", ()), ctx)
+    return tuple(findings) or (
+        ok(_LEFT_TO_PEOPLE, "the run can restore everything that is missing"),
+    )
 
 
 RULES: Final[tuple[Rule, ...]] = (
     rule_of(
-        _RULE,
+        _LEFT_TO_PEOPLE,
         "The run can restore everything that is missing",
         ("planned-changes",),
         "drengine itself: what exists and differs, or needs another permission, is left to people",

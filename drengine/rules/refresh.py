@@ -14,34 +14,35 @@ from drengine.shell import command
 
 def refresh_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
     """No one may use the standby, and the living HSM answers as it did in the last hour."""
-    seen, rule = facts["refresh"], "refresh-allowed"
-    name, source = seen["standby"], seen["source"]
+    standby, rule = facts["refresh"], "refresh-allowed"
+    name, source = standby["standby"], standby["source"]
     rebuild = "A refresh would replace the keys that they use. Build a new standby."
-    if group := seen["other_group"]:
+    if group := standby["other_group"]:
         text = f"{name} is in the resource group {group}, not in {ctx.inputs['resource_group']}"
         return (block(rule, text, f"Correct the inputs: resource_group: {group}"),)
-    if not seen["exists"]:
+    if not standby["exists"]:
         return (block(rule, f"{name} does not exist", "Correct the names."),)
-    if seen["standby_of"].lower() != source.lower():
-        what = f"the standby of {seen['standby_of']}" if seen["standby_of"] else "no standby"
-        return (block(rule, f"{name} is {what}, not that of {source}", "Correct the names."),)
-    if users := seen["users"]:
+    if standby["standby_of"].lower() != source.lower():
+        owner = standby["standby_of"]
+        actual = f"the standby of {owner}" if owner else "no standby"
+        return (block(rule, f"{name} is {actual}, not that of {source}", "Correct the names."),)
+    if users := standby["users"]:
         return (block(rule, f"{name} is in use by {named(users)}", rebuild),)
-    if seen["state"] != StandbyState.READY:
+    if standby["state"] != StandbyState.READY:
         return (block(rule, f"a takeover by {name} has begun: consumers may use it", rebuild),)
-    if not seen["answers"]:
-        text = f"{source} does not answer: {seen['why']}"
+    if not standby["answers"]:
+        text = f"{source} does not answer: {standby['why']}"
         advice = command(
             "If it is lost, the standby is the way back: drengine recover --hsm {}", source
         )
         return (block(rule, text, advice),)
-    if outages := seen["outages"]:
+    if outages := standby["outages"]:
         text = f"{source} had an outage within the last hour, last at {outages[-1]}"
         advice = (
             "Instances may have switched to the standby by themselves. Plan again an hour later."
         )
         return (block(rule, text, advice),)
-    if unread := seen["unread"]:
+    if unread := standby["unread"]:
         text = f"not everything could be read that may use a key of {name}: {named(unread)}"
         return (warn(rule, text, "Check that none does: a refresh replaces its keys."),)
     return (ok(rule, f"no one uses {name}, and {source} answers"),)
@@ -50,68 +51,71 @@ def refresh_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
 def refresh_changes(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A person looks first where keys were lost or administrators added."""
     del ctx
-    seen, rule = facts["refresh-changes"], "refresh-changes"
-    source, standby = seen["source"], seen["target"]
-    if seen["unread"]:
-        text = f"the keys of {source} and {standby} can't be compared: {seen['unread']}"
+    changes, rule = facts["refresh-changes"], "refresh-changes"
+    source, standby = changes["source"], changes["target"]
+    if changes["unread"]:
+        text = f"the keys of {source} and {standby} can't be compared: {changes['unread']}"
         return (warn(rule, text, "It is not known what the refresh would take away."),)
-    found: list[Finding] = []
-    if gone := seen["vanished"]:
-        names = named([f"{key}/{version[:8]}" for key, version in gone])
-        some = counted(len(gone), "key version")
-        text = f"{some} vanished from {source} since the last refresh: {names}"
+    findings: list[Finding] = []
+    if vanished := changes["vanished"]:
+        names = named([f"{key}/{version[:8]}" for key, version in vanished])
+        count = counted(len(vanished), "key version")
+        text = f"{count} vanished from {source} since the last refresh: {names}"
         advice = f"Were they deleted on purpose? After the refresh {standby} lacks them, too."
-        found.append(warn(rule, text, advice))
-    if weakened := seen["weakened"]:
-        some = counted(len(weakened), "key version")
-        text = f"{some} of {source} can do less than at the last refresh: "
+        findings.append(warn(rule, text, advice))
+    if weakened := changes["weakened"]:
+        count = counted(len(weakened), "key version")
+        text = f"{count} of {source} can do less than at the last refresh: "
         advice = f"Was that on purpose? After the refresh {standby} can't use them either."
-        found.append(warn(rule, text + named(weakened), advice))
-    if added := seen["administrators"]:
+        findings.append(warn(rule, text + named(weakened), advice))
+    if added := changes["administrators"]:
         text = f"{source} has new administrators since the last refresh: {named(added)}"
         advice = f"After the refresh they administer {standby}, too: a break-in would reach both."
-        found.append(warn(rule, text, advice))
-    if found:
-        return tuple(found)
+        findings.append(warn(rule, text, advice))
+    if findings:
+        return tuple(findings)
     return (ok(rule, f"{source} has every key that {standby} has, and no new administrator"),)
 
 
 def catch_up_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM is the standby of the lost one, and the backup is not older than its keys."""
-    seen, rule = facts["catch-up"], "catch-up-allowed"
-    name, source, taken = seen["standby"], seen["source"], seen["backup_at"]
-    if not seen["exists"]:
+    standby, rule = facts["catch-up"], "catch-up-allowed"
+    name, source, backup_at = standby["standby"], standby["source"], standby["backup_at"]
+    if not standby["exists"]:
         text = f"{name} does not exist in {ctx.inputs['resource_group']}"
         return (block(rule, text, "Correct standby_hsm or resource_group."),)
-    if seen["standby_of"].lower() != source.lower():
+    if standby["standby_of"].lower() != source.lower():
         return (block(rule, f"{name} is not the standby of {source}", "Correct the names."),)
     instead = "Name a newer backup, or take over with the keys that it has: mhsm-standby-takeover."
-    if taken < seen["refreshed_at"]:
-        text = f"the backup of {taken} is older than the keys of {name}, {seen['refreshed_at']}"
+    if backup_at < standby["refreshed_at"]:
+        text = (
+            f"the backup of {backup_at} is older than the keys of {name}, {standby['refreshed_at']}"
+        )
         return (block(rule, text, instead),)
-    if younger := seen["younger"]:
-        text = f"{name} has key versions that are newer than the backup of {taken}"
+    if younger := standby["younger"]:
+        text = f"{name} has key versions that are newer than the backup of {backup_at}"
         return (block(rule, f"{text}: {named(younger)}", instead),)
-    found: list[Finding] = []
-    if taken == seen["refreshed_at"]:
-        text = f"{name} has already received the backup of {taken}"
+    findings: list[Finding] = []
+    if backup_at == standby["refreshed_at"]:
+        text = f"{name} has already received the backup of {backup_at}"
         advice = "Restoring it again helps only if keys were deleted or changed on the standby."
-        found.append(warn(rule, text, advice))
-    if deleted := seen["deleted"]:
+        findings.append(warn(rule, text, advice))
+    if deleted := standby["deleted"]:
         text = f"{name} has key versions that the inventory doesn't list: {named(deleted)}"
         advice = "If the backup lacks them, too, they remain only in the restore point."
-        found.append(warn(rule, text, advice))
-    if seen["state"] == StandbyState.TAKEN_OVER:
+        findings.append(warn(rule, text, advice))
+    if standby["state"] == StandbyState.TAKEN_OVER:
         text = f"a takeover has marked {name} as taken over"
-        found.append(warn(rule, text, "Make sure that it was cancelled, on every host."))
-    text = f"the backup of {taken} replaces the keys of {seen['refreshed_at']} on {name}"
-    return (*found, ok(rule, text))
+        findings.append(warn(rule, text, "Make sure that it was cancelled, on every host."))
+    text = f"the backup of {backup_at} replaces the keys of {standby['refreshed_at']} on {name}"
+    return (*findings, ok(rule, text))
 
 
 def standby_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Nothing takes its key from the standby; an approval accepts what could not be read."""
-    seen, rule, name = facts["standby-users"], "standby-unused", ctx.inputs["target_hsm"]
-    if users := seen["users"]:
+    search, rule = facts["standby-users"], "standby-unused"
+    name = ctx.inputs["target_hsm"]
+    if users := search["users"]:
         advice = command(
             "A restore would replace keys that are in use. Restore a missing key by itself (az"
             " keyvault key restore --hsm-name {} -n KEY --backup-folder FOLDER), or rebuild the HSM"
@@ -120,8 +124,8 @@ def standby_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
         )
         return (block(rule, f"{name} is in use by {named(users)}", advice),)
     advice = f"Approve only if nothing there uses {name}: the restore replaces its keys."
-    gaps = [warn(rule, f"could not be read: {one}", advice) for one in seen["unread"]]
-    return tuple(gaps) or (ok(rule, f"nothing uses {name}"),)
+    warnings = [warn(rule, f"could not be read: {scope}", advice) for scope in search["unread"]]
+    return tuple(warnings) or (ok(rule, f"nothing uses {name}"),)
 
 
 RULES: Final[tuple[Rule, ...]] = (

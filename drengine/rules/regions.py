@@ -23,33 +23,38 @@ EXCLUDED_REGIONS: Final = (
 
 def extendable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """An active HSM has one further region at most, and not every region can be that."""
-    return tuple(_against(facts["extension"], ctx)) or _possible(facts["extension"])
+    return tuple(_extension_obstacles(facts["extension"], ctx)) or _extension_warnings(
+        facts["extension"]
+    )
 
 
-def _why_inactive(seen: JsonObject) -> tuple[str, str] | None:
-    """Return the state of an HSM that isn't active, and the remedy."""
-    if seen.get("is_deleted"):
+def _why_inactive(hsm: JsonObject) -> tuple[str, str] | None:
+    """Return the state of an HSM that isn't active, and the remedy; None if it is active."""
+    if hsm.get("is_deleted"):
         return "is soft-deleted", "Recover it first: drengine explain mhsm-recover-deleted"
-    if not seen["exists"]:
+    if not hsm["exists"]:
         return "is in no subscription that you can read", "Check its name."
-    if seen["activation"] != "Active":
-        return f"is {seen['activation']}", "Check its name."
+    if hsm["activation"] != "Active":
+        return f"is {hsm['activation']}", "Check its name."
     return None
 
 
-def _against(seen: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
-    rule, name, region = "extendable", seen["name"], seen["region"]
-    if inactive := _why_inactive(seen):
+def _extension_obstacles(hsm: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
+    """Yield a blocking finding for each reason why the HSM can't be extended to the region."""
+    rule, name, region = "extendable", hsm["name"], hsm["region"]
+    if inactive := _why_inactive(hsm):
         state, remedy = inactive
         yield block(rule, f"{name} {state}: only an active HSM can be extended", remedy)
         return
-    if region == seen["primary"]:
+    if region == hsm["primary"]:
         yield block(rule, f"{region} is the region of {name} already", "Plan with another region.")
-    if others := [one for one in seen["regions"] if one != region]:
-        text = f"{name} is extended to {others[0]}, and there can be one further region only"
+    other_regions = [replica for replica in hsm["regions"] if replica != region]
+    if other_regions:
+        text = f"{name} is extended to {other_regions[0]}, and there can be one further region only"
         remove = command(
-            "az keyvault region remove --hsm-name {} --region {}", name, others[0]
-        ) + subscription_option(ctx.inputs.get("resource_group"))
+            "az keyvault region remove --hsm-name {} --region {}", name, other_regions[0]
+        )
+        remove += subscription_option(ctx.inputs.get("resource_group"))
         yield block(rule, text, f"To give that one up, which purges it at once: {remove}")
     if region in map(region_key, as_names(ctx.inputs.get("excluded_regions"))):
         text = f"Azure's documents say that no HSM can be extended to {region}"
@@ -57,32 +62,36 @@ def _against(seen: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
             "Plan with another region; or, where they say otherwise now, with excluded_regions=[]"
         )
         yield block(rule, text, advice)
-    elif not seen["offered"]:
+    elif not hsm["offered"]:
         text = f"Managed HSMs are not offered in {region} to this subscription"
         yield block(rule, text, "Those where they are: az provider show -n Microsoft.KeyVault")
 
 
-def _possible(seen: JsonObject) -> Findings:
-    rule, name, region = "extendable", seen["name"], seen["region"]
-    if region in seen["regions"]:
+def _extension_warnings(hsm: JsonObject) -> Findings:
+    """Return what an approver should know before a possible extension: cost and geography."""
+    rule, name, region = "extendable", hsm["name"], hsm["region"]
+    if region in hsm["regions"]:
         return (ok(rule, f"{name} is extended to {region} already"),)
-    cost = f"from then on {name} ({seen['sku']}) is billed twice"
-    quiet = "For up to 30 minutes no one may change anything on it: its regions could differ then"
-    can = warn(rule, f"{cost}. {quiet}")
-    old, new = seen["geographies"]
-    if old and new and old != new:
-        text = f"{region} is in {new}, {name} in {old}: its keys leave their geography"
-        return (can, warn(rule, text, "Ask who answers for where keys may be."))
-    return (can,)
+    cost = f"from then on {name} ({hsm['sku']}) is billed twice"
+    freeze = "For up to 30 minutes no one may change anything on it: its regions could differ then"
+    cost_warning = warn(rule, f"{cost}. {freeze}")
+    old_geography, new_geography = hsm["geographies"]
+    if old_geography and new_geography and old_geography != new_geography:
+        text = (
+            f"{region} is in {new_geography}, {name} in {old_geography}: its keys leave their"
+            " geography"
+        )
+        return (cost_warning, warn(rule, text, "Ask who answers for where keys may be."))
+    return (cost_warning,)
 
 
-def extended(facts: JsonObject, ctx: RuleContext) -> Findings:
+def is_extended(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM has its second region."""
     del ctx
-    seen, rule = facts["extension"], "extended"
-    if seen["region"] in seen.get("regions", ()):
-        return (ok(rule, f"{seen['name']} is extended to {seen['region']}"),)
-    return (block(rule, f"{seen['name']} is not extended to {seen['region']}"),)
+    hsm, rule = facts["extension"], "extended"
+    if hsm["region"] in hsm.get("regions", ()):
+        return (ok(rule, f"{hsm['name']} is extended to {hsm['region']}"),)
+    return (block(rule, f"{hsm['name']} is not extended to {hsm['region']}"),)
 
 
 RULES: Final[tuple[Rule, ...]] = (
@@ -97,5 +106,5 @@ RULES: Final[tuple[Rule, ...]] = (
             "excluded_regions",
         ),
     ),
-    rule_of("extended", "The HSM has its second region", ("extension",), _SOURCE, extended),
+    rule_of("extended", "The HSM has its second region", ("extension",), _SOURCE, is_extended),
 )

@@ -19,8 +19,8 @@ def own_group(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The copy has another resource group than the source, so that rights and locks do not mix."""
     source, rule = facts["source-hsm"], "own-group"
     group = str(ctx.inputs["resource_group"])
-    there = group if group.startswith("/") else f"/resourcegroups/{group}"
-    if f"{there}/".lower() in str(source.get("id", "")).lower():
+    group_path = group if group.startswith("/") else f"/resourcegroups/{group}"
+    if f"{group_path}/".lower() in str(source.get("id", "")).lower():
         advice = command("az group create -n GROUP -l {}", ctx.inputs.get("location") or "REGION")
         text = (
             f"{group} is the resource group of {source['name']}: the new HSM needs a resource"
@@ -32,30 +32,36 @@ def own_group(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def removable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A copy contains every key until the person who made it deletes and purges it."""
-    seen, rule = facts["removal-rights"], "removable"
-    who = f"principal {seen['principal']}"
-    if seen["lacking"]:
-        missing = " and ".join(f"{action} on {scope}" for scope, action in seen["lacking"])
+    rights, rule = facts["removal-rights"], "removable"
+    principal = f"principal {rights['principal']}"
+    if rights["lacking"]:
+        missing = " and ".join(f"{action} on {scope}" for scope, action in rights["lacking"])
         advice = "On the subscription, Managed HSM contributor and Reader allow it; then resume."
-        return (block(rule, f"{who} could not remove the HSM again: no {missing}", advice),)
-    certain = [one for one in seen["restricted"] if not one["may_be_excluded"]]
+        text = f"{principal} could not remove the HSM again: no {missing}"
+        return (block(rule, text, advice),)
+    certain = [
+        restriction for restriction in rights["restricted"] if not restriction["may_be_excluded"]
+    ]
     if certain and _always_removes(ctx):
         return tuple(
             block(rule, f"the HSM could not be removed again: {text}", advice)
             for text, advice in map(restriction_text, certain)
         )
-    if warnings := restriction_warnings(seen, rule):
-        lead = "if the HSM has to be removed again: "
-        return tuple(replace(one, message=lead + one.message) for one in warnings)
-    if seen["unread"]:
-        scope, why = seen["unread"][0]
-        text = f"whether {who} may delete and purge the HSM is not known; {scope}: {why}"
+    if warnings := restriction_warnings(rights, rule):
+        prefix = "if the HSM has to be removed again: "
+        return tuple(replace(warning, message=prefix + warning.message) for warning in warnings)
+    if rights["unread"]:
+        scope, why = rights["unread"][0]
+        text = f"whether {principal} may delete and purge the HSM is not known; {scope}: {why}"
         return (warn(rule, text, "az role assignment list --all --assignee PRINCIPAL"),)
-    return (ok(rule, f"{who} may delete and purge the HSM"),)
+    return (ok(rule, f"{principal} may delete and purge the HSM"),)
 
 
 def _always_removes(ctx: RuleContext) -> bool:
-    """Whether the HSM is a temporary copy. A recovery or a standby may stay under a lock."""
+    """Whether the run always deletes its HSM, as a rehearsal does.
+
+    The HSM of a recovery or a standby is meant to stay, so a lock on it is no reason to block.
+    """
     return any(step.action == "hsm.delete_copy" and not step.clean_up_until for step in ctx.steps)
 
 
@@ -102,31 +108,31 @@ def practice_names(facts: JsonObject, ctx: RuleContext) -> Findings:
     rule = "practice-names"
     if names[0] == names[1]:
         return (block(rule, f"both HSMs are called {names[0]}", "Plan again with two names."),)
-    if found := [name for name in names if name in protected]:
-        text = f"{found[0]} is a protected name"
+    if clashes := [name for name in names if name in protected]:
+        text = f"{clashes[0]} is a protected name"
         return (block(rule, text, "Plan again with names that are not in use."),)
     return (ok(rule, f"{names[0]} and {names[1]} are not among the protected names"),)
 
 
-def practice_made(facts: JsonObject, ctx: RuleContext) -> Findings:
+def practice_exists(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM to practise with exists, and is this run's."""
     del ctx
-    made, rule = facts["practice"], "practice-made"
-    if not made["alive"]:
-        return (block(rule, f"{made['name']} does not exist, or is not this run's"),)
-    return (ok(rule, f"{made['name']} exists"),)
+    hsm, rule = facts["practice"], "practice-made"
+    if not hsm["alive"]:
+        return (block(rule, f"{hsm['name']} does not exist, or is not this run's"),)
+    return (ok(rule, f"{hsm['name']} exists"),)
 
 
 def practice_deleted(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM to practise with is no longer alive."""
-    found = copy_deleted({"copy": facts["practice"]}, ctx)
-    return tuple(replace(one, rule="practice-deleted") for one in found)
+    findings = copy_deleted({"copy": facts["practice"]}, ctx)
+    return tuple(replace(finding, rule="practice-deleted") for finding in findings)
 
 
 def practice_purged(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Nothing is left of the HSM to practise with."""
-    found = copy_purged({"copy": facts["practice"]}, ctx)
-    return tuple(replace(one, rule="practice-purged") for one in found)
+    findings = copy_purged({"copy": facts["practice"]}, ctx)
+    return tuple(replace(finding, rule="practice-purged") for finding in findings)
 
 
 RULES: Final[tuple[Rule, ...]] = (
@@ -165,7 +171,7 @@ RULES: Final[tuple[Rule, ...]] = (
         reads=("protected_names",),
     ),
     rule_of(
-        "practice-made", "The HSM to practise with exists", ("practice",), SAFETY, practice_made
+        "practice-made", "The HSM to practise with exists", ("practice",), SAFETY, practice_exists
     ),
     rule_of(
         "practice-deleted",

@@ -14,8 +14,8 @@ from drengine.rules.contract import DOCS, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.rules.key_users import application_advice, gap_warnings, stranded_findings
 from drengine.shell import command, new_version_command
 
-_TOLD: Final = 20
-"""So many instances are named with their backups."""
+_MAX_UNCERTAIN_SHOWN: Final = 20
+"""The most warnings that `backups_known` gives about backups that can't be checked."""
 
 _ROTATION: Final = f"{DOCS}azure-sql/database/transparent-data-encryption-byok-key-rotation"
 
@@ -29,42 +29,44 @@ def _format_new_version(ctx: RuleContext, key: str) -> str:
 
 def key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
     """No instance, failover partner or other consumer needs what is retired."""
-    seen, rule = facts["key-use"], "key-unused"
-    found: list[Finding] = []
-    using = seen["protects"]
-    text = f"what goes of the key {seen['key']} is still needed by {named(using)}"
+    use, rule = facts["key-use"], "key-unused"
+    findings: list[Finding] = []
+    instances = use["protects"]
+    text = f"what goes of the key {use['key']} is still needed by {named(instances)}"
     is_before_new_version = ctx.inputs.get("compromised") and not ctx.outputs
-    if using and is_before_new_version:
-        found.append(ok(rule, f"{text}: the run gives it a new version first"))
-    elif using:
+    if instances and is_before_new_version:
+        findings.append(ok(rule, f"{text}: the run gives it a new version first"))
+    elif instances:
         advice = "Give each instance a newer version first, the secondary before the primary: "
-        advice += _format_new_version(ctx, seen["key"])
+        advice += _format_new_version(ctx, use["key"])
         advice += (
             "   then az sql mi key create and az sql mi tde-key set. A run with compromised=true"
             " does all that"
         )
-        found.append(block(rule, text, advice))
-    if consumers := seen["consumers"]:
-        text = f"the key {seen['key']} is still used by {named(consumers)}"
+        findings.append(block(rule, text, advice))
+    if consumers := use["consumers"]:
+        text = f"the key {use['key']} is still used by {named(consumers)}"
         advice = (
             "Switch each to a version that stays, or to another key."
             " A SQL server must also unlink the old version."
             " The run doesn't change them, and disables nothing until then."
         ) + application_advice(consumers)
-        found.append((warn if is_before_new_version else block)(rule, text, advice))
-    # A compromised key is only disabled. That can be undone, and must not wait for such a consumer.
-    found += stranded_findings(rule, seen, blocks=not ctx.inputs.get("compromised"))
-    if sick := seen["inaccessible"]:
-        text = f"{named(sick)} cannot be reached for want of a key, which may be this one"
-        found.append(block(rule, text, "Bring them back first."))
-    if newer := seen["newer"]:
-        text = f"the key {seen['key']} has a version that the plan does not know: {named(newer)}"
-        found.append(block(rule, text, "Someone may use it: plan again."))
-    if seen["newest_goes"]:
+        report = warn if is_before_new_version else block
+        findings.append(report(rule, text, advice))
+    # A compromised key is only disabled. That can be undone, so it must not wait for a consumer
+    # that still has the address of a lost HSM.
+    findings += stranded_findings(rule, use, blocks=not ctx.inputs.get("compromised"))
+    if inaccessible := use["inaccessible"]:
+        text = f"{named(inaccessible)} cannot be reached for want of a key, which may be this one"
+        findings.append(block(rule, text, "Bring them back first."))
+    if newer := use["newer"]:
+        text = f"the key {use['key']} has a version that the plan does not know: {named(newer)}"
+        findings.append(block(rule, text, "Someone may use it: plan again."))
+    if use["newest_goes"]:
         text = "the newest version of the key goes, and SQL takes no older one as a new protector"
-        found.append(warn(rule, text, "Make a newer version, where the key stays in use."))
-    linked = named(seen["linked"]) or "none"
-    return tuple(found) or (ok(rule, f"nothing that was found needs it; linked at: {linked}"),)
+        findings.append(warn(rule, text, "Make a newer version, where the key stays in use."))
+    linked = named(use["linked"]) or "none"
+    return tuple(findings) or (ok(rule, f"nothing that was found needs it; linked at: {linked}"),)
 
 
 def other_users(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -75,19 +77,21 @@ def other_users(facts: JsonObject, ctx: RuleContext) -> Findings:
     return tuple(gap_warnings(rule, facts["key-gaps"]["gaps"])) or (ok(rule, text),)
 
 
-def standby_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
+def standby_key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Nothing needs the standbys' copies of the retired versions."""
     del ctx
-    rule, found = "standby-key-unused", list[Finding]()
-    for one in facts["standby-key-use"]["standbys"]:
-        if users := one["users"]:
-            text = f"the key on the standby {one['name']} is used by {named(users)}"
-            found.append(block(rule, text, "Switch them to the new version, then disable it."))
-        found += gap_warnings(rule, one["unread"])
-    return tuple(found) or (ok(rule, "nothing that was found needs the key on a standby"),)
+    rule = "standby-key-unused"
+    findings: list[Finding] = []
+    for standby in facts["standby-key-use"]["standbys"]:
+        if users := standby["users"]:
+            text = f"the key on the standby {standby['name']} is used by {named(users)}"
+            advice = "Switch them to the new version, then disable it."
+            findings.append(block(rule, text, advice))
+        findings += gap_warnings(rule, standby["unread"])
+    return tuple(findings) or (ok(rule, "nothing that was found needs the key on a standby"),)
 
 
-def _backups_text(backups: JsonObject) -> str:
+def _describe_backups(backups: JsonObject) -> str:
     databases = named([f"{backups['instance']}/{name}" for name in backups["databases"]])
     return (
         f"backups of {databases} with data from before {backups['changed_at']}, the last of which"
@@ -95,12 +99,15 @@ def _backups_text(backups: JsonObject) -> str:
     )
 
 
-def _uncertain(seen: JsonObject) -> Iterator[tuple[str, list[str], str]]:
-    """Yield the backups that can't be checked: the instance, its databases, and why."""
-    for backups in seen["unknown"]:
-        text = f"it may be needed for {_backups_text(backups)}: {backups['why']}"
+def _uncertain_backups(search: JsonObject) -> Iterator[tuple[str, list[str], str]]:
+    """Yield (instance, databases, message) for backups that may or may not need the key.
+
+    The list of databases is empty if the instance's backups could not be read at all.
+    """
+    for backups in search["unknown"]:
+        text = f"it may be needed for {_describe_backups(backups)}: {backups['why']}"
         yield backups["instance"], backups["databases"], text
-    for unread in seen["unread"]:
+    for unread in search["unread"]:
         text = f"the backups of {unread['instance']} may need it, and could not be checked"
         text += f": {unread['why']}"
         if unread["until"]:
@@ -114,13 +121,15 @@ def backups_known(facts: JsonObject, ctx: RuleContext) -> Findings:
     Enable it again, and link it to the instance, for such a restore.
     """
     del ctx
-    seen, rule = facts["key-backups"], "backups-known"
-    found = [
-        warn(rule, f"cannot be restored while the key is disabled: {_backups_text(one)}")
-        for one in seen["instances"]
+    search, rule = facts["key-backups"], "backups-known"
+    findings = [
+        warn(rule, f"cannot be restored while the key is disabled: {_describe_backups(backups)}")
+        for backups in search["instances"]
     ]
-    found += [warn(rule, text) for _, _, text in _uncertain(seen)][:_TOLD]
-    return tuple(found) or (ok(rule, "no backup is known that needs it"),)
+    findings += [warn(rule, text) for _, _, text in _uncertain_backups(search)][
+        :_MAX_UNCERTAIN_SHOWN
+    ]
+    return tuple(findings) or (ok(rule, "no backup is known that needs it"),)
 
 
 def backups_expired(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -129,18 +138,21 @@ def backups_expired(facts: JsonObject, ctx: RuleContext) -> Findings:
     Wait until Azure has deleted them, or delete those that no one needs. Backups that might need
     the key block, too, unless the input `abandon_backups` names them.
     """
-    seen, rule = facts["key-backups"], "backups-expired"
+    search, rule = facts["key-backups"], "backups-expired"
     wait = "Leave the key disabled, cancel this run, and plan again after that day."
-    found = [
-        block(rule, f"it is still needed for {_backups_text(one)}", wait)
-        for one in seen["instances"]
+    findings = [
+        block(rule, f"it is still needed for {_describe_backups(backups)}", wait)
+        for backups in search["instances"]
     ]
     abandoned = {name.lower() for name in as_names(ctx.inputs.get("abandon_backups"))}
-    for instance, databases, text in _uncertain(seen):
+    for instance, databases, text in _uncertain_backups(search):
         names = [f"{instance}/{name}" for name in databases] or [instance]
-        if instance.lower() in abandoned or {name.lower() for name in names} <= abandoned:
+        is_abandoned = (
+            instance.lower() in abandoned or {name.lower() for name in names} <= abandoned
+        )
+        if is_abandoned:
             advice = "The plan abandons these backups (abandon_backups)."
-            found.append(warn(rule, text, advice))
+            findings.append(warn(rule, text, advice))
         else:
             advice = command(
                 "If they don't need the key, or their owners agree to lose them, plan with"
@@ -151,10 +163,10 @@ def backups_expired(facts: JsonObject, ctx: RuleContext) -> Findings:
                 advice = f"{wait} {advice}"
             else:
                 advice = f"If a permission is missing, grant it and resume the run. {advice}"
-            found.append(block(rule, text, advice))
-    if not all_hold(tuple(found)):
-        return tuple(found)
-    checked = named(seen["checked"]) or "no instance"
+            findings.append(block(rule, text, advice))
+    if not all_hold(tuple(findings)):
+        return tuple(findings)
+    checked = named(search["checked"]) or "no instance"
     text = (
         f"checked: the backups of {checked}. Not checked, and lost if they need the key: backups"
         " of servers that have left this HSM; backups of deleted instances in other regions or"
@@ -162,7 +174,7 @@ def backups_expired(facts: JsonObject, ctx: RuleContext) -> Findings:
         " more than four weeks after the protector changed that still have older parts of the log"
     )
     advice = "If a restore asks for the key, recover it: that works until the retention ends."
-    return (*found, warn(rule, text, advice))
+    return (*findings, warn(rule, text, advice))
 
 
 def logs_rewritten(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -170,43 +182,46 @@ def logs_rewritten(facts: JsonObject, ctx: RuleContext) -> Findings:
 
     They go as the log is used. Deliver the query's output again later.
     """
-    seen, rule = facts["old-logs"], "old-logs"
-    if not seen["needed"]:
+    logs, rule = facts["old-logs"], "old-logs"
+    if not logs["needed"]:
         return (ok(rule, "no instance has it linked: no log can need it"),)
-    if not (seen["given"] or ctx.outputs or ctx.inputs.get("compromised")):
+    if not (logs["given"] or ctx.outputs or ctx.inputs.get("compromised")):
         return (ok(rule, "the logs are read once the run has begun"),)
-    if not seen["given"]:
+    if not logs["given"]:
         text = (
             "NOT CHECKED: a database whose live log still needs the key can go down at its next"
             " restart or failover"
         )
         advice = "The run watches the databases, and enables the key again if one is lost."
         return (warn(rule, text, advice),)
-    if seen["cut"]:
-        text = f"the output is cut off: {named(seen['cut'])}"
+    if logs["cut"]:
+        text = f"the output is cut off: {named(logs['cut'])}"
         advice = "Run the query again, in sqlcmd with -W -w 65535, and deliver all that it prints."
         return (block(rule, text, advice),)
-    if seen["missing"]:
-        text = f"the output names no database of {named(seen['missing'])}"
+    if logs["missing"]:
+        text = f"the output names no database of {named(logs['missing'])}"
         return (block(rule, text, "Run the query on each instance, and deliver all in one file."),)
-    if not seen["has_thumbprints"]:
+    if not logs["has_thumbprints"]:
         text = "the output has no thumbprint at all, so nothing can be compared"
         return (block(rule, text, "Deliver what the query prints, without a change."),)
-    if seen["against"]:
-        text = f"the live log still needs it: {named(seen['against'])}"
+    if logs["against"]:
+        text = f"the live log still needs it: {named(logs['against'])}"
         advice = "Old parts go as the log is used and backed up. Run the query again in some hours."
         return (block(rule, text, advice),)
-    return (ok(rule, f"the logs of {seen['read']} databases do not need it"),)
+    return (ok(rule, f"the logs of {logs['read']} databases do not need it"),)
 
 
-def key_is_there(facts: JsonObject, ctx: RuleContext) -> Findings:
+def key_state_is_known(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM answers, says of each version whether it is enabled, and can make one that fits."""
-    seen = facts["key-versions"]
-    if ctx.inputs.get("compromised") and seen["unfit_bits"]:
-        text = f"a new version of {seen['key']} would have {seen['unfit_bits']} bits as the newest"
-        advice = f"Make one that SQL takes: {_format_new_version(ctx, seen['key'])}"
-        return (block("key-state", f"{text} has, and SQL takes 2048 or 3072", advice),)
-    states = seen["versions"].values()
+    key = facts["key-versions"]
+    if ctx.inputs.get("compromised") and key["unfit_bits"]:
+        text = (
+            f"a new version of {key['key']} would have {key['unfit_bits']} bits as the newest"
+            " has, and SQL takes 2048 or 3072"
+        )
+        advice = f"Make one that SQL takes: {_format_new_version(ctx, key['key'])}"
+        return (block("key-state", text, advice),)
+    states = key["versions"].values()
     enabled = sum(states)
     return (ok("key-state", f"{enabled} versions are enabled, {len(states) - enabled} disabled"),)
 
@@ -226,7 +241,7 @@ RULES: Final[tuple[Rule, ...]] = (
         "The key's state is known",
         ("key-versions",),
         SQL_KEYS,
-        key_is_there,
+        key_state_is_known,
         needs_inputs=Needs(("target_hsm",)),
         reads=("compromised", "key.retiring"),
     ),
@@ -236,7 +251,7 @@ RULES: Final[tuple[Rule, ...]] = (
         "Nothing needs the key on a standby",
         ("standby-key-use",),
         SQL_KEYS,
-        standby_unused,
+        standby_key_unused,
     ),
     rule_of(
         "backups-known",

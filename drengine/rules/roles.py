@@ -15,7 +15,7 @@ SHOWN: Final = 20
 
 
 def role_name(role: str) -> str:
-    """Return what people call a role; its id where it is not a built-in one."""
+    """Return the name of a built-in role, or the id of any other role."""
     return BUILT_IN.get(role.lower(), (role,))[0]
 
 
@@ -37,75 +37,77 @@ def removal(hsm: str, scope: str, role: str, principal: str) -> str:
     )
 
 
-def restriction_text(found: JsonObject) -> tuple[str, str]:
-    """Return what a lock or a deny assignment refuses, and what to do about it."""
-    places = named(sorted({scope.rsplit("/", 1)[-1] for scope, _ in found["refuses"]}))
-    actions = named(list(dict.fromkeys(action for _, action in found["refuses"])))
-    text = f"the {found['kind']} '{found['name']}' on {found['scope']} refuses {actions}"
-    text += f" on {places}"
-    if found["may_be_excluded"]:
+def restriction_text(restriction: JsonObject) -> tuple[str, str]:
+    """Return a message on what a lock or deny assignment refuses, and the advice for it."""
+    places = named(sorted({scope.rsplit("/", 1)[-1] for scope, _ in restriction["refuses"]}))
+    actions = named(list(dict.fromkeys(action for _, action in restriction["refuses"])))
+    text = (
+        f"the {restriction['kind']} '{restriction['name']}' on {restriction['scope']} refuses"
+        f" {actions} on {places}"
+    )
+    if restriction["may_be_excluded"]:
         text += ", unless it excludes a group of this principal"
-    if found["kind"] == DENY_ASSIGNMENT:
+    if restriction["kind"] == DENY_ASSIGNMENT:
         return text, (
             "No role overrides it. Ask the owner of the deployment stack or managed application"
             " that created it to exclude this principal."
         )
-    delete, create = lock_commands(found)
+    delete, create = lock_commands(restriction)
     return text, (
         f"An Owner or User Access Administrator can remove it for the run: {delete}"
         f"   Afterwards, create it again: {create}"
     )
 
 
-def restriction_warnings(seen: JsonObject, rule: str) -> list[Finding]:
-    """Warn of the locks and deny assignments that a fact found, or could not read."""
-    restricted = seen.get("restricted") or ()
-    found = [
-        warn(rule, *restriction_text(one)).refusing(
-            Refusal.POSSIBLE if one.get("may_be_excluded") else Refusal.CERTAIN
-        )
-        for one in restricted[:SHOWN]
-    ]
-    if (more := len(restricted) - SHOWN) > 0:
+def restriction_warnings(rights: JsonObject, rule: str) -> list[Finding]:
+    """Warn of the locks and deny assignments in `rights`, and of any that could not be read."""
+    restricted = rights.get("restricted") or ()
+    warnings = []
+    for restriction in restricted[:SHOWN]:
+        refusal = Refusal.POSSIBLE if restriction.get("may_be_excluded") else Refusal.CERTAIN
+        warnings.append(warn(rule, *restriction_text(restriction)).refusing(refusal))
+    more = len(restricted) - SHOWN
+    if more > 0:
         text = f"{more} more locks or deny assignments refuse a step"
-        found.append(warn(rule, text, "List the locks of each subscription: az lock list"))
-    if unread := seen.get("restrictions_unread"):
-        where = named(sorted({subscription for subscription, _ in unread}))
-        text = f"whether a lock or deny assignment refuses a step is not known in {where}"
+        warnings.append(warn(rule, text, "List the locks of each subscription: az lock list"))
+    if unread := rights.get("restrictions_unread"):
+        subscriptions = named(sorted({subscription for subscription, _ in unread}))
+        text = f"whether a lock or deny assignment refuses a step is not known in {subscriptions}"
         advice = "The role Reader on the subscription allows reading them."
-        found.append(warn(rule, f"{text}: {unread[0][1]}", advice).refusing(Refusal.POSSIBLE))
-    return found
+        warnings.append(warn(rule, f"{text}: {unread[0][1]}", advice).refusing(Refusal.POSSIBLE))
+    return warnings
 
 
 def unknown_roles(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Only principals in the inventory administer the restored HSM or use its keys."""
     del ctx
-    rule, seen = "unknown-roles", facts["unknown-roles"]
-    if seen.get("no_inventory"):
+    rule, comparison = "unknown-roles", facts["unknown-roles"]
+    if comparison.get("no_inventory"):
         text = "no inventory lists who had a role before: the backup brought all that there are"
-        listed = command("az keyvault role assignment list --hsm-name {}", seen["hsm"])
-        return (warn(rule, text, f"Look through them: {listed}"),)
-    if seen["unread"]:
-        return (warn(rule, f"the role assignments cannot be read: {seen['unread']}"),)
-    roles = seen["roles"]
+        list_command = command("az keyvault role assignment list --hsm-name {}", comparison["hsm"])
+        return (warn(rule, text, f"Look through them: {list_command}"),)
+    if comparison["unread"]:
+        return (warn(rule, f"the role assignments cannot be read: {comparison['unread']}"),)
+    roles = comparison["roles"]
     if not roles:
         text = "the inventory knows everybody who has a role for all keys or for those of instances"
         return (ok(rule, text),)
-    found = [
+    warnings = [
         warn(
             rule,
             f"{principal} has the role {role_name(role)} at {scope}, and the inventory does not"
             " know it",
             f"{caution(principal)}. If the role is not intended, remove it:"
-            f" {removal(seen['hsm'], scope, role, principal)}",
+            f" {removal(comparison['hsm'], scope, role, principal)}",
         )
         for scope, role, principal in roles[:SHOWN]
     ]
-    if (more := len(roles) - SHOWN) > 0:
+    more = len(roles) - SHOWN
+    if more > 0:
         text = f"and {more} more role assignments that the inventory does not know"
-        advice = command("az keyvault role assignment list --hsm-name {}", seen["hsm"])
-        found.append(warn(rule, text, f"List them: {advice}"))
-    return tuple(found)
+        advice = command("az keyvault role assignment list --hsm-name {}", comparison["hsm"])
+        warnings.append(warn(rule, text, f"List them: {advice}"))
+    return tuple(warnings)
 
 
 RULES: Final[tuple[Rule, ...]] = (

@@ -15,18 +15,18 @@ from drengine.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.shell import command
 
 _READY: Final = ("ready", "succeeded")
-_SHOWN: Final = 5
+_MAX_NAMES: Final = 5
 INACCESSIBLE: Final = "inaccessible"
-"""The fact of T02 that names the databases: they may be back before a proof looks at them."""
-_OF_A_GROUP: Final = 200
-"""So many databases a failover group can have; thousands would not fit into a record."""
+"""The fact of T02 that names the databases, which may be online again before a proof reads them."""
+_MAX_GROUP_DATABASES: Final = 200
+"""The most databases that a failover group can have. Thousands would not fit into a record."""
 KEY_LOST: Final = "key_lost_at"
-"""The fact of T02 that says since when: the report draws the auto-heal window from it."""
+"""The fact of T02 with the time when SQL lost the key. The report draws the window from it."""
 KEY_LOST_BY: Final = "key_lost_by"
-"""The fact that replaces it while the activity log has only some of the databases."""
+"""The fact that replaces `KEY_LOST` while the activity log has only some of the databases."""
 
 
-def _short(member: JsonObject) -> str:
+def _instance_name(member: JsonObject) -> str:
     return str(member["id"]).rsplit("/", 1)[-1]
 
 
@@ -35,10 +35,10 @@ def instances_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
     findings: list[Finding] = []
     for member in facts["group-state"]["members"]:
         if str(member["state"]).lower() not in _READY:
-            text = f"{_short(member)} is {member['state']}"
+            text = f"{_instance_name(member)} is {member['state']}"
             findings.append(block("S01", text, _advise_start(member, ctx)))
         elif member["busy"]:
-            text = f"{_short(member)} is busy: {', '.join(member['busy'])}"
+            text = f"{_instance_name(member)} is busy: {', '.join(member['busy'])}"
             findings.append(block("S01", text, "Wait for it, then resume."))
     return tuple(findings) or (ok("S01", "all members are ready"),)
 
@@ -57,37 +57,45 @@ def instances_run(facts: JsonObject, ctx: RuleContext) -> Findings:
     Of many, one only warns: its own group's run ends there, and the others continue. The
     retirement of a key that is not compromised changes all of them in one step.
     """
-    is_all = "retiring" in ctx.plan and bool(ctx.outputs or not ctx.inputs.get("compromised"))
-    say = block if is_all or given_object(ctx.inputs, "group") else warn
-    found = tuple(
-        say(
-            "stopped",
-            f"{name} is {state}: Azure accepts no changes to it",
-            command("Start it, which takes 20 minutes: az sql mi start -g {} --mi {}", group, name),
+    # With a compromised key, the run first switches the running instances, so a stopped one blocks
+    # only once a step has outputs.
+    is_retiring = "retiring" in ctx.plan
+    needs_all_instances = is_retiring and bool(ctx.outputs or not ctx.inputs.get("compromised"))
+    report = block if needs_all_instances or given_object(ctx.inputs, "group") else warn
+    findings = []
+    for name, group, state in facts["stopped"]["instances"]:
+        text = f"{name} is {state}: Azure accepts no changes to it"
+        advice = command(
+            "Start it, which takes 20 minutes: az sql mi start -g {} --mi {}", group, name
         )
-        for name, group, state in facts["stopped"]["instances"]
-    )
-    found += _stopped_when_planned(ctx, facts["stopped"], blocks=is_all)
-    return found or (ok("stopped", "no instance that uses the HSM is stopped"),)
+        findings.append(report("stopped", text, advice))
+    findings += _stopped_at_plan_findings(ctx, facts["stopped"], blocks=needs_all_instances)
+    return tuple(findings) or (ok("stopped", "no instance that uses the HSM is stopped"),)
 
 
-def _stopped_when_planned(ctx: RuleContext, seen: JsonObject, *, blocks: bool = False) -> Findings:
-    """Name the stopped consumers, which the plan leaves out."""
+def _stopped_at_plan_findings(
+    ctx: RuleContext, current: JsonObject, *, blocks: bool = False
+) -> Findings:
+    """Return a finding for each consumer that the plan leaves out because it was stopped.
+
+    The findings are only warnings unless `blocks` is true.
+    """
     findings = []
     stopped: Any = ctx.plan.get("stopped") or ()
     after_cancel = ""
     if stopped and ctx.outputs:
         after_cancel = command(", after: drengine cancel {} --reason 'planned again'", ctx.root)
-    for entry in stopped:
-        state = entry["state"].lower()
-        text = f"{entry['name']} uses the HSM, and was {state} when the plan was made"
-        start = start_command(entry["instance"])
-        if entry["instance"] in seen.get("started", ()):
+    for consumer in stopped:
+        state = consumer["state"].lower()
+        text = f"{consumer['name']} uses the HSM, and was {state} when the plan was made"
+        start = start_command(consumer["instance"])
+        if consumer["instance"] in current.get("started", ()):
             text += ", but is running now: the plan doesn't include it"
             advice = "Continue: the result says whether it still needs its key."
             if "retiring" in ctx.plan:
                 advice = f"To retire the key, plan again{after_cancel}"
-            findings.append((block if blocks else warn)("stopped", text, advice))
+            report = block if blocks else warn
+            findings.append(report("stopped", text, advice))
         elif blocks:
             text += ": which key versions it needs can't be read"
             advice = f"Start it, which takes 20 minutes: {start}. Then plan again{after_cancel}"
@@ -108,12 +116,12 @@ def _stopped_when_planned(ctx: RuleContext, seen: JsonObject, *, blocks: bool = 
 
 def roles_as_planned(facts: JsonObject, ctx: RuleContext) -> Findings:
     """G01: secondary first, then primary; the roles are those that this run began with."""
-    begun = ctx.first_outputs(READ_ROLES)
-    now = {role: instance.lower() for role, instance in facts["roles"].items()}
+    roles_at_start = ctx.first_outputs(READ_ROLES)
+    current = {role: instance.lower() for role, instance in facts["roles"].items()}
     for role in ("Primary", "Secondary"):
-        then = str(begun.get(role.lower(), "")).lower()
-        if then and now.get(role) != then:
-            text = f"the {role.lower()} was {then} and is now {now.get(role)}"
+        original = str(roles_at_start.get(role.lower(), "")).lower()
+        if original and current.get(role) != original:
+            text = f"the {role.lower()} was {original} and is now {current.get(role)}"
             advice = "The group failed over meanwhile. Plan again: the order depends on the roles."
             return (block("G01", text, advice),)
     return (ok("G01", "the replication roles are unchanged since this run began"),)
@@ -123,22 +131,25 @@ def same_material_on_secondary(facts: JsonObject, ctx: RuleContext) -> Findings:
     """G02: the secondary has the same key linked before the primary's protector changes."""
     del ctx
     group = facts["group-keys"]
-    secondary = [m for m in group["members"] if m["role"] == "Secondary"]
-    if not secondary:
+    secondaries = [member for member in group["members"] if member["role"] == "Secondary"]
+    if not secondaries:
         return (ok("G02", "no secondary"),)
     host = group["target_host"]
     expected = {
         thumbprint.upper()
-        for m in group["members"]
-        if not m.get("elsewhere")
-        for name, uri, thumbprint in m["keys"]
-        if name == m["protector"]["key_name"]
+        for member in group["members"]
+        if not member.get("elsewhere")
+        for name, uri, thumbprint in member["keys"]
+        if name == member["protector"]["key_name"]
     }
-    linked = {t.upper() for _, uri, t in secondary[0]["keys"] if f"//{host}/" in uri.lower()}
+    linked = {
+        thumbprint.upper()
+        for _, uri, thumbprint in secondaries[0]["keys"]
+        if f"//{host}/" in uri.lower()
+    }
     if missing := expected - linked:
-        text = (
-            f"{_short(secondary[0])} has no key of thumbprint {', '.join(sorted(missing))} linked"
-        )
+        thumbprints = ", ".join(sorted(missing))
+        text = f"{_instance_name(secondaries[0])} has no key of thumbprint {thumbprints} linked"
         advice = "Switching would fail with SameKeyMaterialNotFoundOnRemoteServer."
         return (block("G02", text, advice),)
     return (ok("G02", "the secondary holds the same key material"),)
@@ -147,9 +158,10 @@ def same_material_on_secondary(facts: JsonObject, ctx: RuleContext) -> Findings:
 def identities_may_use_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     """I02: every member has an identity that could use a key."""
     del ctx
-    without = [_short(m) for m in facts["group-state"]["members"] if not m["principals"]]
-    if without:
-        text = f"{', '.join(without)} has no managed identity"
+    members = facts["group-state"]["members"]
+    without_identity = [_instance_name(member) for member in members if not member["principals"]]
+    if without_identity:
+        text = f"{', '.join(without_identity)} has no managed identity"
         return (block("I02", text, "AzureKeyVaultNoServerIdentity: assign one, then resume."),)
     return (ok("I02", "every member has a managed identity"),)
 
@@ -165,7 +177,7 @@ def auto_heal(facts: JsonObject, ctx: RuleContext) -> Findings:
 
     The window begins when SQL first lost the key, not when someone declared the incident.
     """
-    findings = _deadline(facts["key-losses"], ctx)
+    findings = _auto_heal_findings(facts["key-losses"], ctx)
     unchecked = facts["key-losses"].get("unchecked")
     # Without a loss there is no deadline. The daily check reports such an instance as a gap.
     if unchecked and ctx.inputs.get("incident_at"):
@@ -185,7 +197,8 @@ def window_start_ms(
     """Return when the auto-heal window began, for every display of its deadline.
 
     That is when SQL lost the key. While the activity log lacks that time for some databases, the
-    incident counts if it is earlier.
+    incident counts if it is earlier. Without a logged time, the incident counts; without either,
+    the result is None.
     """
     if logged_ms is None:
         return incident_ms
@@ -194,52 +207,51 @@ def window_start_ms(
     return logged_ms
 
 
-def _deadline(seen: JsonObject, ctx: RuleContext) -> Findings:
-    """Return what the databases of the present outage can expect."""
-    sick, window = seen["inaccessible"], ctx.inputs.get("autoheal_window")
-    if not sick:
-        if cached := seen["cached"]:
-            some = counted(len(cached), "instance has", "instances have")
-            text = f"{some} only a cached key of the lost HSM"
+def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
+    """Return whether databases are inaccessible, and until when they can still auto-heal."""
+    inaccessible, window_ms = losses["inaccessible"], ctx.inputs.get("autoheal_window")
+    if not inaccessible:
+        if cached := losses["cached"]:
+            count = counted(len(cached), "instance has", "instances have")
+            text = f"{count} only a cached key of the lost HSM"
             return (warn("T02", text, KEEP_CACHED_KEY),)
-        which = "no database that could be read" if seen.get("unchecked") else "no database"
-        return (ok("T02", f"{which} is inaccessible"),)
-    text = f"{counted(len(sick), 'database is', 'databases are')} inaccessible"
-    began = instant_ms(seen["first"])
-    lost = {INACCESSIBLE: sick[:_OF_A_GROUP]}
+        subject = "no database that could be read" if losses.get("unchecked") else "no database"
+        return (ok("T02", f"{subject} is inaccessible"),)
+    text = f"{counted(len(inaccessible), 'database is', 'databases are')} inaccessible"
+    logged_ms = instant_ms(losses["first"])
+    evidence = {INACCESSIBLE: inaccessible[:_MAX_GROUP_DATABASES]}
     # Entries arrive late and in any order, so one that is missing may be about an earlier loss.
-    is_partly_logged = began is not None and bool(seen.get("undated"))
-    if began is not None:
-        text += f" since {utc_seconds(began)}"
+    is_partly_logged = logged_ms is not None and bool(losses.get("undated"))
+    if logged_ms is not None:
+        text += f" since {utc_seconds(logged_ms)}"
         if is_partly_logged:
-            text += f" or earlier (the activity log has no entry yet for {seen['undated']} of them)"
-            lost[KEY_LOST_BY] = seen["first"]
+            text += (
+                f" or earlier (the activity log has no entry yet for {losses['undated']} of them)"
+            )
+            evidence[KEY_LOST_BY] = losses["first"]
         else:
-            lost[KEY_LOST] = seen["first"]
+            evidence[KEY_LOST] = losses["first"]
     incident_ms = instant_ms(ctx.inputs.get("incident_at"))
-    start_ms = window_start_ms(began, incident_ms, is_partly_logged=is_partly_logged)
-    if not isinstance(window, int) or start_ms is None:
-        return (warn("T02", text, KEEP_CACHED_KEY, **lost),)
-    end_ms = start_ms + window
-    if not seen["first"]:
-        why = seen["unread"] or "a database's entry comes 15 to 30 minutes late"
+    start_ms = window_start_ms(logged_ms, incident_ms, is_partly_logged=is_partly_logged)
+    if not isinstance(window_ms, int) or start_ms is None:
+        return (warn("T02", text, KEEP_CACHED_KEY, **evidence),)
+    end_ms = start_ms + window_ms
+    if not losses["first"]:
+        why = losses["unread"] or "a database's entry comes 15 to 30 minutes late"
         text += f" (the activity log has no entry: {why}; counted from the incident)"
-    if end_ms > ctx.now_ms and not seen["ended"]:
+    if end_ms > ctx.now_ms and not losses["ended"]:
         text += f"; they auto-heal if the key is reachable by {utc_seconds(end_ms)}"
         if is_partly_logged:
-            is_from_log = start_ms == began
+            is_from_log = start_ms == logged_ms
             text += " at the latest" if is_from_log else ", counted from the incident"
-        return (warn("T02", text, KEEP_CACHED_KEY, **lost),)
-    return (
-        warn(
-            "T02",
-            f"{text}, past the auto-heal window",
-            "The databases must now be revalidated. Check and rebuild where needed: failover"
-            f" group settings, point-in-time restore history, database tags. {KEEP_CACHED_KEY}",
-            databases=sick[:_SHOWN],  # thousands would not fit into a record
-            **lost,
-        ),
+        return (warn("T02", text, KEEP_CACHED_KEY, **evidence),)
+    advice = (
+        "The databases must now be revalidated. Check and rebuild where needed: failover"
+        f" group settings, point-in-time restore history, database tags. {KEEP_CACHED_KEY}"
     )
+    first_names = inaccessible[:_MAX_NAMES]  # thousands would not fit into a record
+    text += ", past the auto-heal window"
+    return (warn("T02", text, advice, databases=first_names, **evidence),)
 
 
 def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -247,36 +259,33 @@ def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
 
     It warns and does not stop: the other instances, and the HSM itself, are recovered all the same.
     """
-    seen = facts["switch"]
-    unplanned = [row for row in seen["instances"] if "unplanned" in row]
-    silent = [row for row in seen["instances"] if row.get("unread") and row not in unplanned]
-    against: dict[tuple[str, str], list[str]] = {}
-    for row in seen["instances"]:
-        for what in () if row in silent or row in unplanned else _against(row):
-            against.setdefault(what, []).append(str(row["name"]))
-    found = [warn("switch", f"{_named(who)}: {text}", do) for (text, do), who in against.items()]
-    if silent:
-        text = f"{_named([str(row['name']) for row in silent])} cannot be read now"
+    switch = facts["switch"]
+    instances = switch["instances"]
+    unplanned = [instance for instance in instances if "unplanned" in instance]
+    unreadable = [
+        instance for instance in instances if instance.get("unread") and instance not in unplanned
+    ]
+    names_by_obstacle: dict[tuple[str, str], list[str]] = {}
+    for instance in instances:
+        if instance in unreadable or instance in unplanned:
+            continue
+        for obstacle in _switch_obstacles(instance):
+            names_by_obstacle.setdefault(obstacle, []).append(str(instance["name"]))
+    findings = [
+        warn("switch", f"{_format_names(names)}: {text}", advice)
+        for (text, advice), names in names_by_obstacle.items()
+    ]
+    if unreadable:
+        unreadable_names = _format_names([str(instance["name"]) for instance in unreadable])
+        text = f"{unreadable_names} cannot be read now"
         advice = "If their region is gone, plan with written_off_instances"
-        found.append(warn("switch", f"{text}: {silent[0]['unread']}", advice))
-    found += [warn("switch", *_unplanned(row)) for row in unplanned]
-    found += _without_partner(seen)
-    found += _left_out(seen)
-    found += _stopped_when_planned(ctx, seen)
-    for scope, count in (seen.get("crowded") or {}).items():
-        place, most = ("the HSM", 50) if scope == "/" else (f"the key {scope[6:]}", 10)
-        text = (
-            f"{place} would have {counted(count, 'role assignment')} with those that the instances'"
-            f" identities need, and {most} are allowed"
-        )
-        advice = "Remove those that no one needs after the restore, before the switch."
-        if scope != "/":
-            advice += (
-                " Or give the identities the role on all keys: az keyvault role assignment create"
-                " --scope /keys; the run then adds none to the key."
-            )
-        found.append(warn("switch", text, advice))
-    if seen.get("tries_nothing"):
+        findings.append(warn("switch", f"{text}: {unreadable[0]['unread']}", advice))
+    findings += [warn("switch", *_describe_unplanned(instance)) for instance in unplanned]
+    findings += _partner_warnings(switch)
+    findings += _coverage_warnings(switch)
+    findings += _stopped_at_plan_findings(ctx, switch)
+    findings += _role_limit_warnings(switch)
+    if switch.get("tries_nothing"):
         text = (
             "this cloud offers an older API version of SQL: no instance can be asked to try its"
             " key before the switch, or to revalidate inaccessible databases after it"
@@ -285,74 +294,102 @@ def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
             "Have someone ready who may use the Azure portal: on each instance, under Transparent"
             " data encryption, 'Revalidate key' brings its databases back."
         )
-        found.append(warn("switch", text, advice))
-    found += _rotations(seen["instances"])
-    return tuple(found) or (ok("switch", "no known problem blocks the switch"),)
+        findings.append(warn("switch", text, advice))
+    findings += _rotation_warnings(instances)
+    return tuple(findings) or (ok("switch", "no known problem blocks the switch"),)
 
 
-def _without_partner(seen: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield what people do for members of a failover group whose partner is out of reach."""
-    for one in seen["partners"]:
-        yield warn(
-            "switch",
-            f"{one['name']} is the {one['role'].lower()} of {one['failover_group']}, and its"
-            f" partner {one['partner']} is in no subscription that is read here",
+def _role_limit_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
+    """Warn of each scope of the HSM that would have too many role assignments after the switch."""
+    for scope, count in (switch.get("crowded") or {}).items():
+        advice = "Remove those that no one needs after the restore, before the switch."
+        if scope == "/":
+            place, limit = "the HSM", 50
+        else:
+            place, limit = f"the key {scope[6:]}", 10  # the scope is /keys/NAME
+            advice += (
+                " Or give the identities the role on all keys: az keyvault role assignment create"
+                " --scope /keys; the run then adds none to the key."
+            )
+        text = (
+            f"{place} would have {counted(count, 'role assignment')} with those that the instances'"
+            f" identities need, and {limit} are allowed"
+        )
+        yield warn("switch", text, advice)
+
+
+def _partner_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
+    """Yield the manual tasks for members of a failover group whose partner is out of reach."""
+    for member in switch["partners"]:
+        text = (
+            f"{member['name']} is the {member['role'].lower()} of {member['failover_group']}, and"
+            f" its partner {member['partner']} is in no subscription that is read here"
+        )
+        advice = (
             "SQL refuses a primary's new protector until its partner has the same key linked:"
             " az sql mi key create there, once the keys are restored. This run does not switch the"
-            " partner's own protector: az sql mi tde-key set",
+            " partner's own protector: az sql mi tde-key set"
         )
-    for one in seen.get("copies") or ():
-        yield warn(
-            "switch",
-            f"{one['name']} is the secondary of {one['failover_group']}, whose primary"
-            f" {_short({'id': one['partner']})} is written off: once its databases lose their key,"
-            " they can't be brought online again",
+        yield warn("switch", text, advice)
+    for secondary in switch.get("copies") or ():
+        primary = _instance_name({"id": secondary["partner"]})
+        text = (
+            f"{secondary['name']} is the secondary of {secondary['failover_group']}, whose primary"
+            f" {primary} is written off: once its databases lose their key, they can't be brought"
+            " online again"
+        )
+        advice = (
             "A run of mhsm-region-failover makes it the primary once it is switched. In any other"
             " run do that yourself, and not earlier, which costs it the cached key: "
-            + command(
-                "az sql instance-failover-group set-primary -g {} -l {} -n {} --allow-data-loss",
-                *(one[part] for part in ("resource_group", "location", "failover_group")),
-            ),
         )
+        advice += command(
+            "az sql instance-failover-group set-primary -g {} -l {} -n {} --allow-data-loss",
+            secondary["resource_group"],
+            secondary["location"],
+            secondary["failover_group"],
+        )
+        yield warn("switch", text, advice)
 
 
-def _left_out(seen: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield which instances the plan and the inventory do not have in common, or may be lost."""
-    if near := seen["in_lost_region"]:
-        text = f"{_named(near)} are in the region of the HSM that was written off"
+def _coverage_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
+    """Warn where the plan and the inventory differ, and of instances that may be lost, too."""
+    if in_lost_region := switch["in_lost_region"]:
+        text = f"{_format_names(in_lost_region)} are in the region of the HSM that was written off"
         advice = "If they are lost, too, the run waits for them: name them in written_off_instances"
         yield warn("switch", text, advice)
-    if missing := seen["unrecorded"]:
-        text = f"the inventory of {seen['inventory']} lacks {_named(missing)}"
+    if missing := switch["unrecorded"]:
+        text = f"the inventory of {switch['inventory']} lacks {_format_names(missing)}"
         advice = "Their databases are switched, and not compared with what they held before."
         yield warn("switch", text, advice)
-    for role in seen.get("without_role") or ():
+    for role in switch.get("without_role") or ():
         text = f"the backup may have no role assignment for {role['name']}, and this run adds none"
         advice = f"After the restore, an HSM administrator runs: {role['command']}"
         yield warn("switch", text, advice)
-    if gone := seen["gone"]:
-        text = f"{_named(gone)} of the inventory use no key of the lost HSM now, or are gone"
+    if gone := switch["gone"]:
+        text = f"{_format_names(gone)} of the inventory use no key of the lost HSM now, or are gone"
         text += "; one that is still on an earlier HSM has no key, and needs a switch of its own"
         advice = "Nothing is done for them. If they are lost, name them: written_off_instances"
         yield warn("switch", text, advice)
-    if dropped := seen.get("dropped"):
-        text = f"the inventory has databases that their instances no longer list: {_named(dropped)}"
+    if dropped := switch.get("dropped"):
+        names = _format_names(dropped)
+        text = f"the inventory has databases that their instances no longer list: {names}"
         advice = (
             "All others are recovered. At the end two people confirm that these were dropped on"
             " purpose."
         )
         yield warn("switch", text, advice)
-    if skipped := seen.get("not_asked_for"):
-        text = f"protects_sql is false, and {_named(skipped)} of the inventory used the lost HSM"
+    if skipped := switch.get("not_asked_for"):
+        names = _format_names(skipped)
+        text = f"protects_sql is false, and {names} of the inventory used the lost HSM"
         advice = "They are not switched. If they still need its keys, plan with protects_sql=true"
         yield warn("switch", text, advice)
 
 
-def _unplanned(row: Mapping[str, Any]) -> tuple[str, str]:
-    """Return a warning about a member that the plan does not know well enough to switch it."""
+def _describe_unplanned(instance: Mapping[str, Any]) -> tuple[str, str]:
+    """Return message and advice for an instance that could not be read completely for the plan."""
     text = (
-        f"{row['name']} is not switched: it could not be read completely when the plan was made"
-        f" ({row['unplanned']})"
+        f"{instance['name']} is not switched: it could not be read completely when the plan was"
+        f" made ({instance['unplanned']})"
     )
     advice = (
         "Plan again once it can be read. If you run this plan, the other groups continue; cancel"
@@ -361,66 +398,72 @@ def _unplanned(row: Mapping[str, Any]) -> tuple[str, str]:
     return text, advice
 
 
-def has_its_key(facts: JsonObject, ctx: RuleContext) -> Findings:
+def target_has_needed_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The target has the key version that the databases of each member are encrypted under."""
     del ctx
-    rows = facts["switch"]["instances"]
-    if unplanned := [row for row in rows if "unplanned" in row]:
-        return tuple(block("needed-key", *_unplanned(row)) for row in unplanned)
-    wrong = [row for row in rows if row.get("problem")]
-    found = tuple(
-        block(
-            "needed-key",
-            f"the databases of {row['name']} need {row['key']}, which {row['problem']}; nothing was"
-            " sent, and the other groups continue",
-            row["remedy"],
-        )
-        for row in wrong
-    )
-    return found or (ok("needed-key", "no member needs a key that the target lacks"),)
+    instances = facts["switch"]["instances"]
+    if unplanned := [instance for instance in instances if "unplanned" in instance]:
+        return tuple(block("needed-key", *_describe_unplanned(instance)) for instance in unplanned)
+    findings = []
+    for instance in instances:
+        if problem := instance.get("problem"):
+            text = (
+                f"the databases of {instance['name']} need {instance['key']}, which {problem};"
+                " nothing was sent, and the other groups continue"
+            )
+            findings.append(block("needed-key", text, instance["remedy"]))
+    return tuple(findings) or (ok("needed-key", "no member needs a key that the target lacks"),)
 
 
-def _against(row: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield what is against the switch of an instance, and what to do about it."""
-    if is_stopped(str(row["state"])):
-        yield f"state {row['state']}", "Unless it is running by its turn, it stays a manual task"
-    elif str(row["state"]).lower() not in _READY:
-        yield f"state {row['state']}", "It must be ready before its group is switched"
-    if not row["has_identity"]:
+def _switch_obstacles(instance: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield (problem, advice) for everything that may stop the switch of an instance."""
+    if is_stopped(str(instance["state"])):
+        advice = "Unless it is running by its turn, it stays a manual task"
+        yield f"state {instance['state']}", advice
+    elif str(instance["state"]).lower() not in _READY:
+        yield f"state {instance['state']}", "It must be ready before its group is switched"
+    if not instance["has_identity"]:
         advice = "SQL refuses with AzureKeyVaultNoServerIdentity: assign one, then plan again"
         yield "no managed identity that could use a key", advice
-    if problem := row.get("problem"):
-        yield f"the protector is {row['key']}, which {problem}", row["remedy"].rstrip(".")
-    if newer := row.get("newer"):
+    if problem := instance.get("problem"):
+        yield f"the protector is {instance['key']}, which {problem}", instance["remedy"].rstrip(".")
+    if newer := instance.get("newer"):
         advice = "SQL takes only the newest version, and may refuse any other: make that one usable"
-        yield f"the protector is {row['key']}; the newest version is {newer}", advice
-    if old := row.get("unusable_old"):
+        yield f"the protector is {instance['key']}; the newest version is {newer}", advice
+    if old_versions := instance.get("unusable_old"):
         advice = (
             "The recovery doesn't need them, and doesn't link them. To restore a database backup"
             " from when one was the protector, first make it usable on the target HSM"
             " (az keyvault key set-attributes) and link it (az sql mi key create)"
         )
-        yield f"older linked key versions can't be used: {_named(old)}", advice
-    if most := row.get("too_long"):
-        text = f"the names of the target and of the key {row['key']} are too long together"
-        yield text, f"SQL takes {most} signs: choose a shorter target_hsm"
+        yield f"older linked key versions can't be used: {_format_names(old_versions)}", advice
+    if limit := instance.get("too_long"):
+        text = f"the names of the target and of the key {instance['key']} are too long together"
+        yield text, f"SQL takes {limit} signs: choose a shorter target_hsm"
 
 
-def _named(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _SHOWN} more" if len(names) > _SHOWN else ""
-    return f"{', '.join(names[:_SHOWN])}{more}"
+def _format_names(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    return f"{', '.join(names[:_MAX_NAMES])}{more}"
 
 
-def _rotations(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
-    """G03: a key that rotates by itself on one member of a group only blocks later rotations."""
+def _rotation_warnings(instances: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
+    """G03: warn if only some members of a group rotate their protector automatically.
+
+    That doesn't stop this switch, but it can block later rotations.
+    """
     groups: dict[str, list[Mapping[str, Any]]] = {}
-    for row in rows:
-        if "rotates" in row:
-            groups.setdefault(row["group"], []).append(row)
+    for instance in instances:
+        if "rotates" in instance:
+            groups.setdefault(instance["group"], []).append(instance)
     for group, members in groups.items():
-        now = [str(row["name"]) for row in members if row["rotates"]]
-        later = [str(row["name"]) for row in members if row["rotates"] and not row["moves"]]
-        for rotating, when in ((now, ""), (later, "after the switch ")):
+        rotating_now = [str(instance["name"]) for instance in members if instance["rotates"]]
+        rotating_later = [
+            str(instance["name"])
+            for instance in members
+            if instance["rotates"] and not instance["moves"]
+        ]
+        for rotating, when in ((rotating_now, ""), (rotating_later, "after the switch ")):
             if 0 < len(rotating) < len(members):
                 text = f"{group}: {when}automatic rotation is on for {', '.join(rotating)} only"
                 advice = (
@@ -468,7 +511,7 @@ RULES: Final[tuple[Rule, ...]] = (
         "The target has the keys that the databases need",
         ("switch",),
         SQL_KEYS,
-        has_its_key,
+        target_has_needed_keys,
     ),
     rule_of(
         "switch",

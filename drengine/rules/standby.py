@@ -16,24 +16,31 @@ from drengine.shell import command, subscription_option
 
 def standby_place(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A standby in another region survives the loss of the first, and can't serve everything."""
-    seen, rule, loss = facts["standby-place"], "standby-place", str(ctx.inputs["against"]).lower()
-    here, there, source = seen["source_location"], seen["location"], seen["source"]
+    place, rule = facts["standby-place"], "standby-place"
+    loss = str(ctx.inputs["against"]).lower()
+    source, source_region = place["source"], place["source_location"]
+    standby_region = place["location"]
     if loss not in _LOSSES:
         text = f"against is {ctx.inputs['against']!r}: it says which loss the standby is for"
         return (block(rule, text, "Plan again with --input against=region or against=hsm"),)
-    if here == there:
-        text = f"{source} and its standby are both in {there}, and are lost with it"
+    if source_region == standby_region:
+        text = f"{source} and its standby are both in {standby_region}, and are lost with it"
         if loss == _REGION:
             return (block(rule, text, "Plan again with another location."),)
         return (warn(rule, text, "Everything can switch to it after any other loss."),)
-    text = f"the standby is in {there}, {source} in {here or 'a region that is not known'}"
+    text = (
+        f"the standby is in {standby_region}, {source} in"
+        f" {source_region or 'a region that is not known'}"
+    )
     advice = ""
     if loss != _REGION:
-        advice = f"Against the loss of the HSM alone, plan with location={here or 'REGION'}"
-    if left := seen["left_behind"]:
+        advice = (
+            f"Against the loss of the HSM alone, plan with location={source_region or 'REGION'}"
+        )
+    if left_behind := place["left_behind"]:
         text += ". Left behind, as they take only an HSM of their own region: "
-        return (warn(rule, text + named(left), advice),)
-    if unread := seen["unread"]:
+        return (warn(rule, text + named(left_behind), advice),)
+    if unread := place["unread"]:
         text += f". Who would be left behind is not known: {unread[0]}"
         return (warn(rule, text, advice),)
     return (ok(rule, f"{text}; no known consumer is left behind"),)
@@ -45,55 +52,57 @@ _LOSSES: Final = (_REGION, "hsm")
 
 def standby_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The standby lives, has purge protection, and holds the keys of the lost HSM."""
-    seen, rule = facts["standby"], "standby-ready"
-    name, source = seen["name"], seen["source"]
-    if not seen["exists"]:
+    standby, rule = facts["standby"], "standby-ready"
+    name, source = standby["name"], standby["source"]
+    if not standby["exists"]:
         text = f"{name} does not exist in {ctx.inputs['resource_group']}"
-        return (block(rule, text, f"Correct the names. {_rebuild(source)}"),)
-    if seen["standby_of"].lower() != source.lower() and not seen.get("of_predecessor"):
-        what = f"the standby of {seen['standby_of']}" if seen["standby_of"] else "no standby"
-        return (block(rule, f"{name} is {what}, not that of {source}", "Correct the names."),)
-    if seen["activation"] != "Active":
-        text = f"{name} is {seen['activation']}: it never had a key"
-        return (block(rule, text, _rebuild(source)),)
-    if not seen["purge_protection"]:
+        return (block(rule, text, f"Correct the names. {_rebuild_advice(source)}"),)
+    if standby["standby_of"].lower() != source.lower() and not standby.get("of_predecessor"):
+        owner = standby["standby_of"]
+        actual = f"the standby of {owner}" if owner else "no standby"
+        return (block(rule, f"{name} is {actual}, not that of {source}", "Correct the names."),)
+    if standby["activation"] != "Active":
+        text = f"{name} is {standby['activation']}: it never had a key"
+        return (block(rule, text, _rebuild_advice(source)),)
+    if not standby["purge_protection"]:
         advice = command(
             "az keyvault update-hsm --hsm-name {} --enable-purge-protection true", name
-        ) + subscription_option(ctx.inputs.get("resource_group"))
+        )
+        advice += subscription_option(ctx.inputs.get("resource_group"))
         return (block(rule, f"{name} has no purge protection, which SQL asks for", advice),)
-    if not seen["refreshed_at"]:
+    if not standby["refreshed_at"]:
         text = f"{name} never got the keys of {source}"
-        return (block(rule, text, _rebuild(source)),)
-    found: list[Finding] = []
-    if seen.get("of_predecessor"):
-        text = f"{name} is the standby of {seen['standby_of']}, a predecessor of {source}"
+        return (block(rule, text, _rebuild_advice(source)),)
+    findings: list[Finding] = []
+    if standby.get("of_predecessor"):
+        text = f"{name} is the standby of {standby['standby_of']}, a predecessor of {source}"
         advice = f"It lacks the keys and role assignments that were created on {source}."
-        found.append(warn(rule, text, advice))
-    if younger := seen["younger_keys"]:
+        findings.append(warn(rule, text, advice))
+    if younger := standby["younger_keys"]:
         names = named([f"{key}/{version[:8]}" for key, version in younger])
-        some = counted(len(younger), "key version is", "key versions are")
-        text = f"{some} younger than the standby's keys: {names}"
+        count = counted(len(younger), "key version is", "key versions are")
+        text = f"{count} younger than the standby's keys: {names}"
         advice = command(
             "What needs them stays without a key. If a backup has them, restore it into the standby"
             " first, because that is refused once anything uses it: drengine explain"
             " mhsm-standby-catch-up"
         )
-        found.append(warn(rule, text, advice))
-    if seen["state"] == StandbyState.TAKEN_OVER:
+        findings.append(warn(rule, text, advice))
+    if standby["state"] == StandbyState.TAKEN_OVER:
         text = f"{name} has taken over already, or a run has begun it"
-        found.append(warn(rule, text, "The run switches only what is not yet switched."))
-    keys = f"the keys of {seen['standby_of']} as of {seen['refreshed_at']}"
-    text = f"{name} in {seen['location']} has {keys}"
-    return (*found, ok(rule, text))
+        findings.append(warn(rule, text, "The run switches only what is not yet switched."))
+    keys = f"the keys of {standby['standby_of']} as of {standby['refreshed_at']}"
+    text = f"{name} in {standby['location']} has {keys}"
+    return (*findings, ok(rule, text))
 
 
-def standby_answers(facts: JsonObject, ctx: RuleContext) -> Findings:
+def standby_responds(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The standby's keys can be used now: no restore into it is under way."""
     del ctx
-    seen, rule = facts["standby-answer"], "standby-answers"
-    if seen["answers"]:
-        return (ok(rule, f"{seen['standby']} answers"),)
-    text = f"{seen['standby']} does not answer now: {seen['why']}"
+    response, rule = facts["standby-answer"], "standby-answers"
+    if response["answers"]:
+        return (ok(rule, f"{response['standby']} answers"),)
+    text = f"{response['standby']} does not answer now: {response['why']}"
     return (warn(rule, text, _WAITS_FOR_RESTORE),)
 
 
@@ -125,35 +134,35 @@ def standby_needed(facts: JsonObject, ctx: RuleContext) -> Findings:
     return (ok(rule, f"{source['name']} is neither alive nor soft-deleted"),)
 
 
-def why_not_attachable(seen: JsonObject) -> str:
+def why_not_attachable(comparison: JsonObject) -> str:
     """Return why the keys of an old standby must not be replaced; empty if they may."""
-    if users := seen["users"]:
+    if users := comparison["users"]:
         return f"it is in use by {named(users)}"
     # Only a backup copies a key version, and it can be restored only in its own security domain.
-    if not seen["common"]:
-        text = f"it shares no key version with {seen['serving']}"
+    if not comparison["common"]:
+        text = f"it shares no key version with {comparison['serving']}"
         return f"{text}, so it may have another security domain"
-    if only := seen["only_standby"]:
-        some = counted(len(only), "key version")
-        return f"it has {some} that {seen['serving']} lacks: {named(only)}"
+    if only_on_standby := comparison["only_standby"]:
+        count = counted(len(only_on_standby), "key version")
+        return f"it has {count} that {comparison['serving']} lacks: {named(only_on_standby)}"
     return ""
 
 
 def standby_attachable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A refresh of the old standby destroys nothing, and people have accepted every gap."""
-    seen, rule = facts["old-standby"], "standby-attachable"
-    name = seen["standby"]
-    if why := why_not_attachable(seen):
+    comparison, rule = facts["old-standby"], "standby-attachable"
+    name = comparison["standby"]
+    if why := why_not_attachable(comparison):
         return (block(rule, f"{name} is left as it is: {why}", "Build a new standby."),)
     accepted = as_names(ctx.inputs.get("accepted_gaps"))
-    if gaps := [one for one in seen["gaps"] if one not in accepted]:
+    if gaps := [gap for gap in comparison["gaps"] if gap not in accepted]:
         text = f"a user of {name} may be hidden, and the approval doesn't cover that: {named(gaps)}"
         return (block(rule, text, "Plan again: the gate then lists it."),)
-    text = f"no user of {name} was found, and {seen['serving']} has each of its key versions"
+    text = f"no user of {name} was found, and {comparison['serving']} has each of its key versions"
     return (ok(rule, text),)
 
 
-def _rebuild(source: str) -> str:
+def _rebuild_advice(source: str) -> str:
     return command("Without a standby: drengine recover --hsm {}", source)
 
 
@@ -187,7 +196,7 @@ RULES: Final[tuple[Rule, ...]] = (
         "The standby answers",
         ("standby-answer",),
         f"{DOCS}key-vault/managed-hsm/scaling-guidance",
-        standby_answers,
+        standby_responds,
     ),
     rule_of(
         "standby-needed",

@@ -18,70 +18,70 @@ from drengine.rules.contract import SAFETY, SQL_KEYS, Rule, RuleContext, rule_of
 
 def name_available(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The target's name must be free everywhere."""
-    seen, rule = facts["target-name"], "name-available"
-    if seen["name"].lower() == str(ctx.inputs["source_hsm"]).lower():
-        return (_old_name_available(facts, seen),)
-    if deleted := seen["soft_deleted"]:
-        return (
-            block(
-                rule,
-                f"{seen['name']} is soft-deleted until {deleted['scheduled_purge_date']}: the name"
-                " is taken until then",
-                "Choose another name. drengine never purges by itself.",
-            ),
+    check, rule = facts["target-name"], "name-available"
+    if check["name"].lower() == str(ctx.inputs["source_hsm"]).lower():
+        return (_old_name_available(facts, check),)
+    if deleted := check["soft_deleted"]:
+        text = (
+            f"{check['name']} is soft-deleted until {deleted['scheduled_purge_date']}: the name"
+            " is taken until then"
         )
-    if seen["live"] and seen["run_tag"] == ctx.root:
-        return (ok(rule, f"{seen['name']} is taken by the HSM that this run has created"),)
+        return (block(rule, text, "Choose another name. drengine never purges by itself."),)
+    if check["live"] and check["run_tag"] == ctx.root:
+        return (ok(rule, f"{check['name']} is taken by the HSM that this run has created"),)
     adopted = ctx.plan.get("abandoned") or {}
-    if seen["live"] and str(seen["live"]).lower() == str(adopted.get("id")).lower():
-        return (ok(rule, f"{seen['name']} is taken by the HSM that this run adopts"),)
-    if seen["free"] is None and not seen["live"]:
-        is_refused = "AuthorizationFailed" in str(seen["message"])
-        why = (
-            "the name check needs a permission on the subscription"
-            if is_refused
-            else seen["message"]
-        )
-        text = f"whether {seen['name']} is free in the whole cloud is not known: {why}"
+    if check["live"] and str(check["live"]).lower() == str(adopted.get("id")).lower():
+        return (ok(rule, f"{check['name']} is taken by the HSM that this run adopts"),)
+    if check["free"] is None and not check["live"]:
+        if "AuthorizationFailed" in str(check["message"]):
+            why = "the name check needs a permission on the subscription"
+        else:
+            why = check["message"]
+        text = f"whether {check['name']} is free in the whole cloud is not known: {why}"
         return (warn(rule, text, "If it is taken, the create is refused: choose a rare name."),)
-    if seen["live"] or not seen["free"]:
-        why = seen["message"] or seen["reason"] or seen["live"]
-        return (
-            block(rule, f"{seen['name']} is taken: {str(why).rstrip('.')}", "Choose another name."),
-        )
-    return (ok(rule, f"{seen['name']} is free"),)
+    if check["live"] or not check["free"]:
+        why = check["message"] or check["reason"] or check["live"]
+        text = f"{check['name']} is taken: {str(why).rstrip('.')}"
+        return (block(rule, text, "Choose another name."),)
+    return (ok(rule, f"{check['name']} is free"),)
 
 
-def _old_name_available(facts: JsonObject, seen: JsonObject) -> Finding:
-    """Let the new HSM have the source's name if it is free, or if the check is not permitted."""
-    rule, name = "name-available", seen["name"]
-    if why := _against_old_name(facts):
+def _old_name_available(facts: JsonObject, check: JsonObject) -> Finding:
+    """Return whether the new HSM may have the source's name.
+
+    It may if the name is free, or if this principal isn't permitted to check the name.
+    """
+    rule, name = "name-available", check["name"]
+    if why := _why_not_old_name(facts):
         return block(rule, f"the target has the source's name: {why}", "Choose another name.")
     if facts["old-name"]["made"]:
         return ok(rule, f"{name} is the HSM that this run has created under the old name")
-    free = f"{name} is free:"
-    if seen["free"] is None:
-        free = (
+    if check["free"] is None:
+        availability = (
             f"whether {name} is free in the whole cloud is not known"
-            f" ({str(seen['message']).rstrip('.')}). If it is taken, the create is refused. If not,"
+            f" ({str(check['message']).rstrip('.')}). If it is taken, the create is refused."
+            " If not,"
         )
+    else:
+        availability = f"{name} is free:"
     text = (
-        f"{free} the new HSM gets the old name, and no consumer needs a change. Until the restore"
-        " it is empty, and that may start the 30 minutes after which databases no longer"
+        f"{availability} the new HSM gets the old name, and no consumer needs a change. Until the"
+        " restore it is empty, and that may start the 30 minutes after which databases no longer"
         " auto-heal"
     )
-    advice = "Keep the old name, and have approvers and custodians ready first."
-    losses = facts.get("key-losses")  # only where the gate also checks the deadline
+    losses = facts.get("key-losses")  # present only if the gate also checks the deadline
     if losses and not losses["inaccessible"]:
         advice = (
             "Keep the old name if approvers and custodians are ready now. Otherwise choose a new"
             " name, which doesn't start that deadline."
         )
+    else:
+        advice = "Keep the old name, and have approvers and custodians ready first."
     return warn(rule, text, advice)
 
 
-def _against_old_name(facts: JsonObject) -> str:
-    """Return why the target may not have the source's name, empty where it may."""
+def _why_not_old_name(facts: JsonObject) -> str:
+    """Return why the target may not have the source's name; empty if it may."""
     return str((facts.get("old-name") or {}).get("refused", "whether it is free is not known"))
 
 
@@ -91,40 +91,38 @@ def target_is_ours(facts: JsonObject, ctx: RuleContext) -> Findings:
     if not target["exists"]:
         return (block(rule, f"{target['name']} does not exist", "Check the step that creates it."),)
     if target["run_tag"] != ctx.root:
-        return (
-            block(
-                rule,
-                f"{target['name']} carries run tag {target['run_tag']!r}, expected {ctx.root!r}",
-                "It belongs to another run or to none. Nothing was sent.",
-            ),
-        )
-    is_old = target["name"].lower() == str(ctx.inputs["source_hsm"]).lower()
-    if is_old and (why := _against_old_name(facts)):
-        return (block(rule, f"the target is the source: {why}", "Nothing was sent."),)
+        text = f"{target['name']} carries run tag {target['run_tag']!r}, expected {ctx.root!r}"
+        return (block(rule, text, "It belongs to another run or to none. Nothing was sent."),)
+    if target["name"].lower() == str(ctx.inputs["source_hsm"]).lower():
+        why = _why_not_old_name(facts)
+        if why:
+            return (block(rule, f"the target is the source: {why}", "Nothing was sent."),)
     return (ok(rule, f"{target['name']} carries this run's tag"),)
 
 
 def target_in_tenant(facts: JsonObject, ctx: RuleContext) -> Findings:
     """SQL takes no key from an HSM of another tenant."""
-    target, rule, own = facts["target-hsm"], "tenant", ctx.where.tenant
-    if not target["exists"] or target["tenant"].lower() == own.lower():
-        return (ok(rule, f"the tenant of the instances is {own}"),)
-    text = f"{target['name']} belongs to the tenant {target['tenant']}, the instances to {own}"
+    target, rule, tenant = facts["target-hsm"], "tenant", ctx.where.tenant
+    if not target["exists"] or target["tenant"].lower() == tenant.lower():
+        return (ok(rule, f"the tenant of the instances is {tenant}"),)
+    text = f"{target['name']} belongs to the tenant {target['tenant']}, the instances to {tenant}"
     return (block(rule, text, "Plan with an HSM of the same tenant."),)
 
 
 def target_not_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Names that the inventory or the operator protects are never a target."""
     target = str(ctx.inputs["target_hsm"]).lower()
-    names = [hsm_name(name).lower() for name in as_names(ctx.inputs.get("protected_names"))]
+    protected = [hsm_name(name).lower() for name in as_names(ctx.inputs.get("protected_names"))]
     recorded: HsmEntry | None = facts["inventory"].get("hsm")
-    lost = (recorded or {}).get("name") or ctx.inputs.get("source_hsm")
-    if str(lost).lower() != target or _against_old_name(facts):
-        names.append(str(lost).lower())
-    if target in names:
+    source = (recorded or {}).get("name") or ctx.inputs.get("source_hsm")
+    # The source's name is protected, too, unless it is free and the new HSM is to get it.
+    if str(source).lower() != target or _why_not_old_name(facts):
+        protected.append(str(source).lower())
+    if target in protected:
         text = f"{target} is a protected name"
         return (block("target-not-protected", text, "Choose another target name."),)
-    return (ok("target-not-protected", f"{target} is not among {len(names)} protected names"),)
+    text = f"{target} is not among {len(protected)} protected names"
+    return (ok("target-not-protected", text),)
 
 
 RULES: Final[tuple[Rule, ...]] = (

@@ -45,7 +45,12 @@ class Control:
 
 @dataclass(frozen=True, slots=True)
 class Support:
-    """What a run says about a control."""
+    """How far a run supports a control.
+
+    Attributes:
+        because: the evidence for each condition that holds.
+        missing: the reason for each condition that doesn't.
+    """
 
     control: Control
     level: str
@@ -54,7 +59,7 @@ class Support:
 
     @property
     def is_supported(self) -> bool:
-        """Whether everything that the control needs is borne out."""
+        """Whether every condition of the control holds."""
         return not self.missing
 
 
@@ -65,39 +70,47 @@ def all_controls() -> tuple[Control, ...]:
     Raises:
         InternalError: a file names a predicate that does not exist.
     """
-    return tuple(control for file in sorted(_FOLDER.glob("*.yaml")) for control in _read(file))
+    return tuple(
+        control for file in sorted(_FOLDER.glob("*.yaml")) for control in _read_controls(file)
+    )
 
 
-def _read(file: Path) -> list[Control]:
-    doc: Any = parse_yaml(file.read_bytes(), file.name).value
-    found = [
+def _read_controls(file: Path) -> list[Control]:
+    document: Any = parse_yaml(file.read_bytes(), file.name).value
+    controls = [
         Control(
-            framework=str(doc["framework"]),
-            framework_title=f"{doc['title']}, {doc['version']}",
+            framework=str(document["framework"]),
+            framework_title=f"{document['title']}, {document['version']}",
             id=str(row["id"]),
             title=str(row["title"]),
             paraphrase=str(row["paraphrase"]),
             needs=tuple(str(need) for need in row["needs"]),
         )
-        for row in doc["controls"]
+        for row in document["controls"]
     ]
-    for control in found:
+    for control in controls:
         if unknown := set(control.needs) - PREDICATES.keys() - FOLLOWING.keys():
             raise InternalError(f"{file.name}: {control.id} needs {', '.join(sorted(unknown))}")
-    return found
+    return controls
 
 
 def supports_of(facts: EvidenceFacts, follow_up: FollowUp | None = None) -> tuple[Support, ...]:
-    """Return what a run says about every control, with what followed from it."""
-    after = FollowUp() if follow_up is None else follow_up
-    shown = {name: predicate(facts) for name, predicate in PREDICATES.items()}
-    shown |= {name: predicate(facts, after) for name, predicate in FOLLOWING.items()}
-    out = []
+    """Return how far a run, with what people did after it, supports each control."""
+    if follow_up is None:
+        follow_up = FollowUp()
+    verdicts = {name: predicate(facts) for name, predicate in PREDICATES.items()}
+    verdicts |= {name: predicate(facts, follow_up) for name, predicate in FOLLOWING.items()}
+    supports = []
     for control in all_controls():
-        because = tuple(shown[need].reason for need in control.needs if shown[need].holds)
-        reasons = (shown[need].reason for need in control.needs if not shown[need].holds)
+        conditions = [verdicts[need] for need in control.needs]
+        because = tuple(condition.reason for condition in conditions if condition.holds)
+        reasons = (condition.reason for condition in conditions if not condition.holds)
         missing = tuple(dict.fromkeys(reasons))
-        whole = SIMULATED if facts.is_lab else SUPPORTED
-        level = whole if not missing else (PARTLY if because else MISSING)
-        out.append(Support(control, level, because, missing))
-    return tuple(out)
+        if not missing:
+            level = SIMULATED if facts.is_lab else SUPPORTED
+        elif because:
+            level = PARTLY
+        else:
+            level = MISSING
+        supports.append(Support(control, level, because, missing))
+    return tuple(supports)

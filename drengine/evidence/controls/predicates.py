@@ -1,7 +1,7 @@
 """Define the conditions that controls refer to, each as a check of a run's facts.
 
-A condition names the facts that show it, or what is missing. A tabletop exercise never shows
-anything that needs a recovery.
+Each check returns its evidence, or what is missing. A tabletop exercise never meets a condition
+that needs a recovery.
 """
 
 from __future__ import annotations
@@ -25,99 +25,107 @@ from drengine.model.run import StepStatus
 _FOUR_HOURS: Final = 4 * 3_600_000
 _TWO: Final = 2
 _RESTORES: Final = (*RESTORES, "standby.refresh")
-"""Actions that restore a backup; that of a standby recovers nothing."""
+"""Actions that restore a backup. That includes a standby's refresh, which recovers nothing."""
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
-    """Whether facts bear something out, and which, or what is missing."""
+class Condition:
+    """Whether a condition holds; `reason` is the evidence, or what is missing."""
 
     holds: bool
     reason: str
 
 
-def _yes(reason: str) -> Shown:
-    return Shown(True, reason)
+def _yes(reason: str) -> Condition:
+    return Condition(True, reason)
 
 
-def _no(reason: str) -> Shown:
-    return Shown(False, reason)
+def _no(reason: str) -> Condition:
+    return Condition(False, reason)
 
 
-def _criterion(name: str) -> Callable[[EvidenceFacts], Shown]:
-    def predicate(facts: EvidenceFacts) -> Shown:
-        for each in facts.criteria:
-            if each.id == name:
-                reason = f"{each.id} {each.holds}: {each.detail}"
-                return _yes(reason) if each.holds is Holds.YES else _no(reason)
+def _criterion(name: str) -> Callable[[EvidenceFacts], Condition]:
+    """Return a predicate that holds if the run's criterion with this id does."""
+
+    def predicate(facts: EvidenceFacts) -> Condition:
+        for criterion in facts.criteria:
+            if criterion.id == name:
+                reason = f"{criterion.id} {criterion.holds}: {criterion.detail}"
+                return _yes(reason) if criterion.holds is Holds.YES else _no(reason)
         return _no(f"criterion {name} is not part of this run")
 
     return predicate
 
 
-def _done(predicate: Callable[[EvidenceFacts], Shown]) -> Callable[[EvidenceFacts], Shown]:
-    """Return a predicate that holds only where steps were carried out, not talked through."""
+def _except_in_tabletop(
+    predicate: Callable[[EvidenceFacts], Condition],
+) -> Callable[[EvidenceFacts], Condition]:
+    """Wrap a predicate so that it never holds for a tabletop, whose steps aren't carried out."""
 
-    def asked(facts: EvidenceFacts) -> Shown:
+    def guarded_predicate(facts: EvidenceFacts) -> Condition:
         if facts.run_class == "tabletop":
             return _no("a tabletop recovers nothing")
         return predicate(facts)
 
-    return asked
+    return guarded_predicate
 
 
-def _recovery(predicate: Callable[[EvidenceFacts], Shown]) -> Callable[[EvidenceFacts], Shown]:
-    """Return a predicate about the time of a recovery: other work in time shows nothing of it."""
+def _only_for_recovery(
+    predicate: Callable[[EvidenceFacts], Condition],
+) -> Callable[[EvidenceFacts], Condition]:
+    """Wrap a predicate on the recovery time so that it never holds if nothing was recovered."""
 
-    def asked(facts: EvidenceFacts) -> Shown:
-        is_other = any(each.detail == NOTHING_RECOVERED for each in facts.criteria)
-        return _no(NOTHING_RECOVERED) if is_other else predicate(facts)
+    def guarded_predicate(facts: EvidenceFacts) -> Condition:
+        if any(criterion.detail == NOTHING_RECOVERED for criterion in facts.criteria):
+            return _no(NOTHING_RECOVERED)
+        return predicate(facts)
 
-    return asked
+    return guarded_predicate
 
 
-def _people(predicate: Callable[[EvidenceFacts], Shown]) -> Callable[[EvidenceFacts], Shown]:
-    """Return a predicate about people: a lab shows nothing about them."""
+def _except_in_lab(
+    predicate: Callable[[EvidenceFacts], Condition],
+) -> Callable[[EvidenceFacts], Condition]:
+    """Wrap a predicate on people so that it never holds in a lab, which proves nothing of them."""
 
-    def asked(facts: EvidenceFacts) -> Shown:
+    def guarded_predicate(facts: EvidenceFacts) -> Condition:
         return _no("a lab shows nothing about people") if facts.is_lab else predicate(facts)
 
-    return asked
+    return guarded_predicate
 
 
-def _finished(facts: EvidenceFacts) -> Shown:
+def _check_run_finished(facts: EvidenceFacts) -> Condition:
     if facts.status != "finished":
         return _no(f"the run is {facts.status}")
     return _yes(f"run {facts.run} finished with verdict {facts.verdict}")
 
 
-def _criteria(facts: EvidenceFacts) -> Shown:
-    bad = [each.id for each in facts.criteria if each.holds.counts_against]
-    if bad:
-        return _no(f"criteria not borne out: {', '.join(bad)}")
+def _check_criteria(facts: EvidenceFacts) -> Condition:
+    failed = [criterion.id for criterion in facts.criteria if criterion.holds.counts_against]
+    if failed:
+        return _no(f"criteria not borne out: {', '.join(failed)}")
     return _yes(f"{len(facts.criteria)} criteria checked with the journal")
 
 
-def _frozen(facts: EvidenceFacts) -> Shown:
+def _check_plan_frozen(facts: EvidenceFacts) -> Condition:
     return _yes(f"plan {short(facts.plan_digest)} of {facts.plan_created_at}, frozen and hashed")
 
 
-def _objectives(facts: EvidenceFacts) -> Shown:
+def _check_objectives_set(facts: EvidenceFacts) -> Condition:
     if facts.rto.target_ms is None or facts.rpo.target_ms is None:
         return _no("the runbook sets no RTO or no RPO")
     reason = f"RTO {duration(facts.rto.target_ms)}, RPO {duration(facts.rpo.target_ms)}"
     return _yes(reason)
 
 
-def _rto(facts: EvidenceFacts) -> Shown:
+def _check_rto(facts: EvidenceFacts) -> Condition:
     simulated = " in simulated time" if facts.rto.is_simulated else ""
-    reason = (
-        f"RTO {facts.rto.reached}: {facts.rto.why or duration(facts.rto.actual_ms) + simulated}"
-    )
+    measured = facts.rto.why or duration(facts.rto.actual_ms) + simulated
+    reason = f"RTO {facts.rto.reached}: {measured}"
     return _yes(reason) if facts.rto.reached is Reached.MET else _no(reason)
 
 
-def _four_hours(facts: EvidenceFacts) -> Shown:
+def _check_four_hours(facts: EvidenceFacts) -> Condition:
     actual = facts.rto.actual_ms
     if actual is None:
         return _no(f"no recovery time is shown: {facts.rto.why or 'service was not seen back'}")
@@ -128,7 +136,7 @@ def _four_hours(facts: EvidenceFacts) -> Shown:
     return _yes(reason) if 0 <= actual <= _FOUR_HOURS else _no(reason)
 
 
-def _backup(facts: EvidenceFacts) -> Shown:
+def _check_backup_restored(facts: EvidenceFacts) -> Condition:
     for run in facts.runs:
         for step in run.steps:
             if step.action in _RESTORES and step.status == "succeeded":
@@ -136,128 +144,145 @@ def _backup(facts: EvidenceFacts) -> Shown:
     return _no("no restore succeeded in this run")
 
 
-def _age(facts: EvidenceFacts) -> Shown:
+def _check_backup_age(facts: EvidenceFacts) -> Condition:
     reason = f"RPO {facts.rpo.reached}: {facts.rpo.why or duration(facts.rpo.actual_ms)}"
     return _yes(reason) if facts.rpo.reached is Reached.MET else _no(reason)
 
 
-def _approved(facts: EvidenceFacts) -> Shown:
+def _check_gates_decided(facts: EvidenceFacts) -> Condition:
     if not facts.gates:
         return _no("the run asked for no approval")
-    open_ = [gate.step for gate in facts.gates if gate.outcome == "open"]
-    if open_:
-        return _no(f"gates without a decision: {', '.join(open_)}")
-    glass = sum(each.break_glass for gate in facts.gates for each in gate.decisions)
-    urgent = f", {glass} of the approvals by break-glass" if glass else ""
+    undecided = [gate.step for gate in facts.gates if gate.outcome == "open"]
+    if undecided:
+        return _no(f"gates without a decision: {', '.join(undecided)}")
+    break_glass = sum(decision.break_glass for gate in facts.gates for decision in gate.decisions)
+    urgent = f", {break_glass} of the approvals by break-glass" if break_glass else ""
     return _yes(f"{counted(len(facts.gates), 'gate')} decided{urgent}")
 
 
-def _signed(facts: EvidenceFacts) -> Shown:
-    decisions = [each for gate in facts.gates for each in gate.decisions]
-    bare = [each for each in decisions if not each.signer]
-    if not decisions or bare:
-        return _no(f"{len(bare)} of {len(decisions)} decisions are not signed")
+def _check_decisions_signed(facts: EvidenceFacts) -> Condition:
+    decisions = [decision for gate in facts.gates for decision in gate.decisions]
+    unsigned = [decision for decision in decisions if not decision.signer]
+    if not decisions or unsigned:
+        return _no(f"{len(unsigned)} of {len(decisions)} decisions are not signed")
     return _yes(f"{counted(len(decisions), 'decision')} signed, each over its request in the chain")
 
 
-def _two(facts: EvidenceFacts) -> Shown:
+def _check_two_people(facts: EvidenceFacts) -> Condition:
+    """Hold if every approved gate had its required approvers, and some gate had at least two."""
     for gate in facts.gates:
-        people = {each.actor for each in gate.decisions if each.said == "approved"}
-        if gate.outcome == "approved" and len(people) < gate.required:
-            return _no(f"gate {gate.step} asks for {gate.required} people; {len(people)} decided")
+        approvers = {decision.actor for decision in gate.decisions if decision.said == "approved"}
+        if gate.outcome == "approved" and len(approvers) < gate.required:
+            return _no(
+                f"gate {gate.step} asks for {gate.required} people; {len(approvers)} decided"
+            )
     for gate in facts.gates:
-        people = {each.actor for each in gate.decisions if each.said == "approved"}
-        if gate.outcome == "approved" and len(people) >= _TWO:
-            return _yes(f"gate {gate.step}: {len(people)} people")
+        approvers = {decision.actor for decision in gate.decisions if decision.said == "approved"}
+        if gate.outcome == "approved" and len(approvers) >= _TWO:
+            return _yes(f"gate {gate.step}: {len(approvers)} people")
     return _no("no gate was approved by two people")
 
 
-def _separate(facts: EvidenceFacts) -> Shown:
-    approvals = [(g, d) for g in facts.gates for d in g.decisions if d.said == "approved"]
-    glass = sorted({f"{gate.step} by {each.actor}" for gate, each in approvals if each.break_glass})
-    same = sorted({each.actor for _, each in approvals if each.by_initiator})
-    bare = sorted({each.actor for _, each in approvals if each.by_initiator is None})
+def _check_approvers_independent(facts: EvidenceFacts) -> Condition:
+    """Hold if the register of accounts shows that no approver began the run."""
+    approvals = [
+        (gate, decision)
+        for gate in facts.gates
+        for decision in gate.decisions
+        if decision.said == "approved"
+    ]
     if not approvals:
         return _no("no approvals")
-    if same:
-        return _no(f"approved by who began the run: {', '.join(same)}")
-    if glass:
-        return _no(f"break-glass asks no one else: {', '.join(glass)}")
-    if any(decision.operator_unverified for _, decision in approvals):
+    decisions = [decision for _, decision in approvals]
+    initiators = {decision.actor for decision in decisions if decision.by_initiator}
+    if initiators:
+        return _no(f"approved by who began the run: {', '.join(sorted(initiators))}")
+    break_glass = {
+        f"{gate.step} by {decision.actor}" for gate, decision in approvals if decision.break_glass
+    }
+    if break_glass:
+        return _no(f"break-glass asks no one else: {', '.join(sorted(break_glass))}")
+    if any(decision.operator_unverified for decision in decisions):
         return _no("independence is not shown: the run was driven without an operator's key")
-    if bare:
+    unregistered = {decision.actor for decision in decisions if decision.by_initiator is None}
+    if unregistered:
         reason = "no register of accounts shows whether they began the run"
-        return _no(f"{reason}: {', '.join(bare)}")
-    people = {each.actor for _, each in approvals}
+        return _no(f"{reason}: {', '.join(sorted(unregistered))}")
+    approvers = {decision.actor for decision in decisions}
     return _yes(
-        f"{len(people)} people approved; {facts.initiator}, who began the run, is none of them by"
-        " the accounts in the register"
+        f"{len(approvers)} people approved; {facts.initiator}, who began the run, is none of them"
+        " by the accounts in the register"
     )
 
 
-def _quorum(facts: EvidenceFacts) -> Shown:
-    made = {each.ceremony for each in facts.restore_blobs}
+def _check_custodians_apart(facts: EvidenceFacts) -> Condition:
+    """Hold if transcripts show that each custodian used their key on a separate machine."""
+    forms = {blob.ceremony for blob in facts.restore_blobs}
     ceremonies = facts.custody.ceremonies if facts.custody else ()
-    if made != {"contribute"} or not ceremonies:
+    if forms != {"contribute"} or not ceremonies:
         return _no("no transcript shows that the blob was made of contributions; keys may have met")
-    if any(each.form != "contribute" or each.apart is False for each in ceremonies):
+    if any(ceremony.form != "contribute" or ceremony.apart is False for ceremony in ceremonies):
         return _no("custodians used their keys on one machine")
-    if any(each.apart is None for each in ceremonies):
+    if any(ceremony.apart is None for ceremony in ceremonies):
         return _no("the transcript does not show on which machines custodians used their keys")
     return _yes("each custodian opened only their own share, on a machine of their own")
 
 
-def _custody(facts: EvidenceFacts) -> Shown:
-    found = facts.custody
-    if found is None:
+def _check_custody_recorded(facts: EvidenceFacts) -> Condition:
+    custody = facts.custody
+    if custody is None:
         return _no("the plan did not read a security domain")
-    reason = f"{found.required} of {len(found.custodians)} custodians, domain {short(found.sha256)}"
-    return _yes(reason)
+    quorum = f"{custody.required} of {len(custody.custodians)} custodians"
+    return _yes(f"{quorum}, domain {short(custody.sha256)}")
 
 
-def _journal(facts: EvidenceFacts) -> Shown:
+def _check_journal(facts: EvidenceFacts) -> Condition:
     records = sum(run.records for run in facts.runs)
     return _yes(f"{records} records in {counted(len(facts.runs), 'hash chain')}")
 
 
-def _clock(facts: EvidenceFacts) -> Shown:
-    back = [each for each in facts.deviations if each.kind == "clock went back"]
-    return _no(f"the clock went back {len(back)} times") if back else _yes("no clock went back")
+def _check_clock_steady(facts: EvidenceFacts) -> Condition:
+    jumps = sum(deviation.kind == "clock went back" for deviation in facts.deviations)
+    if jumps:
+        return _no(f"the clock went back {jumps} times")
+    return _yes("no clock went back")
 
 
-def _compared(facts: EvidenceFacts) -> Shown:
+def _check_clock_compared(facts: EvidenceFacts) -> Condition:
     if not facts.clocks:
         return _no("the host's clock was not compared with a source of time")
-    worst = max((each.ahead_ms for each in facts.clocks), key=abs)
-    if abs(worst) > CLOCK_LIMIT_MS:
-        return _no(f"the host's clock was {off(worst)} the services'")
+    worst_ms = max((clock.ahead_ms for clock in facts.clocks), key=abs)
+    if abs(worst_ms) > CLOCK_LIMIT_MS:
+        return _no(f"the host's clock was {off(worst_ms)} the services'")
     return _yes(f"the host's clock was within {duration(CLOCK_LIMIT_MS)} of the services'")
 
 
-def _deviations(facts: EvidenceFacts) -> Shown:
+def _check_deviations_recorded(facts: EvidenceFacts) -> Condition:
     repeats = ", each repeat counted" if real_deviations(facts) > 1 else ""
     return _yes(f"{counted(real_deviations(facts), 'deviation')} recorded{repeats}")
 
 
-def _elsewhere(facts: EvidenceFacts) -> Shown:
-    here, there = text(facts.inputs.get("source_hsm")), text(facts.inputs.get("target_hsm"))
-    place, was = text(facts.inputs.get("location")), facts.source_location
-    if not there or here == there or not place:
+def _check_other_region(facts: EvidenceFacts) -> Condition:
+    source = text(facts.inputs.get("source_hsm"))
+    target = text(facts.inputs.get("target_hsm"))
+    target_region = text(facts.inputs.get("location"))
+    source_region = facts.source_location
+    if not target or source == target or not target_region:
         return _no("the inputs do not say that recovery was in another place")
-    if not was:
+    if not source_region:
         return _no("the plan does not say in which region the source was")
-    if region_key(was) == region_key(place):
-        return _no(f"{here or 'the source'} and {there} are both in {place}")
-    return _yes(f"{here or 'the source'} of {was}, target {there} in {place}")
+    if region_key(source_region) == region_key(target_region):
+        return _no(f"{source or 'the source'} and {target} are both in {target_region}")
+    return _yes(f"{source or 'the source'} of {source_region}, target {target} in {target_region}")
 
 
-def _copies(facts: EvidenceFacts) -> Shown:
+def _check_copies_kept(facts: EvidenceFacts) -> Condition:
     if has_lost_copies(facts.criteria):
         return _no("copies of databases in a secondary are still to be seeded")
     return _yes("no copy of a database was lost")
 
 
-def _automated(facts: EvidenceFacts) -> Shown:
+def _check_automated(facts: EvidenceFacts) -> Condition:
     steps = [
         step
         for run in facts.runs
@@ -267,37 +292,38 @@ def _automated(facts: EvidenceFacts) -> Shown:
     return _yes(f"{len(steps)} steps driven by drengine {text(facts.tool.get('version'))}")
 
 
-def _never(why: str) -> Callable[[EvidenceFacts], Shown]:
+def _never(why: str) -> Callable[[EvidenceFacts], Condition]:
+    """Return a predicate that never holds, for a condition that no run can prove."""
     return lambda _: _no(why)
 
 
-PREDICATES: Final[Mapping[str, Callable[[EvidenceFacts], Shown]]] = {
-    "run-finished": _done(_finished),
-    "criteria-shown": _criteria,
-    "plan-frozen": _frozen,
-    "objectives-set": _objectives,
-    "rto-met": _recovery(_rto),
-    "four-hours": _recovery(_four_hours),
-    "backup-restored": _done(_backup),
-    "backup-age": _age,
+PREDICATES: Final[Mapping[str, Callable[[EvidenceFacts], Condition]]] = {
+    "run-finished": _except_in_tabletop(_check_run_finished),
+    "criteria-shown": _check_criteria,
+    "plan-frozen": _check_plan_frozen,
+    "objectives-set": _check_objectives_set,
+    "rto-met": _only_for_recovery(_check_rto),
+    "four-hours": _only_for_recovery(_check_four_hours),
+    "backup-restored": _except_in_tabletop(_check_backup_restored),
+    "backup-age": _check_backup_age,
     "keys-proved": _criterion("K1"),
     "roles-proved": _criterion("R1"),
     "databases-online": _criterion("D1"),
     "rows-read": _criterion("D2"),
-    "gates-approved": _people(_approved),
-    "decisions-signed": _people(_signed),
-    "two-people": _people(_two),
-    "approver-not-initiator": _people(_separate),
-    "quorum-apart": _people(_quorum),
-    "custody-recorded": _custody,
-    "custodians-acknowledged": _people(
+    "gates-approved": _except_in_lab(_check_gates_decided),
+    "decisions-signed": _except_in_lab(_check_decisions_signed),
+    "two-people": _except_in_lab(_check_two_people),
+    "approver-not-initiator": _except_in_lab(_check_approvers_independent),
+    "quorum-apart": _except_in_lab(_check_custodians_apart),
+    "custody-recorded": _check_custody_recorded,
+    "custodians-acknowledged": _except_in_lab(
         _never("no journal holds the custodians' written acknowledgements; show the originals")
     ),
-    "journal-whole": _journal,
-    "clock-steady": _clock,
-    "clock-compared": _compared,
-    "deviations-recorded": _deviations,
-    "other-place": _done(_elsewhere),
+    "journal-whole": _check_journal,
+    "clock-steady": _check_clock_steady,
+    "clock-compared": _check_clock_compared,
+    "deviations-recorded": _check_deviations_recorded,
+    "other-place": _except_in_tabletop(_check_other_region),
     "backup-apart": _never(
         "the region of the storage account that holds the backup is not recorded"
     ),
@@ -309,29 +335,28 @@ PREDICATES: Final[Mapping[str, Callable[[EvidenceFacts], Shown]]] = {
     "architecture": _never(
         "the key register is a separate document, and nothing shows that tests use other keys"
     ),
-    "copies-kept": _done(_copies),
-    "automated": _done(_automated),
+    "copies-kept": _except_in_tabletop(_check_copies_kept),
+    "automated": _except_in_tabletop(_check_automated),
 }
 
 
-def _tracked(facts: EvidenceFacts, after: FollowUp) -> Shown:
-    if after.overdue:
-        late = ", ".join(f"{each.id} of {each.owner}" for each in after.overdue)
-        return _no(f"corrective actions are overdue: {late}")
-    if after.of_run:
-        left = sum(not each.is_done for each in after.of_run)
-        return _yes(
-            f"{counted(len(after.of_run), 'corrective action')} of this run tracked, {left} open"
-        )
-    found = real_deviations(facts)
-    if found:
-        return _no(f"{found} deviations call for corrective action; none is tracked")
-    if after.review is not None:
-        return _yes(f"no deviation; {after.review.by} recorded that no action is needed")
+def _check_actions_tracked(facts: EvidenceFacts, follow_up: FollowUp) -> Condition:
+    if follow_up.overdue:
+        overdue = ", ".join(f"{action.id} of {action.owner}" for action in follow_up.overdue)
+        return _no(f"corrective actions are overdue: {overdue}")
+    if follow_up.of_run:
+        open_count = sum(not action.is_done for action in follow_up.of_run)
+        actions = counted(len(follow_up.of_run), "corrective action")
+        return _yes(f"{actions} of this run tracked, {open_count} open")
+    deviations = real_deviations(facts)
+    if deviations:
+        return _no(f"{deviations} deviations call for corrective action; none is tracked")
+    if follow_up.review is not None:
+        return _yes(f"no deviation; {follow_up.review.by} recorded that no action is needed")
     return _no("no deviation, and no one recorded that no action is needed")
 
 
-FOLLOWING: Final[Mapping[str, Callable[[EvidenceFacts, FollowUp], Shown]]] = {
-    "actions-tracked": _tracked
+FOLLOWING: Final[Mapping[str, Callable[[EvidenceFacts, FollowUp], Condition]]] = {
+    "actions-tracked": _check_actions_tracked
 }
-"""Predicates that ask what people did after the run, too."""
+"""Predicates that also depend on what people did after the run."""

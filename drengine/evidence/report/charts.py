@@ -30,27 +30,27 @@ LABELS: Final = 262
 ROW: Final = 23
 TOP: Final = 58
 RIGHT: Final = 64
-_LETTER: Final = 6.3  # how wide a letter of a note is at most, on average
-_BOLD: Final = 7.0  # the same for the words of a vertical line
+_NOTE_LETTER_WIDTH: Final = 6.3  # how wide a letter of a note is at most, on average
+_BOLD_LETTER_WIDTH: Final = 7.0  # the same for the words of a vertical line
 _GAP: Final = 4
 _INDENT: Final = 12
 _WIDEST_LABELS: Final = 340.0
 _MANY_CHILDREN: Final = 8
-_MAIN_STEP: Final = 0.02
-"""The timeline of an incident has the steps that took more than this part of their run."""
+_MAIN_STEP_SHARE: Final = 0.02
+"""An incident's timeline shows the steps that took more than this fraction of their run."""
 _NARROWEST: Final = 1.4
 _MAX_TICKS: Final = 9
-_NOTE: Final = 200
-_STEPS: Final = tuple(
+_MAX_NOTE_LENGTH: Final = 200
+_TICK_INTERVALS_MS: Final = tuple(
     MINUTE_MS * n for n in (1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1440, 2880, 7200, 14400)
 )
-_TARGET_SHOWN: Final = 1.5
-"""The RTO target is drawn where it makes the drawing at most so much longer."""
+_MAX_TIMELINE_STRETCH: Final = 1.5
+"""The RTO target is drawn only if that stretches the timeline by at most this factor."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bar:
-    """A stretch of time."""
+    """A period on the timeline."""
 
     x: float
     width: float
@@ -59,7 +59,7 @@ class Bar:
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class ChartMark:
     """A point in time: `asked`, `approved`, `rejected`, `voided` or `point` (of no return)."""
 
     x: float
@@ -68,8 +68,8 @@ class Mark:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
-    """One line of the drawing."""
+class ChartRow:
+    """One row of the timeline: a step or a run."""
 
     y: float
     label: str
@@ -78,7 +78,7 @@ class Row:
     kind: str
     status: str
     bars: tuple[Bar, ...]
-    marks: tuple[Mark, ...]
+    marks: tuple[ChartMark, ...]
     note: str
     note_x: float
     note_anchor: str = "start"
@@ -94,7 +94,7 @@ class Tick:
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class ChartLine:
     """A vertical line with a label."""
 
     x: float
@@ -106,19 +106,19 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """The whole drawing; `left` is where the labels end and time begins."""
+    """The whole timeline; `left` is where the labels end and the time axis begins."""
 
     height: float
     left: float
-    rows: tuple[Row, ...]
+    rows: tuple[ChartRow, ...]
     ticks: tuple[Tick, ...]
-    lines: tuple[Line, ...]
-    notes: tuple[Mark, ...]
+    lines: tuple[ChartLine, ...]
+    notes: tuple[ChartMark, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Scale:
-    """The stretch of time that a drawing shows, between its labels and its notes."""
+    """The period that a drawing shows; it maps times to x positions, starting at `left`."""
 
     from_ms: int
     to_ms: int
@@ -131,15 +131,17 @@ class Scale:
         return round(self.left + (at_ms - self.from_ms) / span * width, 1)
 
     def inside(self, at_ms: int) -> float:
-        """Return the position of a time, or the edge that is nearer to it."""
+        """Return the position of a time, clamped to the edges of the drawing."""
         return min(max(self.x(at_ms), self.left), WIDTH - RIGHT)
 
 
 def chart_of(facts: EvidenceFacts) -> Chart:
     """Return the drawing of a run and its children."""
-    left = _left_of(_rows_of(facts, _scale_of(facts, LABELS)))
-    scale = _scale_of(facts, left)  # with as much room for the labels as they need
-    return _chart(_rows_of(facts, scale), scale, _lines(facts, scale), facts.notes)
+    left = _label_column_width(_timeline_rows(facts, _timeline_scale(facts, LABELS)))
+    scale = _timeline_scale(facts, left)  # with as much room for the labels as they need
+    return _assemble_chart(
+        _timeline_rows(facts, scale), scale, _milestone_lines(facts, scale), facts.notes
+    )
 
 
 def incident_chart(
@@ -151,47 +153,55 @@ def incident_chart(
         milestones: the time, kind and name of each vertical line, the earliest first.
     """
     times = [at_ms for at_ms, _, _ in milestones]
-    times += [at_ms for facts in runs for at_ms in (facts.created.at_ms, _end(facts))]
+    times += [at_ms for facts in runs for at_ms in (facts.created.at_ms, _end_ms(facts))]
     scale = Scale(min(times), max(*times, min(times) + MINUTE_MS), _WIDEST_LABELS)
-    rows: list[Row] = []
+    rows: list[ChartRow] = []
     for facts in sorted(runs, key=lambda facts: facts.created.at_ms):
         root = facts.runs[0]
         rows.append(_run_row(root, root.title, scale, len(rows), 0))
-        shortest_ms = (_end(facts) - facts.created.at_ms) * _MAIN_STEP
+        shortest_ms = (_end_ms(facts) - facts.created.at_ms) * _MAIN_STEP_SHARE
         for step in root.steps:
             if step.spent_ms > shortest_ms:
                 unplanned = replace(step, expected_ms=None)
                 rows.append(_step_row(facts, root, unplanned, scale, len(rows), 1))
-    lines = [_ending(scale.x(at), kind, f"{name} {clock(at)}") for at, kind, name in milestones]
-    return _chart(rows, scale, _apart(lines), [note for facts in runs for note in facts.notes])
+    lines = [
+        _line_with_label_before(scale.x(at), kind, f"{name} {clock(at)}")
+        for at, kind, name in milestones
+    ]
+    return _assemble_chart(
+        rows, scale, _separate_labels(lines), [note for facts in runs for note in facts.notes]
+    )
 
 
-def _chart(
-    rows: Sequence[Row], scale: Scale, lines: Sequence[Line], notes: Sequence[NoteFacts]
+def _assemble_chart(
+    rows: Sequence[ChartRow], scale: Scale, lines: Sequence[ChartLine], notes: Sequence[NoteFacts]
 ) -> Chart:
     uprights = [line.x for line in lines]
-    placed = tuple(_placed(_labelled(row, scale.left), uprights) for row in rows)
-    marks = tuple(Mark(scale.inside(note.at_ms), "note", cut(note.words, _NOTE)) for note in notes)
+    placed = tuple(_place_note(_fit_label(row, scale.left), uprights) for row in rows)
+    marks = tuple(
+        ChartMark(scale.inside(note.at_ms), "note", cut(note.words, _MAX_NOTE_LENGTH))
+        for note in notes
+    )
     return Chart(TOP + ROW * len(rows) + 8, scale.left, placed, _ticks(scale), tuple(lines), marks)
 
 
-def _rows_of(facts: EvidenceFacts, scale: Scale) -> list[Row]:
-    rows: list[Row] = []
+def _timeline_rows(facts: EvidenceFacts, scale: Scale) -> list[ChartRow]:
+    rows: list[ChartRow] = []
     _add_run(facts, facts.runs[0], scale, rows, 0)
     return rows
 
 
-def _left_of(rows: Iterable[Row]) -> float:
+def _label_column_width(rows: Iterable[ChartRow]) -> float:
     needed = max((_label_width(row) for row in rows), default=0.0) + 2 * _GAP
     return round(min(max(needed, float(LABELS)), _WIDEST_LABELS), 1)
 
 
-def _label_width(row: Row) -> float:
+def _label_width(row: ChartRow) -> float:
     return row.depth * _INDENT + text_width(row.label) * (1.1 if row.kind == "child" else 1.0)
 
 
-def _labelled(row: Row, left: float) -> Row:
-    """Return a row whose label ends before time begins, cut only where it would not."""
+def _fit_label(row: ChartRow, left: float) -> ChartRow:
+    """Return the row with its label shortened until it ends before the time axis."""
     label = row.label
     while len(label) > 1 and _label_width(replace(row, label=label)) > left - _GAP:
         label = cut(row.label, len(label) - 1)
@@ -199,85 +209,87 @@ def _labelled(row: Row, left: float) -> Row:
 
 
 def text_width(text: str) -> float:
-    """Return how wide a label is at most: by the letters of a wide typeface at 11.5 px."""
-    return sum(_NARROW if sign in _NARROW_SIGNS else _WIDE[sign.isupper()] for sign in text) + sum(
-        _MORE for sign in text if sign in _WIDE_SIGNS
-    )
+    """Return an upper bound of a label's width, from the letters of a wide typeface at 11.5 px."""
+    width = sum(_NARROW if sign in _NARROW_SIGNS else _WIDE[sign.isupper()] for sign in text)
+    extra = sum(_WIDE_SIGN_EXTRA for sign in text if sign in _WIDE_SIGNS)
+    return width + extra
 
 
 _NARROW_SIGNS: Final = frozenset("iljtfrI.,:;'\u2019|!()[] ")
 _WIDE_SIGNS: Final = frozenset("mwMW")
 _NARROW: Final = 4.1
 _WIDE: Final = (7.1, 8.0)  # small letters and digits; capitals
-_MORE: Final = 3.2
+_WIDE_SIGN_EXTRA: Final = 3.2
 
 
-def _scale_of(facts: EvidenceFacts, left: float) -> Scale:
+def _timeline_scale(facts: EvidenceFacts, left: float) -> Scale:
     begin = min(facts.created.at_ms, facts.rto.from_ms or facts.created.at_ms)
-    end = max(_end(facts), begin + MINUTE_MS)
+    end = max(_end_ms(facts), begin + MINUTE_MS)
     target = _target_ms(facts)
-    if target is not None and target <= begin + (end - begin) * _TARGET_SHOWN:
+    if target is not None and target <= begin + (end - begin) * _MAX_TIMELINE_STRETCH:
         end = max(end, target)
     return Scale(begin, end, left)
 
 
 def _target_ms(facts: EvidenceFacts) -> int | None:
+    """Return the time at which the RTO target expires; None without a target or a start."""
     rto = facts.rto
     return None if rto.target_ms is None or rto.from_ms is None else rto.from_ms + rto.target_ms
 
 
 def _add_run(
-    facts: EvidenceFacts, run: RunFacts, scale: Scale, rows: list[Row], depth: int
+    facts: EvidenceFacts, run: RunFacts, scale: Scale, rows: list[ChartRow], depth: int
 ) -> None:
+    """Append a row for each step and child run; the children's steps only if they are few."""
     for step in run.steps:
         rows.append(_step_row(facts, run, step, scale, len(rows), depth))
-        children = [r for r in facts.runs if _is_child(r, run, step)]
+        children = [child for child in facts.runs if _is_child(child, run, step)]
         for child in children:
-            rows.append(
-                _run_row(
-                    child, f"{child.item or child.run} (child run)", scale, len(rows), depth + 1
-                )
-            )
+            label = f"{child.item or child.run} (child run)"
+            rows.append(_run_row(child, label, scale, len(rows), depth + 1))
             if len(children) <= _MANY_CHILDREN:
                 _add_run(facts, child, scale, rows, depth + 2)
 
 
 def _is_child(child: RunFacts, run: RunFacts, step: StepFacts) -> bool:
-    # A child's id is longer than its parent's, so that no forged parent makes a circle.
+    # A child's id must be longer than its parent's, so that a forged parent can't create a cycle.
     is_below = child.run.startswith(f"{run.run}/")
     return is_below and child.parent == run.run and child.parent_step == step.id
 
 
 def _step_row(
-    facts: EvidenceFacts, run: RunFacts, step: StepFacts, scale: Scale, place: int, depth: int
-) -> Row:
-    gates = [g for g in facts.gates if (g.run, g.step) == (run.run, step.id)]
+    facts: EvidenceFacts, run: RunFacts, step: StepFacts, scale: Scale, index: int, depth: int
+) -> ChartRow:
+    gates = [gate for gate in facts.gates if (gate.run, gate.step) == (run.run, step.id)]
     marks = [mark for gate in gates for mark in _gate_marks(gate, scale)]
-    points = [p for p in facts.points_of_no_return if (p.run, p.step) == (run.run, step.id)]
-    marks += [
-        Mark(scale.x(p.sent.at_ms), "point", f"point of no return, sent {utc(p.sent.at_ms)}")
-        for p in points
+    points = [
+        point
+        for point in facts.points_of_no_return
+        if (point.run, point.step) == (run.run, step.id)
     ]
+    for point in points:
+        title = f"point of no return, sent {utc(point.sent.at_ms)}"
+        marks.append(ChartMark(scale.x(point.sent.at_ms), "point", title))
     note = duration(step.spent_ms) if step.stretches else step.status
     planned: tuple[Bar, ...] = ()
     if step.expected_ms and step.began is not None:
         note += f" of {duration(step.expected_ms)} planned"
-        planned = (_planned(step.began.at_ms, step.expected_ms, scale),)
-    row = _row(step.title, step.kind, step.status, step.stretches, marks, note, scale, place, depth)
+        planned = (_planned_bar(step.began.at_ms, step.expected_ms, scale),)
+    row = _row(step.title, step.kind, step.status, step.stretches, marks, note, scale, index, depth)
     return replace(row, bars=(*planned, *row.bars))
 
 
-def _planned(from_ms: int, expected_ms: int, scale: Scale) -> Bar:
-    x = scale.x(from_ms)
-    width = max(min(scale.x(from_ms + expected_ms), WIDTH - 1) - x, _NARROWEST)
-    return Bar(x, round(width, 2), "planned", f"planned {duration(expected_ms)}")
+def _planned_bar(from_ms: int, expected_ms: int, scale: Scale) -> Bar:
+    left = scale.x(from_ms)
+    width = max(min(scale.x(from_ms + expected_ms), WIDTH - 1) - left, _NARROWEST)
+    return Bar(left, round(width, 2), "planned", f"planned {duration(expected_ms)}")
 
 
-def _run_row(run: RunFacts, label: str, scale: Scale, place: int, depth: int) -> Row:
+def _run_row(run: RunFacts, label: str, scale: Scale, index: int, depth: int) -> ChartRow:
     end = run.finished or run.last
     whole = (Stretch(Share.CHILDREN, run.created.at_ms, end.at_ms),)
     note = duration(end.at_ms - run.created.at_ms)
-    return _row(label, "child", run.status, whole, (), note, scale, place, depth)
+    return _row(label, "child", run.status, whole, (), note, scale, index, depth)
 
 
 def _row(
@@ -285,15 +297,15 @@ def _row(
     kind: str,
     status: str,
     stretches: Sequence[Stretch],
-    marks: Iterable[Mark],
+    marks: Iterable[ChartMark],
     note: str,
     scale: Scale,
-    place: int,
+    index: int,
     depth: int,
-) -> Row:
+) -> ChartRow:
     bars = tuple(_bar(stretch, scale) for stretch in stretches)
-    return Row(
-        y=TOP + ROW * place,
+    return ChartRow(
+        y=TOP + ROW * index,
         label=label,
         title=f"{label}: {status}",
         depth=depth,
@@ -306,20 +318,23 @@ def _row(
     )
 
 
-def _placed(row: Row, uprights: Sequence[float]) -> Row:
-    """Put a row's note after its last bar, where no upright line runs through it.
+def _place_note(row: ChartRow, uprights: Sequence[float]) -> ChartRow:
+    """Return the row with its note at the first position that no vertical line crosses.
 
-    Otherwise it is after the line, or before the first bar; where every place is taken,
-    after the last bar or, at the end of the sheet, before the first.
+    The candidates are: after the last bar, after each later line, and before the first bar. If
+    lines cross them all, the first that fits into the drawing is taken, else after the last bar.
     """
     ends = [bar.x + bar.width for bar in row.bars] + [mark.x + 6 for mark in row.marks]
     begins = [bar.x for bar in row.bars] + [mark.x - 6 for mark in row.marks]
-    width = len(row.note) * _LETTER
+    width = len(row.note) * _NOTE_LETTER_WIDTH
     behind = max(ends, default=row.note_x - 5) + 5
     before = min(begins, default=float(WIDTH)) - 5 - width
-    starts = [behind, *(x + _GAP + 1 for x in sorted(uprights) if x > behind), before]
-    inside = [x for x in starts if row.note_x <= x + 5 and x + width <= WIDTH]
-    free = [x for x in inside if not any(x - 2 < line < x + width for line in uprights)]
+    after_lines = [line_x + _GAP + 1 for line_x in sorted(uprights) if line_x > behind]
+    candidates = [behind, *after_lines, before]
+    inside = [left for left in candidates if row.note_x <= left + 5 and left + width <= WIDTH]
+    free = [
+        left for left in inside if not any(left - 2 < line_x < left + width for line_x in uprights)
+    ]
     best = (free or inside or [behind])[0]
     if best == before:
         return replace(row, note_x=round(before + width, 1), note_anchor="end")
@@ -327,25 +342,26 @@ def _placed(row: Row, uprights: Sequence[float]) -> Row:
 
 
 def _bar(stretch: Stretch, scale: Scale) -> Bar:
-    x = scale.x(stretch.from_ms)
+    left = scale.x(stretch.from_ms)
     spent = duration(stretch.to_ms - stretch.from_ms)
     title = f"{stretch.share}: {spent}, {utc(stretch.from_ms)} to {utc(stretch.to_ms)}"
-    width = round(max(scale.x(stretch.to_ms) - x, _NARROWEST), 1)
-    return Bar(x, width, stretch.share.name.lower(), title)
+    width = round(max(scale.x(stretch.to_ms) - left, _NARROWEST), 1)
+    return Bar(left, width, stretch.share.name.lower(), title)
 
 
-def _gate_marks(gate: GateFacts, scale: Scale) -> list[Mark]:
-    asked = Mark(scale.x(gate.requested.at_ms), "asked", f"asked {utc(gate.requested.at_ms)}")
+def _gate_marks(gate: GateFacts, scale: Scale) -> list[ChartMark]:
+    asked = ChartMark(scale.x(gate.requested.at_ms), "asked", f"asked {utc(gate.requested.at_ms)}")
     if gate.decided is None:
         return [asked]
     at = gate.decided.at_ms
-    return [asked, Mark(scale.x(at), gate.outcome, f"{gate.outcome} {utc(at)}")]
+    return [asked, ChartMark(scale.x(at), gate.outcome, f"{gate.outcome} {utc(at)}")]
 
 
 def _ticks(scale: Scale) -> tuple[Tick, ...]:
     span = scale.to_ms - scale.from_ms
-    step = next((s for s in _STEPS if span / s <= _MAX_TICKS), _STEPS[-1] * (span // _STEPS[-1]))
-    first = -(-scale.from_ms // step) * step
+    fitting = (interval for interval in _TICK_INTERVALS_MS if span / interval <= _MAX_TICKS)
+    step = next(fitting, _TICK_INTERVALS_MS[-1] * (span // _TICK_INTERVALS_MS[-1]))
+    first = -(-scale.from_ms // step) * step  # rounded up to a multiple of `step`
     ticks: list[Tick] = []
     day = ""
     for at in range(first, scale.to_ms + 1, step):
@@ -355,61 +371,65 @@ def _ticks(scale: Scale) -> tuple[Tick, ...]:
     return tuple(ticks)
 
 
-def _lines(facts: EvidenceFacts, scale: Scale) -> tuple[Line, ...]:
+def _milestone_lines(facts: EvidenceFacts, scale: Scale) -> tuple[ChartLine, ...]:
     rto, target = facts.rto, _target_ms(facts)
     lines = []
     if rto.from_ms is not None and rto.from_ms < facts.created.at_ms:
-        x = scale.x(rto.from_ms)
-        lines.append(Line(x, "incident", f"incident {clock(rto.from_ms)}", "start", x + _GAP))
+        incident_x = scale.x(rto.from_ms)
+        label = f"incident {clock(rto.from_ms)}"
+        lines.append(ChartLine(incident_x, "incident", label, "start", incident_x + _GAP))
     if rto.to_ms is not None:
-        lines.append(_ending(scale.x(rto.to_ms), "back", f"proved back {clock(rto.to_ms)}"))
+        lines.append(
+            _line_with_label_before(scale.x(rto.to_ms), "back", f"proved back {clock(rto.to_ms)}")
+        )
     if target is not None and scale.from_ms <= target <= scale.to_ms:
-        lines.append(_ending(scale.x(target), "target", f"RTO target {clock(target)}"))
-    return tuple(_apart(lines))
+        lines.append(
+            _line_with_label_before(scale.x(target), "target", f"RTO target {clock(target)}")
+        )
+    return tuple(_separate_labels(lines))
 
 
-def _ending(x: float, kind: str, text: str) -> Line:
-    return Line(x, kind, text, "end", x - _GAP)
+def _line_with_label_before(line_x: float, kind: str, text: str) -> ChartLine:
+    return ChartLine(line_x, kind, text, "end", line_x - _GAP)
 
 
-def _apart(lines: Sequence[Line]) -> list[Line]:
-    """Return the lines; words that would cover those of a later one are moved before them."""
-    placed: list[Line] = []
+def _separate_labels(lines: Sequence[ChartLine]) -> list[ChartLine]:
+    """Return the lines, with each label moved left until it overlaps no label of a later line."""
+    placed: list[ChartLine] = []
     for line in reversed(lines):
-        free = line
-        while covered := [
-            begin for begin, end in map(_words_of, placed) if _covers(free, begin, end)
-        ]:
-            free = replace(free, anchor="end", text_x=round(min(covered) - _GAP, 1))
-        placed.append(free)
+        moved = line
+        extents = [_label_extent(later) for later in placed]
+        while covered := [begin for begin, end in extents if _label_overlaps(moved, begin, end)]:
+            moved = replace(moved, anchor="end", text_x=round(min(covered) - _GAP, 1))
+        placed.append(moved)
     return placed[::-1]
 
 
-def _words_of(line: Line) -> tuple[float, float]:
-    """Return where the words of a line begin and end."""
-    width = len(line.text) * _BOLD
+def _label_extent(line: ChartLine) -> tuple[float, float]:
+    """Return the x positions where the label of a line begins and ends."""
+    width = len(line.text) * _BOLD_LETTER_WIDTH
     begin = line.text_x - (width if line.anchor == "end" else 0)
     return begin, begin + width
 
 
-def _covers(line: Line, begin: float, end: float) -> bool:
-    first, last = _words_of(line)
+def _label_overlaps(line: ChartLine, begin: float, end: float) -> bool:
+    first, last = _label_extent(line)
     return first < end and begin < last
 
 
 HEIGHT: Final = 230
-_TOP: Final = 44
-_FLOOR: Final = HEIGHT - 30
-_ROW: Final = 22
+_CURVE_TOP: Final = 44
+_CURVE_FLOOR: Final = HEIGHT - 30
+_STATE_ROW_HEIGHT: Final = 22
 _MOST_ROWS: Final = 60
-_FAR: Final = 4
-"""The objective is in a chart where it makes its time at most so many times as long."""
-_LABEL: Final = 38
+_MAX_CHART_STRETCH: Final = 4
+"""A chart includes the RTO target only if that stretches its time axis by at most this factor."""
+_MAX_LABEL_LENGTH: Final = 38
 
 
 @dataclass(frozen=True, slots=True)
 class Upright:
-    """A vertical line with words."""
+    """A vertical line with a label, in the burn-down chart."""
 
     x: float
     kind: str
@@ -459,74 +479,73 @@ class StateRow:
 
 
 @dataclass(frozen=True, slots=True)
-class Rows:
-    """A drawing made of rows; `left_out` says how many did not fit."""
+class StateChart:
+    """A chart of databases or keys; `left_out` is the number of rows that did not fit."""
 
     height: float
     rows: tuple[StateRow, ...]
     left_out: int
 
 
-# What people record after the end, such as the incident's times, says nothing of the databases.
-def _end(facts: EvidenceFacts) -> int:
+# Records that people add after the end, such as the incident's times, don't extend a chart: they
+# say nothing about the databases.
+def _end_ms(facts: EvidenceFacts) -> int:
     return (facts.finished or facts.last).at_ms
 
 
-def _start(facts: EvidenceFacts) -> int:
+def _start_ms(facts: EvidenceFacts) -> int:
     return facts.created.at_ms if facts.rto.from_ms is None else facts.rto.from_ms
 
 
-def _span(facts: EvidenceFacts) -> Scale:
-    start, end = _start(facts), _end(facts)
+def _chart_scale(facts: EvidenceFacts) -> Scale:
+    start, end = _start_ms(facts), _end_ms(facts)
     target = facts.rto.target_ms
-    if target is not None and start + target <= start + (end - start) * _FAR:
+    if target is not None and start + target <= start + (end - start) * _MAX_CHART_STRETCH:
         end = max(end, start + target)
     return Scale(start, end)
 
 
 def burn_down(facts: EvidenceFacts) -> BurnDown:
-    """Return the curve of the steps that were left."""
+    """Return the chart of how many steps were left over time."""
     ends = sorted(step.ended.at_ms for step in facts.steps if step.ended is not None)
     total = len(facts.steps)
-    span = _span(facts)
+    span = _chart_scale(facts)
 
-    def y(left: int) -> float:
-        return round(_FLOOR - (_FLOOR - _TOP) * left / max(total, 1), 1)
+    def y(steps_left: int) -> float:
+        return round(_CURVE_FLOOR - (_CURVE_FLOOR - _CURVE_TOP) * steps_left / max(total, 1), 1)
 
     path = [f"M{span.inside(span.from_ms)} {y(total)}"]
     for done, ms in enumerate(ends, 1):
         path.append(f"H{span.inside(ms)} V{y(total - done)}")
-    path.append(f"H{span.inside(_end(facts))}")
+    path.append(f"H{span.inside(_end_ms(facts))}")
     window = heal_window(facts)
     from_x, to_x = (span.inside(ms) for ms in window or (span.from_ms, span.from_ms))
+    ticks_ms = [span.from_ms + (span.to_ms - span.from_ms) * quarter // 4 for quarter in range(5)]
     return BurnDown(
         path=" ".join(path),
         left=LABELS,
         right=WIDTH - RIGHT,
-        floor=_FLOOR,
-        top=_TOP,
+        floor=_CURVE_FLOOR,
+        top=_CURVE_TOP,
         most=total,
         window=round(to_x - from_x, 1),
         window_x=from_x,
         uprights=tuple(_uprights(facts, span, window)),
-        times=tuple(
-            Upright(span.inside(ms), "time", clock(ms))
-            for n in range(5)
-            for ms in (span.from_ms + (span.to_ms - span.from_ms) * n // 4,)
-        ),
+        times=tuple(Upright(span.inside(ms), "time", clock(ms)) for ms in ticks_ms),
     )
 
 
 def heal_window(facts: EvidenceFacts) -> tuple[int, int] | None:
-    """Return when databases heal by themselves once the key is back, where inputs say how long.
+    """Return the start and end of the auto-heal window; None if the inputs give no length.
 
-    As for the rule T02 it begins when SQL lost the key; if no log shows that, with the incident.
+    As in the rule T02, the window begins when SQL lost the key or, if no log shows that time, with
+    the incident.
     """
-    found = facts.inputs.get("autoheal_window")
-    if not isinstance(found, int) or isinstance(found, bool):
+    window_ms = facts.inputs.get("autoheal_window")
+    if not isinstance(window_ms, int) or isinstance(window_ms, bool):
         return None
-    began = _start(facts) if facts.key_lost_ms is None else facts.key_lost_ms
-    return began, began + found
+    began = _start_ms(facts) if facts.key_lost_ms is None else facts.key_lost_ms
+    return began, began + window_ms
 
 
 def _uprights(
@@ -537,7 +556,7 @@ def _uprights(
         yield Upright(
             span.inside(span.from_ms + target), "target", f"RTO target {duration(target)}"
         )
-    # The words of each are a line higher than the last one's: they are often close.
+    # The template draws each label one line higher than the last, because they are often close.
     if facts.rto.to_ms is not None:
         what = "service back" if facts.incident else "all done"  # no incident, no service lost
         words = f"{what}, {duration(facts.rto.actual_ms)}"
@@ -547,75 +566,94 @@ def _uprights(
         yield Upright(span.inside(window[1]), "heal", words)
 
 
-_GOOD: Final = "Online"
+_ONLINE: Final = "Online"
 
 
-def database_rows(facts: EvidenceFacts) -> Rows:
+def database_rows(facts: EvidenceFacts) -> StateChart:
     """Return a row for each database with the states that it was seen in."""
-    seen = sorted(_looks_of(facts).items())
-    return _state_rows(facts, [(f"{name[0]} / {name[1]}", looks) for name, looks in seen])
+    databases = sorted(_looks_by_database(facts).items())
+    labelled = [(f"{instance} / {name}", looks) for (instance, name), looks in databases]
+    return _state_rows(facts, labelled)
 
 
-def database_groups(facts: EvidenceFacts) -> Rows:
-    """Return a row for all databases of an instance that went the same way.
+def database_groups(facts: EvidenceFacts) -> StateChart:
+    """Return one row for all databases of an instance that have the same history of states.
 
-    What is not back comes first: where there are many instances, the last ones have no row.
+    Databases that aren't online come first, because the last rows are dropped if there are many.
     """
-    groups: dict[tuple[object, ...], list[str]] = {}
-    ways: dict[tuple[object, ...], list[DatabaseLook]] = {}
-    for (instance, name), looks in sorted(_looks_of(facts).items()):
-        way = instance, *((look.at, look.status) for look in looks)
-        groups.setdefault(way, []).append(name)
-        ways[way] = looks
-    named = [
-        (f"{way[0]}: {names[0] if len(names) == 1 else f'{len(names)} databases'}", ways[way])
-        for way, names in groups.items()
-    ]
-    seen = {look.instance for look in facts.database_looks}
-    unseen = [name for name in left_out(facts) if name not in seen]
-    named += [(name, [DatabaseLook(name, "", None, "given up")]) for name in unseen]
-    named.sort(key=lambda row: row[1][-1].status == _GOOD)
-    return _state_rows(facts, named)
+    names_by_history: dict[tuple[object, ...], list[str]] = {}
+    looks_by_history: dict[tuple[object, ...], list[DatabaseLook]] = {}
+    for (instance, name), looks in sorted(_looks_by_database(facts).items()):
+        history = instance, *((look.at, look.status) for look in looks)
+        names_by_history.setdefault(history, []).append(name)
+        looks_by_history[history] = looks
+    labelled = []
+    for history, names in names_by_history.items():
+        databases = names[0] if len(names) == 1 else f"{len(names)} databases"
+        labelled.append((f"{history[0]}: {databases}", looks_by_history[history]))
+    observed = {look.instance for look in facts.database_looks}
+    unobserved = [name for name in left_out(facts) if name not in observed]
+    labelled += [(name, [DatabaseLook(name, "", None, "given up")]) for name in unobserved]
+    labelled.sort(key=lambda row: row[1][-1].status == _ONLINE)
+    return _state_rows(facts, labelled)
 
 
-def _looks_of(facts: EvidenceFacts) -> dict[tuple[str, str], list[DatabaseLook]]:
-    seen: dict[tuple[str, str], list[DatabaseLook]] = {}
+def _looks_by_database(facts: EvidenceFacts) -> dict[tuple[str, str], list[DatabaseLook]]:
+    looks: dict[tuple[str, str], list[DatabaseLook]] = {}
     for look in facts.database_looks:
-        seen.setdefault((look.instance, look.name), []).append(look)
-    return seen
+        looks.setdefault((look.instance, look.name), []).append(look)
+    return looks
 
 
-def _state_rows(facts: EvidenceFacts, named: Sequence[tuple[str, list[DatabaseLook]]]) -> Rows:
-    span = _span(facts)
-    lost = max(span.from_ms, facts.key_lost_ms or span.from_ms)
+def _state_rows(
+    facts: EvidenceFacts, labelled: Sequence[tuple[str, list[DatabaseLook]]]
+) -> StateChart:
+    """Return the chart for (label, observations) pairs, with a stroke for each observed state."""
+    span = _chart_scale(facts)
+    lost_ms = max(span.from_ms, facts.key_lost_ms or span.from_ms)
     rows = []
-    for number, (name, looks) in enumerate(named[:_MOST_ROWS]):
+    for number, (name, looks) in enumerate(labelled[:_MOST_ROWS]):
         strokes = []
-        for look, after in zip(looks, [*looks[1:], None], strict=True):
-            before = span.from_ms if look.status == _GOOD else lost
-            begin = span.inside(before if look.at is None else look.at.at_ms)
-            stop = after.at.at_ms if after is not None and after.at else _end(facts)
-            kind = "good" if look.status == _GOOD else "bad"
-            width = max(round(span.inside(stop) - begin, 1), 1.5)
+        for look, next_look in zip(looks, [*looks[1:], None], strict=True):
+            default_ms = span.from_ms if look.status == _ONLINE else lost_ms
+            begin = span.inside(default_ms if look.at is None else look.at.at_ms)
+            stop_ms = (
+                next_look.at.at_ms if next_look is not None and next_look.at else _end_ms(facts)
+            )
+            kind = "good" if look.status == _ONLINE else "bad"
+            width = max(round(span.inside(stop_ms) - begin, 1), 1.5)
             strokes.append(Stroke(begin, width, kind, look.status))
         last = looks[-1].status
-        kind = "good" if last == _GOOD else "bad"
-        rows.append(StateRow(number * _ROW + 8.0, cut(name, _LABEL), tuple(strokes), last, kind))
-    return Rows(len(rows) * _ROW + 12.0, tuple(rows), max(len(named) - _MOST_ROWS, 0))
+        kind = "good" if last == _ONLINE else "bad"
+        rows.append(
+            StateRow(
+                number * _STATE_ROW_HEIGHT + 8.0,
+                cut(name, _MAX_LABEL_LENGTH),
+                tuple(strokes),
+                last,
+                kind,
+            )
+        )
+    return StateChart(
+        len(rows) * _STATE_ROW_HEIGHT + 12.0, tuple(rows), max(len(labelled) - _MOST_ROWS, 0)
+    )
 
 
-def key_rows(facts: EvidenceFacts) -> Rows:
+def key_rows(facts: EvidenceFacts) -> StateChart:
     """Return a row for each key version: before, after, and how they compare."""
     rows = []
     for number, key in enumerate(facts.keys[:_MOST_ROWS]):
-        kind, verdict = _compared(key)
-        label = cut(f"{key.name} / {key.version[:12]}", _LABEL)
+        kind, verdict = _compare_key(key)
+        label = cut(f"{key.name} / {key.version[:12]}", _MAX_LABEL_LENGTH)
         link = Stroke(LABELS + 120, 190, kind, verdict)
-        rows.append(StateRow(number * _ROW + 28.0, label, (link,), key.canary, kind))
-    return Rows(len(rows) * _ROW + 32.0, tuple(rows), max(len(facts.keys) - _MOST_ROWS, 0))
+        rows.append(StateRow(number * _STATE_ROW_HEIGHT + 28.0, label, (link,), key.canary, kind))
+    return StateChart(
+        len(rows) * _STATE_ROW_HEIGHT + 32.0, tuple(rows), max(len(facts.keys) - _MOST_ROWS, 0)
+    )
 
 
-def _compared(key: KeyFacts) -> tuple[str, str]:
+def _compare_key(key: KeyFacts) -> tuple[str, str]:
+    """Return the style and the label that say how a key version compares with the inventory."""
     if key.status != "present":
         return "bad", key.status
     if key.public_key_equal is None:

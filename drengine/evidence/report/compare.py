@@ -1,4 +1,4 @@
-"""Compare runs with each other, and show which controls the runs of a home have covered."""
+"""Compare runs with each other, and show which controls the runs have covered."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from drengine.evidence.controls import all_controls, supports_of
 from drengine.evidence.facts.corrective_actions import follow_up_of
 from drengine.evidence.report.summary import happened
 from drengine.model.canonical import JsonObject
-from drengine.model.facts import EvidenceFacts
+from drengine.model.facts import EvidenceFacts, StepFacts
 from drengine.model.outcome import Verdict
 
 NEVER: Final = "never tested"
@@ -18,12 +18,13 @@ NEVER: Final = "never tested"
 
 @dataclass(frozen=True, slots=True)
 class Covered:
-    """When a control was last supported, None if it never was.
+    """A control, with the run that supports it best.
 
     Attributes:
-        level: what the run that supports it most says; ms: when that run ended.
-        is_lab: whether that run was in a lab. A lab says nothing of the systems that are
-            really there, so a run outside one is named first, even where it is older.
+        level: how far that run supports the control.
+        ms: when that run ended; None if no run has fully supported the control.
+        is_lab: whether that run was in a lab. A lab proves nothing about the real systems, so a
+            real run is preferred even if it is older.
     """
 
     framework: str
@@ -45,13 +46,13 @@ class Covered:
 def coverage_of(runs: Iterable[EvidenceFacts], actions: JsonObject | None = None) -> list[Covered]:
     """Return every control with the newest run that supports it; without runs, as never tested."""
     best = {
-        (each.framework, each.id): Covered(
-            each.framework_title, each.id, each.title, "", NEVER, None, False, ()
+        (control.framework, control.id): Covered(
+            control.framework_title, control.id, control.title, "", NEVER, None, False, ()
         )
-        for each in all_controls()
+        for control in all_controls()
     }
-    # What is real comes last, and the newest of it: the last that supports a control stays.
-    for facts in sorted(runs, key=lambda each: (not each.is_lab, each.last.at_ms)):
+    # The last run that supports a control wins, so real runs come last, and the newest of them.
+    for facts in sorted(runs, key=lambda facts: (not facts.is_lab, facts.last.at_ms)):
         for support in supports_of(facts, follow_up_of(actions, facts)):
             control = support.control
             key = (control.framework, control.id)
@@ -71,13 +72,14 @@ def coverage_of(runs: Iterable[EvidenceFacts], actions: JsonObject | None = None
 
 
 def _scenario(facts: EvidenceFacts) -> tuple[str, str, bool]:
+    """Return what makes runs comparable: the runbook, the class, and whether it was a lab."""
     return facts.runs[0].origin or facts.runs[0].runbook, facts.run_class, facts.is_lab
 
 
 def scenarios_of(runs: Iterable[EvidenceFacts]) -> list[dict[str, Any]]:
     """Return each runbook and class with its newest run."""
     newest: dict[tuple[str, str, bool], EvidenceFacts] = {}
-    for facts in sorted(runs, key=lambda each: each.last.at_ms):
+    for facts in sorted(runs, key=lambda facts: facts.last.at_ms):
         newest[_scenario(facts)] = facts
     return [
         {
@@ -92,42 +94,37 @@ def scenarios_of(runs: Iterable[EvidenceFacts]) -> list[dict[str, Any]]:
     ]
 
 
-def _steps(facts: EvidenceFacts) -> dict[str, Any]:
-    out = {}
+def _steps_by_path(facts: EvidenceFacts) -> dict[str, Any]:
+    steps = {}
     for run in facts.runs:
-        place = run.run.partition("/")[2]
+        child_path = run.run.partition("/")[2]
         for step in run.steps:
-            out[f"{place}/{step.id}" if place else step.id] = step
-    return out
+            steps[f"{child_path}/{step.id}" if child_path else step.id] = step
+    return steps
 
 
-def difference(one: EvidenceFacts, other: EvidenceFacts) -> dict[str, Any]:
-    """Return what differs from one run to another: verdict, objectives, criteria, steps."""
-    left, right = _steps(one), _steps(other)
-    steps = [
-        {
-            "step": name,
-            "was": left[name].status if name in left else None,
-            "is": right[name].status if name in right else None,
-            "was_ms": left[name].spent_ms if name in left else None,
-            "is_ms": right[name].spent_ms if name in right else None,
-        }
-        for name in dict.fromkeys([*left, *right])
-    ]
-    before = {each.id: str(each.holds) for each in one.criteria}
-    after = {each.id: str(each.holds) for each in other.criteria}
+def difference(first: EvidenceFacts, second: EvidenceFacts) -> dict[str, Any]:
+    """Return how two runs differ in verdict, objectives, criteria and steps."""
+    first_steps, second_steps = _steps_by_path(first), _steps_by_path(second)
+    steps = []
+    for name in dict.fromkeys([*first_steps, *second_steps]):
+        was, was_ms = _status_and_duration(first_steps.get(name))
+        status, spent_ms = _status_and_duration(second_steps.get(name))
+        steps.append({"step": name, "was": was, "is": status, "was_ms": was_ms, "is_ms": spent_ms})
+    before = {criterion.id: str(criterion.holds) for criterion in first.criteria}
+    after = {criterion.id: str(criterion.holds) for criterion in second.criteria}
     return {
-        "runs": [one.run, other.run],
-        "classes": [one.run_class, other.run_class],
-        "lab": [one.is_lab, other.is_lab],
-        "verdict": [str(one.verdict), str(other.verdict)],
-        "same_plan": one.plan_digest == other.plan_digest,
-        "same_runbook": one.runs[0].runbook_sha256 == other.runs[0].runbook_sha256,
-        "rto": [str(one.rto.reached), str(other.rto.reached)],
-        "rpo": [str(one.rpo.reached), str(other.rpo.reached)],
-        "rto_ms": [one.rto.actual_ms, other.rto.actual_ms],
-        "rpo_ms": [one.rpo.actual_ms, other.rpo.actual_ms],
-        "deviations": [len(happened(one)), len(happened(other))],
+        "runs": [first.run, second.run],
+        "classes": [first.run_class, second.run_class],
+        "lab": [first.is_lab, second.is_lab],
+        "verdict": [str(first.verdict), str(second.verdict)],
+        "same_plan": first.plan_digest == second.plan_digest,
+        "same_runbook": first.runs[0].runbook_sha256 == second.runs[0].runbook_sha256,
+        "rto": [str(first.rto.reached), str(second.rto.reached)],
+        "rpo": [str(first.rpo.reached), str(second.rpo.reached)],
+        "rto_ms": [first.rto.actual_ms, second.rto.actual_ms],
+        "rpo_ms": [first.rpo.actual_ms, second.rpo.actual_ms],
+        "deviations": [len(happened(first)), len(happened(second))],
         "criteria": {
             name: [before.get(name), after.get(name)]
             for name in sorted(before | after)
@@ -137,7 +134,13 @@ def difference(one: EvidenceFacts, other: EvidenceFacts) -> dict[str, Any]:
     }
 
 
-_CAME_BACK: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
+def _status_and_duration(step: StepFacts | None) -> tuple[str | None, int | None]:
+    if step is None:
+        return None, None
+    return step.status, step.spent_ms
+
+
+_RECOVERED_VERDICTS: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 
 
 def trend_of(runs: Sequence[EvidenceFacts]) -> list[dict[str, Any]]:
@@ -147,14 +150,14 @@ def trend_of(runs: Sequence[EvidenceFacts]) -> list[dict[str, Any]]:
     that did not recover has none, and does not separate two that did.
     """
     rows: list[dict[str, Any]] = []
-    before: dict[tuple[str, str, bool], int | None] = {}
-    for facts in sorted(runs, key=lambda each: each.created.at_ms):
-        slow = sorted(_steps(facts).items(), key=lambda pair: -pair[1].spent_ms)[:3]
-        like = _scenario(facts)
-        has_time = facts.verdict in _CAME_BACK and facts.rto.actual_ms is not None
-        was = before.get(like) if has_time else None
-        if has_time:
-            before[like] = facts.rto.actual_ms
+    last_rto_ms: dict[tuple[str, str, bool], int | None] = {}
+    for facts in sorted(runs, key=lambda facts: facts.created.at_ms):
+        slowest = sorted(_steps_by_path(facts).items(), key=lambda pair: -pair[1].spent_ms)[:3]
+        scenario = _scenario(facts)
+        previous_rto_ms = None
+        if facts.verdict in _RECOVERED_VERDICTS and facts.rto.actual_ms is not None:
+            previous_rto_ms = last_rto_ms.get(scenario)
+            last_rto_ms[scenario] = facts.rto.actual_ms
         rows.append(
             {
                 "run": facts.run,
@@ -165,12 +168,12 @@ def trend_of(runs: Sequence[EvidenceFacts]) -> list[dict[str, Any]]:
                 "verdict": str(facts.verdict),
                 "rto_ms": facts.rto.actual_ms,
                 "rto": str(facts.rto.reached),
-                "rto_before_ms": was,
+                "rto_before_ms": previous_rto_ms,
                 "rpo_ms": facts.rpo.actual_ms,
                 "rpo": str(facts.rpo.reached),
                 "deviations": len(happened(facts)),
-                "slowest": {name: step.spent_ms for name, step in slow},
-                "steps": {name: step.spent_ms for name, step in _steps(facts).items()},
+                "slowest": {name: step.spent_ms for name, step in slowest},
+                "steps": {name: step.spent_ms for name, step in _steps_by_path(facts).items()},
             }
         )
     return rows

@@ -28,7 +28,7 @@ _NONE_FOUND: Final = "none found"
 _INCOMPLETE: Final = "others may exist: the search was incomplete"
 _EVERY_KEY: Final = ""
 _LAST_SECOND: Final = 253_402_300_799
-_NAMES: Final = ("key", "version", "consumers", "hsm")
+_NAME_COLUMNS: Final = ("key", "version", "consumers", "hsm")
 _FORMULA: Final = re.compile(r"\s*[=+@-]")
 _CONVERTED: Final = re.compile(
     r"[^a-z]|(true|false)$|(jan|feb|m[aä]r|apr|ma[iy]|ju[nl]|aug|sep|o[ck]t|nov|de[cz])[a-z]*[-\d]+$",
@@ -65,21 +65,29 @@ class KeyRow:
 
 def key_register(inventory: Inventory, named_consumers: Mapping[str, str]) -> list[KeyRow]:
     """Return the keys by name. `named_consumers` maps applications to their principal ids."""
-    versions, users = defaultdict(list), defaultdict(set)
-    for entry in inventory["keys"]:
-        versions[str(entry["name"]).lower()].append(entry)
-    for key, user in (*_resources(inventory), *_applications(inventory, named_consumers)):
-        users[key].add(user)
+    versions = defaultdict(list)
+    consumers = defaultdict(set)
+    for version in inventory["keys"]:
+        versions[str(version["name"]).lower()].append(version)
+    for key, consumer in (
+        *_resource_consumers(inventory),
+        *_application_consumers(inventory, named_consumers),
+    ):
+        consumers[key].add(consumer)
     # An inventory without `gaps` is from a release that searched only one subscription.
-    doubt = [] if inventory.get("gaps") == [] else [_INCOMPLETE]
+    caveat = [] if inventory.get("gaps") == [] else [_INCOMPLETE]
     return [
-        _row(inventory, found, [*sorted(users[key] | users[_EVERY_KEY]), *doubt])
-        for key, found in sorted(versions.items())
+        _key_row(
+            inventory, key_versions, [*sorted(consumers[key] | consumers[_EVERY_KEY]), *caveat]
+        )
+        for key, key_versions in sorted(versions.items())
     ]
 
 
-def _row(inventory: Inventory, versions: Sequence[KeyEntry], users: Sequence[str]) -> KeyRow:
-    ordered = sorted(versions, key=lambda one: one.get("created") or 0)
+def _key_row(
+    inventory: Inventory, versions: Sequence[KeyEntry], consumers: Sequence[str]
+) -> KeyRow:
+    ordered = sorted(versions, key=lambda version: version.get("created") or 0)
     newest, hsm = ordered[-1], inventory["hsm"]
     bits = KeyVersion("", "", "", "", (), enabled=True, n=newest.get("n", "")).bits
     return KeyRow(
@@ -88,25 +96,28 @@ def _row(inventory: Inventory, versions: Sequence[KeyEntry], users: Sequence[str
         size=str(bits or newest.get("crv") or NOT_RECORDED),
         operations=", ".join(newest.get("key_ops", [NOT_RECORDED])) or "none",
         state="enabled" if newest.get("enabled") else "disabled",
-        created=_day(ordered[0].get("created"), NOT_RECORDED),
-        not_before=_day(newest.get("nbf"), "not set"),
-        expires=_day(newest.get("exp"), "never"),
-        last_rotation=_day(newest.get("created"), NOT_RECORDED) if len(ordered) > 1 else "never",
+        created=_format_day(ordered[0].get("created"), NOT_RECORDED),
+        not_before=_format_day(newest.get("nbf"), "not set"),
+        expires=_format_day(newest.get("exp"), "never"),
+        last_rotation=_format_day(newest.get("created"), NOT_RECORDED)
+        if len(ordered) > 1
+        else "never",
         versions=str(len(ordered)),
         version=newest["version"],
-        consumers="; ".join(users) or _NONE_FOUND,
+        consumers="; ".join(consumers) or _NONE_FOUND,
         hsm=hsm["name"],
         region=hsm.get("location", NOT_RECORDED),
         as_of=str(inventory.get("taken_at", ""))[:10] or NOT_RECORDED,
     )
 
 
-def _day(seconds: int | None, otherwise: str) -> str:
+def _format_day(seconds: int | None, otherwise: str) -> str:
+    """Return epoch seconds as `YYYY-MM-DD`, or `otherwise` if there is no time."""
     return utc_seconds(min(seconds, _LAST_SECOND) * 1000)[:10] if seconds else otherwise
 
 
-def _resources(inventory: Inventory) -> Iterator[tuple[str, str]]:
-    """Yield the name of a key and a resource that needs it."""
+def _resource_consumers(inventory: Inventory) -> Iterator[tuple[str, str]]:
+    """Yield (key name, consumer) for each resource; the name is `_EVERY_KEY` if it is unknown."""
     host = str(inventory["hsm"].get("uri", "")).removeprefix("https://").rstrip("/").lower()
 
     def uses(
@@ -117,36 +128,45 @@ def _resources(inventory: Inventory) -> Iterator[tuple[str, str]]:
             yield current, f"{name} (its key is unknown)"
         elif current:
             yield current, f"{name} (follows rotation)" if rotates else name
-        others = {key_and_version(one)[0] for one in linked if is_on_host(one, host)}
+        others = {key_and_version(link)[0] for link in linked if is_on_host(link, host)}
         yield from ((key, f"{name} (linked)") for key in others - {current, _EVERY_KEY})
 
-    for one in inventory.get("instances") or ():
-        protector, name = one.get("protector") or {}, f"SQL managed instance {one['name']}"
-        linked = [key.get("uri") or "" for key in one.get("keys", ())]
+    for instance in inventory.get("instances") or ():
+        protector = instance.get("protector") or {}
+        name = f"SQL managed instance {instance['name']}"
+        linked = [key.get("uri") or "" for key in instance.get("keys", ())]
         yield from uses(name, protector.get("uri") or "", linked, protector.get("auto_rotation"))
     for consumer in inventory.get("consumers") or ():
-        name, uri = f"{kind_of(consumer['type']).singular} {consumer['name']}", consumer["key_uri"]
+        name = f"{kind_of(consumer['type']).singular} {consumer['name']}"
+        uri = consumer["key_uri"]
         rotates = consumer.get("auto_rotation") or not key_and_version(uri)[1]
         yield from uses(name, uri, consumer.get("linked", []), rotates)
 
 
-def _applications(inventory: Inventory, named: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+def _application_consumers(
+    inventory: Inventory, principals: Mapping[str, str]
+) -> Iterator[tuple[str, str]]:
+    """Yield (key name, consumer) for each role of an application in `principals`."""
     for role in inventory.get("roles") or ():
         key = key_of_role(RoleAssignment("", role["scope"], role["role"], role["principal"]))
-        for name, principal in named.items():
+        for name, principal in principals.items():
             if principal.lower() == role["principal"].lower():
                 yield key, f"application {name} (has a role)"
 
 
 def register_csv(rows: Sequence[KeyRow]) -> bytes:
     """Return the register as CSV, with the byte order mark by which Excel recognizes UTF-8."""
-    columns, text = [column.name for column in fields(KeyRow)], io.StringIO()
+    columns = [column.name for column in fields(KeyRow)]
+    text = io.StringIO()
     writer = csv.writer(text, quoting=csv.QUOTE_ALL)
     writer.writerow(columns)
-    writer.writerows([_cell(column, getattr(row, column)) for column in columns] for row in rows)
+    writer.writerows(
+        [_escape_cell(column, getattr(row, column)) for column in columns] for row in rows
+    )
     return text.getvalue().encode("utf-8-sig")
 
 
-def _cell(column: str, text: str) -> str:
-    is_misread = (_CONVERTED if column in _NAMES else _FORMULA).match(text)
+def _escape_cell(column: str, text: str) -> str:
+    """Prefix an apostrophe to text that a spreadsheet would convert, or run as a formula."""
+    is_misread = (_CONVERTED if column in _NAME_COLUMNS else _FORMULA).match(text)
     return f"'{text}" if is_misread else text

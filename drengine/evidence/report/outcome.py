@@ -49,7 +49,7 @@ _LONGEST_GAP: Final = 300
 _CHECKED_AGAIN: Final = ("C1", "U1")
 """The criteria on the keys of consumers, of which a follow-up run has the newer state."""
 
-_LOST: Final = {
+_LOSS_TEXTS: Final = {
     Loss.HISTORY: ("the point-in-time restore history of {}", "restore history of {}", "database"),
     Loss.FAILOVER_GROUP: ("the failover group {}", "{}", "failover group"),
     Loss.RETENTION: ("the long-term retention policy of {}", "retention policy of {}", "database"),
@@ -98,11 +98,12 @@ class DatabaseCount(NamedTuple):
 
 
 class Lost(NamedTuple):
-    """One kind of loss.
+    """One kind of loss, in words.
 
     Attributes:
-        text: has the names; summary: has only their number.
-        kind: None unless Azure has removed it from databases.
+        text: the description with the names of the lost things.
+        summary: the description with only their number.
+        kind: what Azure removed from databases; None for any other loss.
     """
 
     text: str
@@ -111,7 +112,7 @@ class Lost(NamedTuple):
 
 
 class Losses(NamedTuple):
-    """What an incident has lost, and what of that a follow-up run has found in place again."""
+    """An incident's losses: the lasting ones, and those that a follow-up run found restored."""
 
     lasting: list[Lost]
     restored: list[Lost]
@@ -119,7 +120,7 @@ class Losses(NamedTuple):
 
 def _removed_by_azure(facts: EvidenceFacts) -> Iterator[Lost]:
     """Yield what Azure removed from databases that were without their key for too long."""
-    for kind, (text, summary, noun) in _LOST.items():
+    for kind, (text, summary, noun) in _LOSS_TEXTS.items():
         if names := [loss.name for loss in facts.losses if loss.kind == kind]:
             count = counted(len(names), noun)
             yield Lost(text.format(enumerated(names)), summary.format(count), kind)
@@ -130,12 +131,14 @@ def losses_of(facts: EvidenceFacts) -> Iterator[Lost]:
     if keys := facts.keys_gone:
         text = f"key versions that the backup lacks: {enumerated(keys)}"
         yield Lost(text, counted(len(keys), "key version"))
-    if facts.status == "finished" and (groups := forced_failovers(facts)):
-        text = f"transactions that the old primary had not yet sent, in {enumerated(groups)}"
-        yield Lost(text, f"last transactions of {counted(len(groups), 'failover group')}")
-    if facts.status == "finished" and recovers(facts) and (excluded := left_out(facts)):
-        text = f"excluded from the recovery: {enumerated(excluded)}"
-        yield Lost(text, f"{counted(len(excluded), 'resource')} excluded")
+    if facts.status == "finished":
+        if groups := forced_failovers(facts):
+            text = f"transactions that the old primary had not yet sent, in {enumerated(groups)}"
+            yield Lost(text, f"last transactions of {counted(len(groups), 'failover group')}")
+        excluded = left_out(facts) if recovers(facts) else ()
+        if excluded:
+            text = f"excluded from the recovery: {enumerated(excluded)}"
+            yield Lost(text, f"{counted(len(excluded), 'resource')} excluded")
     yield from _removed_by_azure(facts)
 
 
@@ -147,18 +150,18 @@ def incident_losses(runs: Sequence[EvidenceFacts], comparison: ProtectionFacts |
 
 
 def _is_restored(loss: Lost, comparison: ProtectionFacts | None) -> bool:
-    """Return whether nothing of this kind is missing. What was accepted as missing stays lost."""
+    """Whether the comparison misses nothing of the loss's kind. An accepted loss stays a loss."""
     if comparison is None or loss.kind not in _COMPARED_AS:
         return False
     kinds = (_COMPARED_AS[loss.kind], *_UNLISTED)
     absent = (*comparison.missing, *comparison.accepted)
-    return not any(item.kind in kinds or item.is_whole_comparison for item in absent)
+    return not any(missing.kind in kinds or missing.is_whole_comparison for missing in absent)
 
 
 def loss_lines(losses: Losses, recovery: EvidenceFacts) -> Iterator[str]:
     """Yield a sentence for the lasting losses, and one for those that were restored."""
     if losses.lasting:
-        is_late = _healed_late(recovery) and all(loss.kind for loss in losses.lasting)
+        is_late = _missed_auto_heal(recovery) and all(loss.kind for loss in losses.lasting)
         cause = ", because Azure's auto-heal window was missed" if is_late else ""
         yield f"Lost: {'; '.join(loss.text for loss in losses.lasting)}{cause}."
     if losses.restored:
@@ -168,15 +171,21 @@ def loss_lines(losses: Losses, recovery: EvidenceFacts) -> Iterator[str]:
 
 def count_databases(facts: EvidenceFacts) -> DatabaseCount:
     """Count the databases that were proved, the lost copies, and all others seen inaccessible."""
-    proved = {f"{each.instance}/{each.name}": each.status for each in facts.databases}
+    proved = {
+        f"{database.instance}/{database.name}": database.status for database in facts.databases
+    }
     lost = set(facts.lost_copies)
     online = sum(status == "Online" and name not in lost for name, status in proved.items())
-    every = {*proved, *lost, *inaccessible_databases(facts)}
-    known = {name.partition("/")[0] for name in every}
-    down = facts.users.without_key if facts.users else ()
-    missed = (each.name for each in down if each.type == _INSTANCE and each.name not in known)
-    without = tuple(dict.fromkeys((*left_out(facts), *missed, *facts.missing_instances)))
-    return DatabaseCount(online, len(every), len(lost), without)
+    databases = {*proved, *lost, *inaccessible_databases(facts)}
+    counted_instances = {name.partition("/")[0] for name in databases}
+    without_key = facts.users.without_key if facts.users else ()
+    uncounted = [
+        consumer.name
+        for consumer in without_key
+        if consumer.type == _INSTANCE and consumer.name not in counted_instances
+    ]
+    without = tuple(dict.fromkeys((*left_out(facts), *uncounted, *facts.missing_instances)))
+    return DatabaseCount(online, len(databases), len(lost), without)
 
 
 def listener_lines(listeners: Sequence[LostListener]) -> list[str]:
@@ -225,27 +234,33 @@ def count_lines(count: KeyCount | None) -> tuple[str, ...]:
 
 
 def headline(facts: EvidenceFacts) -> Iterator[str]:
-    """Yield the sentence that names who can't work yet."""
+    """Yield the sentence that names the consumers and groups that can't work yet, if any."""
     if facts.users is None:
         return
     parts = []
     without_key = facts.users.without_key
     if names := [str(consumer) for consumer in without_key if not consumer.is_unknown]:
-        are = "were still without their key" if len(names) > 1 else "was still without its key"
-        parts.append(f"{enumerated(names)} {are}")
+        predicate = (
+            "were still without their key" if len(names) > 1 else "was still without its key"
+        )
+        parts.append(f"{enumerated(names)} {predicate}")
     if names := [str(consumer) for consumer in without_key if consumer.is_unknown]:
         parts.append(f"the key of {enumerated(names)} could not be checked")
     if groups := facts.users.without_primary:
-        which = "groups" if len(groups) > 1 else "group"
-        parts.append(f"failover {which} {enumerated(groups)} had no writable primary")
-    if parts:
-        # The evidence never changes, so it says when this was true: a later run may have fixed it.
-        beginning, found = _BEGINNINGS.get(facts.verdict), ", and ".join(parts)
-        yield (f"{beginning} {found}{_AT_THE_END}" if beginning else f"At the last check, {found}.")
+        noun = "groups" if len(groups) > 1 else "group"
+        parts.append(f"failover {noun} {enumerated(groups)} had no writable primary")
+    if not parts:
+        return
+    # The evidence never changes, so it says when this was true: a later run may have fixed it.
+    problems = ", and ".join(parts)
+    if beginning := _BEGINNINGS.get(facts.verdict):
+        yield f"{beginning} {problems}{_AT_THE_END}"
+    else:
+        yield f"At the last check, {problems}."
 
 
-def _remedies(facts: EvidenceFacts) -> Iterator[str]:
-    """Yield why consumers lack their key and what would help; those with one cause together."""
+def _remedy_lines(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield why consumers lack their key and what would help: one sentence for each cause."""
     by_cause: dict[tuple[str, str], list[str]] = {}
     for consumer in facts.users.without_key if facts.users else ():
         if consumer.why:
@@ -256,28 +271,32 @@ def _remedies(facts: EvidenceFacts) -> Iterator[str]:
         yield f"For {who}: {cut(why, _LONGEST_GAP).rstrip('.')}.{remedy}"
 
 
-def _databases(facts: EvidenceFacts) -> Iterator[str]:
+def _database_lines(facts: EvidenceFacts) -> Iterator[str]:
     if facts.databases or facts.lost_copies:
         yield f"{count_databases(facts)}."
-    if down := inaccessible_databases(facts):
-        many = counted(len(down), "database was", "databases were")
-        yield f"{many} still inaccessible when last seen: {enumerated(down)}."
+    if inaccessible := inaccessible_databases(facts):
+        count = counted(len(inaccessible), "database was", "databases were")
+        yield f"{count} still inaccessible when last seen: {enumerated(inaccessible)}."
 
 
-def _healed_late(facts: EvidenceFacts) -> bool:
+def _missed_auto_heal(facts: EvidenceFacts) -> bool:
     """Whether the run saw the auto-heal window missed. A tag can be gone for other reasons."""
-    lost_history = any(each.kind == Loss.HISTORY for each in facts.losses)
-    return lost_history or any(TOO_LATE in each.text for each in facts.deviations)
+    if any(loss.kind == Loss.HISTORY for loss in facts.losses):
+        return True
+    return any(TOO_LATE in deviation.text for deviation in facts.deviations)
 
 
 def failed_commands(facts: EvidenceFacts) -> Iterator[str]:
     """Yield the sentence that names the company's commands that began and didn't succeed."""
-    names = dict.fromkeys(
-        f'"{step.title}" ({step.id})' if step.title else step.id
+    failed = [
+        step
         for run in facts.runs
         for step in run.steps
         if step.action in COMMANDS and step.attempts
         if step.status in (S.SKIPPED, S.FAILED, S.REFUSED, S.UNKNOWN)
+    ]
+    names = dict.fromkeys(
+        f'"{step.title}" ({step.id})' if step.title else step.id for step in failed
     )
     if names:
         yield f"{counted(len(names), 'command')} didn't succeed: {enumerated([*names])}."
@@ -285,29 +304,31 @@ def failed_commands(facts: EvidenceFacts) -> Iterator[str]:
 
 def details(facts: EvidenceFacts) -> Iterator[str]:
     """Yield how many databases are online, what they have lost, and what was not searched."""
-    remedies = list(_remedies(facts))
-    yield from remedies if len(remedies) == 1 else ()  # a summary has no room for more
-    yield from _databases(facts)
-    yield from _stopped_consumers(facts)
+    remedies = list(_remedy_lines(facts))
+    if len(remedies) == 1:  # a summary has no room for more
+        yield remedies[0]
+    yield from _database_lines(facts)
+    yield from _stopped_consumer_lines(facts)
     yield from failed_commands(facts)
     if missing := facts.missing_instances:
         yield f"Not checked: {enumerated(missing)}, which the inventory has and the plan lacks."
     yield from loss_lines(Losses(list(_removed_by_azure(facts)), []), facts)
-    if facts.users and (gaps := facts.users.gaps):
+    if facts.users and facts.users.gaps:
+        gaps = facts.users.gaps
         shown = [cut(gap, _LONGEST_GAP).rstrip(".") for gap in gaps[:_MOST_GAPS]]
         more = f"; and {len(gaps) - len(shown)} more" if gaps[_MOST_GAPS:] else ""
         yield f"The search may have missed users of the keys: {'; '.join(shown)}{more}."
 
 
-def _stopped_consumers(facts: EvidenceFacts) -> Iterator[str]:
+def _stopped_consumer_lines(facts: EvidenceFacts) -> Iterator[str]:
     if facts.users and facts.users.stopped:
         yield f"Stopped, and not counted: {enumerated(facts.users.stopped)}."
 
 
 def lasting_lines(facts: EvidenceFacts) -> Iterator[str]:
     """Yield the details that still hold once a follow-up has compared the estate."""
-    losses = tuple(each for each in facts.losses if each.kind == Loss.HISTORY)
-    outdated = {*_databases(facts), *_remedies(facts), *_stopped_consumers(facts)}
+    losses = tuple(loss for loss in facts.losses if loss.kind == Loss.HISTORY)
+    outdated = {*_database_lines(facts), *_remedy_lines(facts), *_stopped_consumer_lines(facts)}
     yield from (line for line in details(replace(facts, losses=losses)) if line not in outdated)
     for criterion in facts.criteria:
         if criterion.holds.counts_against and criterion.id not in _CHECKED_AGAIN:
@@ -316,10 +337,10 @@ def lasting_lines(facts: EvidenceFacts) -> Iterator[str]:
 
 def protection_lines(facts: EvidenceFacts) -> Iterator[str]:
     """Yield whether a recovery's follow-up left the estate protected, and what is missing."""
-    if (found := facts.protection) is None:
+    if facts.protection is None:
         return
-    yield protection_sentence(found)
-    yield from protection_details(found)
+    yield protection_sentence(facts.protection)
+    yield from protection_details(facts.protection)
 
 
 def outcome_lines(facts: EvidenceFacts) -> tuple[str, ...]:
@@ -337,19 +358,20 @@ def lines_at_end(facts: EvidenceFacts) -> tuple[str, ...]:
     without_key = facts.users.without_key if facts.users else ()
     down = [str(consumer) for consumer in without_key if not consumer.is_unknown]
     unknown = [str(consumer) for consumer in without_key if consumer.is_unknown]
-    others = [
-        f"{beginning}: {', '.join(names[MOST_NAMES:])}."
-        for beginning, names in (("Also without their key", down), ("Also not checked", unknown))
-        if names[MOST_NAMES:]
-    ]
-    is_unsearched = facts.users is None and facts.databases  # such as by a plan of an old version
-    caveat = ["This run didn't search all subscriptions for other users of the keys."]
-    lines = dict.fromkeys((*headline(facts), *others, *_remedies(facts), *details(facts)))
-    return (*lines, *(caveat if is_unsearched else ()))
+    # The headline has only the first `MOST_NAMES` of each.
+    others = []
+    if down[MOST_NAMES:]:
+        others.append(f"Also without their key: {', '.join(down[MOST_NAMES:])}.")
+    if unknown[MOST_NAMES:]:
+        others.append(f"Also not checked: {', '.join(unknown[MOST_NAMES:])}.")
+    lines = list(dict.fromkeys((*headline(facts), *others, *_remedy_lines(facts), *details(facts))))
+    if facts.users is None and facts.databases:  # for example, with a plan of an old version
+        lines.append("This run didn't search all subscriptions for other users of the keys.")
+    return tuple(lines)
 
 
 def reservation(facts: EvidenceFacts, *, is_protected: bool = False) -> str:
-    """Return why a good verdict is not the whole truth, such as `with losses`; else an empty text.
+    """Return what qualifies a good verdict, such as `with losses`; empty if nothing does.
 
     Parameters:
         is_protected: whether a later run has found all databases and consumers in order.
@@ -357,20 +379,28 @@ def reservation(facts: EvidenceFacts, *, is_protected: bool = False) -> str:
     is_followed_up = facts.protection is not None and facts.verdict is Verdict.FINISHED
     if facts.verdict is not Verdict.RECOVERED and not is_followed_up:
         return ""
-    count, users = count_databases(facts), facts.users
-    was_open = (
-        count.online < count.total
-        or (users and (users.without_key or users.gaps))
-        or (users is None and not all(row.is_switched for row in consumers_of(facts)))
-    )
-    is_open = (
-        (was_open and not is_protected)
-        or count.without
-        or any(done is None for _, done in work_of(facts))
-    )
-    has_losses = any(losses_of(facts))
-    parts = [words for words, has in (("losses", has_losses), ("open tasks", is_open)) if has]
+    has_open_tasks = _has_open_tasks(facts, is_protected=is_protected)
+    parts = []
+    if any(losses_of(facts)):
+        parts.append("losses")
+    if has_open_tasks:
+        parts.append("open tasks")
     return f"with {' and '.join(parts)}" if parts else ""
+
+
+def _has_open_tasks(facts: EvidenceFacts, *, is_protected: bool) -> bool:
+    """Whether a run has left work to do. `is_protected` is as in `reservation`."""
+    count = count_databases(facts)
+    if not is_protected:
+        if count.online < count.total:
+            return True
+        if facts.users and (facts.users.without_key or facts.users.gaps):
+            return True
+        if facts.users is None and not all(row.is_switched for row in consumers_of(facts)):
+            return True
+    if count.without:
+        return True
+    return any(done is None for _, done in work_of(facts))
 
 
 def recovered_sentence(facts: EvidenceFacts) -> str:
@@ -388,25 +418,25 @@ def recovered_sentence(facts: EvidenceFacts) -> str:
     return f"Recovered on {minute(rto.to_ms)}, {after} (run {facts.run})."
 
 
-def as_confirmation(words: str, facts: EvidenceFacts, results: Sequence[str]) -> str:
-    """Return text about a follow-up without its time to protection, if the results have one.
+def as_confirmation(wording: str, facts: EvidenceFacts, results: Sequence[str]) -> str:
+    """Reword a follow-up's text as a confirmation if `results` state the time of protection.
 
     A run's facts don't show that an earlier run had found the estate protected already, or that
     the protection had to wait for an operator's signature.
     """
-    found = facts.protection
-    if not (found and found.is_protected and found.at_ms is not None):
-        return words
+    protection = facts.protection
+    if not (protection and protection.is_protected and protection.at_ms is not None):
+        return wording
     if any(BY_SIGNATURE in line or LACKS_SIGNATURE in line for line in results):
-        compared = f"The comparison on {minute(found.at_ms)} found nothing missing in Azure."
-        return words.replace(protection_sentence(found), compared)
-    if any(it.startswith(PROTECTED_AGAIN) for it in results):
-        return words.replace(protection_sentence(found), protected_as_of(found))
-    return words
+        compared = f"The comparison on {minute(protection.at_ms)} found nothing missing in Azure."
+        return wording.replace(protection_sentence(protection), compared)
+    if any(line.startswith(PROTECTED_AGAIN) for line in results):
+        return wording.replace(protection_sentence(protection), protected_as_of(protection))
+    return wording
 
 
 def summary_then(summary: str, facts: EvidenceFacts, since: Since | None) -> str:
-    """Return a run's summary so that it doesn't contradict the present state beside it."""
+    """Return a run's summary, marked as past if the report shows a later state beside it."""
     if since is None or not since.lines[1:]:
         return summary
     summary = summary.replace(_AT_THE_END, ".")  # the beginning says that
@@ -426,20 +456,25 @@ def _without_unchecked_claim(since: Since) -> Since:
 
 
 def both_results(facts: EvidenceFacts, since: Since | None) -> Since:
-    """Return what a report says besides the verdict; the state is empty if there is none.
+    """Return the state of protection that a report shows beside the verdict; it may be empty.
 
     Parameters:
         since: the state when the report was written; a follow-up's own result needs none.
     """
-    found, own = facts.protection, lines_at_end(facts) if facts.protection else ()
+    own_lines = lines_at_end(facts) if facts.protection else ()
     key_count = "".join(count_lines(key_count_of(facts)))
     if since is not None:
-        own = tuple(as_confirmation(line, facts, since.lines) for line in own)
+        own_lines = tuple(as_confirmation(line, facts, since.lines) for line in own_lines)
         if since.state.startswith("superseded"):
-            own = ()
+            own_lines = ()
         since = _without_unchecked_claim(since)
-        lines = (*since.lines[:1], *own, *since.lines[1:])
+        lines = (*since.lines[:1], *own_lines, *since.lines[1:])
         return replace(since, lines=lines, key_count=since.key_count or key_count)
-    state = "" if not own else "protected" if found and found.is_protected else "not protected"
+    if not own_lines:
+        state = ""
+    elif facts.protection and facts.protection.is_protected:
+        state = "protected"
+    else:
+        state = "not protected"
     listeners = tuple(listener_lines(open_listeners(facts)))
-    return Since(state, own, reservation(facts), {}, listeners, key_count)
+    return Since(state, own_lines, reservation(facts), {}, listeners, key_count)

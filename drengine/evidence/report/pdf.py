@@ -18,17 +18,17 @@ PROFILE: Final = "pdf/a-3b"
 _PANGO: Final = "   # and Pango: on Debian, apt install libpangoft2-1.0-0"
 _PRINT: Final = re.compile(r"@media print \{\s*:root \{(.*?)\}", re.DOTALL)
 _ROOT: Final = re.compile(r":root \{(.*?)\}", re.DOTALL)
-_NAMED: Final = re.compile(r"--([a-z-]+):\s*([^;]+);")
-_USED: Final = re.compile(r"var\(--([a-z-]+)\)")
-_DRAWN: Final = re.compile(r"((?:\.tl [^{},]+,?\s*)+)\{([^{}]*)\}")
+_CSS_VARIABLE: Final = re.compile(r"--([a-z-]+):\s*([^;]+);")
+_CSS_VARIABLE_USE: Final = re.compile(r"var\(--([a-z-]+)\)")
+_DRAWING_RULE: Final = re.compile(r"((?:\.tl [^{},]+,?\s*)+)\{([^{}]*)\}")
 _DRAWING: Final = re.compile(r'<svg class="tl"[^>]*>')
-_SPACED: Final = re.compile(r"rgb\((\d+) (\d+) (\d+) / ([0-9.]+)\)")
+_RGB_WITH_SPACES: Final = re.compile(r"rgb\((\d+) (\d+) (\d+) / ([0-9.]+)\)")
 
 
 def why_no_pdf() -> str:
-    """Say why no PDF can be made here, and what it takes; empty if one can."""
+    """Return why this machine can't create a PDF, and what to install; empty if it can."""
     try:
-        _weasyprint()
+        _import_weasyprint()
     except InputError as error:
         return f"{error.message}; {error.hint}"
     return ""
@@ -40,19 +40,19 @@ def pdf_of(page: str, at_ms: int) -> bytes:
     Raises:
         InputError: WeasyPrint or a library that it needs is not here.
     """
-    weasyprint = _weasyprint()
-    before = os.environ.get("SOURCE_DATE_EPOCH")
-    # WeasyPrint takes the time in the file from here: the same facts, the same bytes.
+    weasyprint = _import_weasyprint()
+    previous_epoch = os.environ.get("SOURCE_DATE_EPOCH")
+    # WeasyPrint dates the file by this variable, so the same facts give the same bytes.
     os.environ["SOURCE_DATE_EPOCH"] = str(at_ms // 1000)
     try:
         document = weasyprint.HTML(string=for_print(page), url_fetcher=_fetch_nothing)
-        made: bytes = document.write_pdf(pdf_variant=PROFILE)
+        pdf: bytes = document.write_pdf(pdf_variant=PROFILE)
     finally:
-        if before is None:
+        if previous_epoch is None:
             del os.environ["SOURCE_DATE_EPOCH"]
         else:
-            os.environ["SOURCE_DATE_EPOCH"] = before
-    return made
+            os.environ["SOURCE_DATE_EPOCH"] = previous_epoch
+    return pdf
 
 
 # WeasyPrint ignores the page's variables and rules inside an SVG, and does not understand `rgb()`
@@ -63,24 +63,26 @@ def for_print(page: str) -> str:
     style = page.partition("<style>")[2].partition("</style>")[0]
     colours: dict[str, str] = {}
     for block in (*_ROOT.findall(style)[:1], *_PRINT.findall(style)):
-        colours |= dict(_NAMED.findall(block))
-    page = _USED.sub(lambda used: colours.get(used[1], used[0]), page)
-    page = _SPACED.sub(r"rgba(\1, \2, \3, \4)", page)
+        colours |= dict(_CSS_VARIABLE.findall(block))
+    page = _CSS_VARIABLE_USE.sub(lambda used: colours.get(used[1], used[0]), page)
+    page = _RGB_WITH_SPACES.sub(r"rgba(\1, \2, \3, \4)", page)
     page = page.replace("overflow-wrap: anywhere", "overflow-wrap: break-word")
     rules = _style_of_drawings(page)
     return _DRAWING.sub(lambda drawing: drawing[0] + rules, page)
 
 
 def _style_of_drawings(page: str) -> str:
+    """Return the page's CSS rules for drawings as a `<style>` element to put inside each SVG."""
     style = page.partition("<style>")[2].partition("</style>")[0]
     rules = (
-        f"{names.replace('.tl ', '').strip()} {{{rule}}}" for names, rule in _DRAWN.findall(style)
+        f"{names.replace('.tl ', '').strip()} {{{rule}}}"
+        for names, rule in _DRAWING_RULE.findall(style)
     )
     return f"<style>{' '.join(rules)}</style>"
 
 
-def _weasyprint() -> Any:
-    # It says at import, on the screen, which of its optional libraries it misses.
+def _import_weasyprint() -> Any:
+    # On import, WeasyPrint logs to the screen which of its optional libraries are missing.
     logging.getLogger("weasyprint").setLevel(logging.CRITICAL)
     try:
         import weasyprint  # noqa: PLC0415 - an extra, and slow to load

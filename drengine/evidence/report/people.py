@@ -15,14 +15,14 @@ _LATE_MS: Final = 120_000
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class Participation:
     """What one person did in a run.
 
     Attributes:
         function: the role in which they did it.
         at_ms: None if only a ceremony's transcript has the time.
         signed: whether a key of theirs signed it; None if nothing is signed.
-        is_other: whether someone else began the run; None if unknown.
+        is_other: whether the person is not the one who began the run; None if unknown.
         page: where it was signed with a passkey, and which machine served that page.
         operator_unverified: `is_other` is unknown because an unverified person drove the run.
     """
@@ -41,7 +41,7 @@ class Part:
     operator_unverified: bool = False
 
 
-_WORDS_OF_PEOPLE: Final = {
+_ACT_BY_DEVIATION: Final = {
     "run cancelled": "cancelled the run",
     "run paused": "paused the run",
     "rollback asked": "asked for the rollback",
@@ -51,54 +51,61 @@ _WORDS_OF_PEOPLE: Final = {
 }
 
 
-def people_of(facts: EvidenceFacts) -> tuple[Part, ...]:
+def people_of(facts: EvidenceFacts) -> tuple[Participation, ...]:
     """Return who had a part in a run, in the order of time; ceremonies come last."""
-    found = [_part(facts.initiator, "operator", "began the run", facts.created.at_ms)]
+    parts = [_part(facts.initiator, "operator", "began the run", facts.created.at_ms)]
     if facts.incident is not None and facts.incident.named is not None:
-        at_ms, did = facts.incident.named.at_ms, "named the time of the incident"
-        found.append(_part(facts.incident.named_by, "operator", did, at_ms))
-    for gate in facts.gates:
-        for each in gate.decisions:
-            # No process may have run when it was decided: the record is from when one read it.
-            sent_ms = each.sent_ms or each.at.at_ms
-            is_late = each.at.at_ms - sent_ms > _LATE_MS
-            at_ms = sent_ms if is_late else each.at.at_ms
-            part = _part(each.actor, each.role or "approver", "", at_ms)
-            read = f" (read by the run at {utc(each.at.at_ms)})" if is_late else ""
-            before = f" by a standing approval, {each.standing}" if each.standing else ""
-            found.append(
-                replace(
-                    part,
-                    did=f"{each.said}{before}{read}: {gate.ask or gate.step}",
-                    is_decision=True,
-                    signed=bool(each.signer),
-                    is_other=None if each.by_initiator is None else not each.by_initiator,
-                    operator_unverified=each.operator_unverified,
-                    break_glass=each.break_glass,
-                    page=each.page,
-                    reason=each.reason,
-                )
-            )
+        did = "named the time of the incident"
+        parts.append(_part(facts.incident.named_by, "operator", did, facts.incident.named.at_ms))
+    parts += _decision_parts(facts)
     for delivery in facts.deliveries:
         if delivery.accepted is not None:
             did = f"delivered {delivery.ask or delivery.kind}"
             is_custodian = person(delivery.actor) in {*delivery.opened_by, *delivery.holders}
             function = "custodian" if is_custodian else "brought the file"
             part = _part(delivery.actor, function, did, delivery.accepted.at_ms)
-            found.append(replace(part, signed=bool(delivery.keyid), page=delivery.page))
+            parts.append(replace(part, signed=bool(delivery.keyid), page=delivery.page))
     for deviation in facts.deviations:
-        if deviation.actor != "engine" and deviation.kind in _WORDS_OF_PEOPLE:
-            did = _WORDS_OF_PEOPLE[deviation.kind]
+        if deviation.actor != "engine" and deviation.kind in _ACT_BY_DEVIATION:
+            did = _ACT_BY_DEVIATION[deviation.kind]
             if name := child_names(facts).get(deviation.run):
                 did = did.replace("the run", f"the run of {name}")
-            found.append(_part(deviation.actor, "operator", did, deviation.at.at_ms))
-    found += _reported(facts)
-    found.sort(key=lambda part: part.at_ms or 0)
-    return (*found, *(_ceremony_parts(facts) or _custodians(facts)))
+            parts.append(_part(deviation.actor, "operator", did, deviation.at.at_ms))
+    parts += _marked_done_parts(facts)
+    parts.sort(key=lambda part: part.at_ms or 0)
+    return (*parts, *(_ceremony_parts(facts) or _custodian_parts(facts)))
 
 
-def _reported(facts: EvidenceFacts) -> Iterator[Part]:
-    """Yield who said that work was done, once for the same step of many instances."""
+def _decision_parts(facts: EvidenceFacts) -> Iterator[Participation]:
+    """Yield who decided at each gate."""
+    for gate in facts.gates:
+        for decision in gate.decisions:
+            # The record has the time when a process read the decision. If none was running, that
+            # is much later than the decision itself.
+            recorded_ms = decision.at.at_ms
+            sent_ms = decision.sent_ms or recorded_ms
+            is_late = recorded_ms - sent_ms > _LATE_MS
+            did = f"{decision.said}"
+            if decision.standing:
+                did += f" by a standing approval, {decision.standing}"
+            if is_late:
+                did += f" (read by the run at {utc(recorded_ms)})"
+            did += f": {gate.ask or gate.step}"
+            at_ms = sent_ms if is_late else recorded_ms
+            yield replace(
+                _part(decision.actor, decision.role or "approver", did, at_ms),
+                is_decision=True,
+                signed=bool(decision.signer),
+                is_other=None if decision.by_initiator is None else not decision.by_initiator,
+                operator_unverified=decision.operator_unverified,
+                break_glass=decision.break_glass,
+                page=decision.page,
+                reason=decision.reason,
+            )
+
+
+def _marked_done_parts(facts: EvidenceFacts) -> Iterator[Participation]:
+    """Yield who marked a step as done; the same step of many instances counts once."""
     marked: dict[tuple[str, str], list[tuple[int, str]]] = {}
     for run in facts.runs:
         for step in run.steps:
@@ -106,28 +113,29 @@ def _reported(facts: EvidenceFacts) -> Iterator[Part]:
                 times = marked.setdefault((mark.named_by, step.title), [])
                 times.append((mark.at_ms, run.item))
     for (actor, title), times in marked.items():
-        items = [item for _, item in times if item]
-        where = f", at {enumerated(items)}" if items else ""
+        subjects = [subject for _, subject in times if subject]
+        where = f", at {enumerated(subjects)}" if subjects else ""
         did = f"said that it is done: {title}{where}"
         yield _part(actor, "operator", did, min(times)[0])
 
 
-def _part(actor: str, function: str, did: str, at_ms: int | None) -> Part:
-    return Part(person(actor), is_simulated(actor), function, did, at_ms)
+def _part(actor: str, function: str, did: str, at_ms: int | None) -> Participation:
+    return Participation(person(actor), is_simulated(actor), function, did, at_ms)
 
 
-def _ceremony_parts(facts: EvidenceFacts) -> list[Part]:
-    found = []
+def _ceremony_parts(facts: EvidenceFacts) -> list[Participation]:
+    """Return the custodians, combiners and witnesses that the ceremonies' transcripts name."""
+    parts = []
     for ceremony in facts.custody.ceremonies if facts.custody else ():
         names = ceremony.custodians or (NOT_RECORDED,)
-        found += [_part(name, "custodian", _OPENED, None) for name in names]
+        parts += [_part(name, "custodian", _OPENED, None) for name in names]
         if ceremony.combiner:
             did = "made the restore blob of the shares"
-            found.append(_part(ceremony.combiner, "combiner", did, None))
-        found += [
+            parts.append(_part(ceremony.combiner, "combiner", did, None))
+        parts += [
             _part(name, "witness", "watched the ceremony", None) for name in ceremony.witnesses
         ]
-    return found
+    return parts
 
 
 _OPENED: Final = "opened a share of the security domain"
@@ -135,9 +143,11 @@ NOT_RECORDED: Final = "not recorded"
 """Shown if no one named the custodians."""
 
 
-def _custodians(facts: EvidenceFacts) -> Iterator[Part]:
+def _custodian_parts(facts: EvidenceFacts) -> Iterator[Participation]:
     """Yield the custodians of a run without a transcript, as far as its deliveries name them."""
-    for delivery in () if facts.is_talk else facts.restore_blobs:
+    if facts.is_talk:
+        return
+    for delivery in facts.restore_blobs:
         at_ms = delivery.accepted.at_ms if delivery.accepted else None
         did = f"{_OPENED}, says {person(delivery.actor)}"
         for name in delivery.opened_by:

@@ -41,20 +41,20 @@ INCIDENT: Final = "incident"
 _UNKNOWN_IF_INFO: Final = (GAP, CONSUMER_KEY)
 """The rules whose remarks say that a consumer may be missed, or may lack its key."""
 
-_OF_A_REQUEST: Final = re.compile(
+_REQUEST_ID_OR_TIME: Final = re.compile(
     r"\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b|\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d[\d.]*Z",
     re.IGNORECASE,
 )
-"""Azure Storage ends its errors with both."""
+"""A request's id or time. Azure Storage ends its error messages with both."""
 
 
 @dataclass(frozen=True, slots=True)
 class Todo:
-    """Something that was found, and what to do about it.
+    """A finding of a readiness check, with what to do about it.
 
     Attributes:
-        stops: whether a recovery would fail for it, or that is not known.
-        since_ms: when it was found first, without a check between that did not find it.
+        stops: whether it would make a recovery fail, or leaves unknown whether one would succeed.
+        since_ms: the first of the consecutive checks that have found it.
     """
 
     rule: str
@@ -65,23 +65,23 @@ class Todo:
 
     @property
     def is_unknown(self) -> bool:
-        """Whether a check is missing: whether a recovery would succeed is not known then."""
+        """Whether the finding is a missing check, so that a recovery's success is not known."""
         return self.stops and self.rule in (_CHECK, INCIDENT)
 
     @property
     def is_gap(self) -> bool:
-        """Whether it says that something can't be read."""
+        """Whether the finding says that something can't be read."""
         return self.rule in (GAP, UNREAD)
 
     @property
     def same(self) -> tuple[str, str]:
-        """What findings of several days have in common: not the id and time of a request."""
-        if self.is_gap:  # its text has neither, and an id in it names a subscription or principal
+        """The key that identifies the finding across checks: without a request's id and time."""
+        if self.is_gap:  # an id in a gap's text names a subscription or principal, so it stays
             return self.rule, self.message
-        return self.rule, _OF_A_REQUEST.sub("", self.message)
+        return self.rule, _REQUEST_ID_OR_TIME.sub("", self.message)
 
     def to_json(self) -> dict[str, Any]:
-        """Return it as a JSON object."""
+        """Return the finding as a JSON object."""
         return {
             "rule": self.rule,
             "message": self.message,
@@ -110,14 +110,14 @@ class Acceptable(Todo):
     is_certain: bool = True
 
     def remedy(self, accept_command: str) -> str:
-        """Return how to repair it, followed by how to accept it."""
+        """Return how to repair the finding, followed by how to accept it."""
         offer = f"{self.offer} {accept_command}"
         if self.advice and not self.advice.endswith("."):  # it ends with a command to be copied
             return f"{self.advice}   # {offer}"
         return f"{self.advice} {offer}".lstrip()
 
     def to_json(self) -> dict[str, Any]:
-        """Return it as a JSON object."""
+        """Return the finding as a JSON object."""
         return {**Todo.to_json(self), "id": self.id}
 
 
@@ -130,12 +130,12 @@ class Accepted:
 
     @property
     def sentence(self) -> str:
-        """Who accepted it, when, and until when."""
+        """Who accepted the finding, when, and until when."""
         who = f"{self.acceptance.by} on {utc(self.acceptance.at_ms)[:10]}"
         return f"accepted: {self.finding.message} (by {who}, until {self.finding.until})"
 
     def to_json(self) -> dict[str, Any]:
-        """Return it as a JSON object."""
+        """Return the finding and its acceptance as one JSON object."""
         return {
             **self.finding.to_json(),
             "by": self.acceptance.by,
@@ -150,21 +150,21 @@ class Check:
     """One run of a readiness check.
 
     Attributes:
-        inventory: SHA-256 of the inventory that it took; empty if it took none.
-        fine: what it found in order.
-        known: what cannot be corrected from one day to the next, but should be known before a loss.
-        ended_ms: when its last record was written.
-        gaps: what may hide a user of the keys; None if the check did not come to its end.
-        protected: SHA-256 of the resources that it found; empty if it recorded none.
-        is_recovery: it is no check, but the recovery that stands in for one until the next.
-        has_unknowns: a remark, or a finding that was accepted, says that something is unchecked.
-        kept: the recorded resources that it could not read, with when each last was.
-        unsearched: the recorded consumers in subscriptions that it could not search completely.
-        open_gaps: what it can't read, accepted or not, as `compared` has followed it. None until a
+        inventory: SHA-256 of the inventory that the check took; empty if it took none.
+        fine: the messages of the findings that are OK.
+        known: remarks on what can't be corrected quickly, but should be known before a loss.
+        ended_ms: when the run's last record was written.
+        gaps: the unchecked scopes that may hide a consumer; None if the check stopped early.
+        protected: SHA-256 of the resources that the check found; empty if it recorded none.
+        is_recovery: whether this is a recovery, which stands in for a check until the next one.
+        has_unknowns: whether a remark or an accepted finding says that something is unchecked.
+        kept: the recorded resources that could not be read, with when each was last read.
+        unsearched: the recorded consumers in subscriptions that could not be searched completely.
+        open_gaps: what can't be read, accepted or not, as `compared` has tracked it. None until a
             check has shown what that is.
-        subjects: the message of a gap -> the data from which its id is made; that of a consumer
-            without its key -> the consumer's kind and name.
-        exceptions: the losses that "ready" doesn't cover, by the what-if of this check.
+        subjects: the message of a gap -> the data from which its id is derived; the message of a
+            consumer without its key -> the consumer's kind and name.
+        exceptions: the losses that "ready" doesn't cover, according to this check's what-if.
     """
 
     run: str
@@ -188,11 +188,11 @@ class Check:
 
     @property
     def has_stopped(self) -> bool:
-        """Whether it didn't reach its end."""
+        """Whether the check stopped before its end."""
         return any(todo.rule == _CHECK for todo in self.todo)
 
     def id_of(self, gap: Todo) -> str:
-        """Return a gap's id. Only one without a subject depends on how it is worded."""
+        """Return a gap's id, derived from its subject or, if it has none, from its message."""
         return gap_id(self.subjects.get(gap.message, gap.message))
 
 
@@ -227,16 +227,19 @@ class HsmReadiness:
 
     @property
     def known(self) -> tuple[str, ...]:
-        """What is reported, and doesn't count as a finding."""
+        """The notes that are reported but don't count as findings."""
         return (*self.unknown, *(accepted.sentence for accepted in self.accepted), *self.remarks)
 
     @property
     def is_unprotected(self) -> bool:
         """Whether the protection has not been restored since its last recovery."""
-        return any(one.rule == PROTECTION for one in self.todo)
+        return any(todo.rule == PROTECTION for todo in self.todo)
 
     def as_of(self, now_ms: int, check_every_ms: int, refreshes: Mapping[str, int]) -> HsmReadiness:
-        """Return it some time after its last check.
+        """Return the readiness at `now_ms`, some time after the last check.
+
+        Findings about a standby that was refreshed since then are dropped. A finding is added if
+        the next check is overdue.
 
         Parameters:
             refreshes: name of a standby in lower case -> when its last successful refresh began.
@@ -264,22 +267,29 @@ class HsmReadiness:
     @property
     def headline(self) -> str:
         """The result in one line."""
-        stops = sum(each.stops and not each.is_unknown for each in self.todo)
-        failing = f", {stops} of them would make a recovery fail" if stops else ""
-        answer = f"{counted(len(self.todo), 'finding')}{failing}"
-        if not self.todo:
+        if self.todo:
+            answer = counted(len(self.todo), "finding")
+            if failing := sum(todo.stops and not todo.is_unknown for todo in self.todo):
+                answer += f", {failing} of them would make a recovery fail"
+        else:
             answer = f"ready{self._reservation}"
-        mark = "✗" if any(each.stops for each in self.todo) else "⚠" if self.todo else "✓"
-        lab = " (lab)" if self.last.is_lab else ""
         if self.is_unprotected:
             answer = f"not protected, {answer}"
-        if any(each.rule == INCIDENT for each in self.todo):
+        if any(todo.rule == INCIDENT for todo in self.todo):
             answer = f"an incident is open, {answer}"
         if self.unknown:
-            mark = "✗" if mark == "✗" else "⚠"
             earlier = answer if self.todo else "no finding"
             answer = f"unknown, because the kit can't be read. Last known: {earlier}"
-        return f"{mark} {self.hsm}{lab}: {answer}; {self._when_checked}"
+        lab = " (lab)" if self.last.is_lab else ""
+        return f"{self._symbol} {self.hsm}{lab}: {answer}; {self._when_checked}"
+
+    @property
+    def _symbol(self) -> str:
+        if any(todo.stops for todo in self.todo):
+            return "✗"
+        if self.todo or self.unknown:
+            return "⚠"
+        return "✓"
 
     @property
     def _when_checked(self) -> str:
@@ -289,9 +299,9 @@ class HsmReadiness:
         checked = f"checked {utc(self.last.at_ms)}"
         if self.last.has_stopped:
             return f"{checked}, but that check stopped early, so more may be wrong"
-        if any(each.rule == INCIDENT and each.stops for each in self.todo):
+        if any(todo.rule == INCIDENT and todo.stops for todo in self.todo):
             return f"{checked}, before the recovery began"
-        if any(each.is_unknown for each in self.todo):
+        if any(todo.is_unknown for todo in self.todo):
             return f"{checked}, and the next check is overdue, so more may be wrong"
         return checked
 
@@ -309,7 +319,7 @@ class HsmReadiness:
             "run": self.last.run,
             "lab": self.last.is_lab,
             "checked_ms": self.last.at_ms,
-            "findings": [each.to_json() for each in self.todo],
+            "findings": [todo.to_json() for todo in self.todo],
             "accepted": [accepted.to_json() for accepted in self.accepted],
             "known": list(self.known),
             "unknown": list(self.unknown),
@@ -319,12 +329,12 @@ class HsmReadiness:
     @property
     def answer(self) -> str:
         """Whether a recovery would succeed, according to the checks."""
-        stops = [one for one in self.todo if one.stops]
-        if any(not one.is_unknown for one in stops):
+        stopping = [todo for todo in self.todo if todo.stops]
+        if any(not todo.is_unknown for todo in stopping):
             return "not ready for a recovery"
         if self.is_unprotected:
             return "not protected since its recovery"
-        if stops or self.unknown:
+        if stopping or self.unknown:
             return "not known whether it is ready for a recovery"
         if any(todo.is_gap for todo in self.todo):
             return "ready as far as it could be checked, with things to do"
@@ -335,38 +345,47 @@ class HsmReadiness:
     def days(self, now_ms: int, most: int = 90) -> list[Day]:
         """Return the last days, also those without a check; the oldest first.
 
-        Today is left out while it has none: it may still come.
+        Today is left out until it has a check, because that may still run.
         """
-        found: dict[str, Day] = {}
+        checked_days: dict[str, Day] = {}
         for check in self.checks:  # the last of several on one day is used
-            date, stops = utc(check.at_ms)[:10], any(one.stops for one in check.todo)
-            found[date] = Day(date, len(check.todo), stops)
+            date = utc(check.at_ms)[:10]
+            stops = any(todo.stops for todo in check.todo)
+            checked_days[date] = Day(date, len(check.todo), stops)
         # A lab's time may be ahead of this machine's.
-        first, today = self.checks[0].at_ms // DAY_MS, max(now_ms, self.last.at_ms) // DAY_MS
+        first = self.checks[0].at_ms // DAY_MS
+        today = max(now_ms, self.last.at_ms) // DAY_MS
         numbers = range(max(first, today - most + 1), today + 1)
         dates = [utc(number * DAY_MS)[:10] for number in numbers]
-        if dates[-1] not in found and len(dates) > 1:
+        if dates[-1] not in checked_days and len(dates) > 1:
             dates.pop()
-        return [found.get(date) or Day(date) for date in dates]
+        return [checked_days.get(date) or Day(date) for date in dates]
 
     @property
     def past(self) -> list[tuple[Todo, int]]:
-        """What was found before and is no more, with when it was found last; the newest first."""
-        seen = {one.same: (one, check.at_ms) for check in self.checks for one in check.todo}
-        now = {todo.same for todo in self.todo} | {each.finding.same for each in self.accepted}
-        return sorted((row for same, row in seen.items() if same not in now), key=lambda r: -r[1])
+        """The earlier findings that are gone, each with when it was last found; newest first."""
+        last_found = {
+            todo.same: (todo, check.at_ms) for check in self.checks for todo in check.todo
+        }
+        current = {todo.same for todo in self.todo}
+        current |= {accepted.finding.same for accepted in self.accepted}
+        gone = [row for identity, row in last_found.items() if identity not in current]
+        return sorted(gone, key=lambda row: -row[1])
 
 
 def is_check(records: Iterable[Record]) -> bool:
-    """Whether a run has checked an HSM; its first record shows it. A tabletop checks nothing."""
+    """Whether a run is a readiness check, by its first record. A tabletop checks nothing."""
     (first,) = islice(records, 1)
     first_record = as_first_record(first)
-    is_talk = first_record["class"] == str(RunClass.TABLETOP)
-    return purpose_of(first_record) is Purpose.CHECK and not is_talk
+    is_tabletop = first_record["class"] == str(RunClass.TABLETOP)
+    return purpose_of(first_record) is Purpose.CHECK and not is_tabletop
 
 
 def read_check(records: Iterable[Record]) -> Check:
-    """Return what a run has found; one that did not come to its end says where it stopped."""
+    """Return the result of a check from its journal.
+
+    A check that didn't reach its end gets a finding that says why it stopped.
+    """
     first, *others = records
     todo: list[Todo] = []
     fine: dict[str, None] = {}
@@ -375,37 +394,42 @@ def read_check(records: Iterable[Record]) -> Check:
     kept: dict[str, str] = {}
     unsearched: list[str] = []
     subjects: dict[str, str] = {}
-    again = command("drengine resume {}   # or check again", first.run)
-    inventory, stopped = "", ("it has not come to its end", again)
-    protected, has_unknowns = "", False
-    ended_ms, inventories = first.at_ms, steps_that(as_first_record(first), TAKES_INVENTORY)
+    resume = command("drengine resume {}   # or check again", first.run)
+    stop_reason, stop_advice = "it has not come to its end", resume
+    inventory = ""
+    protected = ""
+    has_unknowns = False
+    ended_ms = first.at_ms
+    inventory_steps = steps_that(as_first_record(first), TAKES_INVENTORY)
     for record in others:
         ended_ms = record.at_ms
         if record.type is R.STEP_SUCCEEDED:
-            found = record.body["findings"]
+            findings = record.body["findings"]
             outputs = record.body.get("outputs") or {}
             protected = str(outputs.get(PROTECTED, protected))
             kept |= outputs.get(KEPT_RESOURCES) or {}
             unsearched += outputs.get(UNSEARCHED_USERS) or ()
-            for finding in found:
+            for finding in findings:
                 if subject := (finding.get("facts") or {}).get(SUBJECT):
                     subjects[finding["message"]] = subject
-            todo += [_todo(one) for one in found if one["severity"] not in ("ok", "info")]
-            known += [
-                f"{one['message']}. {one['advice']}" for one in found if one["severity"] == "info"
-            ]
-            gaps += [_todo(one) for one in found if (one["rule"], one["severity"]) == (GAP, "info")]
-            remarks = (finding for finding in found if finding["severity"] == "info")
-            has_unknowns |= any(remark["rule"] in _UNKNOWN_IF_INFO for remark in remarks)
-            fine |= dict.fromkeys(str(one["message"]) for one in found if one["severity"] == "ok")
-        elif record.type is R.ANSWER_DONE and record.body["step"] in inventories:
+                if finding["severity"] == "ok":
+                    fine[str(finding["message"])] = None
+                elif finding["severity"] == "info":
+                    known.append(f"{finding['message']}. {finding['advice']}")
+                    if finding["rule"] == GAP:
+                        gaps.append(_as_todo(finding))
+                    if finding["rule"] in _UNKNOWN_IF_INFO:
+                        has_unknowns = True
+                else:
+                    todo.append(_as_todo(finding))
+        elif record.type is R.ANSWER_DONE and record.body["step"] in inventory_steps:
             inventory = str(record.body["outputs"]["sha256"])
         elif record.type is R.RUN_FINISHED:
-            stopped = ("", "")
+            stop_reason = ""
         if error := record.body.get("error"):
-            stopped = str(error["message"]), str(error.get("hint") or again)
-    if stopped[0]:
-        todo.append(stopped_check(*stopped))
+            stop_reason, stop_advice = str(error["message"]), str(error.get("hint") or resume)
+    if stop_reason:
+        todo.append(stopped_check(stop_reason, stop_advice))
     created = as_first_record(first)
     return Check(
         run=str(first.run),
@@ -417,7 +441,7 @@ def read_check(records: Iterable[Record]) -> Check:
         fine=tuple(fine),
         known=tuple(known),
         ended_ms=ended_ms,
-        gaps=None if stopped[0] else tuple(gaps),
+        gaps=None if stop_reason else tuple(gaps),
         protected=protected,
         has_unknowns=has_unknowns,
         kept=kept,
@@ -427,14 +451,14 @@ def read_check(records: Iterable[Record]) -> Check:
 
 
 def until_checked(run: str, hsm: str, advice: str, *, is_lab: bool, at_ms: int) -> Check:
-    """Return what stands in for the daily check of an HSM that a recovery has put into service."""
+    """Return the placeholder for the first daily check of an HSM after its recovery."""
     text = f"{hsm} has not been checked since its recovery"
     todo = Todo(_CHECK, text, advice, stops=True, since_ms=at_ms)
     return Check(run, hsm, is_lab, at_ms, (todo,), ended_ms=at_ms, is_recovery=True)
 
 
 def rename_advice(hsm: str) -> str:
-    """Return how to move the daily check to the HSM that serves now."""
+    """Return how to move the daily check to the new production HSM."""
     return f"Set source_hsm to {hsm} in the inputs of the daily check, and run it."
 
 
@@ -443,13 +467,13 @@ def stopped_check(why: str, advice: str) -> Todo:
     return Todo(_CHECK, f"the check stopped: {why}", advice, stops=True)
 
 
-def _todo(finding: Any) -> Todo:
+def _as_todo(finding: Any) -> Todo:
     stops = bool((finding.get("facts") or {}).get(STOPS))
     return Todo(finding["rule"], finding["message"], finding.get("advice", ""), stops)
 
 
 def compared(check: Check, previous: Check | None) -> Check:
-    """Return a check with its new gaps as findings, and with the date since when each is found."""
+    """Return the check with its new gaps as findings, and each finding dated by its first day."""
     check = replace(check, todo=(*check.todo, *_new_gaps(check, previous)))
     check = replace(check, open_gaps=_open_gaps(check, previous))
     since = {todo.same: todo.since_ms for todo in previous.todo} if previous else {}
@@ -462,26 +486,31 @@ def compared(check: Check, previous: Check | None) -> Check:
 
 
 def _open_gaps(check: Check, previous: Check | None) -> tuple[Gap, ...] | None:
-    """Return a check's gaps, each with the period for which it has been open."""
+    """Return a check's gaps, each with the period for which it has been open.
+
+    None means that the gaps are unknown: this check stopped early without finding any, and no
+    earlier check knew them.
+    """
     if check.is_recovery:  # nothing that was accepted before a failback counts after it
         return ()
-    known = previous.open_gaps if previous else None
-    earlier = {gap.id: gap for gap in known or ()}
-    absent_ms = previous.at_ms if previous and known is not None else 0
-    is_complete, hsm = check.gaps is not None, check.hsm.lower()
+    previous_gaps = previous.open_gaps if previous else None
+    earlier = {gap.id: gap for gap in previous_gaps or ()}
+    absent_ms = previous.at_ms if previous and previous_gaps is not None else 0
+    is_complete = check.gaps is not None
+    hsm = check.hsm.lower()
     findings = {check.id_of(todo): todo for todo in check.todo if todo.is_gap}
-    messages = {name: todo.message for name, todo in findings.items()}
+    messages = {identifier: todo.message for identifier, todo in findings.items()}
     hidden = hidden_by(messages, check.kept, check.unsearched)
     # A check that has stopped shows neither that a gap is closed nor what it hides.
     gaps = {} if is_complete else dict(earlier)
-    for name, todo in findings.items():
+    for identifier, todo in findings.items():
         former_id = gap_id(todo.message)
-        new = Gap(name, hsm, todo.rule, todo.message, check.at_ms, check.at_ms, absent_ms)
-        gap = earlier.get(name) or earlier.get(former_id, new)
-        gap = replace(gap, id=name, message=todo.message, seen_ms=check.at_ms)
+        new_gap = Gap(identifier, hsm, todo.rule, todo.message, check.at_ms, check.at_ms, absent_ms)
+        gap = earlier.get(identifier) or earlier.get(former_id, new_gap)
+        gap = replace(gap, id=identifier, message=todo.message, seen_ms=check.at_ms)
         gap = replace(gap, former_id=gap.former_id or former_id)
-        gaps[name] = replace(gap, hidden=hidden[name]) if is_complete else gap
-    if not is_complete and known is None and not gaps:
+        gaps[identifier] = replace(gap, hidden=hidden[identifier]) if is_complete else gap
+    if not is_complete and previous_gaps is None and not gaps:
         return None
     return tuple(gaps.values())
 
@@ -490,7 +519,9 @@ def _new_gaps(check: Check, previous: Check | None) -> list[Todo]:
     """Return the gaps that the last complete check didn't have. The first check is the baseline."""
     if previous is None or previous.gaps is None:
         return []
-    seen = {previous.id_of(gap) for gap in previous.gaps}
+    earlier_ids = {previous.id_of(gap) for gap in previous.gaps}
     return [
-        gap for gap in check.gaps or () if seen.isdisjoint((check.id_of(gap), gap_id(gap.message)))
+        gap
+        for gap in check.gaps or ()
+        if earlier_ids.isdisjoint((check.id_of(gap), gap_id(gap.message)))
     ]

@@ -16,12 +16,12 @@ _GUID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGN
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """Something that the checks of an HSM have not been able to read since some day.
+    """An unchecked scope: something that consecutive checks of an HSM could not read.
 
     Attributes:
         hsm: in lower case.
         since_ms: the first known check of this period.
-        seen_ms: the last check that had it.
+        seen_ms: the last check that had the gap.
         absent_ms: the check before this period; 0 if none is known.
         hidden: the ids of the recorded resources that are behind it, as `hidden_by` finds them.
         former_id: the id of its first message, by which earlier versions have accepted it.
@@ -39,7 +39,7 @@ class Gap:
 
     @classmethod
     def from_json(cls, doc: Any) -> Gap:
-        """Return what `asdict` wrote."""
+        """Return the gap that `asdict` wrote."""
         return cls(**{**doc, "hidden": tuple(doc["hidden"])})
 
     @property
@@ -57,8 +57,9 @@ class Gap:
         return named(sorted(resource.rpartition("/")[2] for resource in self.hidden))
 
     def accepting_key(self, keys: Collection[str]) -> str | None:
-        """Return the key that accepted it in this period, with each resource that it hides now.
+        """Return the key among `keys` that accepts this gap; None if no acceptance covers it.
 
+        An acceptance counts only if it is from this period and lists every resource hidden now.
         The period's start isn't compared, because it moves when older checks are removed, and a
         machine knows only some of the checks that the kit knows.
         """
@@ -73,7 +74,7 @@ class Gap:
 
 
 def gap_id(subject: str) -> str:
-    """Return the name by which something that can't be read is accepted."""
+    """Return the id by which people accept the gap with this subject."""
     return f"gap-{sha256_hex(subject.lower().encode())[:10]}"
 
 
@@ -92,13 +93,13 @@ def hidden_by(
     """
     texts = {gap: text.lower() for gap, text in messages.items()}
     words = set(re.findall(r"[\w.-]*\w", " ".join(texts.values())))
-    general = [gap for gap, text in texts.items() if not _GUID.search(text)]
+    general_gaps = [gap for gap, text in texts.items() if not _GUID.search(text)]
     hidden: dict[str, tuple[str, ...]] = dict.fromkeys(texts, ())
     for resource in sorted({*kept, *unsearched}):
         subscription = f"subscription {part_of_id(resource, 'subscriptions')}"
         gaps = [gap for gap, text in texts.items() if subscription in text]
         if not gaps and resource in kept and resource.rpartition("/")[2] not in words:
-            gaps = general
+            gaps = general_gaps
         for gap in gaps:
             hidden[gap] += (resource,)
     return hidden

@@ -11,14 +11,14 @@ from drengine.model.protected import FAILOVER_GROUP, STANDBY, Protected, Resourc
 
 
 @dataclass(frozen=True, slots=True)
-class Loss:
+class LostResource:
     """A standby, consumer or safeguard that an HSM no longer has.
 
     Attributes:
         hsm: in lower case.
         run, since_ms: the first check that did not find it.
         seen_ms: when a check last found it.
-        harmless: the gaps of that check.
+        harmless: the gaps of the check that last found it; these can't be what hides it.
         is_certain: false while a gap in each search since then may have hidden it.
         moved_to: the host of its protector, where that is known.
     """
@@ -34,35 +34,39 @@ class Loss:
 
     @property
     def key(self) -> str:
-        """What an acceptance is bound to: it doesn't count for a later loss, or another HSM's."""
+        """The key of an acceptance, so that none counts for a later loss, or another HSM's."""
         return f"{self.run} {self.resource.id}"
 
     @property
     def message(self) -> str:
         """What happened, as far as it is known."""
-        what = f"the {self.resource.kind} {self.resource.name}"
+        resource = f"the {self.resource.kind} {self.resource.name}"
         if not self.is_certain:
-            return f"{what} was not found, but a gap in the search may hide it"
+            return f"{resource} was not found, but a gap in the search may hide it"
         if self.resource.kind == STANDBY:
-            return f"{what} is gone: it was deleted, or is no longer tagged as that of {self.hsm}"
+            return (
+                f"{resource} is gone: it was deleted, or is no longer tagged as that of {self.hsm}"
+            )
         if self.resource.is_safeguard:
-            return f"{what} is gone: an earlier check of {self.hsm} found it"
+            return f"{resource} is gone: an earlier check of {self.hsm} found it"
         if self.moved_to:
-            return f"{what} has moved to {self.moved_to}, which no check of this home backs up"
+            return f"{resource} has moved to {self.moved_to}, which no check of this home backs up"
         return (
-            f"{what} no longer uses {self.hsm}: it was deleted, or has moved to a key that no"
+            f"{resource} no longer uses {self.hsm}: it was deleted, or has moved to a key that no"
             " check of this home backs up"
         )
 
     def finding(self) -> Acceptable:
         """Return the finding, with its remedy."""
-        rule, remedy = "lost-consumer", "Schedule a daily check of the HSM that it uses now."
-        if self.resource.kind == STANDBY:
-            rule = "lost-standby"
-            remedy = "Recover it, or build another: drengine explain mhsm-standby-build."
         if self.resource.is_safeguard:
             rule = f"lost-{self.resource.kind.replace(' ', '-')}"
             remedy = "Create it again; the inventories of earlier checks have its settings."
+        elif self.resource.kind == STANDBY:
+            rule = "lost-standby"
+            remedy = "Recover it, or build another: drengine explain mhsm-standby-build."
+        else:
+            rule = "lost-consumer"
+            remedy = "Schedule a daily check of the HSM that it uses now."
         if not self.is_certain:
             remedy = "Get the Reader role on its subscription."
         return Acceptable(
@@ -80,65 +84,78 @@ class Loss:
 
 @dataclass(slots=True)
 class Followed:
-    """What the checks of one HSM have found so far."""
+    """The resources that the checks of one HSM have found, and those that have gone missing.
+
+    Attributes:
+        present, unread, at_ms: the resources, the gaps and the time of the last check.
+    """
 
     present: frozenset[Resource] = frozenset()
     unread: frozenset[str] = frozenset()
     at_ms: int = 0
-    missing: dict[Resource, Loss] = field(default_factory=dict)
+    missing: dict[Resource, LostResource] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, Any]:
-        """Return it for a later check that doesn't have the earlier ones."""
+        """Return the state as JSON, for a later check that doesn't have the earlier ones."""
         missing = self.missing.values()
         return {
-            "present": [asdict(one) for one in sorted(self.present)],
+            "present": [asdict(resource) for resource in sorted(self.present)],
             "unread": sorted(self.unread),
             "at_ms": self.at_ms,
-            "missing": [{**asdict(one), "harmless": sorted(one.harmless)} for one in missing],
+            "missing": [{**asdict(loss), "harmless": sorted(loss.harmless)} for loss in missing],
         }
 
     @classmethod
     def from_json(cls, doc: Any) -> Followed:
-        """Return what `to_json` wrote."""
-        present, missing = frozenset(Resource(**one) for one in doc["present"]), {}
+        """Return the state that `to_json` wrote."""
+        present = frozenset(Resource(**row) for row in doc["present"])
+        missing = {}
         for row in doc["missing"]:
-            one = Resource(**row["resource"])
-            missing[one] = replace(Loss(**row), resource=one, harmless=frozenset(row["harmless"]))
+            resource = Resource(**row["resource"])
+            harmless = frozenset(row["harmless"])
+            missing[resource] = replace(LostResource(**row), resource=resource, harmless=harmless)
         return cls(present, frozenset(doc["unread"]), doc["at_ms"], missing)
 
-    def compare(self, check: Check, now: Protected) -> None:
-        """Take in what the next check has found."""
-        for one in self.present - now.resources:
+    def compare(self, check: Check, current: Protected) -> None:
+        """Update the state with the next check, which has found the resources in `current`."""
+        for resource in self.present - current.resources:
             hsm = check.hsm.lower()
-            self.missing[one] = Loss(hsm, one, check.run, check.at_ms, self.at_ms, self.unread)
-        self.missing = {
-            one: replace(
-                loss,
-                is_certain=loss.is_certain or now.rules_out(one, loss.harmless),
-                moved_to=now.moved.get(one.id, ""),
+            self.missing[resource] = LostResource(
+                hsm, resource, check.run, check.at_ms, self.at_ms, self.unread
             )
-            for one, loss in self.missing.items()
-            if one not in now.resources
+        self.missing = {
+            resource: replace(
+                loss,
+                is_certain=loss.is_certain or current.rules_out(resource, loss.harmless),
+                moved_to=current.moved.get(resource.id, ""),
+            )
+            for resource, loss in self.missing.items()
+            if resource not in current.resources
         }
-        self.present, self.unread, self.at_ms = now.resources, now.unread, check.at_ms
+        self.present = current.resources
+        self.unread = current.unread
+        self.at_ms = check.at_ms
 
     def forget(self, ids: Collection[str]) -> None:
         """Stop following resources that an operator has declared to be gone."""
         self.present = frozenset(resource for resource in self.present if resource.id not in ids)
 
     def handed_to(self, hsm: str) -> Followed:
-        """Return what a successor starts with. The protection's result covers all but consumers."""
-        present = frozenset(one for one in self.present if one.is_consumer)
+        """Return the state with which the successor `hsm` starts.
+
+        Only consumers carry over as present: the follow-up run's result covers everything else.
+        """
+        present = frozenset(resource for resource in self.present if resource.is_consumer)
         # A safeguard of the old HSM can never come back.
         missing = {
-            one: replace(loss, hsm=hsm)
-            for one, loss in self.missing.items()
-            if not one.is_safeguard or one.kind == FAILOVER_GROUP
+            resource: replace(loss, hsm=hsm)
+            for resource, loss in self.missing.items()
+            if not resource.is_safeguard or resource.kind == FAILOVER_GROUP
         }
         return Followed(present, self.unread, self.at_ms, missing)
 
     def excuse(self, other: Followed) -> None:
-        """Stop missing what another HSM's check has found since, because that check backs it up."""
+        """Drop the losses that another HSM's check has found since: that check backs them up."""
         self.missing = {
             resource: loss
             for resource, loss in self.missing.items()

@@ -89,7 +89,7 @@ def render_text(template: str, **values: object) -> str:
 
 
 def render_part(template: str, macro: str, *values: object) -> str:
-    """Return what a macro of a template makes of some values, ready to be put into a page."""
+    """Return the HTML that a template's macro produces for `values`."""
     part: str = getattr(_environment(is_html=True).get_template(template).module, macro)(*values)
     return part
 
@@ -104,12 +104,12 @@ def render_script(script: object, *, html: bool) -> str:
 @cache
 def _script_environment(*, html: bool) -> jinja2.Environment:
     environment = _environment(is_html=html).overlay(autoescape=html)
-    environment.filters.update(in_order=_in_order, fold=_fold, css=_css_text)
+    environment.filters.update(in_order=_sort_by_first_step, fold=_fold, css=_css_text)
     return environment
 
 
-def _in_order(groups: Sequence[tuple[str, list[Any]]], steps: Sequence[Any]) -> list[Any]:
-    """Return groups in the order in which they first come, and not by name."""
+def _sort_by_first_step(groups: Sequence[tuple[str, list[Any]]], steps: Sequence[Any]) -> list[Any]:
+    """Sort the groups of a ceremony's script by their first step, and not by name."""
     first = [step.part for step in steps]
     return sorted(groups, key=lambda group: first.index(group[0]))
 
@@ -119,7 +119,7 @@ def _fold(text: str, width: int) -> str:
 
 
 def _css_text(text: str) -> str:
-    """Return what a CSS string may contain: letters, digits, a few signs."""
+    """Remove everything but letters, digits, spaces and `-_.`, for use in a CSS string."""
     return "".join(sign for sign in text if sign.isalnum() or sign in " -_.")
 
 
@@ -145,48 +145,49 @@ def _render(
 ) -> str:
     follow_up = follow_up_of(actions, facts)
     since = both_results(facts, follow_up.since)
-    return (
-        _environment(is_html=not template.endswith(".md.j2"))
-        .get_template(template)
-        .render(
-            facts=facts,
-            hsm=words.hsm_names(facts.inputs),
-            chart=chart_of(facts),
-            numbers=numbers_of(facts, build_name()),
-            numbers_id=ELEMENT,
-            version=drengine.__version__,
-            standalone=standalone,
-            incident=incident,
-            controls=supports_of(facts, follow_up),
-            follow_up=follow_up,
-            objectives=objectives_of(facts),
-            assumptions=assumptions_of(facts),
-            purged=purged_of(facts),
-            missed={each.name: each for each in missed_of(facts)},
-            burn=burn_down(facts),
-            key_rows=key_rows(facts),
-            state_rows=database_rows(facts),
-            state_groups=database_groups(facts),
-            summary=summary_then(summary_of(facts), facts, follow_up.since),
-            reservation=since.reservation,
-            protection=since,
-            database_count=count_databases(facts),
-            recovers=recovers(facts),
-            results=() if recovers(facts) else results_of(facts),
-            consumers=consumers_of(facts),
-            work=sorted(work_of(facts), key=lambda each: each[0] in since.closed),
-            not_proved=not_proved(facts),
-            sends=facts.sends,
-            irreversible=irreversible_requests(facts),
-            left_out=words.enumerated(apart) if (apart := left_out(facts)) else "",
-            inaccessible=inaccessible_databases(facts),
-            people=people_of(facts),
-            happened=happened(facts),
-            left_behind=left_behind(facts),
-            clocks=clock_text(facts.clocks),
-            titles=titles_of(facts),
-            glass=sum(d.break_glass for gate in facts.gates for d in gate.decisions),
-        )
+    missed = {objective.name: objective for objective in missed_of(facts)}
+    tasks = sorted(work_of(facts), key=lambda task: task[0] in since.closed)
+    excluded = left_out(facts)
+    break_glass = sum(decision.break_glass for gate in facts.gates for decision in gate.decisions)
+    page = _environment(is_html=not template.endswith(".md.j2")).get_template(template)
+    return page.render(
+        facts=facts,
+        hsm=words.hsm_names(facts.inputs),
+        chart=chart_of(facts),
+        numbers=numbers_of(facts, build_name()),
+        numbers_id=NUMBERS_ELEMENT_ID,
+        version=drengine.__version__,
+        standalone=standalone,
+        incident=incident,
+        controls=supports_of(facts, follow_up),
+        follow_up=follow_up,
+        objectives=objectives_of(facts),
+        assumptions=assumptions_of(facts),
+        purged=purged_of(facts),
+        missed=missed,
+        burn=burn_down(facts),
+        key_rows=key_rows(facts),
+        state_rows=database_rows(facts),
+        state_groups=database_groups(facts),
+        summary=summary_then(summary_of(facts), facts, follow_up.since),
+        reservation=since.reservation,
+        protection=since,
+        database_count=count_databases(facts),
+        recovers=recovers(facts),
+        results=() if recovers(facts) else results_of(facts),
+        consumers=consumers_of(facts),
+        work=tasks,
+        not_proved=not_proved(facts),
+        sends=facts.sends,
+        irreversible=irreversible_requests(facts),
+        left_out=words.enumerated(excluded) if excluded else "",
+        inaccessible=inaccessible_databases(facts),
+        people=people_of(facts),
+        happened=happened(facts),
+        left_behind=left_behind(facts),
+        clocks=clock_text(facts.clocks),
+        titles=titles_of(facts),
+        glass=break_glass,
     )
 
 
@@ -200,7 +201,7 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
         undefined=jinja2.StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
-        finalize=_visible,
+        finalize=_make_visible,
     )
     environment.filters.update(
         utc=words.utc,
@@ -208,8 +209,8 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
         duration=words.duration,
         short=words.short,
         size=words.size,
-        pretty=_pretty,
-        md=_markdown,
+        pretty=_pretty_json,
+        md=_escape_markdown,
         without_command=_without_command,
         split_task=words.split_task,
         instructions_file=words.instructions_file,
@@ -225,10 +226,10 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
 
 
 _MOST_ROWS: Final = 100
-"""So many keys or databases a page lists; facts.json has them all."""
+"""The most keys or databases that a page lists; facts.json has them all."""
 
 _MOST_RUNS: Final = 10
-"""In Markdown, the steps of child runs that went well are one row each where there are more."""
+"""With more child runs than this, Markdown shows each step of the successful ones as one row."""
 
 _MARKUP: Final = re.compile(r"([\\`*_{}\[\]()<>#+!|~&]|^-)")
 """A hyphen is markup only at the start of a line, so names such as `contoso--hsm` stay readable."""
@@ -240,32 +241,36 @@ def _without_command(task: str) -> str:
     return words.without_lead_in(sentence)
 
 
-def _markdown(value: object) -> str:
-    """Return a text that Markdown shows as it is, on one line."""
+def _escape_markdown(value: object) -> str:
+    """Escape a value so that Markdown shows it literally, on one line."""
     text: str = _MARKUP.sub(r"\\\1", " ".join(words.visible(str(value)).split()))
     return text
 
 
-def _visible(value: Any) -> Any:
-    """Write out what would hide or reorder text; markup of our own macros passes."""
-    return (
-        words.visible(value) if isinstance(value, str) and not isinstance(value, Markup) else value
-    )
+def _make_visible(value: Any) -> Any:
+    """Write out characters that would hide or reorder text, except in our own macros' markup."""
+    if isinstance(value, str) and not isinstance(value, Markup):
+        return words.visible(value)
+    return value
 
 
-def _pretty(value: object) -> str:
+def _pretty_json(value: object) -> str:
     return json.dumps(plain(value), indent=2, sort_keys=True, ensure_ascii=False)
 
 
-ELEMENT: Final = "drengine-numbers"
-"""The id of the hidden element."""
+NUMBERS_ELEMENT_ID: Final = "drengine-numbers"
+"""The id of the hidden element whose attributes hold the report's numbers."""
 
 
-# The report contains these as attributes of one hidden element, so that a verifier can compare
-# them.
 def numbers_of(facts: EvidenceFacts, version: str) -> dict[str, str]:
-    """Return attribute name (without `data-`) -> text; `version` is the renderer's build."""
-    top = facts.runs[0]
+    """Return the numbers of a report as attribute name (without `data-`) -> text.
+
+    The report contains them in one hidden element, so that a verifier can compare them. `version`
+    is the renderer's build.
+    """
+    root = facts.runs[0]
+    online = sum(database.status == "Online" for database in facts.databases)
+    criteria = "; ".join(f"{criterion.id} {criterion.holds}" for criterion in facts.criteria)
     return {
         "version": version,
         "facts-sha256": digest(facts.to_json()),
@@ -274,20 +279,20 @@ def numbers_of(facts: EvidenceFacts, version: str) -> dict[str, str]:
         "lab": "true" if facts.is_lab else "false",
         "plan": facts.plan_digest,
         "verdict": str(facts.verdict),
-        "head-seq": str(top.head_seq),
-        "head-sha256": top.head_sha256,
-        **_objective("rto", facts.rto),
-        **_objective("rpo", facts.rpo),
+        "head-seq": str(root.head_seq),
+        "head-sha256": root.head_sha256,
+        **_objective_numbers("rto", facts.rto),
+        **_objective_numbers("rpo", facts.rpo),
         "keys": str(len(facts.keys)),
         "databases": str(len(facts.databases)),
-        "databases-online": str(sum(d.status == "Online" for d in facts.databases)),
+        "databases-online": str(online),
         "deviations": str(len(facts.deviations)),
-        "criteria": "; ".join(f"{c.id} {c.holds}" for c in facts.criteria),
+        "criteria": criteria,
         "measure": str(facts.measure),
     }
 
 
-def _objective(name: str, objective: ObjectiveFacts) -> dict[str, str]:
+def _objective_numbers(name: str, objective: ObjectiveFacts) -> dict[str, str]:
     return {
         f"{name}-target-ms": str(objective.target_ms),
         f"{name}-actual-ms": str(objective.actual_ms),
@@ -297,29 +302,31 @@ def _objective(name: str, objective: ObjectiveFacts) -> dict[str, str]:
 
 def read_numbers(page: str) -> dict[str, str] | None:
     """Return the numbers in a report, None if it does not hold them exactly once."""
-    reader = _Reader()
+    reader = _NumbersReader()
     reader.feed(page)
     reader.close()
-    return reader.found[0] if len(reader.found) == 1 else None
+    return reader.elements[0] if len(reader.elements) == 1 else None
 
 
-class _Reader(HTMLParser):
+class _NumbersReader(HTMLParser):
+    """Collect the `data-` attributes of every element that has the id `NUMBERS_ELEMENT_ID`."""
+
     def __init__(self) -> None:
         super().__init__()
-        self.found: list[dict[str, str]] = []
+        self.elements: list[dict[str, str]] = []
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         del tag
-        if ("id", ELEMENT) in attrs:
-            data = {name: value or "" for name, value in attrs if name.startswith("data-")}
-            self.found.append({name.removeprefix("data-"): value for name, value in data.items()})
+        if ("id", NUMBERS_ELEMENT_ID) in attrs:
+            data = {name: text or "" for name, text in attrs if name.startswith("data-")}
+            self.elements.append({name.removeprefix("data-"): text for name, text in data.items()})
 
 
 README: Final = "README.txt"
 
 
 def bundle_readme(facts: EvidenceFacts, keyid: str) -> str:
-    """Return the text; it holds no shell code made of values from a run."""
+    """Return the README of a bundle. It has no shell code that is built from a run's values."""
     text = (template_folder() / "bundle-readme.txt").read_text(encoding="utf-8")
     return text.format(
         kind=facts.run_class.upper(),
@@ -332,7 +339,10 @@ def bundle_readme(facts: EvidenceFacts, keyid: str) -> str:
 
 
 def disclosure_readme(predicate: Mapping[str, Any], keyid: str, shown: int, size: int) -> str:
-    """Return the text for `shown` of `size` records of the run that a signed statement names."""
+    """Return the README of a disclosure of `shown` out of `size` records of a run.
+
+    `predicate` is that of the signed statement which names the run.
+    """
     text = (template_folder() / "disclosure-readme.txt").read_text(encoding="utf-8")
     return text.format(
         kind=str(predicate["class"]).upper(),
@@ -347,7 +357,7 @@ def disclosure_readme(predicate: Mapping[str, Any], keyid: str, shown: int, size
 
 def spaced(keyid: str) -> str:
     """Return the id of a key in groups that people can compare."""
-    return " ".join(keyid[i : i + 8] for i in range(0, len(keyid), 8))
+    return " ".join(keyid[start : start + 8] for start in range(0, len(keyid), 8))
 
 
 def reports_of(
@@ -369,7 +379,7 @@ def reports_of(
 
 
 def reports_beside(facts: EvidenceFacts, actions: JsonObject | None) -> dict[str, bytes]:
-    """Return file name -> content of every report but the full page and what is printed."""
+    """Return file name -> content of every report except `report.html` and the PDFs."""
     return {
         "executive.html": render_executive(facts, actions).encode(),
         "report.md": render_markdown(facts, actions).encode(),

@@ -15,12 +15,12 @@ from drengine.model.incident import NoteFacts, done_text
 from drengine.model.known_inputs import as_names
 from drengine.model.listeners import listeners_first
 
-_NAME: Final = re.compile(r"(?!.{8}-.{4}-.{4}-)[A-Za-z][\w-]{0,126}")
-"""The inputs that name something in Azure: no number, no time, no id of an application."""
+_AZURE_NAME: Final = re.compile(r"(?!.{8}-.{4}-.{4}-)[A-Za-z][\w-]{0,126}")
+"""An input that names something in Azure: not a number, a time, or an application's id."""
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class StepResult:
     """What one step read back at its end; `item` is the instance or group of a child run."""
 
     title: str
@@ -30,33 +30,35 @@ class Result:
 
 def recovers(facts: EvidenceFacts) -> bool:
     """Whether the runbook recovers something, as far as the criteria say."""
-    return all(each.detail != NOTHING_RECOVERED for each in facts.criteria)
+    return all(criterion.detail != NOTHING_RECOVERED for criterion in facts.criteria)
 
 
 def subject_of(facts: EvidenceFacts) -> str:
     """Return what the plan's inputs name, such as `HSM contoso-hsm, key sqlmi-tde`."""
-    named: dict[str, str] = {}
-    for name, value in sorted(facts.inputs.items()):
-        if isinstance(value, str) and _NAME.fullmatch(value):
-            named.setdefault(value, name.replace("_", " ").replace("hsm", "HSM"))
-    return ", ".join(f"{name} {value}" for value, name in named.items())
+    labels: dict[str, str] = {}
+    for input_name, azure_name in sorted(facts.inputs.items()):
+        if isinstance(azure_name, str) and _AZURE_NAME.fullmatch(azure_name):
+            labels.setdefault(azure_name, input_name.replace("_", " ").replace("hsm", "HSM"))
+    return ", ".join(f"{label} {azure_name}" for azure_name, label in labels.items())
 
 
-def results_of(facts: EvidenceFacts) -> tuple[Result, ...]:
+def results_of(facts: EvidenceFacts) -> tuple[StepResult, ...]:
     """Return what each action read back, those of the run itself before those of its children."""
     runs = sorted(facts.runs, key=lambda run: run.run != facts.run)
-    found = ((run, step, _read_back(step)) for run in runs for step in run.steps)
-    return tuple(Result(step.title, run.item, read) for run, step, read in found if read)
+    messages = ((run, step, _read_back(step)) for run in runs for step in run.steps)
+    return tuple(
+        StepResult(step.title, run.item, message) for run, step, message in messages if message
+    )
 
 
 def shown_of(facts: EvidenceFacts) -> dict[str, object]:
-    """Return what was shown to those who approved, by the name of the observation."""
-    return {name: value for gate in facts.gates for name, value in gate.facts.items()}
+    """Return the facts that the gates showed to the approvers, by the name of the observation."""
+    return {name: observed for gate in facts.gates for name, observed in gate.facts.items()}
 
 
 @dataclass(frozen=True, slots=True)
 class ConsumerRow:
-    """What happened to a user of a key that is not a SQL Managed Instance."""
+    """What happened to a consumer that is not a SQL Managed Instance."""
 
     name: str
     kind: str
@@ -67,44 +69,39 @@ class ConsumerRow:
 def consumers_of(facts: EvidenceFacts) -> tuple[ConsumerRow, ...]:
     """Return every consumer that the approvers were shown, those that are not switched first."""
     planned = mapping(shown_of(facts).get("planned-consumers"))
-    proved = {
-        run.item: (found.severity == "ok", found.message)
-        for run in facts.runs
-        for step in run.steps
-        if step.action == CONSUMERS and step.status == "succeeded"
-        for found in step.findings
-        if found.rule == "consumer"
-    }
-    rows = [
-        ConsumerRow(name, text(one.get("kind")), *proved.get(name, (False, "it was not proved")))
-        for one in objects(planned.get("switched"))
-        for name in (text(one.get("name")),)
-    ]
-    rows += [
-        ConsumerRow(
-            text(one.get("name")),
-            text(one.get("kind")),
-            is_switched=False,
-            text=f"left for people; {text(one.get('why'))}",
-        )
-        for one in objects(planned.get("people"))
-    ]
+    proofs = {}
+    for run in facts.runs:
+        for step in run.steps:
+            if step.action != CONSUMERS or step.status != "succeeded":
+                continue
+            for finding in step.findings:
+                if finding.rule == "consumer":
+                    proofs[run.item] = (finding.severity == "ok", finding.message)
+    rows = []
+    for consumer in objects(planned.get("switched")):
+        name = text(consumer.get("name"))
+        is_switched, message = proofs.get(name, (False, "it was not proved"))
+        rows.append(ConsumerRow(name, text(consumer.get("kind")), is_switched, message))
+    for consumer in objects(planned.get("people")):
+        name, kind = text(consumer.get("name")), text(consumer.get("kind"))
+        message = f"left for people; {text(consumer.get('why'))}"
+        rows.append(ConsumerRow(name, kind, is_switched=False, text=message))
     return tuple(sorted(rows, key=lambda row: row.is_switched))
 
 
 def work_of(facts: EvidenceFacts) -> tuple[tuple[str, NoteFacts | None], ...]:
-    """Return the work for people, what is open first, each with the note that ticks it off."""
-    last = {note.words.partition("\n")[0]: note for note in facts.notes}
+    """Return each manual task with the note that marks it done, or None; open tasks come first."""
+    last_notes = {note.words.partition("\n")[0]: note for note in facts.notes}
     tasks = listeners_first(facts.work_left, facts.lost_listeners)
-    found = ((work, last.get(done_text(work))) for work in tasks)
-    return tuple(sorted(found, key=lambda each: each[1] is not None))
+    pairs = [(task, last_notes.get(done_text(task))) for task in tasks]
+    return tuple(sorted(pairs, key=lambda pair: pair[1] is not None))
 
 
 def left_out(facts: EvidenceFacts) -> tuple[str, ...]:
-    """Return what people gave up in a run that continued: instances, and groups of them."""
-    cancelled = [each.item for each in facts.runs if each.item and each.status == "cancelled"]
-    lost = as_names(facts.inputs.get("written_off_instances"))
-    return (*cancelled, *(name.rpartition("/")[2] for name in lost), *facts.without_partner)
+    """Return the instances and failover groups that people excluded from a run that continued."""
+    cancelled = [run.item for run in facts.runs if run.item and run.status == "cancelled"]
+    written_off = as_names(facts.inputs.get("written_off_instances"))
+    return (*cancelled, *(name.rpartition("/")[2] for name in written_off), *facts.without_partner)
 
 
 def forced_failovers(facts: EvidenceFacts) -> list[str]:
@@ -124,14 +121,18 @@ def last_statuses(facts: EvidenceFacts) -> dict[str, str]:
 
 
 def found_by(facts: EvidenceFacts, action: str) -> str:
-    """Return what a step of this action read; empty if the run has none that succeeded."""
+    """Return what a step of this action read back; empty if no such step succeeded."""
     steps = (step for step in facts.steps if step.action == action)
     return next(filter(None, map(_read_back, steps)), "")
 
 
 def _read_back(step: StepFacts) -> str:
-    """Return what the action itself found; the findings of its guards come after."""
-    if step.status != "succeeded" or step.undone or step.not_needed or step.action == WORK_ACTION:
+    """Return the message with which an action verified its own effect; empty if there is none.
+
+    That is the step's first finding of the stage `after`; the findings of its guards follow it.
+    """
+    if step.kind != "action" or step.action == WORK_ACTION:
         return ""
-    after = (each.message for each in step.findings if each.stage == "after")
-    return next(after, "") if step.kind == "action" else ""
+    if step.status != "succeeded" or step.undone or step.not_needed:
+        return ""
+    return next((finding.message for finding in step.findings if finding.stage == "after"), "")

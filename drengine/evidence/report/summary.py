@@ -46,100 +46,106 @@ _MOST_LIMITS: Final = 3
 
 def summary_of(facts: EvidenceFacts) -> str:
     """Return one paragraph on the whole run."""
-    return " ".join(_sentences(facts))
+    return " ".join(_summary_sentences(facts))
 
 
-def _sentences(facts: EvidenceFacts) -> Iterator[str]:
-    source, made = text(facts.inputs.get("source_hsm")), text(facts.inputs.get("target_hsm"))
-    # A rehearsal copies a living HSM: its runbook asks for no time of an incident.
-    lost = source if "incident_at" in facts.inputs and not _lives_on(facts) else ""
+def _summary_sentences(facts: EvidenceFacts) -> Iterator[str]:
+    source, target = text(facts.inputs.get("source_hsm")), text(facts.inputs.get("target_hsm"))
+    # A rehearsal copies an HSM that isn't lost, so its runbook has no input `incident_at`.
+    lost = source if "incident_at" in facts.inputs and not _uses_existing_hsm(facts) else ""
     if facts.run_class == "tabletop":
-        yield from _talk(facts)
-        yield from _decided(facts)
+        yield from _tabletop_sentences(facts)
+        yield from _approval_sentences(facts)
         return
     yield from headline(facts)
-    yield _beginning(facts, lost)
+    yield _opening_sentence(facts, lost)
     if facts.protection is not None and facts.status == "finished":
         yield f"It follows up the recovery {facts.protection.recovery}."
         yield protection_sentence(facts.protection)
         yield from details(facts)
     elif facts.verdict in _RECOVERED:
-        yield _recovered(facts, source if not lost else "", made or "a new HSM")
-        yield _service(facts)
+        yield _recovery_sentence(facts, source if not lost else "", target or "a new HSM")
+        yield _service_sentence(facts)
         yield from details(facts)
-        yield from () if _took_over(facts) else _backup(facts.rpo)
+        if not _took_over(facts):
+            yield from _backup_sentences(facts.rpo)
         if groups := forced_failovers(facts):
             yield (
                 "What the old primary had not yet sent when its region was lost is gone:"
                 f" {enumerated(groups)}."
             )
     elif not recovers(facts):
-        yield from _other_work(facts)
+        yield from _non_recovery_sentences(facts)
     elif facts.verdict is Verdict.NOT_FINISHED:
         yield f"The run is {facts.status} and has not ended."
     else:
-        yield from _wanting(facts, made)
+        yield from _failure_sentences(facts, target)
     if recovers(facts) and facts.status == "finished":
-        yield from taken_over(facts) if _took_over(facts) else ()
+        if _took_over(facts):
+            yield from taken_over(facts)
         yield from switched(facts)
     if purged := purged_of(facts):
         yield purged
-    if facts.status not in _GIVEN_UP and (apart := left_out(facts)):
-        what = "recovered" if recovers(facts) else "done"
-        yield f"Given up by people, and not {what}: {enumerated(apart)}."
-    yield from _decided(facts)
-    yield _otherwise(facts)
+    excluded = () if facts.status in _ABANDONED else left_out(facts)
+    if excluded:
+        verb = "recovered" if recovers(facts) else "done"
+        yield f"Given up by people, and not {verb}: {enumerated(excluded)}."
+    yield from _approval_sentences(facts)
+    yield _deviations_sentence(facts)
 
 
-def _other_work(facts: EvidenceFacts) -> Iterator[str]:
+def _non_recovery_sentences(facts: EvidenceFacts) -> Iterator[str]:
     """Yield what became of a run that has nothing to recover."""
-    if facts.verdict in _FINISHED and _has(facts, "standby.mark"):
-        if _has(facts, "hsm.create"):
+    if facts.verdict in _FINISHED and _has_step(facts, "standby.mark"):
+        if _has_step(facts, "hsm.create"):
             yield _standby_built(facts)
         yield from refreshed(facts)
         return
     if subject := subject_of(facts):
         yield f"It was about {subject}."
-    if facts.status in _GIVEN_UP:
+    if facts.status in _ABANDONED:
         yield _why_ended(facts)
     elif facts.verdict is Verdict.NOT_FINISHED:
         yield f"The run is {facts.status} and has not ended."
     elif facts.verdict is Verdict.NOT_DONE:
         yield "Not all of it was done."
-    found = results_of(facts)
-    own = [each.text for each in found if not each.item]
-    if items := list(dict.fromkeys(each.item for each in found if each.item)) if not own else []:
-        yield f"Done at {enumerated(items)}."
-    elif own and unchecked_result(own[-1]):
-        yield f"The last command has no check; {unchecked_result(own[-1])}."
-    elif own:
-        yield f"Last read back: {own[-1]}."
+    results = results_of(facts)
+    own_messages = [step_result.text for step_result in results if not step_result.item]
+    if not own_messages:
+        if children := list(dict.fromkeys(step_result.item for step_result in results)):
+            yield f"Done at {enumerated(children)}."
+    elif unchecked := unchecked_result(own_messages[-1]):
+        yield f"The last command has no check; {unchecked}."
+    else:
+        yield f"Last read back: {own_messages[-1]}."
 
 
 def _why_ended(facts: EvidenceFacts) -> str:
-    failures = [it.text for it in facts.deviations if it.kind in _FAILURES]
+    """Return the sentence on why a run was cancelled or rolled back."""
+    failures = [deviation.text for deviation in facts.deviations if deviation.kind in _FAILURES]
     if failures and facts.initiator.startswith(f"{DAILY_CHECK}:"):
-        return f"The check failed: {cut(failures[-1], _MOST_OF_CAUSE).rstrip('.')}."
-    return f"{facts.verdict_reasons[0].capitalize()}{_by_whom(facts)}{_refused(facts)}."
+        return f"The check failed: {cut(failures[-1], _MAX_CAUSE_LENGTH).rstrip('.')}."
+    reason = facts.verdict_reasons[0].capitalize()
+    return f"{reason}{_decider_clause(facts)}{_engine_cancel_reason(facts)}."
 
 
 def _standby_built(facts: EvidenceFacts) -> str:
-    made, source, place = (text(facts.inputs.get(name)) for name in _OF_A_STANDBY)
-    return f"{made} was built in {place} as the standby of {source}{_content(facts)}."
+    standby = text(facts.inputs.get("target_hsm"))
+    source = text(facts.inputs.get("source_hsm"))
+    region = text(facts.inputs.get("location"))
+    return f"{standby} was built in {region} as the standby of {source}{_content_clause(facts)}."
 
 
-_OF_A_STANDBY: Final = ("target_hsm", "source_hsm", "location")
-
-
-def _refused(facts: EvidenceFacts) -> str:
-    """Return why a run ended by itself, where no person decided that; else nothing."""
-    ended = [each for each in facts.deviations if each.run == facts.run]
-    if _by_whom(facts) or not ended or ended[-1].kind != "run cancelled":
+def _engine_cancel_reason(facts: EvidenceFacts) -> str:
+    """Return `: REASON` if the engine cancelled the run by itself; else an empty string."""
+    deviations = [deviation for deviation in facts.deviations if deviation.run == facts.run]
+    if _decider_clause(facts) or not deviations or deviations[-1].kind != "run cancelled":
         return ""
-    return f": {cut(ended[-1].text.removeprefix('by engine: '), _MOST_OF_CAUSE).rstrip('.')}"
+    reason = deviations[-1].text.removeprefix("by engine: ")
+    return f": {cut(reason, _MAX_CAUSE_LENGTH).rstrip('.')}"
 
 
-def _talk(facts: EvidenceFacts) -> Iterator[str]:
+def _tabletop_sentences(facts: EvidenceFacts) -> Iterator[str]:
     if sends := facts.sends:
         yield f"This was planned as a tabletop, but requests were really sent, {sends} times."
         return
@@ -166,62 +172,87 @@ def irreversible_requests(facts: EvidenceFacts) -> int:
 
     If a parent step is the point of no return, the facts have one point for all its child runs.
     """
-    total, points = 0, {(point.run, point.step) for point in facts.points_of_no_return}
-    for run, step in points:
-        below = [one for one in facts.runs if f"{one.run}/".startswith(f"{run}/{step}/")]
-        unmarked = (it for one in below for it in one.steps if not it.irreversible)
-        sent = sum(it.sends for it in unmarked if it.action in IRREVERSIBLE)
-        own = sum((point.run, point.step) == (run, step) for point in facts.points_of_no_return)
-        total += sent or own
+    total = 0
+    points = Counter((point.run, point.step) for point in facts.points_of_no_return)
+    for (run, step), own_sends in points.items():
+        children = [child for child in facts.runs if f"{child.run}/".startswith(f"{run}/{step}/")]
+        child_sends = sum(
+            child_step.sends
+            for child in children
+            for child_step in child.steps
+            # A step that is marked as irreversible has a point of its own.
+            if not child_step.irreversible and child_step.action in IRREVERSIBLE
+        )
+        total += child_sends or own_sends
     return total
 
 
-def _decided(facts: EvidenceFacts) -> Iterator[str]:
-    approved = [each for gate in facts.gates for each in gate.decisions if each.said == "approved"]
-    for is_simulated, how in ((False, ""), (True, " (simulated)")):
-        asked = (one for one in approved if not one.standing and one.is_simulated is is_simulated)
-        if names := [*dict.fromkeys(person(each.actor) for each in asked)]:
-            several = is_simulated and len(names) > 1
-            yield f"Approved by {enumerated(names)}{' (all simulated)' if several else how}."
-    for each in approved:
-        if each.standing:  # no one was asked during the run
-            yield f"Approved beforehand by {person(each.actor)}: {each.standing}."
+def _approval_sentences(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield who approved: people, then simulated people, then standing approvals."""
+    approvals = [
+        decision
+        for gate in facts.gates
+        for decision in gate.decisions
+        if decision.said == "approved"
+    ]
+    for is_simulated in (False, True):
+        approvers = dict.fromkeys(
+            person(approval.actor)
+            for approval in approvals
+            if not approval.standing and approval.is_simulated is is_simulated
+        )
+        if not approvers:
+            continue
+        if not is_simulated:
+            remark = ""
+        elif len(approvers) > 1:
+            remark = " (all simulated)"
+        else:
+            remark = " (simulated)"
+        yield f"Approved by {enumerated([*approvers])}{remark}."
+    for approval in approvals:
+        if approval.standing:  # no one was asked during the run
+            yield f"Approved beforehand by {person(approval.actor)}: {approval.standing}."
 
 
-def _wanting(facts: EvidenceFacts, made: str) -> Iterator[str]:
+def _failure_sentences(facts: EvidenceFacts, target: str) -> Iterator[str]:
     """Yield what is known of a run that did not recover; the page lists the criteria itself."""
-    if facts.status in _GIVEN_UP:
-        yield f"It was not recovered: {facts.verdict_reasons[0]}{_by_whom(facts)}."
+    if facts.status in _ABANDONED:
+        yield f"It was not recovered: {facts.verdict_reasons[0]}{_decider_clause(facts)}."
         return
-    content = _content(facts)
+    content = _content_clause(facts)
     if not content:
         yield "It was not recovered."
     else:
-        was_there = any(_did(facts, one) for one in _LIVED) or _took_over(facts)
-        stands = "is there" if was_there else "was built"
-        yield f"It was not recovered completely: {made or 'a new HSM'} {stands}{content}."
+        existed = any(
+            _has_done(facts, action) for action in _ACTIONS_ON_EXISTING_HSM
+        ) or _took_over(facts)
+        verb = "is there" if existed else "was built"
+        yield f"It was not recovered completely: {target or 'a new HSM'} {verb}{content}."
     yield from details(facts)
 
 
-def _by_whom(facts: EvidenceFacts) -> str:
-    """Return who gave a run up; empty if that is not known."""
-    by = [
-        each.actor
-        for each in facts.deviations
-        if each.run == facts.run and each.kind in ("run cancelled", "rollback asked")
+def _decider_clause(facts: EvidenceFacts) -> str:
+    """Return `, as NAME decided` for the person who abandoned a run; empty if none is known."""
+    actors = [
+        deviation.actor
+        for deviation in facts.deviations
+        if deviation.run == facts.run and deviation.kind in ("run cancelled", "rollback asked")
     ]
-    if by and by[-1] == "engine":  # it cleans up, because people said no or a step failed
-        said = (each for gate in facts.gates for each in gate.decisions)
-        by = [each.actor for each in said if each.said == "rejected"]
-    return f", as {person(by[-1])} decided" if by else ""
+    # The engine cleans up after a rejection or a failed step. Only a rejection has a decider.
+    if actors and actors[-1] == "engine":
+        decisions = [decision for gate in facts.gates for decision in gate.decisions]
+        actors = [decision.actor for decision in decisions if decision.said == "rejected"]
+    return f", as {person(actors[-1])} decided" if actors else ""
 
 
-_GIVEN_UP: Final = ("cancelled", "rolled back")
-_LIVED: Final = ("hsm.recover_deleted", "living.restore", "hsm.claim")
+_ABANDONED: Final = ("cancelled", "rolled back")
+_ACTIONS_ON_EXISTING_HSM: Final = ("hsm.recover_deleted", "living.restore", "hsm.claim")
 """Actions on an HSM that was there before the run."""
 
 
-def _beginning(facts: EvidenceFacts, lost: str) -> str:
+def _opening_sentence(facts: EvidenceFacts, lost: str) -> str:
+    """Return when the HSM `lost` was lost, or the run's title if `lost` is empty."""
     if not lost:
         return f"{facts.title}."
     if facts.incident is None or not facts.incident.is_named:
@@ -229,72 +260,78 @@ def _beginning(facts: EvidenceFacts, lost: str) -> str:
     return f"The Managed HSM {lost} was lost on {minute(facts.incident.at_ms)}."
 
 
-def _recovered(facts: EvidenceFacts, source: str, made: str) -> str:
-    content, old = _content(facts), text(facts.inputs.get("source_hsm")) or "another HSM"
-    if _did(facts, "hsm.recover_deleted"):
-        return f"The Managed HSM {made} is back{content}."
-    if _did(facts, "living.restore"):
-        return f"{made} went back to its own earlier backup{content}."
-    if _lives_on(facts):
-        return f"The Managed HSM {made} lives on{content}."
-    if _did(facts, "hsm.claim"):
-        return f"The keys returned to the Managed HSM {made}{content}."
+def _recovery_sentence(facts: EvidenceFacts, source: str, target: str) -> str:
+    """Return how the HSM was recovered. `source` is empty if the summary has named it already."""
+    content = _content_clause(facts)
+    old_hsm = text(facts.inputs.get("source_hsm")) or "another HSM"
+    if _has_done(facts, "hsm.recover_deleted"):
+        return f"The Managed HSM {target} is back{content}."
+    if _has_done(facts, "living.restore"):
+        return f"{target} went back to its own earlier backup{content}."
+    if _uses_existing_hsm(facts):
+        return f"The Managed HSM {target} lives on{content}."
+    if _has_done(facts, "hsm.claim"):
+        return f"The keys returned to the Managed HSM {target}{content}."
     if cause := found_by(facts, "sql.key_access"):
         return (
-            f"Found before anything was changed: {cut(cause, _MOST_OF_CAUSE)}. The instances use"
-            f" the key of {made} again."
+            f"Found before anything was changed: {cut(cause, _MAX_CAUSE_LENGTH)}. The instances use"
+            f" the key of {target} again."
         )
     if _took_over(facts):
-        return f"Its standby {made} took over{content}."
+        return f"Its standby {target} took over{content}."
     if facts.databases and not content:
-        return f"Its databases use {made} now."  # this run made no HSM
-    if _has(facts, "proof.consumer") and not _has(facts, "hsm.create"):
-        lived = ", which was still there," if any(old_key_lived(facts)) else ""
-        return f"Consumers of the keys of {old}{lived} were pointed at {made}."
+        return f"Its databases use {target} now."  # this run made no HSM
+    if _has_step(facts, "proof.consumer") and not _has_step(facts, "hsm.create"):
+        remark = ", which was still there," if any(old_key_lived(facts)) else ""
+        return f"Consumers of the keys of {old_hsm}{remark} were pointed at {target}."
     where = f" in {facts.inputs['location']}" if facts.inputs.get("location") else ""
-    what = f"The Managed HSM {source}" if source else "It"
-    return f"{what} was rebuilt as {made}{where}{content}."
+    subject = f"The Managed HSM {source}" if source else "It"
+    return f"{subject} was rebuilt as {target}{where}{content}."
 
 
-_MOST_OF_CAUSE: Final = 400
+_MAX_CAUSE_LENGTH: Final = 400
 
 
-def _lives_on(facts: EvidenceFacts) -> bool:
+def _uses_existing_hsm(facts: EvidenceFacts) -> bool:
     """Whether the run used the existing HSM: nothing was restored into it."""
-    source, made = (text(facts.inputs.get(name)) for name in ("source_hsm", "target_hsm"))
-    return source == made != "" and not _has(facts, "hsm.restore")
+    source, target = text(facts.inputs.get("source_hsm")), text(facts.inputs.get("target_hsm"))
+    return source != "" and source == target and not _has_step(facts, "hsm.restore")
 
 
 def _took_over(facts: EvidenceFacts) -> bool:
     """Whether a standby replaced the lost HSM: it was there before, with its keys."""
-    return _has(facts, "standby.mark") and not _has(facts, "hsm.create")
+    return _has_step(facts, "standby.mark") and not _has_step(facts, "hsm.create")
 
 
-def _has(facts: EvidenceFacts, action: str) -> bool:
+def _has_step(facts: EvidenceFacts, action: str) -> bool:
     return any(step.action == action for step in facts.steps)
 
 
-def _did(facts: EvidenceFacts, action: str) -> bool:
-    """Whether a step of this action sent its request and came to its end."""
+def _has_done(facts: EvidenceFacts, action: str) -> bool:
+    """Whether a step of this action sent its request and succeeded."""
     steps = (step for step in facts.steps if step.action == action)
     return any(step.sends and step.status == "succeeded" for step in steps)
 
 
 def purged_of(facts: EvidenceFacts) -> str:
-    """Say which HSMs the run itself has made and purged; empty if it purged none."""
-    made = {"practice.purge": "source_hsm", "hsm.purge_copy": "target_hsm"}
-    names = [text(facts.inputs.get(name)) for action, name in made.items() if _did(facts, action)]
+    """Return the sentence on the HSMs that the run created and purged; empty if it purged none."""
+    input_by_action = {"practice.purge": "source_hsm", "hsm.purge_copy": "target_hsm"}
+    names = [
+        text(facts.inputs.get(name))
+        for action, name in input_by_action.items()
+        if _has_done(facts, action)
+    ]
     if not names:
         return ""
     restores = (step.sends for step in facts.steps if step.action == "hsm.restore")
-    if not (_did(facts, "practice.purge") or any(restores)):
+    if not (_has_done(facts, "practice.purge") or any(restores)):
         return f"{names[0]} was purged; it never held a key."
     were, their = ("were", "their") if len(names) > 1 else ("was", "its")
     return f"{enumerated(names)} {were} purged, with {their} keys."
 
 
 def assumptions_of(facts: EvidenceFacts) -> str:
-    """Say what a run needs that its steps cannot make."""
+    """Return the clause on what the run needs but can't create itself, such as a backup."""
     needs = {
         "a quorum of custodians": "securitydomain.upload",
         "the security-domain file": "securitydomain.upload",
@@ -303,38 +340,48 @@ def assumptions_of(facts: EvidenceFacts) -> str:
         "the region of the new HSM": "hsm.create",
         "the deleted HSM that Azure still keeps": "hsm.recover_deleted",
     }
-    named = [text for text, action in needs.items() if _has(facts, action)]
-    return f"{enumerated(named or ['what the inputs name'])} can be reached"
+    needed = [description for description, action in needs.items() if _has_step(facts, action)]
+    return f"{enumerated(needed or ['what the inputs name'])} can be reached"
 
 
-def _content(facts: EvidenceFacts) -> str:
+def _content_clause(facts: EvidenceFacts) -> str:
+    """Return a clause such as ` with 3 of 4 key versions`; empty if nothing was compared."""
     parts = []
     if facts.keys:
-        there = sum(key.status == "present" for key in facts.keys)
-        parts.append(f"{there} of {len(facts.keys) + len(facts.keys_gone)} key versions")
+        present = sum(key.status == "present" for key in facts.keys)
+        parts.append(f"{present} of {len(facts.keys) + len(facts.keys_gone)} key versions")
     if facts.roles:
-        there = facts.roles.expected - len(facts.roles.missing)
-        parts.append(f"{there} of {facts.roles.expected + len(facts.roles.gone)} role assignments")
+        present = facts.roles.expected - len(facts.roles.missing)
+        total = facts.roles.expected + len(facts.roles.gone)
+        parts.append(f"{present} of {total} role assignments")
     return f" with {' and '.join(parts)}" if parts else ""
 
 
-def _service(facts: EvidenceFacts) -> str:
+def _service_sentence(facts: EvidenceFacts) -> str:
+    """Return when service was restored, and how that compares with the RTO."""
     rto = facts.rto
     if rto.to_ms is None or rto.actual_ms is None:
         return "When service was back is not shown."
-    came = "was switched" if _did(facts, "hsm.claim") else "was back"  # a return misses no database
-    last = f"The last {'primary ' if has_lost_copies(facts.criteria) else ''}database {came}"
-    is_removed = rto.to_ms != (facts.finished and facts.finished.at_ms)
-    what = last if facts.databases else "The proofs ended" if is_removed else "The run ended"
     if rto.to_what == LAST_CONSUMER:
-        what = "The last consumer was switched"
+        event = "The last consumer was switched"
+    elif facts.databases:
+        primary = "primary " if has_lost_copies(facts.criteria) else ""
+        # In a failback, no database was down.
+        verb = "was switched" if _has_done(facts, "hsm.claim") else "was back"
+        event = f"The last {primary}database {verb}"
+    elif facts.finished and facts.finished.at_ms == rto.to_ms:
+        event = "The run ended"
+    else:
+        event = "The proofs ended"
     is_open = rto.reached in (Reached.NOT_KNOWN, Reached.NOT_YET)
     is_unnamed = facts.incident is not None and not facts.incident.is_named
-    after = "the plan was made" if is_unnamed and is_open else rto.from_what
-    return f"{what} on {minute(rto.to_ms)}, {duration(rto.actual_ms)} after {after}{_judged(rto)}."
+    start = "the plan was made" if is_unnamed and is_open else rto.from_what
+    when = f"on {minute(rto.to_ms)}, {duration(rto.actual_ms)} after {start}"
+    return f"{event} {when}{_objective_clause(rto)}."
 
 
-def _judged(objective: ObjectiveFacts) -> str:
+def _objective_clause(objective: ObjectiveFacts) -> str:
+    """Return the clause on whether an objective was met; empty without target or measurement."""
     target, actual = objective.target_ms, objective.actual_ms
     if target is None or actual is None:
         return ""
@@ -347,17 +394,18 @@ def _judged(objective: ObjectiveFacts) -> str:
     return f", within the objective of {duration(target)}"
 
 
-def _backup(rpo: ObjectiveFacts) -> Iterator[str]:
+def _backup_sentences(rpo: ObjectiveFacts) -> Iterator[str]:
     if rpo.actual_ms is None:
         return
     if rpo.actual_ms < 0:
         later = duration(-rpo.actual_ms)
         yield f"The backup of the HSM's keys was taken {later} after the incident."
     else:
-        yield f"The backup of the HSM's keys was {duration(rpo.actual_ms)} old{_judged(rpo)}."
+        age = duration(rpo.actual_ms)
+        yield f"The backup of the HSM's keys was {age} old{_objective_clause(rpo)}."
 
 
-def _otherwise(facts: EvidenceFacts) -> str:
+def _deviations_sentence(facts: EvidenceFacts) -> str:
     counts = Counter(happening.kind for happening in happened(facts))
     if not counts:
         return "Everything went as planned."
@@ -382,18 +430,18 @@ _PLURAL: Final = {
 
 
 def objectives_of(facts: EvidenceFacts) -> tuple[ObjectiveFacts, ...]:
-    """Return the objectives that say something: that have a target, or were measured."""
+    """Return the objectives worth showing: with a target, a measurement, or a reason for none."""
     return tuple(
-        each
-        for each in (facts.rto, facts.rpo)
-        if each.target_ms is not None
-        or each.actual_ms is not None
-        or each.why not in ("", NOTHING_RECOVERED)
+        objective
+        for objective in (facts.rto, facts.rpo)
+        if objective.target_ms is not None
+        or objective.actual_ms is not None
+        or objective.why not in ("", NOTHING_RECOVERED)
     )
 
 
 def not_proved(facts: EvidenceFacts) -> tuple[str, ...]:
-    """Return the limits that matter most, a line each; `facts.limits` has them all."""
+    """Return the main things that the run doesn't prove; `facts.limits` has them all."""
     limits = tuple(_limits(facts))[:_MOST_LIMITS]
     if has_checked_consumers(facts):
         return (*limits, "That consumers can read their data: no disk or blob was read.")
@@ -401,14 +449,15 @@ def not_proved(facts: EvidenceFacts) -> tuple[str, ...]:
 
 
 def _limits(facts: EvidenceFacts) -> Iterator[str]:
-    decisions = [each for gate in facts.gates for each in gate.decisions]
-    made = {each.ceremony for each in facts.restore_blobs}
+    """Yield what the run doesn't prove, the most important first."""
+    decisions = [decision for gate in facts.gates for decision in gate.decisions]
+    forms = {blob.ceremony for blob in facts.restore_blobs}
     ceremonies = facts.custody.ceremonies if facts.custody else ()
     if facts.is_talk:
         yield "That any of these steps works: they were only talked through."
     elif facts.is_lab:
-        what = "a real HSM or database was recovered" if recovers(facts) else "this works in Azure"
-        yield f"That {what}, or how long Azure takes: it was a lab."
+        claim = "a real HSM or database was recovered" if recovers(facts) else "this works in Azure"
+        yield f"That {claim}, or how long Azure takes: it was a lab."
     elif facts.run_class not in ("incident", "routine"):
         yield "What will happen when conditions differ from those of this exercise."
     if has_unverified_operator(facts):
@@ -417,16 +466,15 @@ def _limits(facts: EvidenceFacts) -> Iterator[str]:
             " admitted operator's key."
         )
     yield from old_key_lived(facts)
-    if facts.is_talk:
-        pass  # a delivery is anything that was at hand
-    elif "combine" in made or any(each.apart is False for each in ceremonies):
-        yield "That the custodians' private keys stayed apart: they met on one machine."
-    elif made - {"contribute"}:
-        yield "That the custodians' private keys stayed apart: nothing says how they were used."
-    if any(each.is_simulated for each in decisions):
+    if not facts.is_talk:  # in a tabletop, any file at hand is delivered
+        if "combine" in forms or any(ceremony.apart is False for ceremony in ceremonies):
+            yield "That the custodians' private keys stayed apart: they met on one machine."
+        elif forms - {"contribute"}:
+            yield "That the custodians' private keys stayed apart: nothing says how they were used."
+    if any(decision.is_simulated for decision in decisions):
         yield "That a person was asked: programs simulated the people."
-    elif any(not each.signer for each in decisions):
-        how_many = "not every" if any(each.signer for each in decisions) else "no"
+    elif any(not decision.signer for decision in decisions):
+        how_many = "not every" if any(decision.signer for decision in decisions) else "no"
         yield f"That the people named here decided: {how_many} decision is signed."
     if facts.databases:
         yield "That the databases are consistent inside: DBCC CHECKDB was not run."
@@ -440,13 +488,17 @@ def child_names(facts: EvidenceFacts) -> dict[str, str]:
 
 
 def left_behind(facts: EvidenceFacts) -> tuple[str, ...]:
-    """Return what nothing has undone: what it is, in which child run, and what it costs."""
+    """Return a line for each change that wasn't undone, with its child run and its cost."""
     names = child_names(facts)
-    return tuple(
-        f"{left.title}{f' ({names[left.run]})' if left.run in names else ''}"
-        f"{': ' if left.costs else ''}{left.costs}"
-        for left in facts.left_behind
-    )
+    lines = []
+    for leftover in facts.left_behind:
+        line = leftover.title
+        if leftover.run in names:
+            line += f" ({names[leftover.run]})"
+        if leftover.costs:
+            line += f": {leftover.costs}"
+        lines.append(line)
+    return tuple(lines)
 
 
 @dataclass(frozen=True, slots=True)
@@ -462,82 +514,94 @@ class Happening:
     times: int
 
 
-_RECORDS: Final = re.compile(r" in record \d+")
+_RECORD_NUMBER: Final = re.compile(r" in record \d+")
 
 
 def titles_of(facts: EvidenceFacts) -> dict[tuple[str, str], str]:
-    """Return (run, step) -> what people call the step."""
+    """Return (run, step id) -> the step's title."""
     return {(run.run, step.id): step.title for run in facts.runs for step in run.steps}
 
 
 def happened(facts: EvidenceFacts) -> tuple[Happening, ...]:
-    """Return what went otherwise than planned, the gravest first.
+    """Return the deviations from the plan, with repeats combined; the most severe first.
 
-    What the runbook itself leaves out is no deviation.
+    A step that the runbook itself skips is not a deviation.
     """
-    titles, names, back = titles_of(facts), child_names(facts), _came_back(facts)
-    found: dict[tuple[str, str], Happening] = {}
-    for each in facts.deviations:
-        if each.kind == VIRTUAL or (each.kind == "step skipped" and each.actor == "engine"):
+    titles = titles_of(facts)
+    names = child_names(facts)
+    online_again = _online_again_text(facts)
+    happenings: dict[tuple[str, str], Happening] = {}
+    for deviation in facts.deviations:
+        kind = deviation.kind
+        if kind == VIRTUAL or (kind == "step skipped" and deviation.actor == "engine"):
             continue
-        if is_routine_event(each.kind, each.text):
+        if is_routine_event(kind, deviation.text):
             continue
-        if each.kind == "process ended" and each.run != facts.run:
+        if kind == "process ended" and deviation.run != facts.run:
             continue  # one process drives a run and its children
-        is_progress = each.kind == "warning" and counts_inaccessible(each.text)
-        what = each.kind, "inaccessible" if is_progress else each.text
-        recovery = back if is_progress and TOO_LATE not in each.text else ""
-        known, level = found.get(what), "low" if recovery else level_of(each)
-        if known is None:
-            where, text = _where(each, titles, names), _text(each)
-            known = Happening(level, each.kind, where, each.at.at_ms, text, "", 0)
-        found[what] = replace(
-            known,
-            severity=min(known.severity, level, key=LEVELS.index),
-            resolution=_RECORDS.sub("", each.resolution) or recovery or known.resolution,
-            times=known.times + 1,
+        # All warnings that count inaccessible databases are combined, whatever their number.
+        is_progress = kind == "warning" and counts_inaccessible(deviation.text)
+        key = (kind, "inaccessible" if is_progress else deviation.text)
+        recovery = online_again if is_progress and TOO_LATE not in deviation.text else ""
+        level = "low" if recovery else level_of(deviation)
+        happening = happenings.get(key)
+        if happening is None:
+            where = _deviation_place(deviation, titles, names)
+            happening = Happening(
+                level, kind, where, deviation.at.at_ms, _deviation_text(deviation), "", 0
+            )
+        happenings[key] = replace(
+            happening,
+            severity=min(happening.severity, level, key=LEVELS.index),
+            resolution=_RECORD_NUMBER.sub("", deviation.resolution)
+            or recovery
+            or happening.resolution,
+            times=happening.times + 1,
         )
-    return tuple(sorted(found.values(), key=lambda each: LEVELS.index(each.severity)))
+    return tuple(
+        sorted(happenings.values(), key=lambda happening: LEVELS.index(happening.severity))
+    )
 
 
-def _came_back(facts: EvidenceFacts) -> str:
-    """Name the databases that were seen inaccessible, if all of them are Online again."""
-    last = last_statuses(facts)
-    down = {
+def _online_again_text(facts: EvidenceFacts) -> str:
+    """Name the databases that were inaccessible if all are online again; else return ""."""
+    statuses = last_statuses(facts)
+    inaccessible = {
         f"{look.instance}/{look.name}"
         for look in facts.database_looks
         if look.status == "Inaccessible"
     }
-    if not down or any(last[name] != "Online" for name in down):
+    if not inaccessible or any(statuses[name] != "Online" for name in inaccessible):
         return ""
-    return f"Online again: {enumerated(sorted(down))}"
+    return f"Online again: {enumerated(sorted(inaccessible))}"
 
 
-def _text(deviation: DeviationFacts) -> str:
+def _deviation_text(deviation: DeviationFacts) -> str:
     """Return what happened, without the id of the rule that warned."""
     _, colon, message = deviation.text.partition(": ")
     return message if colon and deviation.kind == "warning" else deviation.text
 
 
-def _where(
+def _deviation_place(
     deviation: DeviationFacts, titles: dict[tuple[str, str], str], names: dict[str, str]
 ) -> str:
-    steps = [each for each in deviation.step.split(", ") if each]
+    """Return the titles of a deviation's steps or, if it has none, the run that it belongs to."""
+    steps = [step for step in deviation.step.split(", ") if step]
     if steps:
         return ", ".join(titles.get((deviation.run, step), step) for step in steps)
     name = names.get(deviation.run)
     return f"the run of {name}" if name else "the run"
 
 
-_SAME_MS: Final = 1_000
-"""The dates of answers have whole seconds."""
+_CLOCK_TOLERANCE_MS: Final = 1_000
+"""The `Date` header of a response has only whole seconds."""
 
 
 def clock_text(clocks: Sequence[ClockFacts]) -> str:
     """Return how far each process's clock was from the services'; empty if unknown."""
     groups: dict[str, list[str]] = {}
     for number, clock in enumerate(clocks, 1):
-        is_same = abs(clock.ahead_ms) <= _SAME_MS
+        is_same = abs(clock.ahead_ms) <= _CLOCK_TOLERANCE_MS
         how = "within a second of" if is_same else off(clock.ahead_ms)
         groups.setdefault(f"{how} the services' clocks", []).append(str(number))
     if len(groups) == 1 and len(clocks) > 1:

@@ -25,7 +25,7 @@ from drengine.model.cloud import (
 )
 from drengine.model.findings import Severity
 from drengine.model.ids import RunId
-from drengine.rules.living import goes_back, keys_lost
+from drengine.rules.living import can_restore_earlier_backup, keys_lost
 
 ACTIVE = target(activation_status="Active")
 MORNING, NOON, EVENING = (f"mhsm-target-202611180{hour}000000" for hour in (6, 8, 9))
@@ -183,7 +183,7 @@ def test_an_hsm_whose_keys_may_not_be_listed_is_told_as_not_known():
 def test_only_an_active_hsm_goes_back(hsm, why):
     folder = {**TAKEN, "folder": NOON}
     facts = {"earlier": seen(Azure(hsm=hsm)), "backup-folder": folder, "external-keys": []}
-    told = goes_back(facts, context(None, plan={"backup": TAKEN}))
+    told = can_restore_earlier_backup(facts, context(None, plan={"backup": TAKEN}))
     assert [why in one.message for one in told if not one.holds] == [True]
 
 

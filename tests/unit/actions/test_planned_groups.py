@@ -18,7 +18,7 @@ from drengine.errors import AzureError, InputError
 from drengine.model.cloud import Database, FailoverGroup, Instance, InstanceKey, Protector
 from drengine.model.findings import all_hold
 from drengine.model.key_users import KeyUsers
-from drengine.rules.sql import has_its_key
+from drengine.rules.sql import target_has_needed_keys
 
 MI = "/subscriptions/s/resourceGroups/rg/providers/Microsoft.Sql/managedInstances"
 SOURCE, OTHER = (f"https://{name}.managedhsm.azure.net/keys/tde/1" for name in ("source", "other"))
@@ -185,7 +185,7 @@ def test_what_cannot_be_read_is_a_finding_of_its_group_and_the_others_are_planne
         rows = [{"name": group["name"], "group": group["name"]}]
         if "unread" in group:
             rows[0]["unplanned"] = group["unread"]
-        (finding,) = has_its_key({"switch": {"instances": rows}}, None)
+        (finding,) = target_has_needed_keys({"switch": {"instances": rows}}, None)
         assert finding.holds is ("unread" not in group)
 
 

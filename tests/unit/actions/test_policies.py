@@ -19,7 +19,7 @@ from drengine.errors import AzureError
 from drengine.model.cloud import NewHsm
 from drengine.model.findings import Severity
 from drengine.model.tags import choose_tags
-from drengine.rules.placing import possible_options
+from drengine.rules.placing import settings_are_accepted
 from drengine.runbook.expressions import resolve
 
 PLACE = {"resource_group": "rg", "name": "target", "location": "westeurope"}
@@ -51,7 +51,7 @@ def checked(runbook: str, cloud: Any, plan: Any = None, **inputs: Any) -> Any:
     given |= {"resource_group": "rg", "location": "westeurope", "source_hsm": "source"}
     given |= {"target_hsm": "target", "standby_hsm": "target", **inputs}
     ctx: Any = context(cloud, inputs=given, plan=plan or {}, steps=shipped.steps)
-    return possible_options({"policies": asyncio.run(observe_policies(ctx))}, ctx)
+    return settings_are_accepted({"policies": asyncio.run(observe_policies(ctx))}, ctx)
 
 
 def test_a_new_hsm_has_the_tags_of_its_source_but_not_those_of_drengine():

@@ -20,10 +20,10 @@ from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import FailoverGroup, Permission
 from drengine.model.findings import Severity
 from drengine.rules.failover import (
-    data_is_given_up,
     may_fail_over,
     region_is_lost,
     sides_are_apart,
+    warn_of_data_loss,
 )
 
 WEST, NORTH = "westeurope", "northeurope"
@@ -140,7 +140,7 @@ def test_two_people_see_what_a_forced_failover_gives_up() -> None:
     assert facts == [
         {"group": "lost", "from": ["a1"], "to": NORTH, "databases": ["db-a"], "data_loss": True}
     ]
-    (finding,) = data_is_given_up({"failovers": facts}, ctx)
+    (finding,) = warn_of_data_loss({"failovers": facts}, ctx)
     assert finding.severity is Severity.WARN
     assert (
         "when the region was lost (no later than 2026-11-22T03:00:00Z) is lost" in finding.message

@@ -44,7 +44,7 @@ from drengine.model.findings import all_hold
 from drengine.model.resources import Next
 from drengine.model.run import Effect, StepState
 from drengine.model.times import utc_seconds
-from drengine.rules.failover import copies_are_given_up, originals_are_kept
+from drengine.rules.failover import originals_are_kept, warn_of_dropped_copies
 
 A, B = (
     f"/subscriptions/s{x}/resourceGroups/rg/providers/Microsoft.Sql/managedInstances/{x}"
@@ -448,7 +448,7 @@ def test_the_recoverys_plan_counts_as_a_reading_if_no_step_has_read_the_roles(st
 
 def test_the_operator_reads_the_copies_by_their_short_names_and_that_the_group_is_deleted():
     ctx = planned(Azure(primary=A, policy=MANUAL))
-    hr, orders, group, _ = copies_are_given_up({"reseed": asyncio.run(observe_reseed(ctx))}, ctx)
+    hr, orders, group, _ = warn_of_dropped_copies({"reseed": asyncio.run(observe_reseed(ctx))}, ctx)
     name = B.rpartition("/")[2]
     brief = f"Once approved, the run permanently drops {name}/hr, {name}/orders, unless they heal."
     assert (hr.facts, orders.facts, group.facts) == ({"brief": brief}, {"brief": brief}, None)
@@ -458,7 +458,7 @@ def test_the_gate_lists_each_database_by_its_full_id():
     ctx = planned(Azure(primary=A, policy=MANUAL))
     facts = {"reseed": asyncio.run(observe_reseed(ctx))}
     assert facts["reseed"][0]["policy"] == MANUAL
-    assert [one.message for one in copies_are_given_up(facts, ctx)] == [
+    assert [one.message for one in warn_of_dropped_copies(facts, ctx)] == [
         f"drops permanently: {B}/databases/hr",
         f"drops permanently: {B}/databases/orders",
         "fog is deleted and created again; its listener is down until seeding ends",

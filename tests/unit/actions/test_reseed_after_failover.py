@@ -16,7 +16,7 @@ from drengine.actions.sql.lost_copies import DISCARD_TAG, Pair
 from drengine.model.cloud import KeyLoss
 from drengine.model.run import StepState
 from drengine.model.times import MINUTE_MS, utc_seconds
-from drengine.rules.failover import copies_are_given_up
+from drengine.rules.failover import warn_of_dropped_copies
 
 from .test_reseed import (
     COPIED,
@@ -68,7 +68,7 @@ def test_copies_that_were_lost_before_the_failover_are_reseeded_after_the_failba
     ctx = plan_follow_up(azure, read_primary)
     (pair,) = ctx.plan["reseed"]["groups"]
     assert (pair["primary"], pair["secondary"], pair["copies"]) == (A, B, list(NAMES))
-    warning = copies_are_given_up({"reseed": asyncio.run(observe_reseed(ctx))}, ctx)[0]
+    warning = warn_of_dropped_copies({"reseed": asyncio.run(observe_reseed(ctx))}, ctx)[0]
     assert warning.message.startswith("fog has failed over and back")
 
 
@@ -98,7 +98,7 @@ def test_a_copy_that_may_have_taken_writes_is_kept_until_its_owner_sets_the_prin
     (pair,) = ctx.plan["reseed"]["groups"]
     still_healing = asyncio.run(DROP_COPIES.probe(step(azure, Pair.from_json(pair))))
     assert isinstance(still_healing, Busy)
-    warning = copies_are_given_up({"reseed": asyncio.run(observe_reseed(ctx))}, ctx)[0]
+    warning = warn_of_dropped_copies({"reseed": asyncio.run(observe_reseed(ctx))}, ctx)[0]
     assert "b/hr, b/orders may have writes that the primary lacks" in warning.message
 
 

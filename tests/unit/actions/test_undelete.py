@@ -15,7 +15,7 @@ from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.cloud import DeletedHsm, NameCheck, Operation, OperationKind, OperationState
 from drengine.model.cloud import OperationStatus as Status
 from drengine.model.findings import all_hold
-from drengine.rules.deleted import recoverable, recovered
+from drengine.rules.deleted import is_recovered, recoverable
 
 DELETED = DeletedHsm(
     name="target",
@@ -188,6 +188,6 @@ def test_an_hsm_that_was_purged_since_the_plan_is_not_asked_for():
 
 
 def test_it_is_recovered_when_it_is_active():
-    assert all_hold(judged(recovered, Azure(ACTIVE)))
-    assert not all_hold(judged(recovered, Azure(deleted=DELETED)))
-    assert not all_hold(judged(recovered, Azure(target())))
+    assert all_hold(judged(is_recovered, Azure(ACTIVE)))
+    assert not all_hold(judged(is_recovered, Azure(deleted=DELETED)))
+    assert not all_hold(judged(is_recovered, Azure(target())))

@@ -9,7 +9,14 @@ import pytest
 from support.memory_store import MemoryStore
 
 from drengine.evidence.facts.collect import collect
-from drengine.evidence.report.charts import Line, _apart, _ending, _words_of, chart_of, text_width
+from drengine.evidence.report.charts import (
+    ChartLine,
+    _label_extent,
+    _line_with_label_before,
+    _separate_labels,
+    chart_of,
+    text_width,
+)
 from drengine.evidence.report.render import (
     numbers_of,
     read_numbers,
@@ -117,10 +124,10 @@ def test_an_incident_in_a_lab_is_not_called_a_real_loss(tell):
 @pytest.mark.parametrize("back", [600.0, 780.0, 806.0, 815.0])
 def test_the_words_of_close_lines_stand_apart(back):
     words = (
-        _ending(back, "back", "proved back 21:43"),
-        _ending(806.0, "target", "RTO target 21:49"),
+        _line_with_label_before(back, "back", "proved back 21:43"),
+        _line_with_label_before(806.0, "target", "RTO target 21:49"),
     )
-    placed = _apart(list(words))
+    placed = _separate_labels(list(words))
     assert [line.x for line in placed] == [back, 806.0]
     first, second = ((line.text_x - len(line.text) * 7.0, line.text_x) for line in placed)
     assert first[1] <= second[0] or second[1] <= first[0]
@@ -128,11 +135,11 @@ def test_the_words_of_close_lines_stand_apart(back):
 
 def test_the_words_of_an_incident_close_to_its_objective_stand_apart():
     lines = [
-        Line(350.0, "incident", "incident 08:40", "start", 354.0),
-        _ending(390.0, "back", "proved back 12:10"),
-        _ending(400.0, "target", "RTO target 12:40"),
+        ChartLine(350.0, "incident", "incident 08:40", "start", 354.0),
+        _line_with_label_before(390.0, "back", "proved back 12:10"),
+        _line_with_label_before(400.0, "target", "RTO target 12:40"),
     ]
-    spans = sorted(map(_words_of, _apart(lines)))
+    spans = sorted(map(_label_extent, _separate_labels(lines)))
     assert all(end <= begin for (_, end), (begin, _) in pairwise(spans))
 
 

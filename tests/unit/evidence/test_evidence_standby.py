@@ -17,7 +17,7 @@ from drengine.evidence.report.summary import happened, not_proved, summary_of
 from drengine.model.facts import Criterion, DatabaseLook, DeviationFacts, FindingFacts, Moment
 from drengine.model.incident import NoteFacts, done_text
 from drengine.model.outcome import Holds, Verdict
-from drengine.rules.consumers import what_is_left
+from drengine.rules.consumers import consumers_can_switch
 
 
 @pytest.fixture
@@ -132,7 +132,7 @@ def test_who_approves_a_switch_is_not_told_to_use_the_old_key():
     switched = [{"name": "files", "kind": "storage accounts", "first": False}]
     seen = {"planned-consumers": {"switched": switched, "people": [], "unread": []}}
     ctx: Any = SimpleNamespace(plan={})
-    (warning,) = what_is_left(seen, ctx)
+    (warning,) = consumers_can_switch(seen, ctx)
     assert warning.advice.startswith("Each is tried.")
 
 
