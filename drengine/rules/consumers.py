@@ -1,4 +1,7 @@
-"""Check whether consumers of a lost HSM's keys can use those of another one."""
+"""Check whether the consumers of a lost HSM's keys can use the keys of another HSM.
+
+That includes SQL Servers with an EKM provider. SQL Managed Instances are checked in `sql`.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +17,21 @@ from drengine.shell import command, subscription_option
 
 NEW_ADDRESS: Final = "new-address"
 _SOURCE: Final = f"{DOCS}security/fundamentals/encryption-customer-managed-keys-support"
+_EKM_SOURCE: Final = (
+    "https://learn.microsoft.com/sql/relational-databases/security/encryption/"
+    "sql-server-connector-maintenance-troubleshooting"
+)
+_CHOOSE_FIRST_DISK_SET: Final = (
+    "If domain controllers use one of them, plan again with --input first=NAME, or after you gave"
+    f" it the tag {FIRST_TAG}=yes."
+)
+_IF_REFUSED: Final = (
+    "Each is tried. A failure doesn't block the others, and is listed at the end of the run."
+)
+_WHILE_ALIVE: Final = (
+    "While the old key works they can be given another one: try it with one that matters little, or"
+    " keep the most important data under a key that survives the HSM."
+)
 
 
 def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -107,12 +125,6 @@ def _list_consumers(ctx: RuleContext) -> list[tuple[str, str]]:
     return [(name, kind_of(resource_type).title) for name, resource_type in recorded]
 
 
-_CHOOSE_FIRST_DISK_SET: Final = (
-    "If domain controllers use one of them, plan again with --input first=NAME, or after you gave"
-    f" it the tag {FIRST_TAG}=yes."
-)
-
-
 def after_loss(rule: str, kinds: Mapping[str, Sequence[str]], advice: str = "") -> list[Finding]:
     """Return a warning for each kind of consumer that may not be switchable after a loss.
 
@@ -134,21 +146,42 @@ def after_loss(rule: str, kinds: Mapping[str, Sequence[str]], advice: str = "") 
     return warnings
 
 
-_IF_REFUSED: Final = (
-    "Each is tried. A failure doesn't block the others, and is listed at the end of the run."
-)
-_WHILE_ALIVE: Final = (
-    "While the old key works they can be given another one: try it with one that matters little, or"
-    " keep the most important data under a key that survives the HSM."
-)
-
-
 def _names_by(rows: Sequence[Mapping[str, Any]], column: str) -> dict[str, list[str]]:
     """Return the names of the rows, grouped by their value in `column`."""
     names: dict[str, list[str]] = {}
     for row in rows:
         names.setdefault(str(row[column]), []).append(str(row["name"]))
     return names
+
+
+def ekm_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """The HSM must be active and have the keys of all instances, under their old names."""
+    del ctx
+    servers, rule = facts["sqlservers"], "ekm-keys"
+    hsm = servers["hsm"]
+    if servers["activation"] != "Active":
+        state = servers["activation"] or "not there"
+        advice = "Recover it first (drengine recover), or correct its name and plan again."
+        return (block(rule, f"{hsm} is {state}: no SQL Server could take its keys there", advice),)
+    if servers["unread"]:
+        advice = "Have someone compare them with the list, or ask for Managed HSM Crypto Auditor."
+        text = f"the keys of {hsm} could not be listed: {servers['unread']}"
+        return (warn(rule, text, advice),)
+    if servers["missing_keys"]:
+        advice = "Restore the backup into it, or correct the list of instances and plan again."
+        return (block(rule, f"{hsm} has no key {named(servers['missing_keys'])}", advice),)
+    return (ok(rule, f"{hsm} is active and has the keys of {len(servers['instances'])} instances"),)
+
+
+SQL_SERVER_RULES: Final[tuple[Rule, ...]] = (
+    rule_of(
+        "ekm-keys",
+        "The HSM has the keys of the SQL Servers",
+        ("sqlservers",),
+        _EKM_SOURCE,
+        ekm_keys,
+    ),
+)
 
 
 RULES: Final[tuple[Rule, ...]] = (

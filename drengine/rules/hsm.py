@@ -6,16 +6,21 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from drengine.model.addresses import hsm_name
-from drengine.model.backup_folders import UNLISTED, folder_form, is_folder_of
+from drengine.model.backup_folders import (
+    UNLISTED,
+    folder_form,
+    is_folder_of,
+    rehydrate_advice,
+    unlisted_text,
+)
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.findings import Finding, Findings, Refusal, block, counted, ok, warn
 from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_USER
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import RoleEntry, SecurityDomainEntry
-from drengine.model.lineage import SHARED_KEY, is_restorable, lineage_of
+from drengine.model.lineage import SHARED_KEY, doubt_text, is_restorable, lineage_of
 from drengine.model.times import DAY_MS, instant_ms, utc_seconds
-from drengine.rules.backup_listing import listing_findings, unlisted_restore_point, was_compared
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.shell import command, subscription_option
 
@@ -237,7 +242,7 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (block("H04", text, "Plan again with the right folder."),)
     if not listing.get(UNLISTED) and not listing["blobs"]:
         return (block("H04", f"folder {listing['folder']} is empty or gone", "Plan again."),)
-    if was_compared(listing, planned) and listing["digest"] != planned["digest"]:
+    if _was_listed_twice(listing, planned) and listing["digest"] != planned["digest"]:
         text = (
             f"folder {listing['folder']} is not what it was when the plan was made"
             f" ({counted(listing['blobs'], 'blob')} now, {planned['blobs']} then)"
@@ -258,8 +263,8 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = "Plan with a backup from before they were made, or ask Microsoft's support first."
         return (block("H04", text, advice),)
 
-    # The backup can be restored. Everything below only warns.
-    findings = listing_findings(source, listing, planned)
+    # Everything below only warns.
+    findings = _listing_findings(source, listing, planned)
     if original := planned.get("copy_of"):
         text = f"{listing['folder']} has the names and sizes of the one in {original}: it is a copy"
         advice = "What it holds is checked by the HSM when it is restored."
@@ -287,6 +292,44 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             advice = "The plan uses an older backup. Check that this is intended."
         findings.append(warn("H04", text, advice))
     return tuple(findings)
+
+
+def _was_listed_twice(listing: Mapping[str, Any], planned: Mapping[str, Any]) -> bool:
+    """Whether the backup folder was listed both for the plan and now, so that a change shows."""
+    return not listing.get(UNLISTED) and not planned.get(UNLISTED)
+
+
+def _listing_findings(
+    source: str, listing: Mapping[str, Any], planned: Mapping[str, Any]
+) -> list[Finding]:
+    """Return the findings of H04 about the listing of a backup folder.
+
+    The caller has already refused a folder that is empty or has changed since the plan.
+    """
+    folder = str(listing["folder"])
+    findings = []
+    if not _was_listed_twice(listing, planned):
+        not_in_plan = f"{folder} was not listed for the plan, so a change since then can't be seen"
+        advice = (
+            "Whether it exists, is complete, is the newest or is only an empty restore point was"
+            " not checked. The HSM reads it as a trusted service, and refuses a folder that it"
+            " can't restore."
+        )
+        text = unlisted_text(folder) if listing.get(UNLISTED) else not_in_plan
+        findings.append(warn("H04", text, advice))
+    if doubt := planned.get("may_be_empty"):
+        findings.append(warn("H04", *doubt_text(source, folder, doubt)))
+    # A warning, so that the HSM can be created and activated while the blobs are rehydrated.
+    if archived := planned.get("archived"):
+        text = (
+            f"{folder} had {counted(archived, 'blob')} in the archive tier when the plan was made:"
+            " the HSM can't restore an archived backup"
+        )
+        advice = rehydrate_advice(str(planned["container"]), folder)
+        findings.append(warn("H04", text, advice).refusing())
+    if findings:
+        return findings
+    return [ok("H04", f"{folder}: {counted(listing['blobs'], 'blob')}, unchanged since the plan")]
 
 
 def _backup_origin_warnings(source: str, planned: Mapping[str, Any]) -> Findings:
@@ -443,10 +486,16 @@ def target_backed_up(facts: JsonObject, ctx: RuleContext) -> Findings:
     del ctx
     listing = facts["target-backup"]
     if listing.get(UNLISTED):
-        return (unlisted_restore_point(listing),)
+        return (_unlisted_restore_point(listing),)
     if not listing["blobs"]:
         return (block("H02", "storage has no backup of the target", "Resume from the backup."),)
     return (ok("H02", f"{listing['folder']} holds {counted(listing['blobs'], 'blob')}"),)
+
+
+def _unlisted_restore_point(listing: Mapping[str, Any]) -> Finding:
+    """Return the finding of H02 for a backup of the target that this machine can't list."""
+    advice = "Only the HSM's backup job, which succeeded, shows that it was written."
+    return warn("H02", unlisted_text(str(listing["folder"])), advice)
 
 
 def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:

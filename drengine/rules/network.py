@@ -10,8 +10,8 @@ from drengine.model.catalogue import Needs
 from drengine.model.endpoints import Endpoint
 from drengine.model.findings import BRIEF, Finding, Findings, Refusal, named, ok, warn
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
+from drengine.rules.inventory import new_warnings
 from drengine.rules.roles import restriction_text
-from drengine.rules.unsigned import new_warnings
 
 _RULE: Final = "endpoints"
 _PUT_BACK: Final = "resources.put_back"

@@ -29,7 +29,21 @@ from drengine.shell import command
 _SAS_VALIDITY_MS: Final = 24 * 3_600_000
 _USUAL_QUOTA: Final = 5
 """HSMs of a subscription in one region. Source: "Azure Key Vault Managed HSM service limits"."""
+
 NO_RECORDED_TAGS: Final = "No inventory records the source's tags, so the new HSM doesn't get them."
+_RETENTION_DAYS: Final = range(7, 91)
+_MAX_ADDRESSES: Final = 10
+_MAX_SCOPES_SHOWN: Final = 5
+_ROLES: Final = {
+    "Microsoft.KeyVault/managedHSMs/": "Managed HSM contributor",
+    "Microsoft.KeyVault/locations/deletedManagedHsms/": "Managed HSM contributor",
+    "Microsoft.ManagedIdentity/": "Managed Identity Operator",
+    "Microsoft.Sql/servers/": "SQL Server Contributor",
+    "Microsoft.Sql/": "SQL Managed Instance Contributor",
+    "Microsoft.Storage/storageAccounts/write": "Storage Account Contributor",
+    "Microsoft.Compute/diskEncryptionSets/": "Disk Encryption Set Operator for Managed Disks",
+}
+"""Which built-in role allows an action, by the action's provider."""
 
 
 def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -300,21 +314,6 @@ def same_geography(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = f"Choose a region of {source['geography']} where one is left."
         return (warn(rule, text, advice),)
     return (ok(rule, f"source and target are in {target['geography']}"),)
-
-
-_RETENTION_DAYS: Final = range(7, 91)
-_MAX_ADDRESSES: Final = 10
-_MAX_SCOPES_SHOWN: Final = 5
-_ROLES: Final = {
-    "Microsoft.KeyVault/managedHSMs/": "Managed HSM contributor",
-    "Microsoft.KeyVault/locations/deletedManagedHsms/": "Managed HSM contributor",
-    "Microsoft.ManagedIdentity/": "Managed Identity Operator",
-    "Microsoft.Sql/servers/": "SQL Server Contributor",
-    "Microsoft.Sql/": "SQL Managed Instance Contributor",
-    "Microsoft.Storage/storageAccounts/write": "Storage Account Contributor",
-    "Microsoft.Compute/diskEncryptionSets/": "Disk Encryption Set Operator for Managed Disks",
-}
-"""Which built-in role allows an action, by the action's provider."""
 
 
 def rights_to_change(facts: JsonObject, ctx: RuleContext) -> Findings:

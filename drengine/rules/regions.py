@@ -23,9 +23,8 @@ EXCLUDED_REGIONS: Final = (
 
 def extendable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """An active HSM has one further region at most, and not every region can be that."""
-    return tuple(_extension_obstacles(facts["extension"], ctx)) or _extension_warnings(
-        facts["extension"]
-    )
+    hsm = facts["extension"]
+    return tuple(_extension_obstacles(hsm, ctx)) or _extension_warnings(hsm)
 
 
 def _why_inactive(hsm: JsonObject) -> tuple[str, str] | None:

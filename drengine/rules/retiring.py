@@ -126,9 +126,8 @@ def backups_known(facts: JsonObject, ctx: RuleContext) -> Findings:
         warn(rule, f"cannot be restored while the key is disabled: {_describe_backups(backups)}")
         for backups in search["instances"]
     ]
-    findings += [warn(rule, text) for _, _, text in _uncertain_backups(search)][
-        :_MAX_UNCERTAIN_SHOWN
-    ]
+    uncertain = [warn(rule, text) for _, _, text in _uncertain_backups(search)]
+    findings += uncertain[:_MAX_UNCERTAIN_SHOWN]
     return tuple(findings) or (ok(rule, "no backup is known that needs it"),)
 
 

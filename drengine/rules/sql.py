@@ -18,12 +18,20 @@ _READY: Final = ("ready", "succeeded")
 _MAX_NAMES: Final = 5
 INACCESSIBLE: Final = "inaccessible"
 """The fact of T02 that names the databases, which may be online again before a proof reads them."""
+
 _MAX_GROUP_DATABASES: Final = 200
 """The most databases that a failover group can have. Thousands would not fit into a record."""
+
 KEY_LOST: Final = "key_lost_at"
 """The fact of T02 with the time when SQL lost the key. The report draws the window from it."""
+
 KEY_LOST_BY: Final = "key_lost_by"
 """The fact that replaces `KEY_LOST` while the activity log has only some of the databases."""
+
+KEEP_CACHED_KEY: Final = (
+    "Do not fail over, restart or scale these instances: that loses the cached key, and databases"
+    " that still work with it go down at once"
+)
 
 
 def _instance_name(member: JsonObject) -> str:
@@ -164,12 +172,6 @@ def identities_may_use_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
         text = f"{', '.join(without_identity)} has no managed identity"
         return (block("I02", text, "AzureKeyVaultNoServerIdentity: assign one, then resume."),)
     return (ok("I02", "every member has a managed identity"),)
-
-
-KEEP_CACHED_KEY: Final = (
-    "Do not fail over, restart or scale these instances: that loses the cached key, and databases"
-    " that still work with it go down at once"
-)
 
 
 def auto_heal(facts: JsonObject, ctx: RuleContext) -> Findings:

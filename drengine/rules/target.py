@@ -1,6 +1,7 @@
 """Check that the target is this run's own HSM, under a name that it may have.
 
-The source is never the target. One case looks like that: its name is free, and the new HSM gets it.
+The run either creates the target, or adopts an HSM that an earlier run left behind. The source is
+never the target, but the new HSM may get the source's name once that name is free.
 """
 
 from __future__ import annotations
@@ -14,6 +15,10 @@ from drengine.model.findings import Finding, Findings, block, ok, warn
 from drengine.model.inventory import HsmEntry
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import SAFETY, SQL_KEYS, Rule, RuleContext, rule_of
+
+INSTEAD: Final = (
+    "Plan without the input `adopt`, and with another target_hsm: the run then creates a new HSM."
+)
 
 
 def name_available(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -125,6 +130,19 @@ def target_not_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
     return (ok("target-not-protected", text),)
 
 
+def adoptable(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """Only an HSM whose security domain and administrators are known is taken over."""
+    del ctx
+    hsm = facts["abandoned-hsm"]
+    if not hsm:
+        return ()
+    rule, name = "adoptable", hsm["name"]
+    if problems := hsm["problems"]:
+        return (block(rule, f"{name} can't be adopted: {'; '.join(problems)}", INSTEAD),)
+    domain = "has the security domain of this plan" if hsm["domain"] else "has no security domain"
+    return (ok(rule, f"{name}, which run {hsm['run']} created and left, {domain}"),)
+
+
 RULES: Final[tuple[Rule, ...]] = (
     rule_of(
         "name-available",
@@ -158,5 +176,8 @@ RULES: Final[tuple[Rule, ...]] = (
         SAFETY,
         target_is_ours,
         needs_inputs=Needs(("source_hsm",), may_be_empty=("source_hsm",)),
+    ),
+    rule_of(
+        "adoptable", "The HSM to adopt is as its run left it", ("abandoned-hsm",), SAFETY, adoptable
     ),
 )

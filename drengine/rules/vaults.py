@@ -13,6 +13,12 @@ from drengine.shell import command
 
 _BACKUPS: Final = f"{DOCS}key-vault/general/backup"
 _FACT: Final = "vault-pair"
+_NAME_CONFLICTS: Final = {
+    "deleted": "has a deleted key {}, which keeps the name",
+    "other": "has another key of the name {}",
+    "older": "has the key {}, but lacks versions of it",
+}
+_ROTATE: Final = "No backup can be restored over a key that exists: use keyvault-pair-rotate."
 
 
 def vaults_fit(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -119,14 +125,6 @@ def keys_are_usable(facts: JsonObject, ctx: RuleContext) -> Findings:
             advice = "Give it a later date, or rotate to a new key."
             findings.append(block("vault-keys", text, advice))
     return tuple(findings) or (ok("vault-keys", "SQL can use every key"),)
-
-
-_NAME_CONFLICTS: Final = {
-    "deleted": "has a deleted key {}, which keeps the name",
-    "other": "has another key of the name {}",
-    "older": "has the key {}, but lacks versions of it",
-}
-_ROTATE: Final = "No backup can be restored over a key that exists: use keyvault-pair-rotate."
 
 
 def names_are_free(facts: JsonObject, ctx: RuleContext) -> Findings:

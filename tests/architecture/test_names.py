@@ -43,7 +43,6 @@ EXCEPTIONS = {
         "evidence/facts/purpose.py": "finds an action's steps in a journal, without loading it",
         "evidence/facts/trace.py": "the report's sentences about what an action left behind",
         "evidence/facts/verdict.py": "finds the evidence that a restore wrote, for the RPO",
-        "evidence/report/standby.py": "quotes the findings that a standby's actions wrote",
         "evidence/report/summary.py": "the report's sentences about what each action did",
     },
     "step": {

@@ -18,7 +18,7 @@ from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.sign_in import SignIn
-from drengine.evidence.report.readiness_gaps import gap_id
+from drengine.evidence.report.readiness import gap_id
 from drengine.model.key_users import GAP_SUBJECTS
 
 SAMPLE = Path(__file__).parent / "readiness/2026-12-29.tar.xz"

@@ -47,7 +47,7 @@ from drengine.model.ids import region_key
 from drengine.model.known_inputs import domain_digest
 from drengine.model.run import StepStatus
 from drengine.model.times import utc_seconds
-from drengine.rules.adopted import INSTEAD
+from drengine.rules.target import INSTEAD
 from drengine.shell import command
 
 _INPUTS: Final = ("source_hsm", "target_hsm", "resource_group", "location", "storage_identity")

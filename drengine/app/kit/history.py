@@ -33,13 +33,13 @@ from drengine.evidence.report.readiness import (
     Acceptable,
     Accepted,
     Check,
+    Gap,
     HsmReadiness,
     Todo,
     compared,
     rename_advice,
     until_checked,
 )
-from drengine.evidence.report.readiness_gaps import Gap
 from drengine.evidence.report.readiness_losses import Followed
 from drengine.evidence.text import utc
 from drengine.kit.records import CHECKS

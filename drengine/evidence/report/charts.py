@@ -584,7 +584,7 @@ def database_groups(facts: EvidenceFacts) -> StateChart:
     names_by_history: dict[tuple[object, ...], list[str]] = {}
     looks_by_history: dict[tuple[object, ...], list[DatabaseLook]] = {}
     for (instance, name), looks in sorted(_looks_by_database(facts).items()):
-        history = instance, *((look.at, look.status) for look in looks)
+        history: tuple[object, ...] = (instance, *((look.at, look.status) for look in looks))
         names_by_history.setdefault(history, []).append(name)
         looks_by_history[history] = looks
     labelled = []

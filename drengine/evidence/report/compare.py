@@ -14,6 +14,7 @@ from drengine.model.facts import EvidenceFacts, StepFacts
 from drengine.model.outcome import Verdict
 
 NEVER: Final = "never tested"
+_RECOVERED_VERDICTS: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,9 +139,6 @@ def _status_and_duration(step: StepFacts | None) -> tuple[str | None, int | None
     if step is None:
         return None, None
     return step.status, step.spent_ms
-
-
-_RECOVERED_VERDICTS: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 
 
 def trend_of(runs: Sequence[EvidenceFacts]) -> list[dict[str, Any]]:

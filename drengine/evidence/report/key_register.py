@@ -90,6 +90,9 @@ def _key_row(
     ordered = sorted(versions, key=lambda version: version.get("created") or 0)
     newest, hsm = ordered[-1], inventory["hsm"]
     bits = KeyVersion("", "", "", "", (), enabled=True, n=newest.get("n", "")).bits
+    last_rotation = "never"
+    if len(ordered) > 1:
+        last_rotation = _format_day(newest.get("created"), NOT_RECORDED)
     return KeyRow(
         key=newest["name"],
         type=newest["kty"],
@@ -99,9 +102,7 @@ def _key_row(
         created=_format_day(ordered[0].get("created"), NOT_RECORDED),
         not_before=_format_day(newest.get("nbf"), "not set"),
         expires=_format_day(newest.get("exp"), "never"),
-        last_rotation=_format_day(newest.get("created"), NOT_RECORDED)
-        if len(ordered) > 1
-        else "never",
+        last_rotation=last_rotation,
         versions=str(len(ordered)),
         version=newest["version"],
         consumers="; ".join(consumers) or _NONE_FOUND,

@@ -12,6 +12,17 @@ from drengine.evidence.text import enumerated, utc
 from drengine.model.facts import EvidenceFacts
 
 _LATE_MS: Final = 120_000
+_ACT_BY_DEVIATION: Final = {
+    "run cancelled": "cancelled the run",
+    "run paused": "paused the run",
+    "rollback asked": "asked for the rollback",
+    "step skipped": "left a step out",
+    "taken over": "took the run over",
+    "handed over": "handed the run over",
+}
+_OPENED: Final = "opened a share of the security domain"
+NOT_RECORDED: Final = "not recorded"
+"""Shown if no one named the custodians."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,16 +50,6 @@ class Participation:
     reason: str = ""
     is_decision: bool = False
     operator_unverified: bool = False
-
-
-_ACT_BY_DEVIATION: Final = {
-    "run cancelled": "cancelled the run",
-    "run paused": "paused the run",
-    "rollback asked": "asked for the rollback",
-    "step skipped": "left a step out",
-    "taken over": "took the run over",
-    "handed over": "handed the run over",
-}
 
 
 def people_of(facts: EvidenceFacts) -> tuple[Participation, ...]:
@@ -136,11 +137,6 @@ def _ceremony_parts(facts: EvidenceFacts) -> list[Participation]:
             _part(name, "witness", "watched the ceremony", None) for name in ceremony.witnesses
         ]
     return parts
-
-
-_OPENED: Final = "opened a share of the security domain"
-NOT_RECORDED: Final = "not recorded"
-"""Shown if no one named the custodians."""
 
 
 def _custodian_parts(facts: EvidenceFacts) -> Iterator[Participation]:

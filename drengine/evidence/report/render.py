@@ -62,6 +62,20 @@ from drengine.model.canonical import JsonObject, digest, plain
 from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
 from drengine.model.outcome import Holds, Reached, Verdict, qualify_verdict
 
+_MOST_ROWS: Final = 100
+"""The most keys or databases that a page lists; facts.json has them all."""
+
+_MOST_RUNS: Final = 10
+"""With more runs than this, Markdown shows each child run without failures as a single row."""
+
+_MARKUP: Final = re.compile(r"([\\`*_{}\[\]()<>#+!|~&]|^-)")
+"""A hyphen is markup only at the start of a line, so names such as `contoso--hsm` stay readable."""
+
+NUMBERS_ELEMENT_ID: Final = "drengine-numbers"
+"""The id of the hidden element whose attributes hold the report's numbers."""
+
+README: Final = "README.txt"
+
 
 def render_html(facts: EvidenceFacts, actions: JsonObject | None = None) -> str:
     """Return the report; `actions` is the document of corrective actions next to it."""
@@ -225,16 +239,6 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
     return environment
 
 
-_MOST_ROWS: Final = 100
-"""The most keys or databases that a page lists; facts.json has them all."""
-
-_MOST_RUNS: Final = 10
-"""With more child runs than this, Markdown shows each step of the successful ones as one row."""
-
-_MARKUP: Final = re.compile(r"([\\`*_{}\[\]()<>#+!|~&]|^-)")
-"""A hyphen is markup only at the start of a line, so names such as `contoso--hsm` stay readable."""
-
-
 def _without_command(task: str) -> str:
     """Return a text without its command, and without words such as `To list them:` before it."""
     sentence = words.STORED_INSTRUCTIONS.sub("", words.split_task(task)[0]).removesuffix(" cat ")
@@ -256,10 +260,6 @@ def _make_visible(value: Any) -> Any:
 
 def _pretty_json(value: object) -> str:
     return json.dumps(plain(value), indent=2, sort_keys=True, ensure_ascii=False)
-
-
-NUMBERS_ELEMENT_ID: Final = "drengine-numbers"
-"""The id of the hidden element whose attributes hold the report's numbers."""
 
 
 def numbers_of(facts: EvidenceFacts, version: str) -> dict[str, str]:
@@ -320,9 +320,6 @@ class _NumbersReader(HTMLParser):
         if ("id", NUMBERS_ELEMENT_ID) in attrs:
             data = {name: text or "" for name, text in attrs if name.startswith("data-")}
             self.elements.append({name.removeprefix("data-"): text for name, text in data.items()})
-
-
-README: Final = "README.txt"
 
 
 def bundle_readme(facts: EvidenceFacts, keyid: str) -> str:

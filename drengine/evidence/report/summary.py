@@ -1,6 +1,6 @@
-"""Describe a run in plain words: what was lost, what came back, who did what, what went otherwise.
+"""Describe a run in plain words: what was lost and restored, who approved, and what deviated.
 
-Every sentence is made from the facts, for people who read one page.
+Every sentence is built from the facts, for people who read only one page.
 """
 
 from __future__ import annotations
@@ -18,30 +18,64 @@ from drengine.evidence.facts.deviations import (
     level_of,
     off,
 )
-from drengine.evidence.facts.json_fields import person, text
+from drengine.evidence.facts.json_fields import mapping, person, text
 from drengine.evidence.facts.proofs import has_checked_consumers, has_lost_copies
 from drengine.evidence.facts.verdict import LAST_CONSUMER, NOTHING_RECOVERED
 from drengine.evidence.report.outcome import TOO_LATE, details, headline
 from drengine.evidence.report.results import (
+    consumers_of,
     forced_failovers,
     found_by,
     last_statuses,
     left_out,
     recovers,
     results_of,
+    shown_of,
     subject_of,
 )
-from drengine.evidence.report.standby import old_key_lived, refreshed, switched, taken_over
 from drengine.evidence.text import cut, duration, enumerated, minute, protection_sentence
 from drengine.model.facts import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
+from drengine.model.findings import counted
 from drengine.model.incident import DAILY_CHECK
 from drengine.model.outcome import Reached, Verdict
 from drengine.model.recorded_text import counts_inaccessible, is_routine_event, unchecked_result
+from drengine.model.times import instant_ms
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 _FINISHED: Final = (Verdict.FINISHED, Verdict.FINISHED_LATE)
 _FAILURES: Final = ("attempt failed", "guard refused")
 _MOST_LIMITS: Final = 3
+IRREVERSIBLE: Final = frozenset(
+    {
+        "hsm.protect",
+        "key.delete",
+        "living.restore",
+        "sql.drop_copies",
+        "standby.go_back",
+        "standby.refresh",
+    }
+)
+"""The actions that can never be undone, whatever their parameters."""
+
+_ABANDONED: Final = ("cancelled", "rolled back")
+_ACTIONS_ON_EXISTING_HSM: Final = ("hsm.recover_deleted", "living.restore", "hsm.claim")
+"""Actions on an HSM that was there before the run."""
+
+_MAX_CAUSE_LENGTH: Final = 400
+_PLURAL: Final = {
+    "warning": "warnings",
+    "attempt failed": "attempts failed",
+    "guard refused": "guards refused",
+    "note": "notes",
+    "run cancelled": "runs cancelled",
+    "run paused": "pauses",
+    "run stopped": "stops",
+    "step skipped": "steps skipped",
+    "unknown outcome": "unknown outcomes",
+}
+_RECORD_NUMBER: Final = re.compile(r" in record \d+")
+_CLOCK_TOLERANCE_MS: Final = 1_000
+"""The `Date` header of a response has only whole seconds."""
 
 
 def summary_of(facts: EvidenceFacts) -> str:
@@ -82,8 +116,8 @@ def _summary_sentences(facts: EvidenceFacts) -> Iterator[str]:
         yield from _failure_sentences(facts, target)
     if recovers(facts) and facts.status == "finished":
         if _took_over(facts):
-            yield from taken_over(facts)
-        yield from switched(facts)
+            yield from _takeover_sentences(facts)
+        yield from _consumer_sentences(facts)
     if purged := purged_of(facts):
         yield purged
     excluded = () if facts.status in _ABANDONED else left_out(facts)
@@ -99,7 +133,7 @@ def _non_recovery_sentences(facts: EvidenceFacts) -> Iterator[str]:
     if facts.verdict in _FINISHED and _has_step(facts, "standby.mark"):
         if _has_step(facts, "hsm.create"):
             yield _standby_built(facts)
-        yield from refreshed(facts)
+        yield from _refresh_sentences(facts)
         return
     if subject := subject_of(facts):
         yield f"It was about {subject}."
@@ -136,6 +170,18 @@ def _standby_built(facts: EvidenceFacts) -> str:
     return f"{standby} was built in {region} as the standby of {source}{_content_clause(facts)}."
 
 
+def _refresh_sentences(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield which keys a standby has received, and whether they work and are linked."""
+    for action in ("standby.refresh", "proof.copy", "sql.name_unlinked"):
+        message = found_by(facts, action)
+        if not message:
+            continue
+        if action == "standby.refresh":  # it begins with the name of an HSM, which keeps its case
+            yield f"{message}."
+        else:
+            yield f"{message[0].upper()}{message[1:]}."
+
+
 def _engine_cancel_reason(facts: EvidenceFacts) -> str:
     """Return `: REASON` if the engine cancelled the run by itself; else an empty string."""
     deviations = [deviation for deviation in facts.deviations if deviation.run == facts.run]
@@ -152,39 +198,6 @@ def _tabletop_sentences(facts: EvidenceFacts) -> Iterator[str]:
     yield f"People talked through: {facts.title}. Nothing was sent, recovered or measured."
     if facts.finished is not None:
         yield f"It took {duration(facts.finished.at_ms - facts.created.at_ms)}."
-
-
-IRREVERSIBLE: Final = frozenset(
-    {
-        "hsm.protect",
-        "key.delete",
-        "living.restore",
-        "sql.drop_copies",
-        "standby.go_back",
-        "standby.refresh",
-    }
-)
-"""The actions that can never be undone, whatever their parameters."""
-
-
-def irreversible_requests(facts: EvidenceFacts) -> int:
-    """Return how many requests were sent that can't be undone.
-
-    If a parent step is the point of no return, the facts have one point for all its child runs.
-    """
-    total = 0
-    points = Counter((point.run, point.step) for point in facts.points_of_no_return)
-    for (run, step), own_sends in points.items():
-        children = [child for child in facts.runs if f"{child.run}/".startswith(f"{run}/{step}/")]
-        child_sends = sum(
-            child_step.sends
-            for child in children
-            for child_step in child.steps
-            # A step that is marked as irreversible has a point of its own.
-            if not child_step.irreversible and child_step.action in IRREVERSIBLE
-        )
-        total += child_sends or own_sends
-    return total
 
 
 def _approval_sentences(facts: EvidenceFacts) -> Iterator[str]:
@@ -224,10 +237,8 @@ def _failure_sentences(facts: EvidenceFacts, target: str) -> Iterator[str]:
     if not content:
         yield "It was not recovered."
     else:
-        existed = any(
-            _has_done(facts, action) for action in _ACTIONS_ON_EXISTING_HSM
-        ) or _took_over(facts)
-        verb = "is there" if existed else "was built"
+        existed = any(_has_done(facts, action) for action in _ACTIONS_ON_EXISTING_HSM)
+        verb = "is there" if existed or _took_over(facts) else "was built"
         yield f"It was not recovered completely: {target or 'a new HSM'} {verb}{content}."
     yield from details(facts)
 
@@ -244,11 +255,6 @@ def _decider_clause(facts: EvidenceFacts) -> str:
         decisions = [decision for gate in facts.gates for decision in gate.decisions]
         actors = [decision.actor for decision in decisions if decision.said == "rejected"]
     return f", as {person(actors[-1])} decided" if actors else ""
-
-
-_ABANDONED: Final = ("cancelled", "rolled back")
-_ACTIONS_ON_EXISTING_HSM: Final = ("hsm.recover_deleted", "living.restore", "hsm.claim")
-"""Actions on an HSM that was there before the run."""
 
 
 def _opening_sentence(facts: EvidenceFacts, lost: str) -> str:
@@ -282,14 +288,11 @@ def _recovery_sentence(facts: EvidenceFacts, source: str, target: str) -> str:
     if facts.databases and not content:
         return f"Its databases use {target} now."  # this run made no HSM
     if _has_step(facts, "proof.consumer") and not _has_step(facts, "hsm.create"):
-        remark = ", which was still there," if any(old_key_lived(facts)) else ""
+        remark = ", which was still there," if any(_old_hsm_limit(facts)) else ""
         return f"Consumers of the keys of {old_hsm}{remark} were pointed at {target}."
     where = f" in {facts.inputs['location']}" if facts.inputs.get("location") else ""
     subject = f"The Managed HSM {source}" if source else "It"
     return f"{subject} was rebuilt as {target}{where}{content}."
-
-
-_MAX_CAUSE_LENGTH: Final = 400
 
 
 def _uses_existing_hsm(facts: EvidenceFacts) -> bool:
@@ -405,6 +408,30 @@ def _backup_sentences(rpo: ObjectiveFacts) -> Iterator[str]:
         yield f"The backup of the HSM's keys was {age} old{_objective_clause(rpo)}."
 
 
+def _takeover_sentences(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield how old the standby's keys are, and what the databases have kept."""
+    taken_ms = instant_ms(mapping(shown_of(facts).get("standby")).get("refreshed_at"))
+    if taken_ms is not None and facts.incident is not None:
+        age_ms = facts.incident.at_ms - taken_ms
+        reference = "the incident" if facts.incident.is_named else "the plan"
+        when = f"{duration(abs(age_ms))} {'before' if age_ms >= 0 else 'after'} {reference}"
+        yield f"The standby's keys are those of {minute(taken_ms)}, {when}."
+    if facts.databases:
+        if message := found_by(facts, "sql.lost_settings"):
+            yield f"Failover groups and backups were read: {message}."
+        else:
+            yield "Failover groups and backups were not read."
+
+
+def _consumer_sentences(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield how many consumers use the other HSM now, and name the rest."""
+    if rows := consumers_of(facts):
+        unswitched = [row.name for row in rows if not row.is_switched]
+        rest = f"; not switched: {enumerated(unswitched)}" if unswitched else ""
+        count = f"{len(rows) - len(unswitched)} of {counted(len(rows), 'consumer')}"
+        yield f"Beside SQL Managed Instances, {count} switched{rest}."
+
+
 def _deviations_sentence(facts: EvidenceFacts) -> str:
     counts = Counter(happening.kind for happening in happened(facts))
     if not counts:
@@ -414,19 +441,6 @@ def _deviations_sentence(facts: EvidenceFacts) -> str:
         for kind, count in counts.items()
     )
     return f"Deviations from the plan, listed below: {listed}."
-
-
-_PLURAL: Final = {
-    "warning": "warnings",
-    "attempt failed": "attempts failed",
-    "guard refused": "guards refused",
-    "note": "notes",
-    "run cancelled": "runs cancelled",
-    "run paused": "pauses",
-    "run stopped": "stops",
-    "step skipped": "steps skipped",
-    "unknown outcome": "unknown outcomes",
-}
 
 
 def objectives_of(facts: EvidenceFacts) -> tuple[ObjectiveFacts, ...]:
@@ -465,7 +479,7 @@ def _limits(facts: EvidenceFacts) -> Iterator[str]:
             "That the approvers were independent of the operator: the run was driven without an"
             " admitted operator's key."
         )
-    yield from old_key_lived(facts)
+    yield from _old_hsm_limit(facts)
     if not facts.is_talk:  # in a tabletop, any file at hand is delivered
         if "combine" in forms or any(ceremony.apart is False for ceremony in ceremonies):
             yield "That the custodians' private keys stayed apart: they met on one machine."
@@ -480,6 +494,14 @@ def _limits(facts: EvidenceFacts) -> Iterator[str]:
         yield "That the databases are consistent inside: DBCC CHECKDB was not run."
     yield "That nothing was cut off at the end of a journal, unless you keep its head yourself."
     yield "What the time was: another party confirms it only where there are time stamps."
+
+
+def _old_hsm_limit(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield what a switch did not prove if the old HSM still existed at the time."""
+    source = mapping(shown_of(facts).get("source-hsm"))
+    if source.get("exists") and any(row.is_switched for row in consumers_of(facts)):
+        name = text(source.get("name"))
+        yield f"That consumers can be switched without their old key: {name} was still there."
 
 
 def child_names(facts: EvidenceFacts) -> dict[str, str]:
@@ -501,6 +523,26 @@ def left_behind(facts: EvidenceFacts) -> tuple[str, ...]:
     return tuple(lines)
 
 
+def irreversible_requests(facts: EvidenceFacts) -> int:
+    """Return how many requests were sent that can't be undone.
+
+    If a parent step is the point of no return, the facts have one point for all its child runs.
+    """
+    total = 0
+    points = Counter((point.run, point.step) for point in facts.points_of_no_return)
+    for (run, step), own_sends in points.items():
+        children = [child for child in facts.runs if f"{child.run}/".startswith(f"{run}/{step}/")]
+        child_sends = sum(
+            child_step.sends
+            for child in children
+            for child_step in child.steps
+            # A step that is marked as irreversible has a point of its own.
+            if not child_step.irreversible and child_step.action in IRREVERSIBLE
+        )
+        total += child_sends or own_sends
+    return total
+
+
 @dataclass(frozen=True, slots=True)
 class Happening:
     """Something that did not go as planned, shown once however often it was recorded."""
@@ -512,9 +554,6 @@ class Happening:
     told: str
     resolution: str
     times: int
-
-
-_RECORD_NUMBER: Final = re.compile(r" in record \d+")
 
 
 def titles_of(facts: EvidenceFacts) -> dict[tuple[str, str], str]:
@@ -550,12 +589,11 @@ def happened(facts: EvidenceFacts) -> tuple[Happening, ...]:
             happening = Happening(
                 level, kind, where, deviation.at.at_ms, _deviation_text(deviation), "", 0
             )
+        resolution = _RECORD_NUMBER.sub("", deviation.resolution)
         happenings[key] = replace(
             happening,
             severity=min(happening.severity, level, key=LEVELS.index),
-            resolution=_RECORD_NUMBER.sub("", deviation.resolution)
-            or recovery
-            or happening.resolution,
+            resolution=resolution or recovery or happening.resolution,
             times=happening.times + 1,
         )
     return tuple(
@@ -564,7 +602,7 @@ def happened(facts: EvidenceFacts) -> tuple[Happening, ...]:
 
 
 def _online_again_text(facts: EvidenceFacts) -> str:
-    """Name the databases that were inaccessible if all are online again; else return ""."""
+    """Name the databases that were inaccessible; empty unless all of them are online again."""
     statuses = last_statuses(facts)
     inaccessible = {
         f"{look.instance}/{look.name}"
@@ -591,10 +629,6 @@ def _deviation_place(
         return ", ".join(titles.get((deviation.run, step), step) for step in steps)
     name = names.get(deviation.run)
     return f"the run of {name}" if name else "the run"
-
-
-_CLOCK_TOLERANCE_MS: Final = 1_000
-"""The `Date` header of a response has only whole seconds."""
 
 
 def clock_text(clocks: Sequence[ClockFacts]) -> str:

@@ -20,7 +20,7 @@ from drengine.model.ids import RunId
 from drengine.model.records import Head
 from drengine.model.run import Effect, RunState, RunStatus, StepState, StepStatus
 from drengine.model.runbook import RunClass
-from drengine.rules.adopted import adoptable
+from drengine.rules.target import adoptable
 
 LEFT_BY = RunId("r-aaaaaaaaaaaa")
 MADE = "2026-11-18T11:06:45.000Z"

@@ -35,7 +35,7 @@ from drengine.model.fail_back import (
 from drengine.model.findings import Severity
 from drengine.model.run import LOST_LISTENERS
 from drengine.model.times import utc_seconds
-from drengine.rules.earlier_failovers import check_earlier_failovers
+from drengine.rules.failover import check_earlier_failovers
 
 A, B = (
     f"/subscriptions/s{x}/resourceGroups/rg{x}/providers/Microsoft.Sql/managedInstances/{x}"

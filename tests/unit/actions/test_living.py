@@ -25,7 +25,7 @@ from drengine.model.cloud import (
 )
 from drengine.model.findings import Severity
 from drengine.model.ids import RunId
-from drengine.rules.living import can_restore_earlier_backup, keys_lost
+from drengine.rules.going_back import can_restore_earlier_backup, keys_lost
 
 ACTIVE = target(activation_status="Active")
 MORNING, NOON, EVENING = (f"mhsm-target-202611180{hour}000000" for hour in (6, 8, 9))

@@ -33,8 +33,7 @@ from drengine.app.whatif.daily import last_readiness, with_findings
 from drengine.cli.main import run
 from drengine.cli.recover.what_if import show_forecast
 from drengine.errors import InputError, KitUnavailable
-from drengine.evidence.report.readiness import Check, Todo, compared, stopped_check
-from drengine.evidence.report.readiness_gaps import gap_id
+from drengine.evidence.report.readiness import Check, Todo, compared, gap_id, stopped_check
 from drengine.evidence.text import utc
 from drengine.journal import codec
 from drengine.kit.people import remove

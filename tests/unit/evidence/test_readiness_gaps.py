@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drengine.evidence.report.readiness_gaps import hidden_by
+from drengine.evidence.report.readiness import hidden_by
 from drengine.model.keep_known import unsearched_users
 
 APPS, HR = (f"{digit * 8}-0000-4000-8000-{digit * 12}" for digit in "12")

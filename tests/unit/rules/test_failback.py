@@ -8,7 +8,7 @@ import pytest
 from support.fake_reads import context
 
 from drengine.model.findings import Severity, all_hold
-from drengine.rules.failback import failback_target, keys_complete, keys_kept
+from drengine.rules.going_back import failback_target, keys_complete, keys_kept
 
 BOTH = {
     "source": "present",

@@ -1,20 +1,34 @@
-"""Warn of what a run that follows a recovery can't restore."""
+"""Report what a recovery leaves to people: pipelines to pause, and what no run can restore."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import BRIEF, Findings, counted, named, ok, warn
+from drengine.model.findings import BRIEF, Findings, counted, named, ok, reminder, warn
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import Rule, RuleContext, rule_of
-from drengine.rules.unsigned import new_warnings
+from drengine.rules.inventory import new_warnings
 
+_PIPELINES: Final = "pipelines"
 _LEFT_TO_PEOPLE: Final = "left-to-people"
 _MAX_TASKS_SHOWN: Final = 10
 
 
-def left_to_people(facts: JsonObject, ctx: RuleContext) -> Findings:
+def pause_pipelines(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """Pause the Terraform and Bicep pipelines of the HSM until their code matches Azure again."""
+    del facts, ctx  # Azure doesn't show whether code manages a resource
+    return (
+        reminder(
+            _PIPELINES,
+            "pause the Terraform and Bicep pipelines that deploy this HSM or its users",
+            "Their next apply can destroy the recovered HSM, or switch databases to another key."
+            " After the recovery, mhsm-protect-again writes what to change in the code.",
+        ),
+    )
+
+
+def all_is_restorable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Remove the cause and plan again, or do it manually: the run's end lists the commands."""
     tasks = facts["planned-changes"]["left_to_people"]
     listed = list(tasks[:_MAX_TASKS_SHOWN])
@@ -37,13 +51,24 @@ def left_to_people(facts: JsonObject, ctx: RuleContext) -> Findings:
     )
 
 
-RULES: Final[tuple[Rule, ...]] = (
+PIPELINE_RULES: Final[tuple[Rule, ...]] = (
+    rule_of(
+        _PIPELINES,
+        "Terraform and Bicep pipelines are paused during a recovery",
+        (),
+        "the azurerm provider replaces an HSM whose name, region or administrators differ",
+        pause_pipelines,
+    ),
+)
+
+
+FOLLOW_UP_RULES: Final[tuple[Rule, ...]] = (
     rule_of(
         _LEFT_TO_PEOPLE,
         "The run can restore everything that is missing",
         ("planned-changes",),
         "drengine itself: what exists and differs, or needs another permission, is left to people",
-        left_to_people,
+        all_is_restorable,
         reads=("earlier_recoveries",),
     ),
 )
