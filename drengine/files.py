@@ -21,7 +21,7 @@ from typing import BinaryIO, Final
 
 from drengine.errors import InputFileError
 from drengine.system import FOLDER_MODE, IS_WINDOWS, O_BINARY, O_NONBLOCK, create_file
-from drengine.text import decode_text, plain_blanks, unquoted
+from drengine.text import decode_text, plain_blanks, strip_quotes
 
 UNFINISHED: Final = ".writing-"
 """The name prefix of a temporary file; such a file remains if its writer crashes."""
@@ -143,7 +143,7 @@ def read_up_to(descriptor: int, most: int) -> bytes:
 
 def typed_path(text: str) -> Path:
     """Return a path that was typed outside a shell, with quotes removed and `~` expanded."""
-    return Path(os.path.expanduser(unquoted(text)))  # noqa: PTH111 - never raises
+    return Path(os.path.expanduser(strip_quotes(text)))  # noqa: PTH111 - never raises
 
 
 def require_file(path: Path, what: str) -> Path:

@@ -118,15 +118,15 @@ def _to_spaces(match: re.Match[str]) -> str:
     return _WIDE_BLANK.sub(" ", match[0])
 
 
-def truth_of(value: object) -> object:
+def parse_boolean(value: object) -> object:
     """Return the boolean that a text such as `True`, `TRUE` or `yes` means, else `value` itself."""
     if not isinstance(value, str):
         return value
     booleans = {"true": True, "yes": True, "false": False, "no": False}
-    return booleans.get(unquoted(value).lower(), value)
+    return booleans.get(strip_quotes(value).lower(), value)
 
 
-def unquoted(text: str) -> str:
+def strip_quotes(text: str) -> str:
     """Remove the surrounding blanks and quotes that were copied along with a value."""
     text = _SURROUNDING_BLANKS.sub("", text)
     is_quoted = len(text) > 1 and text[0] + text[-1] in _QUOTES

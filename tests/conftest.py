@@ -148,7 +148,7 @@ def _labs_reuse_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]
 @pytest.fixture(autouse=True)
 def _no_warning_was_printed() -> None:
     """Begin each test as a new command begins."""
-    output.forget()
+    output.forget_reported()
 
 
 @pytest.fixture(scope="session")

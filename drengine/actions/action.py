@@ -74,7 +74,7 @@ class CommandFailed(StepFailed):
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class CommandCall:
     """A command to run.
 
     Attributes:
@@ -95,7 +95,7 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class CommandResult:
     """The exit code and output of a command. The exit code is None if it timed out."""
 
     exit_code: int | None
@@ -106,7 +106,7 @@ class Ended:
 class Commands(Protocol):
     """The interface through which an action runs commands on this host."""
 
-    async def run(self, call: Call) -> Ended:
+    async def run(self, call: CommandCall) -> CommandResult:
         """Run a command and wait until it exits.
 
         Raises:
@@ -120,7 +120,7 @@ class Commands(Protocol):
 class NoCommands:
     """A `Commands` for where no command may run, such as during planning."""
 
-    async def run(self, call: Call) -> Ended:
+    async def run(self, call: CommandCall) -> CommandResult:
         """Raise `InternalError`."""
         raise InternalError(
             f"no command can be run here: {call.arguments[0]}", hint="Report it as a bug."
@@ -406,7 +406,7 @@ class ReadAction(Action):
         return {}
 
 
-async def known_operation(ctx: StepContext, action: Action) -> ProbeResult | None:
+async def probe_recorded_operation(ctx: StepContext, action: Action) -> ProbeResult | None:
     """Return the probe result that follows from the step's recorded operation, if any.
 
     Return None if there is no operation, or if it failed or is gone. Read the resource then.
@@ -464,7 +464,7 @@ class DeliveryCheck(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Attached:
+class AttachmentResult:
     """The result of checking a document that someone attached to a waiting step.
 
     Attributes:
@@ -477,7 +477,7 @@ class Attached:
     facts: JsonObject = field(default_factory=dict)
 
 
-AttachmentCheck = Callable[[bytes, JsonObject, RunClass], Attached]
+AttachmentCheck = Callable[[bytes, JsonObject, RunClass], AttachmentResult]
 """A pure function from a document, what the step expects and the run's class."""
 
 

@@ -11,13 +11,13 @@ from collections.abc import Callable, Collection, Coroutine, Sequence
 from typing import Any, Final, cast
 
 from drengine.azure.ports import (
+    BackupStorage,
     Cloud,
     Consumers,
     HsmData,
     ManagedHsms,
     Resources,
     SqlInstances,
-    Storage,
     Subscription,
     Vaults,
 )
@@ -225,7 +225,7 @@ class CachedReads:
         self.hsms = cast("ManagedHsms", _CachedPort(cloud.hsms))
         self.subscription = cast("Subscription", _CachedPort(cloud.subscription))
         self.sql = cast("SqlInstances", _CachedPort(cloud.sql))
-        self.storage = cast("Storage", _CachedPort(cloud.storage))
+        self.storage = cast("BackupStorage", _CachedPort(cloud.storage))
         self._cloud = cloud
         self._data: dict[str, HsmData] = {}
         self._consumers: Consumers | None = None
@@ -261,7 +261,7 @@ class CachedReads:
         return [*(getattr(self, name) for name in _PORTS), *self._data.values()]
 
     @property
-    def changed(self) -> list[object]:
+    def changed_resources(self) -> list[object]:
         """The instances, or other resources, that the uncached requests were for."""
         return [target for port in self._cached_ports() for target in port.request_targets]
 
@@ -270,7 +270,7 @@ class CachedReads:
         return all(port.read_names <= {name} for port in self._cached_ports())
 
     @property
-    def answers(self) -> int:
+    def response_count(self) -> int:
         """The number of cached responses."""
         return sum(port.response_count for port in self._cached_ports())
 
@@ -279,7 +279,7 @@ class CachedReads:
         for port in self._cached_ports():
             port.forget(name)
 
-    def beside(self) -> CachedReads:
+    def for_parallel_step(self) -> CachedReads:
         """Return a cloud for another step, which shares this cache and logs its own requests."""
         copy = CachedReads(self._cloud)
         for name in _PORTS:
@@ -287,7 +287,7 @@ class CachedReads:
         copy._data = self._data
         return copy
 
-    def after(self, altered: Collection[str], of: Collection[object] = ()) -> CachedReads:
+    def after_change(self, altered: Collection[str], of: Collection[object] = ()) -> CachedReads:
         """Return a copy for use after a change, without the responses that it may have altered.
 
         Parameters:
@@ -304,13 +304,13 @@ class CachedReads:
         }
         return copy
 
-    def of_instances(self) -> CachedReads:
+    def keep_instance_reads(self) -> CachedReads:
         """Return a copy that keeps only the responses about single managed instances."""
         copy = CachedReads(self._cloud)
         copy.sql = cast("SqlInstances", cast("_CachedPort", self.sql).only(_INSTANCE_READS))
         return copy
 
-    def of_listing(self) -> CachedReads:
+    def keep_listing(self) -> CachedReads:
         """Return a copy that keeps only the listing that a search of the tenant has read."""
         copy = CachedReads(self._cloud)
         copy.sql = cast("SqlInstances", cast("_CachedPort", self.sql).only(_LISTING_READS))
@@ -325,6 +325,6 @@ class CachedReads:
         return copy
 
 
-def later(cloud: Cloud) -> Cloud:
+def without_cached_responses(cloud: Cloud) -> Cloud:
     """Return the same cloud with an empty cache, to read what Azure shows now."""
     return CachedReads(cloud._cloud) if isinstance(cloud, CachedReads) else cloud  # noqa: SLF001 - its own

@@ -15,11 +15,21 @@ from typing import Any, Final, cast
 
 from drengine.actions.action import Present, ProbeResult, StepContext, Verified
 from drengine.actions.backups.backup import BACKUP, BackUpHsm, folders_since
-from drengine.actions.drills.readiness import TAKE_INVENTORY, TakeInventory, ended, problem_of
+from drengine.actions.drills.readiness import (
+    TAKE_INVENTORY,
+    TakeInventory,
+    problem_outputs,
+    treat_failure_as_ended,
+)
 from drengine.actions.inventory.compare_endpoints import planned_network
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import known_lineage, lineage_of_run
-from drengine.actions.lookup.storage import BACKUP_RIGHTS, folder_facts, storage_of, writable
+from drengine.actions.lookup.storage import (
+    BACKUP_RIGHTS,
+    folder_facts,
+    storage_of,
+    with_writable_container,
+)
 from drengine.actions.lookup.target import our_target
 from drengine.errors import AzureError, DrError, GuardError, JournalError, UnknownOutcome
 from drengine.model.backup_folders import (
@@ -40,7 +50,7 @@ from drengine.model.cloud import (
     OperationStatus,
     find_named,
 )
-from drengine.model.findings import all_hold, named, warn
+from drengine.model.findings import all_hold, format_names, warn
 from drengine.model.inventory import EndpointEntry, HsmEntry, Inventory
 from drengine.model.lineage import LINEAGE, Lineage
 from drengine.model.listeners import WORKING_GROUPS
@@ -58,13 +68,13 @@ _CONTAINER_PLACEHOLDER: Final = "https://ACCOUNT.blob.core.windows.net/CONTAINER
 
 def _container_url(ctx: StepContext) -> str:
     """Return the backup container from the inputs, or else the inventory; empty if there's none."""
-    url = writable(ctx).inputs.get("container_url")
+    url = with_writable_container(ctx).inputs.get("container_url")
     return str(url or recorded_container(inventory_if_any(ctx)))
 
 
 def _with_container(ctx: StepContext) -> StepContext:
     """Return the context with the backup container, or a placeholder, as `container_url`."""
-    ctx = writable(ctx)
+    ctx = with_writable_container(ctx)
     return replace(
         ctx, inputs={**ctx.inputs, "container_url": _container_url(ctx) or _CONTAINER_PLACEHOLDER}
     )
@@ -121,7 +131,7 @@ async def why_not_current(ctx: StepContext, folder: str, *, is_own: bool) -> str
         return key.created >= began_ms // 1000
 
     newer_keys = [f"{key.name}/{key.version}" for key in keys if may_be_missing(key)]
-    return f"{folder} is not newer than {named(newer_keys)}" if newer_keys else ""
+    return f"{folder} is not newer than {format_names(newer_keys)}" if newer_keys else ""
 
 
 async def _find_reusable_backup(ctx: StepContext) -> Present | None:
@@ -213,10 +223,10 @@ class BackUpServing(BackUpHsm):
         if status.state is OperationState.RUNNING and _is_overdue(ctx):
             detail = f"the job did not finish within {_BACKUP_MS // 60_000} minutes"
             status = OperationStatus(OperationState.FAILED, detail=detail, error_code="Timeout")
-        return ended(status)
+        return treat_failure_as_ended(status)
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
-        return problem_of(status) if status.error_code else super().outputs_of(status)
+        return problem_outputs(status) if status.error_code else super().outputs_of(status)
 
     async def verify(self, ctx: StepContext) -> Verified:
         problem = ctx.outputs[ctx.step].get("problem")
@@ -279,7 +289,7 @@ class InventoryOfServing(TakeInventory):
         """Return the inventory from before the loss."""
         return inventory_if_any(ctx)
 
-    def completed(self, ctx: StepContext, inventory: Inventory) -> Inventory:
+    def complete_inventory(self, ctx: StepContext, inventory: Inventory) -> Inventory:
         """Add what only the run knows: security domain, lineage, network rules and backup."""
         previous = inventory_if_any(ctx)
         hsm = inventory["hsm"]

@@ -42,7 +42,7 @@ def check_note(data: bytes, expects: JsonObject) -> Findings:
     """Accept a short text. The finding contains the text, so that the report shows it."""
     del expects
     try:
-        text = note_of(data)
+        text = decode_note(data)
     except UnknownEncoding as error:
         return (block("note", str(error)),)
     if not text or len(text) > MAX_NOTE:
@@ -59,7 +59,7 @@ def check_note(data: bytes, expects: JsonObject) -> Findings:
     return (ok("note", f"the note says: {text}"),)
 
 
-def note_of(data: bytes) -> str:
+def decode_note(data: bytes) -> str:
     """Return the text of a note without the blank lines around it.
 
     Raises:

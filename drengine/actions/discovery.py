@@ -12,15 +12,15 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
-from drengine.actions.cached_reads import later
+from drengine.actions.cached_reads import without_cached_responses
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.inventory import missing_members, read_inventory
 from drengine.actions.lookup.lineage import (
-    doubt_about,
     find_relatives,
     list_backups,
     may_be_first,
     tagged_lineage,
+    why_may_be_empty,
 )
 from drengine.actions.lookup.storage import (
     LIST_RIGHT,
@@ -29,13 +29,13 @@ from drengine.actions.lookup.storage import (
     contents_digest,
     facts_of_folder,
     folder_blobs,
-    is_minted,
     only_hsm_reaches,
     sas_facts,
     sas_problems,
     storage_of,
     unlisted_facts,
-    writable,
+    uses_delegated_sas,
+    with_writable_container,
 )
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.errors import AzureError, InputError, InputFileError
@@ -211,7 +211,7 @@ async def _check_writable(ctx: StepContext) -> None:
     """
     target_url = ctx.values.get("target_container_url")
     ctx = replace(ctx, inputs={**ctx.inputs, "target_container_url": target_url})
-    write_ctx = writable(ctx)
+    write_ctx = with_writable_container(ctx)
     url = str(write_ctx.inputs["container_url"])
     if is_secondary(url):
         raise InputError(
@@ -243,7 +243,7 @@ def _check_sas(ctx: StepContext, target: StorageTarget) -> None:
     """
     if target.sas is None:
         return
-    rights = LIST_RIGHT if is_minted(ctx) else RIGHTS
+    rights = LIST_RIGHT if uses_delegated_sas(ctx) else RIGHTS
     reference = ctx.inputs["storage_sas"]
     if problems := sas_problems(sas_facts(target.sas), rights, ctx.now_ms, 0):
         raise InputError(
@@ -291,7 +291,7 @@ async def _empty_backup_facts(
     with suppress(TimeoutError):
         async with asyncio.timeout(_DOUBT_SECONDS):
             relatives = await _source_relatives(ctx, inventory)
-            if doubt := await doubt_about(ctx.cloud, target, folder, relatives):
+            if doubt := await why_may_be_empty(ctx.cloud, target, folder, relatives):
                 return {"may_be_empty": doubt}
     return {}
 
@@ -409,7 +409,9 @@ async def _is_being_written(ctx: StepContext, folder: str) -> bool:
     if recorded and recorded["digest"] == facts_of_folder(folder, blobs)["digest"]:
         return False
     await asyncio.sleep(_RELIST_SECONDS)
-    return await folder_blobs(replace(ctx, cloud=later(ctx.cloud)), folder) != blobs
+    return (
+        await folder_blobs(replace(ctx, cloud=without_cached_responses(ctx.cloud)), folder) != blobs
+    )
 
 
 def _may_still_run(ctx: StepContext, folder: str) -> bool:

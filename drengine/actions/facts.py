@@ -15,13 +15,13 @@ from drengine.actions.hsm.create import READY_STATES
 from drengine.actions.hsm.grants import planned_groups
 from drengine.actions.hsm.network import needs_endpoint
 from drengine.actions.hsm.security_domain import unstable_key
-from drengine.actions.key_use.instances import roles_for_writes, roles_now
+from drengine.actions.key_use.instances import read_roles, roles_for_writes
 from drengine.actions.lookup.find_hsm import find_listed_hsm, find_recorded_hsm
-from drengine.actions.lookup.inventory import given_inventory, inventory_if_any, source_region
+from drengine.actions.lookup.inventory import inventory_if_any, inventory_reference, source_region
 from drengine.actions.lookup.storage import (
     folder_facts,
     try_read,
-    writable,
+    with_writable_container,
 )
 from drengine.actions.lookup.target import (
     RUN_TAG,
@@ -256,7 +256,7 @@ async def observe_target_backup(ctx: StepContext) -> dict[str, Any]:
     for outputs in ctx.outputs.values():
         folder = str(outputs.get("folder", ""))
         if folder and folder != (ctx.plan.get("backup") or {}).get("folder"):
-            return await folder_facts(writable(ctx), folder)
+            return await folder_facts(with_writable_container(ctx), folder)
     return {"folder": "", "blobs": 0}
 
 
@@ -266,7 +266,7 @@ async def observe_inventory(ctx: StepContext) -> dict[str, Any]:
     if not inventory:
         return {}
     return {
-        "sha256": given_inventory(ctx)["sha256"],
+        "sha256": inventory_reference(ctx)["sha256"],
         "taken_at": inventory.get("taken_at", ""),
         "hsm": inventory["hsm"],
         "security_domain": inventory.get("security_domain"),
@@ -382,7 +382,7 @@ async def _roles_if_any(ctx: StepContext, group: Mapping[str, Any]) -> dict[str,
     Steps that write in the order of the roles are guarded by rule G01, which doesn't accept that.
     """
     try:
-        return await roles_now(ctx, group)
+        return await read_roles(ctx, group)
     except GuardError:
         return {}
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
 from drengine.actions.estate.put_back import explain_failure, survey
-from drengine.actions.inventory.compare_endpoints import endpoints_before, lets_instances_in
+from drengine.actions.inventory.compare_endpoints import count_recorded_endpoints, lets_instances_in
 from drengine.actions.inventory.compare_settings import diagnostic_changes, lock_changes
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import target_hsm
@@ -19,11 +19,11 @@ from drengine.errors import AzureError, Waiting
 from drengine.model.catalogue import WORK, WORK_ACTION, ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import HsmResource, find_named
 from drengine.model.extensions import DiagnosticSetting, Lock
-from drengine.model.findings import named, ok
+from drengine.model.findings import format_names, ok
 from drengine.model.follow_up import mark_tasks
 from drengine.model.gather import each
 from drengine.model.ids import region_key
-from drengine.model.resources import Change, Next, one_line
+from drengine.model.resources import Change, Next, join_commands
 from drengine.model.run import WORK_LEFT
 from drengine.shell import command, name_subscriptions
 
@@ -33,13 +33,15 @@ TaskCheck = Callable[[StepContext, HsmResource], Awaitable[bool]]
 
 async def _has_endpoints(ctx: StepContext, hsm: HsmResource) -> bool:
     """Whether the HSM has as many approved private endpoints as before, or needs none."""
-    return len(hsm.private_endpoints) >= endpoints_before(ctx) and await lets_instances_in(ctx, hsm)
+    return len(hsm.private_endpoints) >= count_recorded_endpoints(ctx) and await lets_instances_in(
+        ctx, hsm
+    )
 
 
 async def _admits_instances(ctx: StepContext, hsm: HsmResource) -> bool:
     """Whether the firewall admits the instances, or the inventory shows that there are none."""
     inventory = inventory_if_any(ctx)
-    has_no_instances = inventory.get("instances") == [] and not endpoints_before(ctx)
+    has_no_instances = inventory.get("instances") == [] and not count_recorded_endpoints(ctx)
     return has_no_instances or await lets_instances_in(ctx, hsm)
 
 
@@ -142,7 +144,10 @@ async def _remaining_task(ctx: StepContext, task: Mapping[str, Any]) -> Mapping[
         if endpoints.missing:
             remaining = _with_create_commands(task, endpoints.missing)
             if endpoints.obstacles:
-                return {**remaining, "do": f"{remaining['do']} ({named(endpoints.obstacles)})"}
+                return {
+                    **remaining,
+                    "do": f"{remaining['do']} ({format_names(endpoints.obstacles)})",
+                }
             return remaining
     return None if is_done else task
 
@@ -161,7 +166,7 @@ def _with_create_commands(task: Mapping[str, Any], missing: Sequence[Change]) ->
     titles = ", ".join(
         f"{change.title} ({change.why})" if change.why else change.title for change in missing
     )
-    commands = one_line(missing) or task.get("command")
+    commands = join_commands(missing) or task.get("command")
     return {**task, "do": f"create {titles}", "command": commands, "about": ""}
 
 

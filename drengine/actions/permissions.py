@@ -26,20 +26,25 @@ from drengine.actions.sql import protectors
 from drengine.actions.sql.fail_over import FAIL_OVER
 from drengine.actions.sql.switching import switched_groups
 from drengine.errors import AzureError, DrError, NotAuthorized
-from drengine.model.azure_actions import DENY_ASSIGNMENT, EVERYONE, Restriction, lacking
+from drengine.model.azure_actions import (
+    DENY_ASSIGNMENT,
+    EVERYONE,
+    Restriction,
+    find_missing_actions,
+)
 from drengine.model.backup_folders import folder_prefix
 from drengine.model.catalogue import ActionSpec, Needs
 from drengine.model.cloud import Permission, StorageTarget, find_named
 from drengine.model.consumers import SQL_SERVER
 from drengine.model.endpoints import Endpoint
-from drengine.model.findings import Finding, Refusal, Severity, named, warn
+from drengine.model.findings import Finding, Refusal, Severity, format_names, warn
 from drengine.model.gather import each, gather
 from drengine.model.hsm_roles import BUILT_IN, roles_for
 from drengine.model.ids import group_id, group_of, part_of_id
 from drengine.rules.roles import restriction_warnings
 from drengine.shell import command
 
-Needed = dict[str, tuple[str, ...]]
+ActionsByScope = dict[str, tuple[str, ...]]
 """Scope (a resource id) -> the actions that the run needs there."""
 
 _PermissionsOrError = Sequence[Permission] | str
@@ -96,13 +101,13 @@ _Role = tuple[str, str, str]
 """Principal, role and scope."""
 
 
-def needed(
+def required_permissions(
     specs: Sequence[ActionSpec],
     inputs: Mapping[str, Any],
     subscription: str,
     instances: Sequence[str],
     consumers: Sequence[str] = (),
-) -> Needed:
+) -> ActionsByScope:
     """Return the Resource Manager permissions that the actions need, by scope.
 
     The permissions for a failover are left to `observe_failover_rights`, which knows the groups.
@@ -125,7 +130,7 @@ def needed(
             hsm_scopes = [f"{group}/providers/Microsoft.KeyVault/managedHSMs/{name}"]
     identity = str(inputs.get("storage_identity") or "")
     identities = [] if subscription_of_identity(identity) is None else [identity]
-    required: Needed = {}
+    required: ActionsByScope = {}
     for permissions in dict.fromkeys(spec.permissions for spec in specs):
         for scope in hsm_scopes:
             _add_actions(required, scope, permissions.hsm_resource)
@@ -139,7 +144,7 @@ def needed(
     return required
 
 
-def _add_actions(required: Needed, scope: str, actions: Sequence[str]) -> None:
+def _add_actions(required: ActionsByScope, scope: str, actions: Sequence[str]) -> None:
     """Add actions to a scope, in order and without duplicates. No scope is added without any."""
     if actions:
         required[scope] = tuple(dict.fromkeys((*required.get(scope, ()), *actions)))
@@ -162,7 +167,7 @@ async def observe_rights(ctx: StepContext) -> dict[str, Any]:
     return await check_permissions(ctx, await _run_permissions(ctx))
 
 
-async def _run_permissions(ctx: StepContext) -> Needed:
+async def _run_permissions(ctx: StepContext) -> ActionsByScope:
     """Return the permissions that the planned steps declare, by scope."""
     switched = (ctx.plan.get("consumers") or {}).get("switched") or ()
     consumers = [str(consumer["id"]) for consumer in switched if _needs_request(ctx, consumer)]
@@ -170,7 +175,9 @@ async def _run_permissions(ctx: StepContext) -> Needed:
     inputs = ctx.inputs
     if not inputs.get("resource_group") and any(spec.permissions.hsm_resource for spec in specs):
         inputs = {**inputs, **await _hsm_location_inputs(ctx, str(inputs.get("target_hsm") or ""))}
-    return needed(specs, inputs, ctx.where.subscription, _switched_instance_ids(ctx), consumers)
+    return required_permissions(
+        specs, inputs, ctx.where.subscription, _switched_instance_ids(ctx), consumers
+    )
 
 
 def _needs_request(ctx: StepContext, consumer: Mapping[str, Any]) -> bool:
@@ -200,7 +207,7 @@ async def read_findings(ctx: StepContext) -> list[Finding]:
     declared = {action for actions in changes.values() for action in actions}
     recovers = any(spec.brings_key_back for spec in specs)
     creates = any(spec.creates for spec in specs)
-    required: Needed = {}
+    required: ActionsByScope = {}
     for scope, actions in changes.items():
         reads = [_RESULT_READS[action] for action in actions if action in _RESULT_READS]
         if _HSM_WRITE in actions:
@@ -231,7 +238,7 @@ def _format_actions(pairs: Iterable[Sequence[str]]) -> str:
         scopes_by_action.setdefault(action, []).append(scope.rsplit("/", 1)[-1])
     actions_by_scopes: dict[str, list[str]] = {}
     for action, names in scopes_by_action.items():
-        actions_by_scopes.setdefault(named(names), []).append(action)
+        actions_by_scopes.setdefault(format_names(names), []).append(action)
     return "; ".join(
         f"{', '.join(actions)} on {scopes}" for scopes, actions in actions_by_scopes.items()
     )
@@ -287,13 +294,15 @@ async def operator_findings(ctx: StepContext, hsm_id: str = "") -> list[Finding]
     return [replace(finding, severity=Severity.INFO) for finding in findings]
 
 
-def _recovery_permissions(ctx: StepContext, hsm_id: str, identity: object = None) -> Needed:
+def _recovery_permissions(ctx: StepContext, hsm_id: str, identity: object = None) -> ActionsByScope:
     """Return the permissions to create the HSM and its endpoints, and to switch its consumers."""
     actions = (create.CREATE, *protectors.ACTIONS, *repoint_consumer.ACTIONS)
     consumers = [str(consumer["id"]) for consumer in inventory_if_any(ctx).get("consumers") or ()]
     inputs = {"resource_group": hsm_id and group_of(hsm_id), "storage_identity": identity}
     specs = [action.spec for action in actions]
-    required = needed(specs, inputs, ctx.where.subscription, _switched_instance_ids(ctx), consumers)
+    required = required_permissions(
+        specs, inputs, ctx.where.subscription, _switched_instance_ids(ctx), consumers
+    )
     for endpoint in map(Endpoint.from_json, inventory_if_any(ctx).get("endpoints") or ()):
         if endpoint.unread:
             continue
@@ -311,7 +320,7 @@ async def observe_groups(ctx: StepContext) -> list[str] | None:
     return None if groups is None else sorted(group.lower() for group in groups)
 
 
-async def check_permissions(ctx: StepContext, required: Needed) -> dict[str, Any]:
+async def check_permissions(ctx: StepContext, required: ActionsByScope) -> dict[str, Any]:
     """Return the missing permissions, and the locks and deny assignments that refuse an action."""
     roles, restrictions = await gather(
         _check_roles(ctx, required), _check_restrictions(ctx, required)
@@ -319,7 +328,7 @@ async def check_permissions(ctx: StepContext, required: Needed) -> dict[str, Any
     return roles | restrictions
 
 
-async def _check_restrictions(ctx: StepContext, required: Needed) -> dict[str, Any]:
+async def _check_restrictions(ctx: StepContext, required: ActionsByScope) -> dict[str, Any]:
     """Return the locks and deny assignments that refuse a required action.
 
     Both are listed once for each subscription. `restrictions_unread` has the lists that failed.
@@ -363,7 +372,9 @@ async def _check_restrictions(ctx: StepContext, required: Needed) -> dict[str, A
     return {"restricted": restricted, "restrictions_unread": sorted(unread)}
 
 
-def refused_by(restriction: Restriction, required: Needed, ids: Collection[str]) -> list[list[str]]:
+def refused_by(
+    restriction: Restriction, required: ActionsByScope, ids: Collection[str]
+) -> list[list[str]]:
     """Return each scope and action that a lock or a deny assignment refuses.
 
     Parameters:
@@ -391,7 +402,7 @@ def refused_by(restriction: Restriction, required: Needed, ids: Collection[str])
             [scope, action]
             for action in actions
             if applies_to(_changed_resource_id(scope, action))
-            and not lacking(restriction.refuses, [action])
+            and not find_missing_actions(restriction.refuses, [action])
         ]
     return refused
 
@@ -409,7 +420,7 @@ def _changed_resource_id(scope: str, action: str) -> str:
     return f"{scope.lower()}/{child}/"
 
 
-async def _check_roles(ctx: StepContext, required: Needed) -> dict[str, Any]:
+async def _check_roles(ctx: StepContext, required: ActionsByScope) -> dict[str, Any]:
     """Return the required actions that this principal lacks, and the scopes that can't be read.
 
     A resource inherits from its resource group. So the permissions on the resource itself are only
@@ -429,7 +440,7 @@ async def _check_roles(ctx: StepContext, required: Needed) -> dict[str, Any]:
         if isinstance(allowed, str):
             unread.append([scope, allowed])
         else:
-            missing += [[scope, action] for action in lacking(allowed, actions)]
+            missing += [[scope, action] for action in find_missing_actions(allowed, actions)]
     return {
         "principal": ctx.where.principal,
         "scopes": len(required),
@@ -458,7 +469,7 @@ async def _read_scope_permissions(ctx: StepContext, scope: str) -> _PermissionsO
 
 
 def _may_lack(allowed: _PermissionsOrError, actions: Iterable[str]) -> bool:
-    return isinstance(allowed, str) or bool(lacking(allowed, actions))
+    return isinstance(allowed, str) or bool(find_missing_actions(allowed, actions))
 
 
 async def access_findings(ctx: StepContext) -> list[Finding]:

@@ -17,9 +17,9 @@ from drengine.actions.action import (
     Absent,
     Action,
     Busy,
-    Call,
+    CommandCall,
     CommandFailed,
-    Ended,
+    CommandResult,
     Present,
     ProbeResult,
     StepContext,
@@ -175,7 +175,7 @@ def _format_argument(value: object) -> str:
     return str(value)
 
 
-async def _run_command(ctx: StepContext, part: str, seconds: float) -> Ended:
+async def _run_command(ctx: StepContext, part: str, seconds: float) -> CommandResult:
     """Run the step's `run` or `check` command for at most `seconds`.
 
     Raises:
@@ -195,7 +195,7 @@ async def _run_command(ctx: StepContext, part: str, seconds: float) -> Ended:
         seconds = min(seconds, left_ms / 1000 - 3 * grace)
     may_change_something = part == _RUN and step.action != READ_COMMAND
     return await ctx.commands.run(
-        Call(
+        CommandCall(
             name=_process_name(ctx) if may_change_something else "",
             arguments=tuple(_format_arguments(ctx.values[part])),
             environment={name: _format_argument(value) for name, value in variables.items()},
@@ -206,7 +206,7 @@ async def _run_command(ctx: StepContext, part: str, seconds: float) -> Ended:
     )
 
 
-def _step_outputs(ctx: StepContext, ended: Ended) -> dict[str, Any]:
+def _step_outputs(ctx: StepContext, ended: CommandResult) -> dict[str, Any]:
     return {
         **_parse_declared_outputs(ctx, ended),
         "output": _text_for_journal(ended),
@@ -214,7 +214,7 @@ def _step_outputs(ctx: StepContext, ended: Ended) -> dict[str, Any]:
     }
 
 
-def _parse_declared_outputs(ctx: StepContext, ended: Ended) -> dict[str, str]:
+def _parse_declared_outputs(ctx: StepContext, ended: CommandResult) -> dict[str, str]:
     """Return the declared outputs from the printed `name=value` lines.
 
     If the output looks as if it has a secret, none is returned.
@@ -226,17 +226,17 @@ def _parse_declared_outputs(ctx: StepContext, ended: Ended) -> dict[str, str]:
     return {name: printed[name] for name in ctx.values.get("outputs", ()) if name in printed}
 
 
-def _text_for_journal(ended: Ended) -> str:
+def _text_for_journal(ended: CommandResult) -> str:
     """Return what the command printed, or a placeholder if that looks like a secret."""
     text = "\n".join(filter(None, (ended.output.strip(), ended.errors.strip())))
     return "(not kept: it looks like a secret)" if looks_secret(text) else text
 
 
-def _last_lines(ended: Ended) -> str:
+def _last_lines(ended: CommandResult) -> str:
     return "\n".join(_text_for_journal(ended)[-_MAX_SHOWN_CHARACTERS:].splitlines()[-_LAST_LINES:])
 
 
-def _describe_exit(ended: Ended) -> str:
+def _describe_exit(ended: CommandResult) -> str:
     """Return how a command ended, with the last lines that it printed."""
     if ended.exit_code is None:
         outcome = "it took too long and was ended"

@@ -43,7 +43,7 @@ _PLACEHOLDERS: Final[Mapping[str, Json]] = {
 """Placeholders for outputs that aren't names. An empty certificate means that there is none."""
 
 
-def talked_through(registry: Registry) -> Registry:
+def tabletop_registry(registry: Registry) -> Registry:
     """Return the same catalogue with actions that send nothing, and rules that stop nothing."""
     actions = {name: TabletopAction.of(action) for name, action in registry.actions.items()}
     rules = {name: _tabletop_rule(rule) for name, rule in registry.rules.items()}

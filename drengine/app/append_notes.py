@@ -11,7 +11,7 @@ from drengine.app.home import Home
 from drengine.app.reporter import Reporter
 from drengine.engine.chain import note_ignored, refuse_if_handed_over
 from drengine.engine.core.fold import fold
-from drengine.engine.core.signals import NOTES, Ignored
+from drengine.engine.core.signals import NOTES, IgnoredSignal
 from drengine.engine.inbox import judge_note
 from drengine.errors import Locked
 from drengine.journal.store import JournalStore
@@ -50,7 +50,7 @@ def append_notes(
                 continue  # the journal already has it
             approvers = judge_of(store, state) if "envelope" in note.body else None
             verdict = judge_note(note, state, store, approvers, home.clock().now_ms())
-            if isinstance(verdict, Ignored):
+            if isinstance(verdict, IgnoredSignal):
                 note_ignored(record, note, verdict)
             else:
                 record({**verdict.body, "signal": note.id}, note.actor)

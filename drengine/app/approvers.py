@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 from drengine.app.add_approvers import how_to_add_approvers
 from drengine.app.run_versions import first_record_of, versions_of
 from drengine.engine.core.fold import fold
-from drengine.engine.core.signals import Checked
+from drengine.engine.core.signals import SignalCheck
 from drengine.engine.environment import Judge, RunSetup
 from drengine.engine.inbox import check_deliverer, check_signature, check_stored_note
 from drengine.engine.run_documents import add_version, stored_starters, version_numbers
@@ -40,10 +40,10 @@ from drengine.model.run import RunState
 from drengine.model.runbook import Gate, Runbook, RunClass
 from drengine.shell import command
 from drengine.trust.approval import Judged, Terms, read_standing
-from drengine.trust.approvers import Approver, who_lacks, who_may_approve
+from drengine.trust.approvers import Approver, describe_missing_approvers, who_may_approve
 from drengine.trust.check_approval import judge
 from drengine.trust.passkeys import why_not_at
-from drengine.trust.register import Register, read_trust, without_passkeys
+from drengine.trust.register import ApproverRegister, read_trust, without_passkeys
 
 Setup = TypeVar("Setup", bound=RunSetup)
 
@@ -122,7 +122,9 @@ def store_kit_approvers(store: JournalStore, run: RunId, version: Version) -> No
     add_version(store, run, version.number, version.envelope.to_json())
 
 
-def _check_later_submit(register: Register, env: RunSetup, submitters: Sequence[str]) -> None:
+def _check_later_submit(
+    register: ApproverRegister, env: RunSetup, submitters: Sequence[str]
+) -> None:
     """Refuse to submit an existing run if a remaining gate needs a submitter's approval.
 
     People who submit a run count as its starters, and so can no longer approve it.
@@ -145,9 +147,9 @@ def _check_later_submit(register: Register, env: RunSetup, submitters: Sequence[
         ]
         if step.status.is_done or gate.break_glass:
             continue
-        if who_lacks(gate, before):
+        if describe_missing_approvers(gate, before):
             continue  # the gate lacks approvers whoever submits the run
-        if who_lacks(gate, after):
+        if describe_missing_approvers(gate, after):
             needed = ", ".join(person.name for person in before if person not in after)
             raise GuardError(
                 f"gate {path} of run {run} needs the approval of {needed}, but whoever plans or"
@@ -184,7 +186,7 @@ def with_standing(env: Setup, run: RunId, file: Path | None) -> Setup:
     return replace(env, standing=doc)
 
 
-def _eligible_approvers(register: Register, env: RunSetup) -> list[Approver]:
+def _eligible_approvers(register: ApproverRegister, env: RunSetup) -> list[Approver]:
     """Return the people who have a key that this run would accept now."""
     plan = env.plan
     is_lab_drill = plan.cloud.lab and plan.run_class is RunClass.DRILL
@@ -195,7 +197,7 @@ def _eligible_approvers(register: Register, env: RunSetup) -> list[Approver]:
     return who_may_approve(people, at_ms=env.clock.now_ms(), is_lab_drill=is_lab_drill)
 
 
-def check_gates(register: Register, folder: Path, env: RunSetup, *begun_by: str) -> None:
+def check_gates(register: ApproverRegister, folder: Path, env: RunSetup, *begun_by: str) -> None:
     """Check that the people in a register can approve every gate, including those of child runs.
 
     Raises:
@@ -217,7 +219,7 @@ def check_gates(register: Register, folder: Path, env: RunSetup, *begun_by: str)
 
 
 def _describe_unfilled_gates(
-    register: Register, env: RunSetup, begun_by: Sequence[str]
+    register: ApproverRegister, env: RunSetup, begun_by: Sequence[str]
 ) -> tuple[str, list[str]]:
     """Describe the gates that lack approvers, and return the first role that each one asks for.
 
@@ -229,7 +231,7 @@ def _describe_unfilled_gates(
     problems = []
     roles: dict[str, None] = {}
     for step, gate in _reachable_gates(env.plan, env.load):
-        why = who_lacks(gate, approvers)
+        why = describe_missing_approvers(gate, approvers)
         if not why:
             continue
         if gate.break_glass and eligible:
@@ -260,14 +262,14 @@ def _recorded_digest(store: JournalStore, run: RunId) -> str | None:
     return str(first_record.get("approvers", "")) if first_record else None
 
 
-def stored_register(store: JournalStore, run: RunId, digest: str) -> Register:
+def stored_register(store: JournalStore, run: RunId, digest: str) -> ApproverRegister:
     """Return the register that is stored with a run's journal.
 
     Raises:
         JournalDamaged: it is missing, or isn't the one that record 0 names.
     """
     try:
-        register = Register.from_json(store.get_document(run, DOCUMENT))
+        register = ApproverRegister.from_json(store.get_document(run, DOCUMENT))
     except ValueError as error:
         raise JournalDamaged(f"run {run}: its register of approvers {error}") from None
     if register.digest != digest:
@@ -277,7 +279,7 @@ def stored_register(store: JournalStore, run: RunId, digest: str) -> Register:
     return register
 
 
-def current_approvers(store: JournalStore, run: RunId) -> Register:
+def current_approvers(store: JournalStore, run: RunId) -> ApproverRegister:
     """Return the people whose signatures a run accepts now; nobody, if it has no register.
 
     Raises:
@@ -286,10 +288,10 @@ def current_approvers(store: JournalStore, run: RunId) -> Register:
     if versions := versions_of(store, run):
         return versions[-1].content.people.register
     digest = _recorded_digest(store, root_of(run))
-    return stored_register(store, root_of(run), digest) if digest else Register(())
+    return stored_register(store, root_of(run), digest) if digest else ApproverRegister(())
 
 
-def another_key(store: JournalStore, state: RunState, signal: Signal) -> str:
+def rejected_key_hint(store: JournalStore, state: RunState, signal: Signal) -> str:
     """Return the hint for a signed decision whose key, name or role the run doesn't accept."""
     run, envelope = root_of(state.run), signal.body["envelope"]
     owner = current_approvers(store, run).owner_of(envelope["signatures"][0]["keyid"])
@@ -328,10 +330,10 @@ def judge_at_cancel(store: JournalStore, run: RunId) -> Judge | None:
 
 def check_signed(
     store: JournalStore, state: RunState, runbook: Runbook | None, signal: Signal, at_ms: int
-) -> Checked:
+) -> SignalCheck:
     """Check the signature of a signal, if it has one, in the same way as the engine."""
     if "envelope" not in signal.body:
-        return Checked()
+        return SignalCheck()
     judge_signature, step_id = judge_of(store, state), signal.body.get("step")
     if signal.kind == "note":
         return check_stored_note(signal, state, store, judge_signature, at_ms)
@@ -340,7 +342,7 @@ def check_signed(
             state, kit_version=newer_versions[-1]
         )  # the engine records it before the signal
     if step_id not in state.steps:
-        return Checked()  # the engine refuses a signal for an unknown step
+        return SignalCheck()  # the engine refuses a signal for an unknown step
     if signal.kind == "deliver":
         return check_deliverer(signal, state, store, judge_signature, at_ms)
     step = None
@@ -350,7 +352,7 @@ def check_signed(
     return check_signature(signal, state, step, judge_signature, at_ms)
 
 
-def _make_judge(store: JournalStore, run: RunId, first_register: Register) -> Judge:
+def _make_judge(store: JournalStore, run: RunId, first_register: ApproverRegister) -> Judge:
     """Return the signature check of a run.
 
     It uses the people of the kit version that applies to the decision, or `first_register` if the
@@ -372,6 +374,6 @@ def _make_judge(store: JournalStore, run: RunId, first_register: Register) -> Ju
     return judge_in_run
 
 
-def _with_register(env: Setup, register: Register) -> Setup:
+def _with_register(env: Setup, register: ApproverRegister) -> Setup:
     judge_in_run = _make_judge(env.store, env.plan.run_id, register)
     return replace(env, judge=judge_in_run, approvers=register.digest)

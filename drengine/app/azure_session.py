@@ -8,7 +8,7 @@ from drengine.app.sign_in import USUAL_AUTH, SignIn
 from drengine.azure import auth
 
 
-async def open_azure_session(home: Home, sign_in: SignIn) -> auth.Session:
+async def open_azure_session(home: Home, sign_in: SignIn) -> auth.AzureSession:
     """Sign in, and record the session's responses if the command has `--record-answers`.
 
     Raises:

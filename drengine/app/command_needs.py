@@ -72,7 +72,7 @@ class CommandSecrets:
             raise Waiting(f"the secret {reference} was not given when this process started")
         if self._resolver(reference) in self._sas_values():  # the SAS under another name
             raise _forbidden_secret_error(reference)
-        return self._resolver.whole(reference)
+        return self._resolver.read_untrimmed(reference)
 
     def available(self) -> Iterator[Secret]:
         """Yield every secret that can be read now.

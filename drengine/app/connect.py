@@ -44,7 +44,7 @@ _STALE_HINT: Final = "Restore the plan's file, or make a new plan: drengine plan
 _GROUP_ID: Final = re.compile(r"/subscriptions/([^/]+)/resourceGroups/[^/]+/?", re.IGNORECASE)
 
 
-def keep_file(store: JournalStore, path: str) -> JsonObject:
+def store_input_file(store: JournalStore, path: str) -> JsonObject:
     """Store an input file with the journal; return its path, digest and size for the plan.
 
     Raises:
@@ -159,7 +159,7 @@ class SignedIn:
     """The clients for Azure, the identity that is signed in, and warnings about its sign-in."""
 
     cloud: AzureCloud
-    where: CloudIdentity
+    identity: CloudIdentity
     warnings: Findings = ()
 
 

@@ -88,7 +88,7 @@ def open_copy(
     copy = JournalCopy(store, folder)
     copy.check(run)
     if store.exists(run):
-        copy.bring_up(run)
+        copy.update_all(run)
     return copy
 
 
@@ -124,7 +124,7 @@ def update_copy(store: JournalStore, run: RunId, copied_to: str, reporter: Repor
     try:
         if not _is_folder(folder):
             raise StoreFailed("the folder no longer exists")
-        JournalCopy(store, folder).bring_up(run)
+        JournalCopy(store, folder).update_all(run)
     except JournalError as error:
         reporter.warning(
             f"⚠ The copy in {folder} does not show this: {error.message}.\n"

@@ -15,10 +15,10 @@ from drengine.model.ids import RunId
 from drengine.model.secret import Secret
 from drengine.shell import command
 from drengine.trust import passkeys
-from drengine.trust.enroll import Entry, Root, add_tsa, enrol, remove
+from drengine.trust.enroll import KeyToEnrol, Root, add_tsa, enrol, remove
 from drengine.trust.keys import (
     PUBLIC_SUFFIX,
-    given_public,
+    extract_public_key,
     keyid_of,
     make_key,
     public_pem,
@@ -48,7 +48,7 @@ class PublicKey:
 
 
 @dataclass(frozen=True, slots=True)
-class TrustedKey:
+class TrustFolderKey:
     """What a trust folder says about a key after it was added or changed.
 
     Attributes:
@@ -84,7 +84,7 @@ def create_key(path: Path, passphrase: Secret) -> tuple[Path, str]:
 
 def public_key_of(path: Path) -> PublicKey:
     """Return the public key in a file; for a private key, the one in the file next to it."""
-    text = given_public(read_file(path, "the key"))
+    text = extract_public_key(read_file(path, "the key"))
     if "PRIVATE KEY" in text:
         text = public_text(read_file(path.with_suffix(PUBLIC_SUFFIX), "the public key"))
     return _parse_public_key(path, text)
@@ -96,7 +96,7 @@ def read_public_key(path: Path, *, must_be_passkey: bool = False) -> PublicKey:
     Raises:
         InputError: the file contains a private key, no key, or not the required passkey.
     """
-    key = _parse_public_key(path, given_public(read_file(path, "the public key")))
+    key = _parse_public_key(path, extract_public_key(read_file(path, "the public key")))
     if must_be_passkey and key.kind != passkeys.KIND:
         raise InputError(
             f"{path} is not a passkey's file; nothing was changed",
@@ -158,7 +158,7 @@ def existing_key(folder: Path, name: str) -> PublicKey | None:
     return None
 
 
-def trust_key(folder: Path, entry: Entry, reporter: Reporter = SILENT) -> TrustedKey:
+def trust_key(folder: Path, entry: KeyToEnrol, reporter: Reporter = SILENT) -> TrustFolderKey:
     """Add or change an entry of a trust folder, and warn about roles that look mistyped."""
     warnings = _unknown_role_warnings(entry.roles)
     enrol(folder, entry)
@@ -173,7 +173,7 @@ def trust_key(folder: Path, entry: Entry, reporter: Reporter = SILENT) -> Truste
     )
     for warning in warnings:
         reporter.notice(f"⚠ {warning}")
-    return TrustedKey(key, roles, next(approvers, ""), tuple(register.addresses))
+    return TrustFolderKey(key, roles, next(approvers, ""), tuple(register.addresses))
 
 
 def _unknown_role_warnings(roles: tuple[str, ...]) -> list[str]:

@@ -78,7 +78,7 @@ def find_shipped(name: str) -> Document:
         document = _find_in_folder(runbook_folder(), name)
         if document:
             return document
-    shipped_names = shipped()
+    shipped_names = shipped_runbook_names()
     raise InputFileError(
         f"there is no runbook '{name}'{did_you_mean(name, shipped_names)}",
         hint=f"Give the path of a file, or one of: {', '.join(shipped_names)}",
@@ -92,7 +92,7 @@ def _find_in_folder(folder: Path, name: str) -> Document | None:
     return None
 
 
-def shipped() -> tuple[str, ...]:
+def shipped_runbook_names() -> tuple[str, ...]:
     """Return the names of the shipped runbooks."""
     names = {path.parent.name if path.stem == "runbook" else path.stem for path in _shipped_files()}
     return tuple(sorted(names))
@@ -153,10 +153,10 @@ class Library:
         if document.is_shipped:
             return _load_shipped(text, file, self._catalogue)
         if text not in self._own:  # an extension also depends on the runbook that it extends
-            self._own[text] = load_runbook(text, file, self._catalogue, self.shipped)
+            self._own[text] = load_runbook(text, file, self._catalogue, self.load_shipped)
         return self._own[text]
 
-    def shipped(self, name: str) -> Runbook:
+    def load_shipped(self, name: str) -> Runbook:
         """Return a shipped runbook, never a file of the same name.
 
         Raises:
@@ -177,7 +177,7 @@ class Library:
         if name in self._renamed:
             return self._renamed[name]
         runbook = self.load(self._children.get(name) or self.find_child(name, self._beside))
-        if runbook.name != name and runbook.name not in shipped():
+        if runbook.name != name and runbook.name not in shipped_runbook_names():
             self._renamed[runbook.name] = runbook  # a plan knows the child by this name
         return runbook
 
@@ -192,6 +192,6 @@ class Library:
         """
         document = find_document(name, beside)
         runs_itself = any(step.runbook == name for step in self.load(document).steps)
-        if runs_itself and name in shipped():
+        if runs_itself and name in shipped_runbook_names():
             return find_shipped(name)
         return document

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote, quote_plus, unquote
 
-from drengine.actions.action import Call, Ended
+from drengine.actions.action import CommandCall, CommandResult
 from drengine.app.command_needs import CommandSecrets
 from drengine.app.home import LabVariables
 from drengine.azure.proxy import without_proxy_password
@@ -76,7 +76,7 @@ class LocalCommands:
     lab_variables: LabVariables | None = None
     secrets: CommandSecrets | None = None
 
-    async def run(self, call: Call) -> Ended:
+    async def run(self, call: CommandCall) -> CommandResult:
         """Run a command, and kill its process group if it times out.
 
         Raises:
@@ -162,7 +162,9 @@ class LocalCommands:
         }
 
 
-async def _wait_for(process: asyncio.subprocess.Process, call: Call, masker: Masker) -> Ended:
+async def _wait_for(
+    process: asyncio.subprocess.Process, call: CommandCall, masker: Masker
+) -> CommandResult:
     """Wait until a process exits or times out; return its exit code and the end of its output.
 
     The exit code is None after a timeout.
@@ -187,7 +189,7 @@ async def _wait_for(process: asyncio.subprocess.Process, call: Call, masker: Mas
         for reader in readers:
             reader.cancel()
     output, errors = (_decode_output(masker.tail(bytes(buffer), MAX_OUTPUT)) for buffer in buffers)
-    return Ended(code, output, errors)
+    return CommandResult(code, output, errors)
 
 
 def _decode_output(written: bytes) -> str:

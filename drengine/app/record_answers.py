@@ -20,7 +20,7 @@ from typing import Any, Final
 from drengine import __version__
 from drengine.app.home import Home
 from drengine.app.reporter import SILENT, Reporter
-from drengine.azure.clean_answer import Cleaner
+from drengine.azure.clean_answer import ResponseCleaner
 from drengine.azure.request_log import AnswerListener, Flight
 from drengine.errors import InputFileError
 from drengine.files import read_file, write_new
@@ -88,7 +88,7 @@ class _Recorder:
         self._bytes_left = _MAX_BYTES
         self._clock = home.clock()
         self._began_ms = self._clock.now_ms()
-        self._cleaner: Cleaner | None = None
+        self._cleaner: ResponseCleaner | None = None
         self._starting = threading.Lock()
         self._has_stopped = False
 
@@ -106,7 +106,7 @@ class _Recorder:
         except Exception as error:  # noqa: BLE001 (as the docstring says)
             self._stop_recording(error)
 
-    def _start(self) -> Cleaner:
+    def _start(self) -> ResponseCleaner:
         """Create the file with its header, only once, and return the cleaner for responses."""
         with self._starting:
             if self._cleaner is None:
@@ -120,7 +120,7 @@ class _Recorder:
                     "command": asdict(self._command),
                 }
                 self._write(header, os.O_CREAT | os.O_EXCL)
-                self._cleaner = Cleaner(_pseudonym_key(self._home))
+                self._cleaner = ResponseCleaner(_pseudonym_key(self._home))
             return self._cleaner
 
     # Each line opens the file, so threads and a worker's child processes share no descriptor.

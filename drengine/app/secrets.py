@@ -21,7 +21,7 @@ from drengine.model.runbook import InputType, Runbook
 from drengine.model.secret import Secret, SecretRef
 from drengine.shell import ask_into
 from drengine.system import IS_WINDOWS, O_BINARY, O_NONBLOCK, exposure
-from drengine.text import UnknownEncoding, decode_text, unquoted
+from drengine.text import UnknownEncoding, decode_text, strip_quotes
 
 MAX_SECRET_BYTES: Final = 64 * 1024
 _SAS: Final = re.compile(r"(?:^|[?&\s\"'])sig=[^&]+&|&sig=")
@@ -50,9 +50,9 @@ class SecretResolver:
             Waiting: it is not available now; the message says what to provide.
             InputError: the reference is malformed.
         """
-        return Secret(_trim_sas(self.whole(reference).reveal()))
+        return Secret(_trim_sas(self.read_untrimmed(reference).reveal()))
 
-    def whole(self, reference: str) -> Secret:
+    def read_untrimmed(self, reference: str) -> Secret:
         """Return the secret without trimming it like a SAS.
 
         Trimming would damage a Teams workflow URL, which looks like a SAS. The errors are the same
@@ -99,7 +99,7 @@ def _trim_sas(text: str) -> str:
 
     A passphrase stays unchanged, because every character of it counts.
     """
-    return unquoted(text).rpartition("?")[2] if _SAS.search(text) else text
+    return strip_quotes(text).rpartition("?")[2] if _SAS.search(text) else text
 
 
 def _how_to_provide(ref: SecretRef) -> str:

@@ -22,7 +22,7 @@ _ELSEWHERE: Final = (
 )
 
 
-def note_store(home: Home, store: JournalStore, run: RunId) -> None:
+def claim_run_for_store(home: Home, store: JournalStore, run: RunId) -> None:
     """Record that a new run is in the database, and refuse a run that is in the other store.
 
     A state directory can use two stores: its own files, and a database. Two terminals of one person

@@ -1,7 +1,7 @@
 """Parse a service's response: its error, its retry delay and its JSON body.
 
 Services repeat parts of a request in their errors, secrets included. So every text from a service
-goes through `redacted` before it is shown.
+goes through `redact` before it is shown.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ _DECIMAL, _NAMED, _SIGN = 5, 6, 7  # groups of `_ESCAPE`; groups 1 to 4 are hexa
 Spans = list[tuple[int, int]]
 
 
-def redacted(text: str) -> str:
+def redact(text: str) -> str:
     """Return `text` on one line, shortened, with everything masked that looks like a secret."""
     if _HARMLESS.fullmatch(text):
         return text
@@ -72,9 +72,9 @@ def redacted(text: str) -> str:
     return line if len(line) <= _MAX_QUOTE else f"{line[:_MAX_QUOTE]}…"
 
 
-def reason_of(error: BaseException) -> str:
+def error_reason(error: BaseException) -> str:
     """Return an error's redacted text, or its type's name if it has no text, as with a timeout."""
-    return redacted(str(error)) or type(error).__name__
+    return redact(str(error)) or type(error).__name__
 
 
 _WORDS: Final = {
@@ -87,7 +87,7 @@ _WORDS: Final = {
 }
 
 
-def service_word(value: object) -> str:
+def normalize_word(value: object) -> str:
     """Return a state or kind spelled as in Azure's documentation; an unknown one is unchanged.
 
     Azure's API guidelines allow a service to change the letter case of such values.
@@ -127,27 +127,27 @@ _CODES: Final = {
 """The error codes that drengine acts on, spelled as in Azure's documentation."""
 
 
-def code_text(value: object) -> str:
+def normalize_code(value: object) -> str:
     """Return an error code or an id from a service, redacted and cut to `_MAX_CODE` characters.
 
     A code that drengine acts on is spelled as documented, whatever its letter case was, so that
     callers can compare it with `==`.
     """
-    code = redacted(str(value or ""))[:_MAX_CODE]
+    code = redact(str(value or ""))[:_MAX_CODE]
     return _CODES.get(code.lower(), code)
 
 
-def place_text(value: object) -> str:
+def safe_url(value: object) -> str:
     """Return a URL from a service without query, fragment and password; empty if it is invalid."""
     try:
         parts = urlsplit(str(value or ""))
         url = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="")
     except ValueError:
         return ""
-    return redacted(url.geturl())
+    return redact(url.geturl())
 
 
-def without(secrets: Sequence[str], text: str) -> str:
+def mask_secrets(secrets: Sequence[str], text: str) -> str:
     """Return `text` with every secret masked, even if it is encoded for a URL, JSON or HTML.
 
     Parameters:
@@ -248,7 +248,7 @@ def _mask_spans(text: str, spans: Sequence[tuple[int, int]]) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ServiceResponse:
     """A service's complete response to one request.
 
     Attributes:
@@ -264,7 +264,7 @@ class Answer:
     @property
     def request_id(self) -> str:
         """The id that the service gave the request."""
-        return code_text(self.headers.get("x-ms-request-id"))
+        return normalize_code(self.headers.get("x-ms-request-id"))
 
     @property
     def status_url(self) -> str:
@@ -351,11 +351,11 @@ def service_error(body: bytes, headers: Mapping[str, str]) -> tuple[str, str]:
         document = _parse_json(body)
     except ValueError:
         code = headers.get("x-ms-error-code") or _xml_text(body, "Code")
-        return code_text(code), redacted(_xml_text(body, "Message"))
+        return normalize_code(code), redact(_xml_text(body, "Message"))
     error = document.get("error", document) if isinstance(document, dict) else None
     if not isinstance(error, dict):
-        return "", redacted(str(error)) if error else ""
-    return code_text(error.get("code")), redacted(str(error.get("message") or ""))
+        return "", redact(str(error)) if error else ""
+    return normalize_code(error.get("code")), redact(str(error.get("message") or ""))
 
 
 def _xml_text(body: bytes, tag: str) -> str:

@@ -59,7 +59,7 @@ class Retention:
 
 
 @dataclass(frozen=True, slots=True)
-class Archived:
+class ArchiveSummary:
     """A summary of the archived blobs, as the service reported them after the upload.
 
     Attributes:
@@ -85,7 +85,9 @@ class BlobArchive:
         self._url = container_url
         self.kept = 0
 
-    async def keep(self, files: Mapping[str, bytes], prefix: str, retention: Retention) -> Archived:
+    async def keep(
+        self, files: Mapping[str, bytes], prefix: str, retention: Retention
+    ) -> ArchiveSummary:
         """Upload files under a prefix, read each back, and protect it.
 
         A blob is never overwritten. Its protection is never shortened, and a legal hold is never
@@ -114,7 +116,7 @@ class BlobArchive:
                     all_have_hold = False
                 expiries.append(expires)
         until = min(expiries).isoformat() if expiries else ""
-        return Archived(len(files), size_bytes, until, all_have_hold)
+        return ArchiveSummary(len(files), size_bytes, until, all_have_hold)
 
     async def _write(self, container: ContainerClient, blob: str, data: bytes) -> str:
         """Upload a blob unless it exists, and compare its content with `data`; return its ETag."""

@@ -11,8 +11,8 @@ from urllib.parse import quote
 
 from azure.core.rest import HttpRequest
 
-from drengine.azure.answers import Answer
-from drengine.azure.operations import Sender
+from drengine.azure.answers import ServiceResponse
+from drengine.azure.operations import RequestSender
 from drengine.azure.pipeline import Pipeline
 from drengine.model.canonical import JsonObject
 
@@ -26,7 +26,7 @@ class ArmDocuments:
         resource_manager: returns the HTTP client for Resource Manager.
     """
 
-    def __init__(self, pipeline: Pipeline, resource_manager: Callable[[], Sender]) -> None:
+    def __init__(self, pipeline: Pipeline, resource_manager: Callable[[], RequestSender]) -> None:
         self.pipeline = pipeline
         self._resource_manager = resource_manager
 
@@ -114,7 +114,7 @@ class ArmDocuments:
 
     async def send(
         self, what: str, method: str, path: str, version: str, body: JsonObject | None = None
-    ) -> Answer:
+    ) -> ServiceResponse:
         """Send one request that changes something. See `Pipeline.send` for the errors."""
         request = HttpRequest(method, self.url(path, version), json=body)
         return await self.pipeline.send(

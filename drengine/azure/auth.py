@@ -23,14 +23,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from azure.core.credentials import AccessTokenInfo, TokenRequestOptions
 from azure.core.exceptions import AzureError as ClientError
 
-from drengine.azure.answers import reason_of, retry_after_seconds, service_error
-from drengine.azure.authorities import tls_hint, trusted
+from drengine.azure.answers import error_reason, retry_after_seconds, service_error
+from drengine.azure.authorities import create_tls_context, tls_hint
 from drengine.azure.blocking_calls import on_thread
 from drengine.azure.endpoints import CLOUDS, Endpoints, cloud_of_authority, host_of
 from drengine.azure.managed_identity import managed_identity_token, refuse_real_endpoint
-from drengine.azure.pipeline import NO_REPEATS, SILENT, Patience, Pipeline
+from drengine.azure.pipeline import NO_REPEATS, SILENT, Pipeline, ReadRetryPolicy
 from drengine.azure.ports import AuthKind
-from drengine.azure.request_log import Attempt, attempting
+from drengine.azure.request_log import RequestAttempt, attempting
 from drengine.azure.token_cache import CachedCredential, claims_unverified
 from drengine.azure.transport import SharedTransport, lab_proxy
 from drengine.errors import AzureError, InputError, LabMismatch, NotAuthorized, Throttled
@@ -46,9 +46,9 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AuthKind",
+    "AzureSession",
     "CachedCredential",
     "CliSubscription",
-    "Session",
     "claims_unverified",
     "cli_subscriptions",
     "open_session",
@@ -65,7 +65,7 @@ MSAL_SECONDS: Final = 20
 """How long MSAL, the Azure CLI's sign-in library, waits for one response."""
 
 _CONFIGURED_MARK: Final = "_drengine_bound"
-_MSAL: Final = {"trust": lambda: trusted(os.environ, lab=False)}
+_MSAL: Final = {"trust": lambda: create_tls_context(os.environ, lab=False)}
 """The CAs of the newest session. The Azure CLI has one configuration per process."""
 
 _REFUSALS: Final = frozenset({400, 401, 403})
@@ -84,7 +84,7 @@ _MFA_METHODS: Final = ("mfa", "ngcmfa")
 
 
 @dataclass(frozen=True, slots=True)
-class Session:
+class AzureSession:
     """A signed-in session with one cloud, with one credential and one transport.
 
     Attributes:
@@ -99,7 +99,7 @@ class Session:
     lab: bool
     credential: CachedCredential
     transport: SharedTransport
-    patience: Patience = field(default_factory=Patience)
+    patience: ReadRetryPolicy = field(default_factory=ReadRetryPolicy)
     short_lived: bool = False
 
     def pipeline(self) -> Pipeline:
@@ -188,7 +188,7 @@ class Session:
 # The Azure CLI's library blocks for as long as the network lets it, so it runs on a thread with a
 # time limit. It also keeps its configuration folder for the life of the process: there can be only
 # one `AZURE_CONFIG_DIR`.
-async def session_of(auth: AuthKind, lab: bool, subscription: str = "") -> Session:
+async def session_of(auth: AuthKind, lab: bool, subscription: str = "") -> AzureSession:
     """Return a session as `open_session` does, without blocking the event loop.
 
     Parameters:
@@ -207,7 +207,9 @@ async def session_of(auth: AuthKind, lab: bool, subscription: str = "") -> Sessi
         return await _call_cli("signing in with the account", begin)
 
 
-def open_session(auth: AuthKind, lab: bool, *, environ: Mapping[str, str] = os.environ) -> Session:
+def open_session(
+    auth: AuthKind, lab: bool, *, environ: Mapping[str, str] = os.environ
+) -> AzureSession:
     """Return a session for the sign-in method `auth`. No request is sent to a service yet.
 
     With the Azure CLI this call blocks while the CLI looks up its sign-in authority. From an event
@@ -229,10 +231,10 @@ def open_session(auth: AuthKind, lab: bool, *, environ: Mapping[str, str] = os.e
     return _environment_session(lab, environ)
 
 
-def _cli_session(lab: bool, environ: Mapping[str, str]) -> Session:
+def _cli_session(lab: bool, environ: Mapping[str, str]) -> AzureSession:
     if lab:
         _refuse_proxy_bypass(Endpoints(), environ)
-    _MSAL["trust"] = cache(partial(trusted, environ, lab=lab))
+    _MSAL["trust"] = cache(partial(create_tls_context, environ, lab=lab))
     endpoints, provider, subscription, tenant = _cli_account(
         environ.get("AZURE_SUBSCRIPTION_ID", "")
     )
@@ -261,7 +263,7 @@ def _cli_session(lab: bool, environ: Mapping[str, str]) -> Session:
 
     transport = SharedTransport(endpoints, lab=lab, environ=environ)
     credential = CachedCredential(fetch, uncached={"claims": _NO_CLAIMS})
-    return Session(
+    return AzureSession(
         endpoints, tenant, subscription, lab, credential, transport, short_lived=is_federated
     )
 
@@ -436,7 +438,7 @@ def _cli_token(
 
 def _unreachable_error(what: str, error: Exception) -> AzureError:
     hint = tls_hint(error)
-    message = f"{what} through the Azure CLI: {reason_of(error)}"
+    message = f"{what} through the Azure CLI: {error_reason(error)}"
     return AzureError(message, transient=not hint, hint=hint)
 
 
@@ -456,11 +458,11 @@ def _claims_challenge_hint(tenant: str, claims: str) -> str:
 
 def _not_signed_in_error(error: Exception) -> NotAuthorized:
     return NotAuthorized(
-        f"signing in with the account of the Azure CLI: {reason_of(error)}", hint="az login"
+        f"signing in with the account of the Azure CLI: {error_reason(error)}", hint="az login"
     )
 
 
-def _managed_identity_session(lab: bool, environ: Mapping[str, str]) -> Session:
+def _managed_identity_session(lab: bool, environ: Mapping[str, str]) -> AzureSession:
     if lab:
         refuse_real_endpoint(environ)
     subscription = environ.get("AZURE_SUBSCRIPTION_ID", "")
@@ -481,10 +483,10 @@ def _managed_identity_session(lab: bool, environ: Mapping[str, str]) -> Session:
             raise AzureError(text, transient=True) from None
 
     tenant = environ.get("AZURE_TENANT_ID", "")  # `whoami` reads it from the token
-    return Session(endpoints, tenant, subscription, lab, CachedCredential(fetch), transport)
+    return AzureSession(endpoints, tenant, subscription, lab, CachedCredential(fetch), transport)
 
 
-def _environment_session(lab: bool, environ: Mapping[str, str]) -> Session:
+def _environment_session(lab: bool, environ: Mapping[str, str]) -> AzureSession:
     subscription = environ.get("AZURE_SUBSCRIPTION_ID", "")
     principal = _ServicePrincipal(
         tenant=environ.get("AZURE_TENANT_ID", ""),
@@ -508,7 +510,7 @@ def _environment_session(lab: bool, environ: Mapping[str, str]) -> Session:
     async def fetch(scopes: tuple[str, ...], options: TokenRequestOptions) -> AccessTokenInfo:
         return await _environment_token(principal, transport, endpoints, scopes, options)
 
-    return Session(
+    return AzureSession(
         endpoints, principal.tenant, subscription, lab, CachedCredential(fetch), transport
     )
 
@@ -594,7 +596,7 @@ async def _environment_token(
 ) -> AccessTokenInfo:
     # The SDK's credential is created anew each time, so that `CachedCredential` is the only cache
     # and its `forget` drops every token.
-    attempt = Attempt("signing in from the environment", may_change=False, by_post=True)
+    attempt = RequestAttempt("signing in from the environment", may_change=False, by_post=True)
     try:
         with attempting(attempt):
             credential = principal.credential(
@@ -609,9 +611,9 @@ async def _environment_token(
         raise _token_error(attempt, error, principal.hint) from None
 
 
-def _token_error(attempt: Attempt, error: Exception, hint: str) -> AzureError:
+def _token_error(attempt: RequestAttempt, error: Exception, hint: str) -> AzureError:
     """Return the error for a failed token request: refused, throttled or not reachable."""
-    message = f"{attempt.what}: {reason_of(error)}"
+    message = f"{attempt.what}: {error_reason(error)}"
     if not attempt.flights:  # it failed before any request
         return NotAuthorized(message, hint=hint)
     last = attempt.flights[-1]

@@ -26,7 +26,7 @@ _HOW_TO_SET: Final = (
 )
 
 
-def trusted(environ: Mapping[str, str], *, lab: bool) -> ssl.SSLContext:
+def create_tls_context(environ: Mapping[str, str], *, lab: bool) -> ssl.SSLContext:
     """Return the TLS context of a session. A lab session trusts no default CAs.
 
     A forgotten variable must not stop a recovery that doesn't need it. So only the main variable

@@ -113,7 +113,7 @@ _HEADERS: Final = frozenset(
 )
 
 
-class Cleaner:
+class ResponseCleaner:
     """Anonymizes responses, with the same pseudonyms in all of them.
 
     Parameters:

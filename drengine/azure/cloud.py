@@ -11,13 +11,13 @@ from azure.mgmt.core import AsyncARMPipelineClient
 
 from drengine.azure import ports
 from drengine.azure.arm import ArmDocuments
-from drengine.azure.auth import Session
+from drengine.azure.auth import AzureSession
 from drengine.azure.consumers import ArmConsumers
 from drengine.azure.endpoints import host_of
 from drengine.azure.hsm_client import load_while_waiting
 from drengine.azure.hsm_data import AzureHsmData
 from drengine.azure.hsms import ArmHsms
-from drengine.azure.operations import HttpOperations, Sender
+from drengine.azure.operations import HttpOperations, RequestSender
 from drengine.azure.resources import ArmResources, Resolver
 from drengine.azure.sql import ArmSqlInstances, LabRows
 from drengine.azure.storage import BlobStorage
@@ -35,19 +35,19 @@ class AzureCloud:
         others: additional subscriptions whose HSMs are read and changed.
     """
 
-    identity: ports.Identity
+    identity: ports.SignInIdentity
     hsms: ports.ManagedHsms
     subscription: ports.Subscription
     vaults: ports.Vaults
     consumers: ports.Consumers
     resources: ports.Resources
     sql: ports.SqlInstances
-    storage: ports.Storage
+    storage: ports.BackupStorage
     rows: ports.DatabaseRows
     operations: ports.Operations
 
     def __init__(
-        self, session: Session, loads: Sequence[str] = (), others: Sequence[str] = ()
+        self, session: AzureSession, loads: Sequence[str] = (), others: Sequence[str] = ()
     ) -> None:
         self._session = session
         self._pipeline = session.pipeline()
@@ -103,10 +103,10 @@ class AzureCloud:
             host, AzureHsmData(self._pipeline, f"https://{host}")
         )
 
-    def _hsm_sender(self, uri: str) -> Sender:
+    def _hsm_sender(self, uri: str) -> RequestSender:
         return self._hsm(uri).client
 
-    def _resource_manager(self) -> Sender:
+    def _resource_manager(self) -> RequestSender:
         if self._arm_client is None:
             options = self._pipeline.resource_manager_options()
             del options["credential_scopes"]  # the policy has them already

@@ -15,11 +15,17 @@ from itertools import chain
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
-from drengine.azure.answers import service_word
+from drengine.azure.answers import normalize_word
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.sql import API_VERSION as SQL_API
-from drengine.azure.sql import VAULT_KEY, database_of, key_of, principals_of, protector_of
+from drengine.azure.sql import (
+    VAULT_KEY,
+    parse_database,
+    parse_key_row,
+    parse_protector,
+    principals_of,
+)
 from drengine.azure.tenant import Tenant
 from drengine.errors import AzureError, Throttled
 from drengine.model.addresses import is_on_host
@@ -169,7 +175,7 @@ class ArmConsumers:
 
     async def keys(self, server: str) -> Sequence[InstanceKey]:
         """Return the key rows of a server."""
-        return [key_of(row) for row in await self._key_documents(server)]
+        return [parse_key_row(row) for row in await self._key_documents(server)]
 
     async def _key_documents(self, server: str) -> list[dict[str, Any]]:
         what = f"listing the keys of the server {_server_name(server)}"
@@ -179,7 +185,7 @@ class ArmConsumers:
         """Return the protector of a server."""
         what = f"reading the protector of the server {_server_name(server)}"
         path = f"{quote(server)}/{_PROTECTOR}"
-        return protector_of(await self._documents.get(what, path, SQL_API))
+        return parse_protector(await self._documents.get(what, path, SQL_API))
 
     async def put_key(self, server: str, key_name: str, kid: str) -> Operation:
         """Add a key row to a server."""
@@ -220,7 +226,7 @@ class ArmConsumers:
         docs = await self._list_sql(
             f"listing the databases of the server {_server_name(server)}", f"{server}/databases"
         )
-        return [database for database in map(database_of, docs) if database.name != "master"]
+        return [database for database in map(parse_database, docs) if database.name != "master"]
 
     async def start_revalidate(self, server: str) -> Operation | None:
         """Ask a server to check its protector, and its inaccessible databases, again."""
@@ -336,7 +342,7 @@ class ArmConsumers:
         if resource_id in errors:
             return consumers  # the server's keys were not read, so only its document can name one
         try:
-            rows = [key_of(row) for row in children[resource_id]]
+            rows = [parse_key_row(row) for row in children[resource_id]]
             return await self._server_as_consumer(host, resource, rows)
         except AzureError as error:
             _note_unread(errors, resource, error)
@@ -484,7 +490,7 @@ def _health_of(properties: object) -> str:
     if "key confirmed" in key_status:
         return KEY_CONFIRMED
     state = properties.get("state") or properties.get("status")
-    return service_word(state) if isinstance(state, str) else ""
+    return normalize_word(state) if isinstance(state, str) else ""
 
 
 def parse_consumer(doc: Mapping[str, Any], key_uri: str = "") -> Consumer:
@@ -503,7 +509,7 @@ def parse_consumer(doc: Mapping[str, Any], key_uri: str = "") -> Consumer:
     if properties.get("previousKeys"):  # a key rotation is in progress
         state = "Updating"
     else:
-        state = service_word(properties.get("provisioningState") or properties.get("state"))
+        state = normalize_word(properties.get("provisioningState") or properties.get("state"))
     return Consumer(
         id=resource_id,
         type=str(doc["type"]).lower(),
@@ -529,7 +535,7 @@ def parse_encryption_scope(account: Mapping[str, Any], doc: Mapping[str, Any]) -
         type=SCOPE,
         name=f"{parent.name}/{doc['name']}",
         key_uri=str((properties.get("keyVaultProperties") or {}).get("keyUri") or ""),
-        state=service_word(properties.get("state")),
+        state=normalize_word(properties.get("state")),
     )
 
 

@@ -118,7 +118,7 @@ async def key_names(client: HsmClient) -> Sequence[str]:
     return sorted(await client.collect(what, "/keys", lambda key: _split_kid(key["kid"])[0]))
 
 
-async def ask_for_one(client: HsmClient) -> None:
+async def request_first_key(client: HsmClient) -> None:
     """Request only the first entry of the key list. The whole list has 200 pages in a full HSM."""
     request = HttpRequest("GET", "/keys?maxresults=1")
     what = f"asking {client.uri} for a key"
@@ -272,10 +272,10 @@ async def _read_key(client: HsmClient, kid: str) -> KeyVersion:
         return dict(response.json()), response.request.url
 
     bundle, url = await client.pipeline.read(f"reading the key {kid}", read_bundle)
-    return key_version(bundle, has_external=is_since(url, _EXTERNAL_SINCE))
+    return parse_key_version(bundle, has_external=is_since(url, _EXTERNAL_SINCE))
 
 
-def key_version(bundle: Mapping[str, Any], *, has_external: bool = True) -> KeyVersion:
+def parse_key_version(bundle: Mapping[str, Any], *, has_external: bool = True) -> KeyVersion:
     """Convert a key bundle to a key version with its public part and attributes.
 
     Parameters:

@@ -180,7 +180,7 @@ class AzureHsmData:
 
     async def ask(self) -> None:
         with waiting_for_others(_BUSY):
-            await hsm_client.ask_for_one(self.client)
+            await hsm_client.request_first_key(self.client)
 
     async def create_key(self, key: str, kind: str, expires: int | None) -> None:
         body = {"kty": kind, **hsm_client.expiry_body(expires)}

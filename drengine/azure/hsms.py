@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, unquote
 
-from drengine.azure.answers import service_word
+from drengine.azure.answers import normalize_word
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.pipeline import waiting_for_others
@@ -84,7 +84,7 @@ class ArmHsms:
     def __init__(self, documents: ArmDocuments, tenant: Tenant) -> None:
         self._documents = documents
         self._tenant = tenant
-        self.places = HsmPlaces(tenant, self._list_names)
+        self.places = HsmLocator(tenant, self._list_names)
         self._subscription = tenant.own
         self._provider = _provider_path(tenant.own)
 
@@ -95,7 +95,7 @@ class ArmHsms:
         return None if doc is None else self._parse_hsm(doc)
 
     async def all(self) -> Sequence[HsmResource]:
-        return (await self._list_live(await self.places.listed())).require_all()
+        return (await self._list_live(await self.places.subscriptions_to_list())).require_all()
 
     async def locate(
         self, names: Sequence[str], ids: Sequence[str] = (), *, standbys_of: str = ""
@@ -117,7 +117,7 @@ class ArmHsms:
         return True
 
     async def deleted(self) -> Sequence[DeletedHsm]:
-        return (await self._list_deleted(await self.places.listed())).require_all()
+        return (await self._list_deleted(await self.places.subscriptions_to_list())).require_all()
 
     async def survey(self) -> HsmSurvey:
         subscriptions, gaps = await self._tenant.everywhere()
@@ -242,7 +242,7 @@ class ArmHsms:
         path = f"{self._path(resource_group, name)}/regions"
         regions = await self._documents.list_all(what, path, API_VERSION)
         return {
-            region_key(str(region.get("name", ""))): service_word(region.get("provisioningState"))
+            region_key(str(region.get("name", ""))): normalize_word(region.get("provisioningState"))
             for region in regions
         }
 
@@ -312,7 +312,7 @@ def _provider_path(subscription: str) -> str:
     return f"/subscriptions/{subscription}/providers/Microsoft.KeyVault"
 
 
-class HsmPlaces:
+class HsmLocator:
     """Finds the subscriptions that contain a session's HSMs, and adds them to `Tenant.listed`.
 
     Listing every subscription for each read would take hundreds of requests, so they are found
@@ -360,7 +360,7 @@ class HsmPlaces:
             if source.lower() in ("", str((row.get("tags") or {}).get(OF_TAG)).lower())
         )
 
-    async def listed(self) -> Sequence[str]:
+    async def subscriptions_to_list(self) -> Sequence[str]:
         """Finish a pending search, and return the subscriptions in which to list HSMs."""
         async with self._searching:
             if self._pending is not None:
@@ -397,7 +397,7 @@ class HsmPlaces:
         if unlocated:  # Resource Graph has no deleted HSMs, and none that were just created
             # Unreadable subscriptions are ignored: `ArmHsms.trace` reports them if it needs them.
             names_by_subscription = (await self._names_in(others)).by_subscription
-            self._tenant.widen(
+            self._tenant.add_subscriptions(
                 subscription
                 for subscription, hsm_names in names_by_subscription.items()
                 if not unlocated.isdisjoint(hsm_names)
@@ -412,7 +412,7 @@ class HsmPlaces:
         """
         listing = await self._names_in(self._not_yet_listed(subscriptions))
         _raise_transient(listing.gaps)
-        self._tenant.widen(listing.by_subscription)
+        self._tenant.add_subscriptions(listing.by_subscription)
         return {subscription: error.message for subscription, error in listing.gaps.items()}
 
     def _not_yet_listed(self, subscriptions: Iterable[str]) -> list[str]:
@@ -579,9 +579,9 @@ def parse_hsm(doc: Mapping[str, Any]) -> HsmResource:
         resource_group=part_of_id(str(doc.get("id", "")), "resourceGroups"),
         location=str(doc.get("location", "")),
         uri=str(properties.get("hsmUri") or ""),
-        provisioning_state=service_word(properties.get("provisioningState")),
+        provisioning_state=normalize_word(properties.get("provisioningState")),
         status_message=str(properties.get("statusMessage") or ""),
-        activation_status=service_word(domain.get("activationStatus")),
+        activation_status=normalize_word(domain.get("activationStatus")),
         purge_protection=bool(properties.get("enablePurgeProtection")),
         soft_delete_days=int(properties.get("softDeleteRetentionInDays") or 0),
         tenant=str(properties.get("tenantId") or ""),
@@ -589,7 +589,7 @@ def parse_hsm(doc: Mapping[str, Any]) -> HsmResource:
         identities=tuple(identities),
         tags=dict(doc.get("tags") or {}),
         network=dict(properties.get("networkAcls") or {}),
-        public_access=service_word(properties.get("publicNetworkAccess")) or "Enabled",
+        public_access=normalize_word(properties.get("publicNetworkAccess")) or "Enabled",
         sku=str((doc.get("sku") or {}).get("name") or ""),
         regions=tuple(_additional_regions(properties)),
         private_endpoints=tuple(_approved_endpoints(properties)),

@@ -74,7 +74,7 @@ class KeyLossLog:
             return losses
 
 
-async def logged_operations(
+async def read_logged_operations(
     documents: ArmDocuments, group: str, operations: Sequence[str], since: str
 ) -> list[tuple[str, str, str]]:
     """Return the operation, resource id and time of each log entry of these operations.

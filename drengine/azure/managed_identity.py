@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from azure.core.credentials import AccessTokenInfo
 
-from drengine.azure.answers import reason_of, redacted, retry_after_seconds, without
+from drengine.azure.answers import error_reason, mask_secrets, redact, retry_after_seconds
 from drengine.azure.transport import lab_proxy
 from drengine.errors import AzureError, LabMismatch, NotAuthorized
 
@@ -96,11 +96,11 @@ def managed_identity_token(client_id: str, scope: str) -> AccessTokenInfo:
         client = msal.ManagedIdentityClient(identity, http_client=_DirectClient())
         response = client.acquire_token_for_client(resource=scope.removesuffix("/.default"))
     except msal.ManagedIdentityError as error:
-        raise NotAuthorized(f"{_WHAT}: {reason_of(error)}", hint=_HINT) from None
+        raise NotAuthorized(f"{_WHAT}: {error_reason(error)}", hint=_HINT) from None
     except (OSError, ValueError, AttributeError) as error:  # AttributeError: not a JSON object
-        reason = without(secrets, reason_of(error))
+        reason = mask_secrets(secrets, error_reason(error))
         raise AzureError(f"{_WHAT}: {reason}", transient=True, hint=_HINT) from None
     if "access_token" not in response:
-        reason = redacted(str(response.get("error_description") or "no token was returned"))
-        raise NotAuthorized(f"{_WHAT}: {without(secrets, reason)}", hint=_HINT)
+        reason = redact(str(response.get("error_description") or "no token was returned"))
+        raise NotAuthorized(f"{_WHAT}: {mask_secrets(secrets, reason)}", hint=_HINT)
     return AccessTokenInfo(response["access_token"], int(time.time()) + int(response["expires_in"]))

@@ -15,12 +15,12 @@ from azure.core.exceptions import AzureError as ClientError
 from azure.core.rest import AsyncHttpResponse, HttpRequest
 
 from drengine.azure.answers import (
-    Answer,
+    ServiceResponse,
     absolute_url,
-    code_text,
-    place_text,
-    redacted,
+    normalize_code,
+    redact,
     retry_after_seconds,
+    safe_url,
 )
 from drengine.azure.endpoints import Endpoints, host_of
 from drengine.azure.pipeline import Pipeline
@@ -38,7 +38,7 @@ _FAILURES_OF_THE_OPERATION: Final = frozenset({400, 409, 412, 422, 424})
 """Statuses with which Resource Manager reports, on a Location URL, that the operation failed."""
 
 
-def arm_operation(response: Answer, resource: str, resource_url: str) -> Operation:
+def arm_operation(response: ServiceResponse, resource: str, resource_url: str) -> Operation:
     """Return the operation that a PUT, PATCH or DELETE of a resource started.
 
     If the response has no status URL, the service has finished or shows the state on the resource,
@@ -55,7 +55,7 @@ def arm_operation(response: Answer, resource: str, resource_url: str) -> Operati
     )
 
 
-def posted_operation(what: str, response: Answer, resource: str) -> Operation:
+def posted_operation(what: str, response: ServiceResponse, resource: str) -> Operation:
     """Return the operation that a POST action on a resource started.
 
     Raises:
@@ -72,7 +72,7 @@ def posted_operation(what: str, response: Answer, resource: str) -> Operation:
     return arm_operation(response, resource, "")
 
 
-class Sender(Protocol):
+class RequestSender(Protocol):
     """An authenticated client that takes raw requests."""
 
     def send_request(self, request: HttpRequest) -> Awaitable[AsyncHttpResponse]:
@@ -91,8 +91,8 @@ class HttpOperations:
     def __init__(
         self,
         pipeline: Pipeline,
-        resource_manager: Callable[[], Sender],
-        hsm: Callable[[str], Sender],
+        resource_manager: Callable[[], RequestSender],
+        hsm: Callable[[str], RequestSender],
         waiting: Callable[[], None] = lambda: None,
     ) -> None:
         self._pipeline = pipeline
@@ -226,8 +226,8 @@ def status_of(
     return OperationStatus(
         state=_operation_state(operation, status, document, is_error=bool(error)),
         detail=_status_detail(document, error),
-        error_code=code_text(error.get("code")),
-        result=place_text(document.get("azureStorageBlobContainerUri")),
+        error_code=normalize_code(error.get("code")),
+        result=safe_url(document.get("azureStorageBlobContainerUri")),
         retry_after_ms=None if wait_seconds is None else round(wait_seconds * 1000),
     )
 
@@ -297,4 +297,4 @@ def _is_resource(operation: Operation) -> bool:
 
 def _status_detail(body: Mapping[str, Any], error: Mapping[str, Any]) -> str:
     text = error.get("message") or body.get("status_details") or body.get("statusDetails") or ""
-    return redacted(str(text))
+    return redact(str(text))

@@ -26,18 +26,18 @@ from azure.mgmt.core.policies import AsyncARMChallengeAuthenticationPolicy
 
 from drengine import __version__
 from drengine.azure.answers import (
-    Answer,
+    ServiceResponse,
+    error_reason,
     is_list_page,
     is_service_error,
-    reason_of,
-    redacted,
+    mask_secrets,
+    redact,
     retry_after_seconds,
     service_error,
-    without,
 )
 from drengine.azure.authorities import tls_hint
 from drengine.azure.endpoints import Endpoints, host_of
-from drengine.azure.request_log import Attempt, Flight, attempting
+from drengine.azure.request_log import Flight, RequestAttempt, attempting
 from drengine.azure.transport import SharedTransport
 from drengine.azure.versions import version_hint
 from drengine.errors import AzureError, DrError, NotAuthorized, Throttled, UnknownOutcome
@@ -98,7 +98,7 @@ class Credential(AsyncTokenCredential, Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class ReadRetryPolicy:
     """How often and for how long a read is retried.
 
     Attributes:
@@ -155,7 +155,7 @@ class Pipeline:
         transport: SharedTransport,
         credential: Credential,
         endpoints: Endpoints,
-        patience: Patience = Patience(),
+        patience: ReadRetryPolicy = ReadRetryPolicy(),
     ) -> None:
         self.transport = transport
         self.credential = credential
@@ -222,7 +222,7 @@ class Pipeline:
         renewed = False
         while True:
             tries_done += 1
-            attempt = Attempt(what, may_change=False, by_post=by_post, listing=listing)
+            attempt = RequestAttempt(what, may_change=False, by_post=by_post, listing=listing)
             began = time.monotonic()
             try:
                 output = await _read_once(attempt, call)
@@ -259,7 +259,7 @@ class Pipeline:
 
     async def send(
         self, what: str, call: Callable[[], Awaitable[object]], *, secrets: Sequence[str] = ()
-    ) -> Answer:
+    ) -> ServiceResponse:
         """Run `call`, which sends one request that changes something, and return the response.
 
         Parameters:
@@ -270,7 +270,7 @@ class Pipeline:
             AzureError: the request was refused, or certainly not sent.
             UnknownOutcome: the request may have taken effect.
         """
-        attempt = Attempt(what, may_change=True)
+        attempt = RequestAttempt(what, may_change=True)
         failure: Exception | None = None
         began = time.monotonic()
         try:
@@ -289,14 +289,16 @@ class Pipeline:
         except DrError as error:
             raise _mask_error(secrets, error) from None
 
-    async def _has_new_access(self, attempt: Attempt, error: AzureError, began: float) -> bool:
+    async def _has_new_access(
+        self, attempt: RequestAttempt, error: AzureError, began: float
+    ) -> bool:
         """Fetch a new token after a 403 for a missing role; return whether it may allow more."""
         if _GRANT not in error.hint:
             return False
         return await self.credential.renew(self.endpoints.scope_of(attempt.host()), began)
 
     def _should_retry(
-        self, attempt: Attempt, error: AzureError, tries_done: int, waited: float
+        self, attempt: RequestAttempt, error: AzureError, tries_done: int, waited: float
     ) -> bool:
         """Whether to retry a failed read. If its first try got a 401, drop the cached tokens."""
         is_throttled = error.status == _TOO_MANY and waited < self._patience.throttled_seconds
@@ -326,7 +328,7 @@ def waiting_for_others(*codes: str) -> Iterator[None]:
         raise
 
 
-async def _read_once(attempt: Attempt, call: Callable[[], Awaitable[T]]) -> T:
+async def _read_once(attempt: RequestAttempt, call: Callable[[], Awaitable[T]]) -> T:
     """Run one try of a read, and convert the SDK's failures to `AzureError`."""
     try:
         with attempting(attempt):
@@ -352,8 +354,8 @@ async def _read_once(attempt: Attempt, call: Callable[[], Awaitable[T]]) -> T:
     return output
 
 
-def _check_pages(attempt: Attempt) -> None:
-    for page in attempt.answered():
+def _check_pages(attempt: RequestAttempt) -> None:
+    for page in attempt.successful_flights():
         if not is_list_page(page.body):
             raise AzureError(
                 f"{attempt.what}: {_describe_response(page)} without a list; whether it holds "
@@ -364,24 +366,24 @@ def _check_pages(attempt: Attempt) -> None:
             )
 
 
-def _response_to_change(attempt: Attempt, failure: Exception | None) -> Answer:
+def _response_to_change(attempt: RequestAttempt, failure: Exception | None) -> ServiceResponse:
     """Return the response to a changing request, judged by the flights that were recorded.
 
     Raises:
         AzureError: the request was not sent, or the service refused it.
         UnknownOutcome: the request may have taken effect.
     """
-    sent = [flight for flight in attempt.changing() if flight.left]
+    sent = [flight for flight in attempt.changing_flights() if flight.left]
     if not sent:
         _raise_unsent(attempt, failure)
     flight = sent[-1]
     if not flight.status:
-        reason = reason_of(failure) if failure else "no reason given"
+        reason = error_reason(failure) if failure else "no reason given"
         raise _unknown_outcome(attempt.what, f"no complete answer came ({reason})")
     if flight.status < _REDIRECTS:
         if isinstance(failure, DrError):
-            raise _unknown_outcome(attempt.what, redacted(failure.message))
-        response = Answer(flight.status, flight.headers, flight.body, flight.url)
+            raise _unknown_outcome(attempt.what, redact(failure.message))
+        response = ServiceResponse(flight.status, flight.headers, flight.body, flight.url)
         if not response.is_readable():
             reason = f"the answer {flight.status} is not one of the service"
             raise _unknown_outcome(attempt.what, reason)
@@ -404,7 +406,7 @@ def _is_refused_by_service(flight: Flight) -> bool:
     return challenged or is_service_error(flight.body, flight.headers)
 
 
-def _raise_unsent(attempt: Attempt, failure: Exception | None) -> None:
+def _raise_unsent(attempt: RequestAttempt, failure: Exception | None) -> None:
     """Raise the error for a changing request that was never sent, and so had no effect."""
     if isinstance(failure, DrError):
         raise failure
@@ -484,11 +486,11 @@ def _access_hint(status: int, message: str) -> str:
 
 def _unreachable_error(what: str, error: Exception, last: Flight | None) -> AzureError:
     if isinstance(error, ClientAuthenticationError):
-        return NotAuthorized(f"{what}: {reason_of(error)}", hint="az login")
+        return NotAuthorized(f"{what}: {error_reason(error)}", hint="az login")
     where = f"{host_of(last.url)}: " if last is not None else ""
     hint = tls_hint(error)
     return AzureError(
-        f"{what}: {where}{reason_of(error)}",
+        f"{what}: {where}{error_reason(error)}",
         transient=isinstance(error, ClientError) and not hint,
         hint=hint,
     )
@@ -505,9 +507,9 @@ def _unknown_outcome(what: str, reason: str, status: int = 0) -> UnknownOutcome:
 
 def _mask_error(secrets: Sequence[str], error: DrError) -> DrError:
     """Mask `secrets` in all texts of the error, where a service may have quoted them."""
-    error.message = without(secrets, error.message)
-    error.hint = without(secrets, error.hint)
+    error.message = mask_secrets(secrets, error.message)
+    error.hint = mask_secrets(secrets, error.hint)
     error.args = (error.message,)
     if isinstance(error, AzureError):
-        error.service_code = without(secrets, error.service_code)
+        error.service_code = mask_secrets(secrets, error.service_code)
     return error

@@ -53,7 +53,7 @@ AuthKind: TypeAlias = Literal["azure-cli", "environment", "managed-identity"]
 """The sign-in methods. There is no fallback from one to another."""
 
 
-class Identity(Protocol):
+class SignInIdentity(Protocol):
     """The principal that is signed in, and its cloud, tenant and subscription."""
 
     async def groups(self) -> Sequence[str] | None:
@@ -525,7 +525,7 @@ class Consumers(SqlKeys, Protocol):
         """Ask a server to check its protector, and its inaccessible databases, again."""
 
 
-class Storage(Protocol):
+class BackupStorage(Protocol):
     """Reads backup containers, deletes single blobs, and creates SAS tokens."""
 
     async def list_blobs(self, target: StorageTarget, prefix: str) -> Sequence[BlobItem]:
@@ -630,11 +630,11 @@ class Operations(Protocol):
 class Cloud(Protocol):
     """All Azure services that an action or observation may use."""
 
-    identity: Identity
+    identity: SignInIdentity
     hsms: ManagedHsms
     subscription: Subscription
     sql: SqlInstances
-    storage: Storage
+    storage: BackupStorage
     rows: DatabaseRows
     operations: Operations
 

@@ -72,7 +72,7 @@ AnswerListener: TypeAlias = Callable[[Flight, float], None]
 
 
 @dataclass(slots=True)
-class Attempt:
+class RequestAttempt:
     """One try of a read or a change, with all the flights that it needed.
 
     Attributes:
@@ -88,11 +88,11 @@ class Attempt:
     listing: bool = False
     flights: list[Flight] = field(default_factory=list)
 
-    def changing(self) -> list[Flight]:
+    def changing_flights(self) -> list[Flight]:
         """Return the flights that changed something, or may have."""
         return [flight for flight in self.flights if flight.changes]
 
-    def answered(self) -> list[Flight]:
+    def successful_flights(self) -> list[Flight]:
         """Return the flights that got a 2xx response."""
         return [flight for flight in self.flights if _OK <= flight.status < _REDIRECTS]
 
@@ -109,12 +109,12 @@ class _Collector:
     before_change: Callable[[], None] | None
 
 
-_ATTEMPT: ContextVar[Attempt | None] = ContextVar("attempt", default=None)
+_ATTEMPT: ContextVar[RequestAttempt | None] = ContextVar("attempt", default=None)
 _COLLECTORS: ContextVar[tuple[_Collector, ...]] = ContextVar("collectors", default=())
 
 
 @contextmanager
-def attempting(attempt: Attempt) -> Iterator[Attempt]:
+def attempting(attempt: RequestAttempt) -> Iterator[RequestAttempt]:
     """Make the transport add the flights of this block to `attempt`."""
     token = _ATTEMPT.set(attempt)
     try:
@@ -123,7 +123,7 @@ def attempting(attempt: Attempt) -> Iterator[Attempt]:
         _ATTEMPT.reset(token)
 
 
-def current_attempt() -> Attempt | None:
+def current_attempt() -> RequestAttempt | None:
     """Return the attempt that the current requests belong to; None outside `attempting`."""
     return _ATTEMPT.get()
 

@@ -13,7 +13,7 @@ from azure.core.rest import AsyncHttpResponse, HttpRequest
 
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.blocking_calls import on_thread
-from drengine.azure.key_losses import logged_operations
+from drengine.azure.key_losses import read_logged_operations
 from drengine.azure.operations import arm_operation
 from drengine.azure.pipeline import Pipeline
 from drengine.azure.tenant import Tenant
@@ -72,7 +72,7 @@ class ArmResources:
     async def logged(
         self, group: str, operations: Sequence[str], since: str
     ) -> Sequence[tuple[str, str, str]]:
-        return await logged_operations(self._documents, group, operations, since)
+        return await read_logged_operations(self._documents, group, operations, since)
 
     async def put_resource(self, resource: str, body: JsonObject) -> Operation | None:
         return await self._send(f"creating {_label(resource)}", "PUT", resource, body)

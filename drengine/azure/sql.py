@@ -15,7 +15,7 @@ from urllib.parse import quote
 from azure.core import AsyncPipelineClient
 from azure.core.rest import AsyncHttpResponse, HttpRequest
 
-from drengine.azure.answers import Answer, service_word
+from drengine.azure.answers import ServiceResponse, normalize_word
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API, KeyLossLog
 from drengine.azure.operations import arm_operation, posted_operation
@@ -116,13 +116,13 @@ class ArmSqlInstances:
             f"listing the keys of the instance {_instance_name(instance)}",
             f"{self._path(instance)}/keys",
         )
-        return sorted((key_of(doc) for doc in docs), key=lambda row: row.name.lower())
+        return sorted((parse_key_row(doc) for doc in docs), key=lambda row: row.name.lower())
 
     async def protector(self, instance: str) -> Protector:
         what = f"reading the protector of the instance {_instance_name(instance)}"
         path = f"{self._path(instance)}/encryptionProtector/current"
         doc = await self._documents.get(what, path, API_VERSION)
-        protector = protector_of(doc)
+        protector = parse_protector(doc)
         if protector.uri or protector.type != VAULT_KEY:
             return protector
         return protector.with_row(await self.keys(instance))
@@ -137,7 +137,9 @@ class ArmSqlInstances:
             self._list(f"listing the inaccessible {what}", f"{path}/inaccessibleManagedDatabases"),
         )
         by_name = {
-            str(doc.get("name", "")).lower(): database_of(doc) for docs in doc_lists for doc in docs
+            str(doc.get("name", "")).lower(): parse_database(doc)
+            for docs in doc_lists
+            for doc in docs
         }
         return [by_name[name] for name in sorted(by_name)]
 
@@ -145,7 +147,7 @@ class ArmSqlInstances:
         what = f"listing the inaccessible databases of the instance {_instance_name(instance)}"
         docs = await self._list(what, f"{self._path(instance)}/inaccessibleManagedDatabases")
         databases = sorted(
-            (database_of(doc) for doc in docs), key=lambda database: database.name.lower()
+            (parse_database(doc) for doc in docs), key=lambda database: database.name.lower()
         )
         return [database for database in databases if database.status == "Inaccessible"]
 
@@ -308,7 +310,7 @@ class ArmSqlInstances:
 
     async def _send(
         self, what: str, method: str, path: str, body: JsonObject | None = None
-    ) -> Answer:
+    ) -> ServiceResponse:
         return await self._documents.send(what, method, path, API_VERSION, body)
 
     def _path(self, instance: str) -> str:
@@ -330,11 +332,11 @@ class ArmSqlInstances:
             return resource
         return replace(resource, resource_group=group_id(subscription, resource.resource_group))
 
-    def _operation(self, response: Answer, resource: str) -> Operation:
+    def _operation(self, response: ServiceResponse, resource: str) -> Operation:
         return arm_operation(response, resource, self._documents.url(resource, API_VERSION))
 
 
-def _action_operation(what: str, response: Answer, instance: str) -> Operation | None:
+def _action_operation(what: str, response: ServiceResponse, instance: str) -> Operation | None:
     """Return the operation that a POST action started; None if the action finished at once."""
     return None if response.status == _OK else posted_operation(what, response, instance)
 
@@ -348,7 +350,7 @@ def parse_instance(doc: Mapping[str, Any]) -> Instance:
         name=str(doc.get("name", "")),
         resource_group=part_of_id(resource, "resourceGroups"),
         location=region_key(str(doc.get("location", ""))),
-        state=service_word(properties.get("state") or properties.get("provisioningState")),
+        state=normalize_word(properties.get("state") or properties.get("provisioningState")),
         tier=str((doc.get("sku") or {}).get("tier") or ""),
         fqdn=str(properties.get("fullyQualifiedDomainName") or ""),
         principals=principals_of(
@@ -375,37 +377,37 @@ def principals_of(identity: Mapping[str, Any], primary: str = "") -> tuple[str, 
     return tuple(filter(None, principals))
 
 
-def key_of(doc: Mapping[str, Any]) -> InstanceKey:
+def parse_key_row(doc: Mapping[str, Any]) -> InstanceKey:
     """Parse a key row: a key that is linked to an instance or server."""
     properties = doc.get("properties") or {}
     return InstanceKey(
         name=str(doc.get("name", "")),
-        type=service_word(properties.get("serverKeyType")),
+        type=normalize_word(properties.get("serverKeyType")),
         uri=str(properties.get("uri") or ""),
         thumbprint=str(properties.get("thumbprint") or "").upper(),
         created=str(properties.get("creationDate") or ""),
     )
 
 
-def protector_of(doc: Mapping[str, Any]) -> Protector:
+def parse_protector(doc: Mapping[str, Any]) -> Protector:
     """Parse an encryptionProtector document."""
     properties = doc.get("properties") or {}
     return Protector(
         key_name=str(properties.get("serverKeyName") or ""),
-        type=service_word(properties.get("serverKeyType")),
+        type=normalize_word(properties.get("serverKeyType")),
         uri=str(properties.get("uri") or ""),
         thumbprint=str(properties.get("thumbprint") or "").upper(),
         auto_rotation=bool(properties.get("autoRotationEnabled")),
     )
 
 
-def database_of(doc: Mapping[str, Any]) -> Database:
+def parse_database(doc: Mapping[str, Any]) -> Database:
     """Parse a databases document."""
     properties = doc.get("properties") or {}
     accessibility = properties.get("extendedAccessibilityInfo") or {}
     return Database(
         name=str(doc.get("name", "")),
-        status=service_word(properties.get("status")),
+        status=normalize_word(properties.get("status")),
         reason_code=str(accessibility.get("inaccessibilityReasonErrorCode") or ""),
         reason=str(accessibility.get("inaccessibilityReasonDescription") or ""),
         reason_kind=str(accessibility.get("inaccessibilityReasonKind") or ""),
@@ -439,7 +441,7 @@ def parse_failover_group(doc: Mapping[str, Any]) -> FailoverGroup:
         name=str(doc.get("name", "")),
         resource_group=part_of_id(resource, "resourceGroups"),
         location=region_key(part_of_id(resource, "locations")),
-        role=service_word(properties.get("replicationRole")),
+        role=normalize_word(properties.get("replicationRole")),
         state=str(properties.get("replicationState") or ""),
         primary=str(pair.get("primaryManagedInstanceId") or ""),
         secondary=str(pair.get("partnerManagedInstanceId") or ""),

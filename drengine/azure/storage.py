@@ -24,7 +24,7 @@ from azure.core.pipeline.policies import (
 from azure.core.rest import AsyncHttpResponse, HttpRequest
 
 from drengine import __version__
-from drengine.azure.answers import without
+from drengine.azure.answers import mask_secrets
 from drengine.azure.hsm_data import sas_text
 from drengine.azure.pipeline import Pipeline
 from drengine.azure.transport import MAX_PAGES
@@ -144,7 +144,7 @@ class BlobStorage:
             await self._pipeline.read(what, lambda: client.send_request(HttpRequest("GET", url)))
         except NotAuthorized as error:
             if any_counts or error.service_code in _BAD_SIGNATURE:
-                return without([sas_text(target)], error.message)
+                return mask_secrets([sas_text(target)], error.message)
         return ""
 
     async def holds(self, container_url: str) -> Sequence[str]:
@@ -192,7 +192,7 @@ class BlobStorage:
         """
         async with self._delegating:  # parallel checks of the storage share one SAS
             delegation = self._delegated.get((container_url, rights))
-            if delegation is None or not delegation.serves(now_ms):
+            if delegation is None or not delegation.is_fresh(now_ms):
                 delegation = await self._delegate(container_url, rights, now_ms)
                 self._delegated[container_url, rights] = delegation
         return delegation.sas
@@ -203,7 +203,7 @@ class BlobStorage:
         if account in self._keys:  # one key signs every SAS of the account
             key_document, issued_ms = self._keys[account]
             delegation = _sign_sas(container_url, key_document, rights, issued_ms)
-            if delegation.serves(now_ms):
+            if delegation.is_fresh(now_ms):
                 return delegation
 
         async def sign_with_new_key() -> Delegation:
@@ -358,7 +358,7 @@ class Delegation:
     sas: Secret
     until_ms: int
 
-    def serves(self, now_ms: int) -> bool:
+    def is_fresh(self, now_ms: int) -> bool:
         """Whether the SAS remains valid long enough for a new backup or restore."""
         return self.until_ms - now_ms >= RENEWED_MS
 

@@ -13,7 +13,7 @@ from drengine.azure.arm import ArmDocuments
 from drengine.azure.endpoints import host_of
 from drengine.azure.hsms import API_VERSION, hsm_body
 from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API
-from drengine.azure.tenant import Tenant, permission_of
+from drengine.azure.tenant import Tenant, parse_permission
 from drengine.errors import AzureError
 from drengine.model.azure_actions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
 from drengine.model.cloud import HsmDeletion, HsmOffer, NewHsm, Permission, StorageAccount
@@ -209,7 +209,7 @@ class ArmSubscription:
                 what, quote(role), _ASSIGNMENTS_API, absent=frozenset()
             )
             if definition:
-                permissions += map(permission_of, definition["properties"]["permissions"])
+                permissions += map(parse_permission, definition["properties"]["permissions"])
         return permissions
 
     async def locks(self, subscription: str) -> Sequence[Restriction]:
@@ -426,7 +426,7 @@ def parse_deny_assignment(doc: Mapping[str, Any]) -> Restriction:
         str(properties.get("denyAssignmentName") or doc.get("name", "")),
         DENY_ASSIGNMENT,
         str(properties.get("scope") or _parent_scope(doc)),
-        tuple(map(permission_of, properties.get("permissions") or ())),
+        tuple(map(parse_permission, properties.get("permissions") or ())),
         principals=ids("principals"),
         excluded=ids("excludePrincipals"),
         is_inherited=not properties.get("doNotApplyToChildScopes"),

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from drengine.azure.arm import ArmDocuments
 from drengine.errors import AzureError, NotAuthorized
-from drengine.model.azure_actions import lacking
+from drengine.model.azure_actions import find_missing_actions
 from drengine.model.cloud import Permission
 from drengine.model.gather import Listing, read_subscriptions
 
@@ -37,9 +37,9 @@ class Tenant:
         self._documents = documents
         self.own = own
         self.listed: tuple[str, ...] = (own,)
-        self.widen(others)
+        self.add_subscriptions(others)
 
-    def widen(self, subscriptions: Iterable[str]) -> None:
+    def add_subscriptions(self, subscriptions: Iterable[str]) -> None:
         """Add subscriptions to `listed`."""
         requested = {subscription.lower() for subscription in subscriptions}
         listed = {subscription.lower() for subscription in self.listed}
@@ -133,7 +133,9 @@ class Tenant:
             for subscription, error in permissions.gaps.items()
         }
         for subscription, allowed in permissions.by_subscription.items():
-            if hidden := [kind for kind in kinds if lacking(allowed, [f"{kind}/read"])]:
+            if hidden := [
+                kind for kind in kinds if find_missing_actions(allowed, [f"{kind}/read"])
+            ]:
                 filtered[subscription] = dict.fromkeys(hidden, _filter_error(subscription, hidden))
         return filtered
 
@@ -141,7 +143,7 @@ class Tenant:
         """Return what the caller's role assignments allow on the whole of a scope."""
         what = f"reading this principal's permissions on {scope}"
         path = f"{quote(scope)}/providers/Microsoft.Authorization/permissions"
-        return await self._documents.collect(what, path, _PERMISSIONS_API, permission_of)
+        return await self._documents.collect(what, path, _PERMISSIONS_API, parse_permission)
 
     async def query(self, what: str, query: str) -> list[dict[str, Any]]:
         """Return all rows of a Resource Graph query over the tenant. They can be minutes old."""
@@ -166,7 +168,7 @@ def _filter_error(subscription: str, kinds: Sequence[str]) -> NotAuthorized:
     )
 
 
-def permission_of(doc: Mapping[str, Any]) -> Permission:
+def parse_permission(doc: Mapping[str, Any]) -> Permission:
     """Parse one permission block of a role or deny assignment."""
     return Permission(
         actions=tuple(str(action) for action in doc.get("actions") or ()),

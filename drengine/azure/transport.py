@@ -27,16 +27,16 @@ from azure.core.pipeline.transport import AioHttpTransport, AsyncHttpTransport
 from azure.core.rest import HttpRequest
 
 from drengine import failpoints
-from drengine.azure.answers import ahead_ms, code_text, redacted, retry_after_seconds
-from drengine.azure.authorities import trusted
+from drengine.azure.answers import ahead_ms, normalize_code, redact, retry_after_seconds
+from drengine.azure.authorities import create_tls_context
 from drengine.azure.endpoints import Endpoints, host_of
 from drengine.azure.pace import pace
 from drengine.azure.proxy import proxy_url
 from drengine.azure.request_log import (
     SAFE_METHODS,
     AnswerListener,
-    Attempt,
     Flight,
+    RequestAttempt,
     add_exchange,
     check_before_change,
     chosen_request_id,
@@ -169,7 +169,7 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         self._lab = lab
         self._versions = ApiVersions(endpoints, environ)
         self._lab_proxy = lab_proxy(environ) if lab else None
-        self._ssl = trusted(environ, lab=lab)
+        self._ssl = create_tls_context(environ, lab=lab)
         self._total_seconds = total_seconds
         self._checked_hosts: set[str] = set()
         self._only_reads = False
@@ -187,7 +187,7 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
 
     def sent_url(self, url: str) -> str:
         """Return a URL as it would be sent now: with the API version in use."""
-        return self._versions.applied(url)
+        return self._versions.apply_to(url)
 
     async def open(self) -> None:
         """Create two connection pools: keep-alive for reads, and single-use for changes.
@@ -229,7 +229,7 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         """
         host = self._require_allowed_host(request.url)
         self.proxy_for(request.url)  # a wrong address is refused before the request counts as sent
-        request.url = self._versions.applied(request.url)
+        request.url = self._versions.apply_to(request.url)
         attempt = current_attempt()
         flight = Flight(
             request.method,
@@ -401,7 +401,7 @@ def _abort(connection: Connection | None) -> None:
         connection.transport.abort()
 
 
-def _is_change(request: Any, attempt: Attempt | None) -> bool:
+def _is_change(request: Any, attempt: RequestAttempt | None) -> bool:
     if request.method.upper() in SAFE_METHODS:
         return False
     if attempt is not None and attempt.by_post and request.method.upper() == "POST":
@@ -415,7 +415,7 @@ def _is_authorised(request: Any) -> bool:
 
 
 # Everything that one attempt sends with a token, a signature or a body goes to one host.
-def _refuse_other_host(host: str, attempt: Attempt) -> None:
+def _refuse_other_host(host: str, attempt: RequestAttempt) -> None:
     if attempt.host() not in ("", host):
         raise GuardError(
             f"{attempt.what}: a link or URL of {attempt.host()} leads to {host}; nothing was sent "
@@ -425,10 +425,10 @@ def _refuse_other_host(host: str, attempt: Attempt) -> None:
 
 
 # Each page of a list is requested once, and the number of pages is limited.
-def _refuse_endless_list(flight: Flight, attempt: Attempt) -> None:
+def _refuse_endless_list(flight: Flight, attempt: RequestAttempt) -> None:
     if not attempt.listing:
         return
-    pages = attempt.answered()
+    pages = attempt.successful_flights()
     if any(page.url == flight.url for page in pages):
         raise AzureError(
             f"{attempt.what}: the pages of {host_of(flight.url)} lead back to one that was read; "
@@ -456,13 +456,13 @@ def _refuse_any_change(flight: Flight) -> None:
 
 
 # A second request is allowed only if the first was refused with 401.
-def _refuse_unexpected_change(flight: Flight, attempt: Attempt | None) -> None:
+def _refuse_unexpected_change(flight: Flight, attempt: RequestAttempt | None) -> None:
     if attempt is None or not attempt.may_change:
         raise InternalError(
             f"refused to send a {flight.method}: nothing here may change anything",
             hint="this is a bug in drengine; nothing was sent",
         )
-    if any(earlier.status != _UNAUTHORIZED for earlier in attempt.changing()):
+    if any(earlier.status != _UNAUTHORIZED for earlier in attempt.changing_flights()):
         raise InternalError(
             f"refused to send the {flight.method} of {attempt.what} a second time",
             hint="a layer below tried to repeat it; only the first one was sent",
@@ -482,7 +482,7 @@ def _exchange_record(request: Any, flight: Flight, seconds: float) -> Exchange:
         host=host_of(flight.url),
         path=redacted_path(flight.url),
         status=flight.status,
-        request_id=code_text(flight.headers.get("x-ms-request-id")),
+        request_id=normalize_code(flight.headers.get("x-ms-request-id")),
         client_request_id=request.headers.get(_REQUEST_ID, ""),
         ms=round(seconds * 1000),
         sent=flight.changes and flight.left,
@@ -509,7 +509,7 @@ def _transport_error(flight: Flight, reason: str) -> ClientError:
 
 def _describe_error(error: BaseException) -> str:
     inner = getattr(error, "inner_exception", None) or error
-    return redacted(f"{type(inner).__name__}: {inner}")
+    return redact(f"{type(inner).__name__}: {inner}")
 
 
 async def _note_departure(

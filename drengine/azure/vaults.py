@@ -15,7 +15,7 @@ from azure.core.rest import HttpRequest
 
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.endpoints import host_of
-from drengine.azure.hsm_client import HsmClient, expiry_body, key_version
+from drengine.azure.hsm_client import HsmClient, expiry_body, parse_key_version
 from drengine.azure.versions import KEY_VAULT
 from drengine.errors import AzureError, GuardError
 from drengine.model.cloud import KeyVersion, Vault
@@ -134,7 +134,7 @@ class KeyVaults:
         response = await self._pipeline.read(
             f"reading the key {listed.kid}", lambda: client.send_request(request)
         )
-        return key_version(response.json())
+        return parse_key_version(response.json())
 
     async def has_deleted(self, vault: Vault, key: str) -> bool:
         client = self._client(vault)
@@ -204,7 +204,7 @@ class KeyVaults:
 
 
 def _parse_listed_version(listed_key: Mapping[str, Any]) -> KeyVersion:
-    return key_version({**listed_key, "key": {"kid": listed_key["kid"]}})
+    return parse_key_version({**listed_key, "key": {"kid": listed_key["kid"]}})
 
 
 def _grants_key_use(assignment: Mapping[str, Any], vault: str) -> bool:

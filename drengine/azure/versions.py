@@ -92,7 +92,7 @@ class ApiVersions:
                 self._used[api] = version
                 self._chosen.add(api)
 
-    def applied(self, url: str) -> str:
+    def apply_to(self, url: str) -> str:
         """Return the URL with the API version in use. A URL signed by a service is unchanged."""
         api = self._api_of(url)
         if api is None or api not in self._used:

@@ -12,10 +12,10 @@ from typing import Final
 
 from drengine.ceremony.documents.domain import MAX_DOMAIN_BYTES
 from drengine.ceremony.documents.terraform import (
-    Embedded,
+    EmbeddedDomain,
     embedded_domains,
     is_terraform,
-    preferred,
+    select_embedded_domain,
 )
 from drengine.errors import DomainError, InputFileError
 from drengine.files import read_file
@@ -99,7 +99,7 @@ def read_input_file(path: Path, what: str, *, max_bytes: int) -> bytes:
         raise InputFileError(error.message, hint=error.hint) from None
 
 
-def _choose_domain(file: Path, data: bytes, name: str, hsm: str, sha256: str) -> Embedded:
+def _choose_domain(file: Path, data: bytes, name: str, hsm: str, sha256: str) -> EmbeddedDomain:
     domains = embedded_domains(data) if is_terraform(data) else []
     if not domains:
         raise DomainError(
@@ -110,7 +110,7 @@ def _choose_domain(file: Path, data: bytes, name: str, hsm: str, sha256: str) ->
     if name:
         chosen = next((domain for domain in domains if domain.name == name.lower()), None)
     else:
-        chosen = preferred(domains, hsm, sha256)
+        chosen = select_embedded_domain(domains, hsm, sha256)
     if chosen is None:
         problem = "several security domains"
         if name or len(domains) == 1:

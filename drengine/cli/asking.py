@@ -49,7 +49,7 @@ def ask(
 
     Without a default, an empty answer repeats the prompt.
     """
-    printable_default = None if default is None else output.shown(default)
+    printable_default = None if default is None else output.make_printable(default)
 
     def attempt() -> T:
         while True:

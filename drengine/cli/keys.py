@@ -14,8 +14,8 @@ from drengine.shell import command
 from drengine.system import IS_WINDOWS
 
 if TYPE_CHECKING:
-    from drengine.app.keys import TrustedKey
-    from drengine.trust.enroll import Entry
+    from drengine.app.keys import TrustFolderKey
+    from drengine.trust.enroll import KeyToEnrol
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
 
@@ -144,7 +144,7 @@ def trust_command(
             raise click.UsageError("With --remove you can only give --sealer.")
         return _remove_key(folder, name, removed, output_format, sealer=sealer)
     from drengine.app.keys import existing_key, read_public_key, trust_key  # noqa: PLC0415 - loads cryptography
-    from drengine.trust.enroll import Entry  # noqa: PLC0415 - as above
+    from drengine.trust.enroll import KeyToEnrol  # noqa: PLC0415 - as above
 
     if public and passkey:
         raise click.UsageError("Give either --public or --passkey.")
@@ -159,7 +159,7 @@ def trust_command(
         public_key = enrolled_key
     else:
         raise click.UsageError(f"{name} has no key in {folder} yet: give --public FILE, too.")
-    entry = Entry(
+    entry = KeyToEnrol(
         name,
         public_key.kind,
         public_key.text,
@@ -186,7 +186,7 @@ def trust_command(
     return 0
 
 
-def _print_trusted(folder: Path, entry: Entry, trusted: TrustedKey) -> None:
+def _print_trusted(folder: Path, entry: KeyToEnrol, trusted: TrustFolderKey) -> None:
     name, keyid = entry.name, trusted.key.keyid
     if entry.revoked:
         output.say(
@@ -208,7 +208,7 @@ def _print_trusted(folder: Path, entry: Entry, trusted: TrustedKey) -> None:
         output.say(f"Next: {remove_command}   # if it shall seal only")
 
 
-def _print_passkey(folder: Path, trusted: TrustedKey) -> None:
+def _print_passkey(folder: Path, trusted: TrustFolderKey) -> None:
     code = trusted.key.code
     if not code:  # only a passkey has one
         return

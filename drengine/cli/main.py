@@ -334,7 +334,7 @@ def main() -> None:
     streams.prepare()
     code = run(sys.argv[1:])
     streams.finish(soon=code in ENDED_BY_SIGNAL)
-    error = streams.lost()
+    error = streams.stdout_write_error()
     if error is not None and error.errno in _DISK_FULL and _changes_state(sys.argv[1]):
         output.talk(
             f"⚠ Some lines are missing from standard output: {error.strerror}. The exit code"
@@ -350,9 +350,9 @@ def run(arguments: Sequence[str]) -> int:
     if "#" in arguments:  # zsh passes on the comments of commands that are pasted
         arguments = arguments[: arguments.index("#")]
     output.prepare_streams()
-    output.forget()
+    output.forget_reported()
     if arguments and _changes_state(arguments[0]):
-        streams.go_on()
+        streams.ignore_errors()
     as_json = _wants_json(arguments)
     try:
         _refuse_placeholders(arguments)
@@ -421,17 +421,17 @@ def _call_command(arguments: Sequence[str]) -> Any:
         )
         sys.stdout.flush()
     except OSError as error:
-        streams.go_on()
-        if error is not streams.lost() or isinstance(error, BrokenPipeError):
+        streams.ignore_errors()
+        if error is not streams.stdout_write_error() or isinstance(error, BrokenPipeError):
             raise
         raise InputFileError(
             f"writing to standard output: {error.strerror}",
             hint="Free some space there, then try again.",
         ) from None
     except BaseException as error:
-        streams.go_on()
+        streams.ignore_errors()
         if isinstance(error, SystemExit):  # click exits with 1 if the reader has closed the pipe
-            stdout_error = streams.lost()
+            stdout_error = streams.stdout_write_error()
             if isinstance(stdout_error, BrokenPipeError):
                 raise stdout_error from None
         raise

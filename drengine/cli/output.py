@@ -18,7 +18,7 @@ from typing import Any, Final, TextIO
 
 import click
 
-from drengine.app.status.command_prefix import prefixed, prefixed_json
+from drengine.app.status.command_prefix import add_prefix, prefixed_json
 from drengine.errors import DrError
 from drengine.evidence.text import INVISIBLE, visible
 from drengine.model.findings import BRIEF
@@ -99,7 +99,7 @@ def is_plain(stream: TextIO) -> bool:
     return not stream.isatty()
 
 
-def fitted(text: str, stream: TextIO) -> str:
+def fit_to_encoding(text: str, stream: TextIO) -> str:
     """Return `text` with ASCII in place of its symbols if the stream can't encode them."""
     try:
         _SAMPLE_SYMBOLS.encode(stream.encoding or "ascii")
@@ -108,22 +108,22 @@ def fitted(text: str, stream: TextIO) -> str:
     return text
 
 
-def styled(text: str, **style: Any) -> str:
+def apply_style(text: str, **style: Any) -> str:
     """Return `text` with a colour or weight, to be printed with this module's functions."""
     return click.style(visible(text), **style).replace("\x1b", _ESCAPE)
 
 
-def unstyled(text: str) -> str:
+def remove_style(text: str) -> str:
     """Return `text` without colours and weights."""
     return click.unstyle(text.replace(_ESCAPE, "\x1b"))
 
 
-def shown(text: str) -> str:
+def make_printable(text: str) -> str:
     """Return `text` ready to print: control characters are spelled out, except for styles.
 
     Commands in the text get their prefix, such as that of a lab.
     """
-    return visible(prefixed(text)).replace(_ESCAPE, "\x1b")
+    return visible(add_prefix(text)).replace(_ESCAPE, "\x1b")
 
 
 def say(text: str = "") -> None:
@@ -133,7 +133,7 @@ def say(text: str = "") -> None:
 
 def _print(text: str, *, err: bool) -> None:
     """Wrap a warning at words. Print other text unchanged, because it may be a table or file."""
-    if unstyled(text).lstrip().startswith("⚠"):
+    if remove_style(text).lstrip().startswith("⚠"):
         say_wrapped([text], err=err)
     else:
         _echo(text, err=err)
@@ -146,21 +146,21 @@ def _echo(text: str, *, err: bool) -> None:
     real_stream = getattr(stream, "rich_proxied_file", stream)
     proxy = None if real_stream is stream else stream
     has_colour = not is_plain(real_stream)
-    click.echo(fitted(shown(text), real_stream), proxy, err=err, color=has_colour)
+    click.echo(fit_to_encoding(make_printable(text), real_stream), proxy, err=err, color=has_colour)
 
 
-def wrapped(line: str, width: int) -> list[str]:
+def wrap_line(line: str, width: int) -> list[str]:
     """Break a line at words. A command stays on one line, so that it can be copied."""
-    plain = unstyled(line)
+    plain = remove_style(line)
     if len(plain) <= width:
         return [line]
     indent = " " * max(len(plain) - len(plain.lstrip()), 2)
     first, *parts = _unbreakable_parts(line)
     lines = [first]
     for part in parts:
-        is_full = len(unstyled(f"{lines[-1]} {part}")) > width
+        is_full = len(remove_style(f"{lines[-1]} {part}")) > width
         # A command that fits on no line stays with a label such as "Then:".
-        is_label = " " not in lines[-1].strip() and " " in part and len(unstyled(part)) > width
+        is_label = " " not in lines[-1].strip() and " " in part and len(remove_style(part)) > width
         if lines[-1].strip() and is_full and not is_label:
             lines.append(indent + part)
         else:
@@ -171,7 +171,7 @@ def wrapped(line: str, width: int) -> list[str]:
 def _unbreakable_parts(line: str) -> list[str]:
     """Split a line at the blanks that are outside its commands."""
     # Hiding a command's blanks keeps every position, and styles contain no blanks.
-    plain = unstyled(line)
+    plain = remove_style(line)
     masked = _QUOTED_COMMAND.sub(lambda quoted: "_" * len(quoted[0]), plain)
     if unquoted := _COMMAND.search(masked):
         # Its end is unknown, and it may begin earlier, as in "cd infra && terraform plan".
@@ -195,8 +195,8 @@ def say_wrapped(lines: Iterable[str], *, err: bool = False) -> None:
     is_terminal = getattr(stream, "rich_proxied_file", stream).isatty()
     width = shutil.get_terminal_size().columns if is_terminal else sys.maxsize
     for text in lines:
-        long_lines = prefixed(text).split("\n")  # a lab's prefix counts towards the width
-        _echo("\n".join(part for line in long_lines for part in wrapped(line, width)), err=err)
+        long_lines = add_prefix(text).split("\n")  # a lab's prefix counts towards the width
+        _echo("\n".join(part for line in long_lines for part in wrap_line(line, width)), err=err)
 
 
 def is_news(subject: str) -> bool:
@@ -225,7 +225,7 @@ def brief_text(finding: Mapping[str, Any]) -> str | None:
     return brief
 
 
-def forget() -> None:
+def forget_reported() -> None:
     """Forget which subjects were reported, because a command begins or a problem has ended."""
     _reported_at.clear()
 
@@ -248,7 +248,7 @@ def emit(schema: str, document: Mapping[str, Any]) -> int:
     return 0
 
 
-def result(output_format: str, schema: str, document: Mapping[str, Any], *lines: str) -> int:
+def print_result(output_format: str, schema: str, document: Mapping[str, Any], *lines: str) -> int:
     """Print a result as JSON or as lines of text; return the exit code of success."""
     if output_format == "json":
         emit(schema, document)
@@ -263,10 +263,10 @@ def show_error(error: DrError, *, as_json: bool) -> None:
     if as_json:
         emit("drengine/error/v1", error.to_json())
         return
-    say_wrapped([styled(f"✗ {error.message}", fg="red", bold=True)], err=True)
+    say_wrapped([apply_style(f"✗ {error.message}", fg="red", bold=True)], err=True)
     if error.hint:
         say_wrapped([f"  Next: {error.hint}"], err=True)
-    talk(styled(f"  {error.code} · " + command("drengine explain {}", error.code), dim=True))
+    talk(apply_style(f"  {error.code} · " + command("drengine explain {}", error.code), dim=True))
 
 
 _CLASS_COLOURS: Final = {
@@ -280,5 +280,5 @@ _CLASS_COLOURS: Final = {
 def banner(run_class: str, *, lab: bool) -> str:
     """Return the label that every screen shows: the run's class, and LAB in a lab."""
     colour = _CLASS_COLOURS.get(run_class, "white")
-    label = styled(f" {run_class.upper()} ", bg=colour, fg="white", bold=True)
-    return label + styled(" LAB ", bg="yellow", fg="black", bold=True) if lab else label
+    label = apply_style(f" {run_class.upper()} ", bg=colour, fg="white", bold=True)
+    return label + apply_style(" LAB ", bg="yellow", fg="black", bold=True) if lab else label

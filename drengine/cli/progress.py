@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from drengine.app.home import Home
 from drengine.app.kit.run_view import with_kit
-from drengine.app.status.auto_heal import expected, heal_lines
+from drengine.app.status.auto_heal import estimate_for_run, heal_lines
 from drengine.app.status.board import phases_of
-from drengine.app.status.events import Event, Events, in_short
-from drengine.app.status.needed import needs
+from drengine.app.status.events import Event, Events, condense_event
+from drengine.app.status.needed import describe_needed
 from drengine.app.status.notices import lost_listener_lines
-from drengine.app.status.planned import UNREADABLE, limits_of
+from drengine.app.status.planned import UNREADABLE, poll_limits
 from drengine.app.status.view import RunView
 from drengine.cli import output
-from drengine.cli.screen import against_lines, next_lines, screen
+from drengine.cli.screen import failed_check_lines, next_lines, screen
 from drengine.clock import Clock
 from drengine.errors import DrError
 from drengine.evidence.facts.proofs import RECOVERY
@@ -80,7 +80,7 @@ class RunLines(Lines):
     """
 
     def __init__(self, view: RunView, since_ms: int | None, *, stays: bool, verbose: bool) -> None:
-        super().__init__(since_ms, limits_of(view.plan))
+        super().__init__(since_ms, poll_limits(view.plan))
         self._view = view
         self._stays = stays
         self._verbose = verbose
@@ -90,10 +90,10 @@ class RunLines(Lines):
         """Print an event, and what people have to do because of it."""
         view = self._view
         if event and not self._verbose:
-            event = in_short(view, record, event)
+            event = condense_event(view, record, event)
         super().show(state, record, event)
         if record.type is R.RUN_OPENED and record.run == view.root_run:
-            for line in heal_lines(expected(view, record.at_ms), with_people=False):
+            for line in heal_lines(estimate_for_run(view, record.at_ms), with_people=False):
                 self._print_line(state, record, line)
             if not view.inbox:  # otherwise the answers are about to be read
                 self.offer()
@@ -102,7 +102,7 @@ class RunLines(Lines):
 
     def offer(self) -> None:
         """Print who is needed and what they can run, except for texts that were just printed."""
-        texts = ["\n".join(need) for need in needs(self._view)]
+        texts = ["\n".join(need) for need in describe_needed(self._view)]
         if self._stays:
             texts += _awaited_commands(self._view, verbose=self._verbose)
         output.say_wrapped(text for text in texts if text not in self._printed_texts)
@@ -123,7 +123,7 @@ class PhaseLines(RunLines):
                 self._print_line(state, record, f"● {phase.title}")
         _show_step_warnings(view, state, record, is_brief=True)
         if record.type in _REQUESTS_TO_PEOPLE:
-            output.say_wrapped(filter(output.is_news, against_lines(view, verbose=False)))
+            output.say_wrapped(filter(output.is_news, failed_check_lines(view, verbose=False)))
             self.offer()
         elif record.type is R.RUN_OPENED and self._is_resumed():
             super().show(state, record, None)  # a new run's deadline was shown before its start
@@ -233,7 +233,7 @@ class Live:
             lines = self._board_lines()
         except Exception as error:  # noqa: BLE001 - a display error must not stop a recovery
             lines = [f"The screen cannot be drawn ({error!r}); see 'drengine status'."]
-        text = output.fitted(output.shown("\n".join(lines)), self._stream)
+        text = output.fit_to_encoding(output.make_printable("\n".join(lines)), self._stream)
         return Text.from_ansi(text, no_wrap=False, overflow="fold")
 
     def _board_lines(self) -> list[str]:

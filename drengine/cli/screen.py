@@ -11,32 +11,32 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from drengine.app.status.auto_heal import expected, heal_lines
+from drengine.app.status.auto_heal import estimate_for_run, heal_lines
 from drengine.app.status.board import (
-    Line,
+    BoardRow,
     board,
     is_abandoned,
     phase_board,
     run_word,
     symbol_of,
 )
-from drengine.app.status.command_prefix import prefixed
+from drengine.app.status.command_prefix import add_prefix
 from drengine.app.status.copy_left import copy_lines
-from drengine.app.status.needed import needs, operator_commands
+from drengine.app.status.needed import describe_needed, operator_commands
 from drengine.app.status.next_commands import next_commands, watch_command
 from drengine.app.status.notices import (
-    findings_against,
+    blocking_findings,
     lost_listener_lines,
     note_lines,
     notices,
-    stuck,
+    stuck_steps,
     uncounted_lines,
     work_left_lines,
 )
-from drengine.app.status.result import Ended
+from drengine.app.status.result import RunResult
 from drengine.app.status.view import RunView, step_name
 from drengine.app.status.waits import waits_of
-from drengine.cli.output import banner, styled, unstyled, wrapped
+from drengine.cli.output import apply_style, banner, remove_style, wrap_line
 from drengine.evidence.text import hsm_names
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
@@ -55,23 +55,23 @@ _BAR_WIDTH: Final = 10
 
 
 def render(
-    view: RunView, now_ms: int, width: int, ended: Ended | None = None, *, verbose: bool = False
+    view: RunView, now_ms: int, width: int, ended: RunResult | None = None, *, verbose: bool = False
 ) -> list[str]:
     """Return the whole screen with the verdict, if there is one, and the next commands."""
     lines = screen(view, now_ms, width, ended=ended, verbose=verbose)
     verdict = ended.verdict_lines() if ended else ()
-    return [*lines, "", *verdict, *ending(view, verbose=verbose)]
+    return [*lines, "", *verdict, *footer_lines(view, verbose=verbose)]
 
 
-def ending(view: RunView, *, verbose: bool) -> list[str]:
+def footer_lines(view: RunView, *, verbose: bool) -> list[str]:
     """Return the lines below the board: why steps are stuck, in full, and what comes next."""
     has_verdict = view.root.status.is_over  # the verdict already names the lost listeners
     return [
         *(() if has_verdict else lost_listener_lines(view)),
         *_stuck_lines(view),
         *work_left_lines(view),
-        *against_lines(view, verbose=verbose),
-        *map(highlighted, notices(view)),
+        *failed_check_lines(view, verbose=verbose),
+        *map(highlight_warning, notices(view)),
         *note_lines(view),
         *needed_lines(view),
         *next_lines(view, verbose=verbose),
@@ -80,8 +80,8 @@ def ending(view: RunView, *, verbose: bool) -> list[str]:
 
 def needed_lines(view: RunView) -> list[str]:
     """Return the lines that say who is needed and for what, with their headings in yellow."""
-    lines = (line for need in needs(view) for line in need)
-    return [styled(line, fg="yellow", bold=True) if line[0] == "⏸" else line for line in lines]
+    lines = (line for need in describe_needed(view) for line in need)
+    return [apply_style(line, fg="yellow", bold=True) if line[0] == "⏸" else line for line in lines]
 
 
 def next_lines(view: RunView, *, verbose: bool, is_watching: bool = False) -> list[str]:
@@ -96,9 +96,9 @@ def next_lines(view: RunView, *, verbose: bool, is_watching: bool = False) -> li
     return [f"Next: {step}" for step in commands]
 
 
-def highlighted(notice: str) -> str:
+def highlight_warning(notice: str) -> str:
     """Return a notice in yellow if it is a warning."""
-    return styled(notice, fg="yellow") if notice.startswith("⚠") else notice
+    return apply_style(notice, fg="yellow") if notice.startswith("⚠") else notice
 
 
 def screen(
@@ -106,7 +106,7 @@ def screen(
     now_ms: int,
     width: int,
     height: int | None = None,
-    ended: Ended | None = None,
+    ended: RunResult | None = None,
     *,
     verbose: bool = False,
 ) -> list[str]:
@@ -119,7 +119,7 @@ def screen(
         height: the number of lines of a live screen, which ends with who is needed. Rows of the
             board are folded or left out to make room for that.
     """
-    deadline = heal_lines(expected(view, now_ms), with_people=verbose)
+    deadline = heal_lines(estimate_for_run(view, now_ms), with_people=verbose)
     header = [
         *_header_lines(view, now_ms, ended),
         *in_red(copy_lines(view.root, now_ms)),
@@ -131,16 +131,16 @@ def screen(
 
     footer: list[str] = []
     if height is not None:
-        footer = ["", *needed_lines(view), *map(highlighted, uncounted_lines(view))]
-        footer += against_lines(view, verbose=verbose)
-        header = [part for line in header for part in wrapped(line, width)]
-        footer = [part for line in footer for part in wrapped(line, width)]
+        footer = ["", *needed_lines(view), *map(highlight_warning, uncounted_lines(view))]
+        footer += failed_check_lines(view, verbose=verbose)
+        header = [part for line in header for part in wrap_line(line, width)]
+        footer = [part for line in footer for part in wrap_line(line, width)]
         used_height = sum(_height_on_terminal(line, width) for line in header + footer)
         max_rows = max(height - used_height, 1)
         rows = fold_rows(rows, max_rows)
         if len(rows) > max_rows:
             more = f"({len(rows) - max_rows + 1} more)"
-            rows[max_rows - 1 :] = [Line(0, more, "…", "", "", "", "see drengine status")]
+            rows[max_rows - 1 :] = [BoardRow(0, more, "…", "", "", "", "see drengine status")]
 
     if by_step:
         body = [_step_row(row, width) for row in rows]
@@ -153,10 +153,10 @@ def screen(
 
 def _height_on_terminal(line: str, width: int) -> int:
     """Return how many lines a terminal of this width needs for `line`."""
-    return max(math.ceil(len(prefixed(unstyled(line))) / width), 1)
+    return max(math.ceil(len(add_prefix(remove_style(line))) / width), 1)
 
 
-def fold_rows(rows: list[Line], max_rows: int) -> list[Line]:
+def fold_rows(rows: list[BoardRow], max_rows: int) -> list[BoardRow]:
     """Shorten a board that has more than `max_rows` rows, as far as possible.
 
     First the finished rows are replaced with one summary row, then the rows that are still to come.
@@ -165,13 +165,13 @@ def fold_rows(rows: list[Line], max_rows: int) -> list[Line]:
     for symbols, word in (("✓○", "done"), ("·", "to come")):
         positions = [position for position, row in enumerate(rows) if row.symbol in symbols]
         if len(rows) > max_rows and len(positions) > 1:
-            summary = Line(0, f"({len(positions)} {word})", symbols[0], "", "", "", "")
+            summary = BoardRow(0, f"({len(positions)} {word})", symbols[0], "", "", "", "")
             kept = [row for row in rows if row.symbol not in symbols]
             rows = [*kept[: positions[0]], summary, *kept[positions[0] :]]
     return rows
 
 
-def _header_lines(view: RunView, now_ms: int, ended: Ended | None) -> tuple[str, str]:
+def _header_lines(view: RunView, now_ms: int, ended: RunResult | None) -> tuple[str, str]:
     state = view.root
     symbol, word, colour = run_word(view, ended)
     if symbol == "✓" and ended is None:  # the verdict is still to come, and may be a bad one
@@ -180,7 +180,10 @@ def _header_lines(view: RunView, now_ms: int, ended: Ended | None) -> tuple[str,
     elapsed_ms = end_ms - view.started_ms()
     label = banner(str(state.run_class), lab=view.lab)
     virtual = " virtual" if view.lab else ""
-    parts = [styled(f"{symbol} {word}", fg=colour, bold=True), f"{clock_ms(elapsed_ms)}{virtual}"]
+    parts = [
+        apply_style(f"{symbol} {word}", fg=colour, bold=True),
+        f"{clock_ms(elapsed_ms)}{virtual}",
+    ]
     if state.run_class is not RunClass.TABLETOP and not is_abandoned(view):
         parts.append(_rto_text(state, elapsed_ms, ended))
     parts.append(one_line(hsm_names(state.first_record["inputs"])))
@@ -188,7 +191,7 @@ def _header_lines(view: RunView, now_ms: int, ended: Ended | None) -> tuple[str,
     return title, "  ".join(part for part in parts if part)
 
 
-def _rto_text(state: RunState, elapsed_ms: int, ended: Ended | None) -> str:
+def _rto_text(state: RunState, elapsed_ms: int, ended: RunResult | None) -> str:
     """Return the recovery time objective (RTO) and the share of it that the run has used.
 
     The text is empty if the run has no RTO. A finished run has also watched the databases after
@@ -221,11 +224,11 @@ def _progress_bar(used_ms: int, rto_ms: int) -> str:
 
 
 def _missed_label(used_ms: int, rto_ms: int) -> str:
-    return styled(" MISSED", fg="red", bold=True) if used_ms > rto_ms else ""
+    return apply_style(" MISSED", fg="red", bold=True) if used_ms > rto_ms else ""
 
 
-def _phase_row(line: Line, name_width: int, width: int) -> str:
-    symbol = styled(line.symbol, fg=line.colour or None)
+def _phase_row(line: BoardRow, name_width: int, width: int) -> str:
+    symbol = apply_style(line.symbol, fg=line.colour or None)
     if line.depth:
         text = ": ".join(filter(None, (line.name, line.word, line.note)))
         return f"   {symbol} {_shorten_at_word(text, width - 5)}"
@@ -238,18 +241,18 @@ def _shorten_at_word(text: str, width: int) -> str:
     return textwrap.shorten(text, max(width, 1), placeholder="…", break_on_hyphens=False)
 
 
-def _step_row(line: Line, width: int) -> str:
+def _step_row(line: BoardRow, width: int) -> str:
     indent = "  " * line.depth
     name = f"{indent}{line.name}".ljust(_NAME_WIDTH)
-    word = styled(line.word.ljust(16), fg=line.colour or None)
-    symbol = styled(line.symbol, fg=line.colour or None)
+    word = apply_style(line.word.ljust(16), fg=line.colour or None)
+    symbol = apply_style(line.symbol, fg=line.colour or None)
     head = f" {symbol} {name} {word} {line.took:>7}"
     note_width = width - (_NAME_WIDTH + 30)
     return f"{head}  {shorten(line.note, max(note_width, 20))}".rstrip()
 
 
 def _stuck_lines(view: RunView) -> Iterator[str]:
-    for state, step, error in stuck(view):
+    for state, step, error in stuck_steps(view):
         yield from _full_error_lines(state.run, step, error)
         if skipped := _skipped_before(view, state, step.id):
             yield f"    → skipped before it: {', '.join(skipped)}"
@@ -265,7 +268,7 @@ def _skipped_before(view: RunView, state: RunState, step: str) -> list[str]:
 
 def _full_error_lines(run: RunId, step: StepState, error: JsonObject) -> Iterator[str]:
     symbol, word, colour = symbol_of(step)
-    yield styled(f"{symbol} {step_name(run, step.id)}: {word}", fg=colour, bold=True)
+    yield apply_style(f"{symbol} {step_name(run, step.id)}: {word}", fg=colour, bold=True)
     # Indented line by line: text from outside must not look like a line of ours.
     yield from (f"    {text}" for text in str(error.get("message", "")).splitlines())
     yield from (f"    → {text}" for text in str(error.get("hint", "")).splitlines())
@@ -273,19 +276,19 @@ def _full_error_lines(run: RunId, step: StepState, error: JsonObject) -> Iterato
         yield f"    {code} · " + command("drengine explain {}", code)
 
 
-def against_lines(view: RunView, *, verbose: bool) -> list[str]:
+def failed_check_lines(view: RunView, *, verbose: bool) -> list[str]:
     """Return a red line for each failed check of the gates that are waiting."""
     lines = []
     has_ids = verbose or view.plan is None
     for wait in waits_of(view):
         if wait.failed_checks and wait.step:
             label = step_name(wait.run, wait.step) if has_ids else "Failed check"
-            findings = findings_against(view.requests[wait.run, wait.step], with_rule=has_ids)
-            lines += [styled(f"✗ {label}: {finding}", fg="red") for finding in findings]
+            findings = blocking_findings(view.requests[wait.run, wait.step], with_rule=has_ids)
+            lines += [apply_style(f"✗ {label}: {finding}", fg="red") for finding in findings]
     return lines
 
 
 def in_red(lines: Sequence[str]) -> list[str]:
     """Return a warning in red, with its first line in bold."""
-    first = [styled(line, fg="red", bold=True) for line in lines[:1]]
-    return [*first, *(styled(line, fg="red") for line in lines[1:])]
+    first = [apply_style(line, fg="red", bold=True) for line in lines[:1]]
+    return [*first, *(apply_style(line, fg="red") for line in lines[1:])]

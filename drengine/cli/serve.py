@@ -83,7 +83,7 @@ def serve_command(
     Only this machine can reach the pages. 'drengine explain serve' shows how to let other
     machines reach them.
     """
-    from drengine.trust.passkeys import as_browsers_write  # noqa: PLC0415 - loads cryptography
+    from drengine.trust.passkeys import normalize_address  # noqa: PLC0415 - loads cryptography
 
     for name in invited:
         _check_name(name)
@@ -102,7 +102,7 @@ def serve_command(
         if running_server:
             site = running_server["address"]
             served_port = running_server["port"]
-            has_other_address = as_browsers_write(address or site) != site
+            has_other_address = normalize_address(address or site) != site
             if has_other_address or port not in (None, served_port):
                 raise InputError(
                     f"this home is served already, at {site} from port {served_port}; no link"
@@ -117,7 +117,7 @@ def serve_command(
                 hint="drengine serve   # leave it running, and invite from another terminal",
             )
         port = port or _DEFAULT_PORT
-        site = as_browsers_write(address or f"http://localhost:{port}")
+        site = normalize_address(address or f"http://localhost:{port}")
         if not _ADDRESS.fullmatch(site):
             raise InputError(
                 f"--address {site}: it must be https://NAME without a path; nothing was started"
@@ -189,7 +189,7 @@ def serve(
     try:
         import uvicorn  # noqa: PLC0415 - an extra
 
-        from drengine.app.notify.notifier import sending  # noqa: PLC0415 - loads the engine
+        from drengine.app.notify.notifier import send_in_background  # noqa: PLC0415 - loads the engine
         from drengine.web.app import create_app  # noqa: PLC0415 - loads starlette
         from drengine.web.site import Site  # noqa: PLC0415 - as above
     except ModuleNotFoundError as error:
@@ -212,7 +212,7 @@ def serve(
     (sign_ins.folder / "serving.json").write_text(served, encoding="utf-8")
     print_links(address)
     output.talk(f"Serving the runs in {home.folder} at {address}. Ctrl-C ends this.")
-    with suppress(KeyboardInterrupt), sending(home, Terminal(home), ends_soon=True):
+    with suppress(KeyboardInterrupt), send_in_background(home, Terminal(home), ends_soon=True):
         uvicorn.Server(config).run(sockets)
 
 

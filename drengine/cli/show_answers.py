@@ -44,7 +44,9 @@ async def _print_count(activity: str, responses: Sized) -> None:
             if is_log:
                 output.talk(text)
             else:
-                sys.stderr.write(_ERASE_LINE + output.fitted(output.shown(text), sys.stderr))
+                sys.stderr.write(
+                    _ERASE_LINE + output.fit_to_encoding(output.make_printable(text), sys.stderr)
+                )
                 sys.stderr.flush()
     finally:
         if not is_log:

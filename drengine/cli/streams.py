@@ -123,15 +123,15 @@ def prepare() -> None:
             setattr(sys, name, replacement)
 
 
-def go_on() -> None:
+def ignore_errors() -> None:
     """From now on, ignore write errors of stdout and stderr."""
     for stream in _installed_streams():
         stream.ignores_errors = True
 
 
-def write_beside() -> None:
+def write_in_background() -> None:
     """From now on, ignore write errors, and write on a thread so that no reader can block."""
-    go_on()
+    ignore_errors()
     streams = _installed_streams()
     if streams and streams[0].background is None:
         writer = BackgroundWriter()
@@ -139,7 +139,7 @@ def write_beside() -> None:
             stream.background = writer
 
 
-def lost() -> OSError | None:
+def stdout_write_error() -> OSError | None:
     """Return the last write error of stdout; None if no output is known to be missing."""
     streams = _installed_streams()
     return streams[0].last_error if streams else None

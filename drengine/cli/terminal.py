@@ -48,7 +48,7 @@ class Terminal(Reporter):
     def warning(self, text: str) -> None:
         """Print a bold yellow line to standard error. Further lines are advice, and stay plain."""
         first, newline, advice = text.partition("\n")
-        _report(text, output.styled(first, fg="yellow", bold=True) + newline + advice)
+        _report(text, output.apply_style(first, fg="yellow", bold=True) + newline + advice)
 
     def is_news(self, subject: str) -> bool:
         """Return whether this command has not reported a subject yet, and mark it as reported."""
@@ -56,14 +56,14 @@ class Terminal(Reporter):
 
     def forget(self) -> None:
         """Let warnings be printed again."""
-        output.forget()
+        output.forget_reported()
 
     def ask_secret(self, prompt: str) -> str | None:
         """Prompt for a secret on standard error; None if standard input is not a terminal."""
         if not sys.stdin.isatty():
             return None
         typed: str = click.prompt(prompt, hide_input=True, err=True)
-        return not_ctrl_v(typed)
+        return refuse_ctrl_v(typed)
 
     def command_line(self) -> list[str]:
         """Return the arguments of this process."""
@@ -76,7 +76,7 @@ class Terminal(Reporter):
 
     def never_block(self) -> None:
         """Write standard output and error on a background thread from now on."""
-        streams.write_beside()
+        streams.write_in_background()
 
     def reading(self, what: str) -> AbstractAsyncContextManager[None]:
         """Count the responses from Azure on standard error."""
@@ -116,9 +116,9 @@ def confirm_passphrase(typed: str, key_name: str) -> None:
     Raises:
         InputError: the passphrase is too short, or the two differ; nothing was created.
     """
-    from drengine.keyfiles.encryption import require_long  # noqa: PLC0415 - with a new key only
+    from drengine.keyfiles.encryption import require_long_passphrase  # noqa: PLC0415 - with a new key only
 
-    require_long(typed.encode("utf-8", "surrogateescape"), key_name)
+    require_long_passphrase(typed.encode("utf-8", "surrogateescape"), key_name)
     repeated = click.prompt(f"Repeat the passphrase for {key_name}", hide_input=True, err=True)
     if repeated != typed:
         raise InputError(
@@ -127,7 +127,7 @@ def confirm_passphrase(typed: str, key_name: str) -> None:
         )
 
 
-def not_ctrl_v(typed: str) -> str:
+def refuse_ctrl_v(typed: str) -> str:
     """Return hidden input unchanged, unless it contains the character Ctrl+V.
 
     The classic Windows console enters that character instead of pasting.
@@ -156,6 +156,6 @@ def warn_of_system() -> None:
 def _report(text: str, styled_text: str = "") -> None:
     """Print a notice, unless it repeats a warning."""
     if text.startswith("✓"):  # a problem has ended, so report it again if it returns
-        output.forget()
+        output.forget_reported()
     if not output.is_repeated_warning(text):
         output.say_wrapped([styled_text or text], err=True)

@@ -81,7 +81,7 @@ class Difference:
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class LabComparison:
     """The result of comparing recordings with a lab.
 
     Attributes:
@@ -131,7 +131,7 @@ class _PooledResponses:
         return bool(self.refusals) and all(self.refusals)
 
 
-def compare(recorded: Iterable[Recording], lab: Iterable[Recording]) -> Comparison:
+def compare(recorded: Iterable[Recording], lab: Iterable[Recording]) -> LabComparison:
     """Compare recordings of Azure with recordings of a lab."""
     recorded_kinds = _pool_responses(recorded)
     lab_kinds = _pool_responses(lab)
@@ -146,7 +146,7 @@ def compare(recorded: Iterable[Recording], lab: Iterable[Recording]) -> Comparis
             else:
                 differences[mismatch].append(request)
     not_compared = tuple(sorted(recorded_kinds.keys() - lab_kinds.keys()))
-    return Comparison(
+    return LabComparison(
         _sort_by_weight(differences), len(common), not_compared, _sort_by_weight(missing_roles)
     )
 

@@ -25,17 +25,17 @@ from drengine.actions.estate.reseed import CREATE_GROUP
 from drengine.actions.sql.lost_settings import LOST_SETTINGS
 from drengine.app.home import Home
 from drengine.app.status.keys_back import keys_back_at
-from drengine.app.status.view import Follower, RunView, read_run
-from drengine.app.telemetry.settings import for_lab, why_not_sent
+from drengine.app.status.view import RunFollower, RunView, read_run
+from drengine.app.telemetry.settings import variables_for_lab, why_not_sent
 from drengine.clock import Clock
 from drengine.drills.own_runbooks import OwnRunbooks
 from drengine.drills.people import PlayedPeople, TimedPeople, engage
 from drengine.drills.processes import Engine
 from drengine.drills.situations import FULL_RECOVERY, PROTECT_AGAIN, SITUATIONS, Scene, Values
 from drengine.drills.timekeeper import SteppedClock, Timekeeper, runs_command
-from drengine.drills.watched import WatchedPeople, served
+from drengine.drills.watched import WatchedPeople, serve_pages
 from drengine.errors import StepFailed, UsageError, VerificationError
-from drengine.evidence.facts.missed_objectives import missed_of
+from drengine.evidence.facts.missed_objectives import missed_objectives_of
 from drengine.evidence.report.outcome import (
     count_databases,
     count_lines,
@@ -52,7 +52,7 @@ from drengine.lab.settings import Settings
 from drengine.lab.spec import EstateSpec
 from drengine.model.canonical import Json
 from drengine.model.facts import EvidenceFacts
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.ids import RunId
 from drengine.model.inventory import Inventory
 from drengine.model.outcome import Verdict
@@ -64,7 +64,7 @@ from drengine.model.times import utc_text
 from drengine.runbook.suggest import did_you_mean
 from drengine.trust.register import read_trust
 from drengine.trust.signatures import key_signer
-from drengine.web.parts import Parts
+from drengine.web.parts import PlayedParts
 
 TRUST: Final = "trust"
 """The folder next to the bundle with the trusted public keys. An auditor gets it separately."""
@@ -199,7 +199,7 @@ class DrillResult:
 
 
 @dataclass(frozen=True, slots=True)
-class Watching:
+class DrillDisplay:
     """The callbacks with which the caller displays a drill.
 
     Attributes:
@@ -215,7 +215,7 @@ class Watching:
     detail: Say = lambda _: None
 
 
-def hold(request: DrillRequest, watching: Watching) -> DrillResult:
+def run_drill(request: DrillRequest, watching: DrillDisplay) -> DrillResult:
     """Run the drill.
 
     Raises:
@@ -237,7 +237,9 @@ def hold(request: DrillRequest, watching: Watching) -> DrillResult:
     with _lab_folder(request.home, keep=request.keep) as folder:
         lab = _start_lab(folder / "lab", watching.say, request)
         environment = secrets | _engine_environment(folder, request)
-        pages = served(folder / "lab", environment, watching.say) if request.serve else _no_page()
+        pages = (
+            serve_pages(folder / "lab", environment, watching.say) if request.serve else _no_page()
+        )
         with closing(Engine(environment, folder / "engine.log")) as engine, pages as show:
             stage = _Stage(request, watching, folder, lab, engine)
             if not request.serve:
@@ -295,12 +297,12 @@ def _start_lab(home: Path, say: Say, request: DrillRequest) -> Mapping[str, Any]
 def _describe_estate(estate: EstateSpec) -> str:
     subscriptions = len({instance.subscription for instance in estate.instances})
     where = f" in {subscriptions} subscriptions" if subscriptions > 1 else ""
-    return f"{counted(len(estate.instances), 'instance')}{where}"
+    return f"{format_count(len(estate.instances), 'instance')}{where}"
 
 
 def _engine_environment(folder: Path, request: DrillRequest) -> dict[str, str]:
     """Return the engine's environment, in which it reaches only the lab and `request.tsa`."""
-    environment = for_lab(os.environ) | commands.env(folder / "lab")
+    environment = variables_for_lab(os.environ) | commands.env(folder / "lab")
     environment["DRENGINE_CONFIG"] = ""  # the caller's configuration is for a real estate
     if request.tsa:
         host = urlsplit(request.tsa).hostname or ""
@@ -339,7 +341,7 @@ class _Stage:
     def __init__(
         self,
         request: DrillRequest,
-        watching: Watching,
+        watching: DrillDisplay,
         folder: Path,
         lab: Mapping[str, Any],
         engine: Engine,
@@ -418,12 +420,12 @@ class _Stage:
             common_arguments = (store, self._lab, environment, self._folder, self._cast)
             people: PlayedPeople
             if self._request.serve:
-                parts = Parts(self._home / "drengine")
+                parts = PlayedParts(self._home / "drengine")
                 people = WatchedPeople(*common_arguments, text=self._text, parts=parts)
             else:
                 people = TimedPeople(*common_arguments, text=self._text, now_ms=self._clock.now_ms)
             with closing(people):
-                follower = Follower(store, run, self._runs.clock())
+                follower = RunFollower(store, run, self._runs.clock())
                 follower.view.take_plan(planned)
                 self._follow(follower, people)
             has_begun = store.exists(run)
@@ -462,13 +464,13 @@ class _Stage:
         """Seal a run's evidence into a folder in `below`, and verify it as an auditor would."""
         from drengine.app.evidence.report import actions_document  # noqa: PLC0415 - slow to load
         from drengine.evidence.bundle.seal import SealRequest, seal  # noqa: PLC0415 - as above
-        from drengine.evidence.bundle.timestamps import kept_checkpoints  # noqa: PLC0415 - with urllib
+        from drengine.evidence.bundle.timestamps import stored_checkpoints  # noqa: PLC0415 - with urllib
         from drengine.evidence.bundle.verify_bundle import verify_bundle  # noqa: PLC0415 - as above
 
         with self._runs.open() as store:
             signer = key_signer(self._cast.sealing)
             pdf = ("executive",) if below == self._request.out and self._can_make_pdf() else ()
-            checkpoints = kept_checkpoints(store, run)
+            checkpoints = stored_checkpoints(store, run)
             below.mkdir(exist_ok=True)
             out = below / run
             actions = actions_document(self._runs, store, run)
@@ -570,7 +572,7 @@ class _Stage:
                 raise StepFailed(f"{online} databases of the lab do not miss their HSM")
             self._clock.move(due_ms)
 
-    def _follow(self, follower: Follower, people: PlayedPeople) -> None:
+    def _follow(self, follower: RunFollower, people: PlayedPeople) -> None:
         """Display the run and move the lab's clock, until the run or its process ends.
 
         Raises:
@@ -623,7 +625,7 @@ def _build_result(
         since = facts.rto.from_what.partition(",")[0]
         measured = f"The recovery is timed from {since} to {facts.rto.to_what}."
     present_keys = sum(key.status == "present" for key in facts.keys)
-    versions = counted(len(facts.keys) + len(facts.keys_gone), "key version")
+    versions = format_count(len(facts.keys) + len(facts.keys_gone), "key version")
     outcome = outcome_lines(facts)
     failures = (line for line in failed_commands(facts) if line not in outcome)
     return DrillResult(
@@ -660,7 +662,7 @@ def explain_verdict(facts: EvidenceFacts, last_words: str) -> tuple[str, ...]:
             the engine ended unexpectedly.
     """
     if facts.verdict in (Verdict.OBJECTIVE_MISSED, Verdict.FINISHED_LATE):
-        return tuple("\n".join(missed.lines()) for missed in missed_of(facts))
+        return tuple("\n".join(missed.lines()) for missed in missed_objectives_of(facts))
     if facts.verdict is not Verdict.NOT_FINISHED:
         return facts.verdict_reasons
     reasons = list(facts.verdict_reasons)

@@ -12,9 +12,9 @@ from typing import Any
 from drengine.app.command_needs import is_own_credential
 from drengine.app.home import Home
 from drengine.app.kit.config_file import load_config
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.runbooks import InUse, Runbooks, stands_for
+from drengine.app.kit.runbooks import RunbookInUse, Runbooks, stands_for
 from drengine.app.library import catalogue, find_document, is_path
 from drengine.app.reporter import Reporter
 from drengine.app.secrets import SecretResolver
@@ -35,7 +35,7 @@ from drengine.shell import command
 class OwnRunbooks:
     """The runbooks of a drill by their shipped names, and the user's inputs for them."""
 
-    used: Mapping[str, InUse] = field(default_factory=dict)
+    used: Mapping[str, RunbookInUse] = field(default_factory=dict)
     inputs: JsonObject = field(default_factory=dict)
 
     def gates(self) -> list[Gate]:
@@ -142,7 +142,7 @@ def _check_secret(name: str, reference: str) -> dict[str, str]:
             hint=f"Add --input {name}=env:NAME or --input {name}=file:PATH.",
         )
     try:
-        SecretResolver().whole(reference)
+        SecretResolver().read_untrimmed(reference)
     except Waiting as missing:  # the run would wait for it, and it can't be provided there
         raise InputError(f"input '{name}': {missing.message}", hint=missing.hint) from None
     return {variable: os.environ[variable]} if scheme == "env" else {}
@@ -184,7 +184,7 @@ def choose_runbooks(
             if config and load_config(config).config.runbooks:
                 home = Home.from_environment()
                 kit = stack.enter_context(
-                    open_kit(home, KitOptions(config), SignIn(), Use.READ, reporter)
+                    open_kit(home, KitOptions(config), SignIn(), KitUse.READ, reporter)
                 )
                 runbooks = Runbooks(kit, given_files)
         except DrError as error:  # a drill needs no account and no network

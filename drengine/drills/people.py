@@ -12,11 +12,11 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from drengine.app.decisions.approve import Answer, decide
+from drengine.app.decisions.approve import GateAnswer, decide
 from drengine.app.decisions.deliver import submit_delivery
-from drengine.app.decisions.question import Question
+from drengine.app.decisions.question import StepQuestion
 from drengine.app.decisions.request import write_request
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.app.status.view import RunView, read_run
 from drengine.drills.processes import Child
@@ -27,19 +27,19 @@ from drengine.model.people_times import ANSWER_MS, ceremony_ms
 from drengine.model.run import StepState
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import Gate
-from drengine.trust.enroll import Entry, enrol
+from drengine.trust.enroll import KeyToEnrol, enrol
 from drengine.trust.keys import PrivateKey, make_key, public_pem
 from drengine.trust.signatures import Signer, key_signer
 
 
-class Word(NamedTuple):
+class GateDecision(NamedTuple):
     """A simulated approver's decision, `approve` or `reject`, with its reason."""
 
     kind: str
     reason: str
 
 
-PLAYED: Final = Word("approve", "played by the drill")
+PLAYED: Final = GateDecision("approve", "played by the drill")
 
 
 @dataclass(slots=True)
@@ -106,7 +106,7 @@ class PlayedPeople:
         for child, _ in self._ceremonies.values():
             child.close()
 
-    def _choose_decision(self, run: RunId, step: StepState) -> Word | None:
+    def _choose_decision(self, run: RunId, step: StepState) -> GateDecision | None:
         """Return the decision for a gate, or None to leave the gate open for now."""
         del run, step
         return PLAYED
@@ -123,10 +123,10 @@ class PlayedPeople:
         if view.requests[run, step]["kind"] == "restore_blob":
             self._begin_ceremony(run, step)
         else:
-            person = Person("dmitri", simulated=self.simulated)
+            person = ActingPerson("dmitri", simulated=self.simulated)
             submit_delivery(self.home, self.store, run, step, self.text, person)
 
-    def _decide(self, view: RunView, run: RunId, step: str, decision: Word) -> None:
+    def _decide(self, view: RunView, run: RunId, step: str, decision: GateDecision) -> None:
         """Submit a decision as each of the approvers that the gate requires."""
         request = view.requests[run, step]
         roles = [str(role) for role in request.get("roles", ())] or [""]
@@ -134,13 +134,13 @@ class PlayedPeople:
         already_submitted = {signal.actor for signal in inbox}
         for number in range(int(request.get("approvals", 1))):
             role = roles[number % len(roles)]
-            person = Person(Cast.name(role, number), role, self.simulated)
+            person = ActingPerson(Cast.name(role, number), role, self.simulated)
             if person.actor("approver") in already_submitted:
                 continue  # submitted before a process died, and not read by the next one yet
             signer = self.cast.signers[person.name] if self.cast else None
-            answer = Answer(decision.kind, person, decision.reason)
+            answer = GateAnswer(decision.kind, person, decision.reason)
             try:
-                decide(self.home, self.store, Question(view, run, step), answer, signer)
+                decide(self.home, self.store, StepQuestion(view, run, step), answer, signer)
                 if decision.kind == "reject":
                     return  # one rejection is enough
             except (GuardError, InputError):
@@ -192,9 +192,9 @@ class PlayedPeople:
             if any(read_run(self.store, run).handed_in(run, step, "deliver")):
                 continue  # submitted before a process died, and not read by the next one yet
             numbers = [str(number) for number in self._quorum()]
-            person = Person(f"custodians-{'-and-'.join(numbers)}", simulated=self.simulated)
+            person = ActingPerson(f"custodians-{'-and-'.join(numbers)}", simulated=self.simulated)
             custodians = [
-                Person(f"custodian-{number}", simulated=self.simulated) for number in numbers
+                ActingPerson(f"custodian-{number}", simulated=self.simulated) for number in numbers
             ]
             opened_by = [custodian.actor("custodian") for custodian in custodians]
             people = {"opened_by": opened_by}
@@ -265,7 +265,7 @@ def engage(trust: Path, gates: Sequence[Gate] = ()) -> Cast:
         InputFileError: the folder cannot be written.
     """
     sealing = make_key()
-    entries = [Entry("engine", "p256", public_pem(sealing), sealer=True)]
+    entries = [KeyToEnrol("engine", "p256", public_pem(sealing), sealer=True)]
     signers = {}
     gate_roles = [role for gate in gates for role in gate.roles]
     people_per_role = max([_PEOPLE_PER_ROLE, *(gate.approvals for gate in gates)])
@@ -275,6 +275,6 @@ def engage(trust: Path, gates: Sequence[Gate] = ()) -> Cast:
             key = make_key()
             signers[name] = key_signer(key)
             roles = (role,) if role else ()
-            entries.append(Entry(name, "p256", public_pem(key), roles, simulated=True))
+            entries.append(KeyToEnrol(name, "p256", public_pem(key), roles, simulated=True))
     enrol(trust, *entries)
     return Cast(signers, sealing)

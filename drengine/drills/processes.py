@@ -1,7 +1,7 @@
 """Start and stop a drill's child processes, which run drengine against the lab.
 
-The children have sessions of their own, so Ctrl-C doesn't reach them. `ends_once` turns a
-termination signal into an exception, which lets the drill stop them before it exits.
+The children have sessions of their own, so Ctrl-C doesn't reach them. `raise_on_termination` turns
+a termination signal into an exception, which lets the drill stop them before it exits.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Final
 
-from drengine.drills.turns import Wait
+from drengine.drills.turns import IdleReport
 from drengine.errors import StepFailed
 
 _PACKAGE: Final = str(Path(__file__).resolve().parents[2])
@@ -46,7 +46,7 @@ class Engine:
         self._log = log
         self._what = ""
         self._code: int | None = None
-        self.wait: Wait | None = None
+        self.wait: IdleReport | None = None
         self._process = _start_process(
             "drengine.cli.lab.drill_worker", (), environment, log, uses_pipes=True, folder=folder
         )
@@ -62,7 +62,7 @@ class Engine:
         command = {"arguments": arguments, "takes_turns": takes_turns}
         self._send(json.dumps(command), "did not begin")
 
-    def proceed(self) -> None:
+    def resume(self) -> None:
         """Let the run continue after it has reported a wait."""
         self.wait = None
         self._send("proceed", "ended in the middle of its work")
@@ -92,7 +92,7 @@ class Engine:
             raise self.failure("ended in the middle of its work")
         report = json.loads(line)
         if "wait" in report:
-            self.wait = Wait(**report["wait"])
+            self.wait = IdleReport(**report["wait"])
         else:
             self._code = int(report["code"])
         return self._code
@@ -207,7 +207,7 @@ class Terminated(BaseException):
 
 
 @contextmanager
-def ends_once() -> Iterator[None]:
+def raise_on_termination() -> Iterator[None]:
     """Raise at the first termination signal, and ignore later signals during the clean-up.
 
     A signal that is ignored already, as under `nohup`, stays ignored.

@@ -20,8 +20,8 @@ from drengine.drills.processes import Engine
 from drengine.errors import StepFailed
 from drengine.lab import commands
 from drengine.lab.client import LoopbackClient
-from drengine.lab.clock import LabClock
-from drengine.lab.store import Job, reading
+from drengine.lab.clock import LabHomeClock
+from drengine.lab.store import LabJob, reading
 from drengine.model.catalogue import COMMANDS
 from drengine.model.run import StepStatus as S
 
@@ -45,7 +45,7 @@ class SteppedClock:
 
     def __init__(self, lab: Mapping[str, Any]) -> None:
         self._home = Path(lab["home"])
-        self._clock = LabClock(self._home / "clock.json")
+        self._clock = LabHomeClock(self._home / "clock.json")
         self._client = LoopbackClient(int(lab["proxy"].rpartition(":")[2]), self._home / "ca.pem")
 
     def now_ms(self) -> int:
@@ -57,7 +57,7 @@ class SteppedClock:
         if speed != self._clock.speed:
             self._clock.set(speed=speed)
 
-    def jobs(self) -> list[Job]:
+    def jobs(self) -> list[LabJob]:
         """Return the lab's pending jobs, the earliest first."""
         with reading(self._home / "lab.db", self.now_ms()) as tx:
             return tx.jobs()
@@ -128,7 +128,7 @@ class Timekeeper:
             time.sleep(_PAUSE_SECONDS)
         else:
             self._pass_time(view, people, wait.until_ms, wait.cpu_ms)
-        self._engine.proceed()
+        self._engine.resume()
 
     def do(self, *arguments: str, seconds: float) -> None:
         """Run a command that needs no people, skipping its waits.
@@ -153,7 +153,7 @@ class Timekeeper:
                 return code
             if wait := self._engine.wait:
                 self._clock.move(wait.until_ms or self._clock.now_ms())
-                self._engine.proceed()
+                self._engine.resume()
         raise self._engine.failure(f"did not end within {seconds:.0f} s")
 
     def _has_unread_answer(self, view: RunView) -> bool:

@@ -22,7 +22,7 @@ _QUIET_ITERATIONS: Final = 20
 timed, so that the load of the machine doesn't matter."""
 
 
-class Wait(NamedTuple):
+class IdleReport(NamedTuple):
     """What a run reports when it only waits.
 
     Attributes:
@@ -41,7 +41,7 @@ class Turns(Activity):
         hand_over: blocks until the run may continue; returns False if the timekeeper is gone.
     """
 
-    def __init__(self, clock: Clock, hand_over: Callable[[Wait], bool]) -> None:
+    def __init__(self, clock: Clock, hand_over: Callable[[IdleReport], bool]) -> None:
         self._clock = clock
         self._hand_over = hand_over
         self._waiting_runs = 0
@@ -113,7 +113,7 @@ class Turns(Activity):
             await self._until_only_waiting()
             cpu_ms = round((time.process_time() - cpu_seconds) * 1000)
             # This blocks the whole event loop, so nothing happens while the clock is moved.
-            if not self._hand_over(Wait(min(self._sleepers.values(), default=None), cpu_ms)):
+            if not self._hand_over(IdleReport(min(self._sleepers.values(), default=None), cpu_ms)):
                 return
             cpu_seconds = time.process_time()
             now_ms = self._clock.now_ms()

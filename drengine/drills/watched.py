@@ -15,13 +15,13 @@ from typing import Final
 
 from drengine.app.status.command_prefix import VARIABLE, program
 from drengine.app.this_host import user_name
-from drengine.drills.people import PLAYED, PlayedPeople, Word
+from drengine.drills.people import PLAYED, GateDecision, PlayedPeople
 from drengine.drills.processes import Child
 from drengine.errors import StepFailed
 from drengine.model.ids import RunId
 from drengine.model.run import StepState
 from drengine.shell import command
-from drengine.web.parts import Parts, role_of
+from drengine.web.parts import PlayedParts, role_of
 from drengine.web.sign_in import SignIns
 
 SPEED: Final = 120.0
@@ -39,23 +39,23 @@ class WatchedPeople(PlayedPeople):
         parts: the roles and decisions of the people on the drill's page.
     """
 
-    parts: Parts = field(kw_only=True)
+    parts: PlayedParts = field(kw_only=True)
     _asked_at: dict[tuple[str, str, int], float] = field(default_factory=dict)
 
-    def _choose_decision(self, run: RunId, step: StepState) -> Word | None:
+    def _choose_decision(self, run: RunId, step: StepState) -> GateDecision | None:
         if step.gate is None:
             return None
         seq = step.gate.seq
         if part := self.parts.decision(run, step.id, seq):
-            return Word(part.decision, f"{part.by} on the page: {part.reason}".rstrip(": "))
-        if role_of(step.gate.roles) in self.parts.taken():
+            return GateDecision(part.decision, f"{part.by} on the page: {part.reason}".rstrip(": "))
+        if role_of(step.gate.roles) in self.parts.players_by_role():
             return None
         asked_at = self._asked_at.setdefault((run, step.id, seq), time.monotonic())
         return PLAYED if time.monotonic() - asked_at > _PATIENCE_SECONDS else None
 
 
 @contextmanager
-def served(
+def serve_pages(
     lab: Path, environment: Mapping[str, str], say: Callable[[str], None]
 ) -> Iterator[Callable[[RunId], None]]:
     """Serve the pages of the runs in a lab, and yield a function that opens the page of a run.
@@ -67,7 +67,7 @@ def served(
     people = SignIns(home)
     status_file = home / "web" / "serving.json"
     prefix = command("{} lab exec --home {} --", program(), lab)
-    Parts(home).open()
+    PlayedParts(home).open()
     port = _free_port()
     log = home / "web" / "serve.log"
     arguments = ["serve", "--port", str(port)]

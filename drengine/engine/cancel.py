@@ -5,7 +5,7 @@ from __future__ import annotations
 from drengine.clock import Clock
 from drengine.engine.chain import append, draft, note_ignored, refuse_if_handed_over
 from drengine.engine.core.fold import fold
-from drengine.engine.core.signals import NOTES, Accepted, Ignored, Judgement
+from drengine.engine.core.signals import NOTES, AcceptedSignal, IgnoredSignal, Judgement
 from drengine.engine.environment import Judge
 from drengine.engine.inbox import judge_note
 from drengine.errors import JournalError
@@ -64,8 +64,8 @@ def cancel(
                 if signal.kind in NOTES:
                     judgement = judge_note(signal, state, store, approvers, clock.now_ms())
                 else:
-                    judgement = Ignored("the run was cancelled before a process read it")
-                if isinstance(judgement, Ignored):
+                    judgement = IgnoredSignal("the run was cancelled before a process read it")
+                if isinstance(judgement, IgnoredSignal):
                     ignored_signals.append(signal)
                 state = _record_unread(store, lease, state, signal, judgement, clock=clock)
             cancellation = draft(clock, RecordType.RUN_CANCELLED, {"reason": reason}, actor)
@@ -94,7 +94,7 @@ def _record_unread(
         nonlocal state
         state, _ = append(store, lease, state, draft(clock, RecordType.NOTE, body, actor))
 
-    if isinstance(judgement, Accepted):
+    if isinstance(judgement, AcceptedSignal):
         append_note({**judgement.body, "signal": signal.id}, signal.actor)
     else:
         note_ignored(append_note, signal, judgement)

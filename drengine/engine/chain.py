@@ -16,7 +16,7 @@ from typing import Any, Final
 import drengine
 from drengine.clock import Clock
 from drengine.engine.core.fold import apply, fold, preview
-from drengine.engine.core.signals import Ignored
+from drengine.engine.core.signals import IgnoredSignal
 from drengine.engine.environment import Environment
 from drengine.engine.run_documents import stored_starters
 from drengine.errors import (
@@ -289,7 +289,7 @@ def take_back(
 
 
 def note_ignored(
-    append_note: Callable[[JsonObject, str], object], signal: Signal, ignored: Ignored
+    append_note: Callable[[JsonObject, str], object], signal: Signal, ignored: IgnoredSignal
 ) -> None:
     """Record an ignored signal, or a short note about it if it does not fit into a record.
 
@@ -303,10 +303,10 @@ def note_ignored(
     try:
         append_note({**body, "signal": signal.id}, signal.actor)
     except Unwritable as error:
-        append_note(short_note(signal, error.message), shorten_quote(signal.actor))
+        append_note(oversized_signal_note(signal, error.message), shorten_quote(signal.actor))
 
 
-def short_note(signal: Signal, why: str) -> JsonObject:
+def oversized_signal_note(signal: Signal, why: str) -> JsonObject:
     """Return the note about a signal whose content does not fit into a record."""
     content = canonical(signal.body)
     return {

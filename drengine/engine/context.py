@@ -21,9 +21,9 @@ from drengine.engine.core.optional_commands import time_allowed_ms
 from drengine.engine.core.retry import error_body, new_role_patience, waited_ms
 from drengine.engine.core.scope import (
     InvalidGate,
+    expression_scope,
     first_invalid_gate,
-    gates_of,
-    scope_of,
+    gates_before,
     why_not_sending,
 )
 from drengine.engine.environment import Environment
@@ -37,7 +37,7 @@ from drengine.model.ids import root_of
 from drengine.model.known import SignedEstate
 from drengine.model.known_inputs import KnownValues
 from drengine.model.plan import PlanPart
-from drengine.model.records import RecordType, excerpted
+from drengine.model.records import RecordType, with_excerpts
 from drengine.model.run import GateState, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, RunClass, Step, StepKind
 from drengine.runbook.graph import upstream
@@ -121,7 +121,7 @@ class RunContext:
             step_state.sends > 0 or step_state.operation is not None or step_state.status.is_done
         )
         may_refuse = not has_begun and state.run_class is not RunClass.TABLETOP
-        scope = scope_of(state, self.part)
+        scope = expression_scope(state, self.part)
         values = step_values(self.runbook, step, env.specs, scope, may_refuse=may_refuse)
         return StepContext(
             run=state.run,
@@ -145,7 +145,7 @@ class RunContext:
             last_code=step_state.last_code,
             holder=env.holder,
             before=step_state.before,
-            by_action=by_action(self.runbook, state),
+            by_action=steps_by_action(self.runbook, state),
             steps=self.runbook.steps,
             planned_actions=lambda: planned_actions(
                 env.registry, self.runbook, self.part, env.load
@@ -251,8 +251,8 @@ class RunContext:
                 return self.new_read_back(step_id, began_ms, reads)
             if self.is_harmless(step_id):
                 spec = self.env.specs[self.runbook.step(step_id).action]
-                changed_instances = reads.changed if spec.alters_one else ()
-                unaffected = reads.after(spec.alters or (), changed_instances)
+                changed_instances = reads.changed_resources if spec.alters_one else ()
+                unaffected = reads.after_change(spec.alters or (), changed_instances)
                 return self.new_read_back(step_id, began_ms, unaffected)
         empty_cache = CachedReads(self.env.cloud)
         return self.new_read_back(step_id, now_ms, empty_cache, is_after_request=True)
@@ -287,7 +287,7 @@ class RunContext:
         """
         now_ms = self.env.clock.mono_ms()
         self.listings[step_id] = replace(
-            read_back, at_ms=now_ms, reads=read_back.reads.of_listing()
+            read_back, at_ms=now_ms, reads=read_back.reads.keep_listing()
         )
 
     def _take_listing(self, step_id: str) -> ReadBack | None:
@@ -331,8 +331,8 @@ class RunContext:
         cache_key = (last_need, read_back.at_ms, total_sends)
         if cache_key not in self.shared_reads:
             self.shared_reads.clear()
-            self.shared_reads[cache_key] = read_back.reads.after(altered)
-        return read_back.at_ms, self.shared_reads[cache_key].beside()
+            self.shared_reads[cache_key] = read_back.reads.after_change(altered)
+        return read_back.at_ms, self.shared_reads[cache_key].for_parallel_step()
 
     def _performed_needs(self, step: Step) -> list[str]:
         """Return the steps that a step needs, replacing each skipped one with its own needs.
@@ -455,7 +455,7 @@ class ParentStep:
         read_backs = self.active_run.read_backs
         read_backs.pop(self.step, None)
         if read_back.signal_count == child.signal_count():
-            reads = read_back.reads.of_instances()
+            reads = read_back.reads.keep_instance_reads()
             read_backs[self.step] = self.active_run.new_read_back(self.step, read_back.at_ms, reads)
 
     def discard_reads(self) -> None:
@@ -465,7 +465,7 @@ class ParentStep:
             self.active_run.parent.discard_reads()
 
 
-def by_action(runbook: Runbook, state: RunState) -> dict[str, StepState]:
+def steps_by_action(runbook: Runbook, state: RunState) -> dict[str, StepState]:
     """Return action -> state of the step that runs it.
 
     Of several steps with one action, this is the last that has sent a request, or else the last.
@@ -536,7 +536,7 @@ async def drifted_gate(
     )
     if invalid_gate is not None:
         return invalid_gate
-    for gate_step in gates_of(step, active_run.runbook):
+    for gate_step in gates_before(step, active_run.runbook):
         approved = state.steps[gate_step.id].gate
         if gate_step.gate is None or approved is None:
             continue
@@ -560,7 +560,7 @@ def _changed_facts(approved: GateState, facts: Mapping[str, Any]) -> list[str]:
     return [
         name
         for name, fact in facts.items()
-        if approved.facts.get(name) not in (fact, excerpted(fact, sha256_hex))
+        if approved.facts.get(name) not in (fact, with_excerpts(fact, sha256_hex))
     ]
 
 

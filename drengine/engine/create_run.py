@@ -18,7 +18,7 @@ from drengine.model.run import UNVERIFIED, UnverifiedOperator
 from drengine.model.runbook import Objectives, Runbook, RunClass
 
 
-def targets_of(
+def reserved_targets(
     plan: Plan, load: Callable[[PlanPart], Runbook], actions: Mapping[str, Action]
 ) -> list[str]:
     """Return what a run reserves: its target HSMs, those that it creates, and its fan-outs' items.

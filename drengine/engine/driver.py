@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from drengine.actions.tabletop import talked_through
+from drengine.actions.tabletop import tabletop_registry
 from drengine.clock import ACTIVITY
 from drengine.engine.cancel import cancel, open_children
 from drengine.engine.chain import ENGINE, Chain
@@ -27,8 +27,8 @@ from drengine.engine.core.commands import (
     child_key,
 )
 from drengine.engine.core.decide import decide, stop_reason_of
-from drengine.engine.core.retry import is_denied, outage_of
-from drengine.engine.core.scope import items_of, scope_of
+from drengine.engine.core.retry import current_outage, is_denied
+from drengine.engine.core.scope import expression_scope, fan_out_items
 from drengine.engine.create_run import create_run
 from drengine.engine.environment import BUSY, NEVER, Environment
 from drengine.engine.inbox import record_signals
@@ -87,7 +87,7 @@ _PERFORMERS: Final[Mapping[Do, Callable[[RunContext, str], Coroutine[Any, Any, N
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class DriverOutcome:
     """Why the driver stopped, and the state of the run at that point."""
 
     run: RunId
@@ -98,7 +98,7 @@ class Outcome:
 
 async def drive(
     env: Environment, run: RunId, stop: asyncio.Event, parent: ParentStep | None = None
-) -> Outcome:
+) -> DriverOutcome:
     """Drive a run until it has nothing more to do, or `stop` is set.
 
     Raises:
@@ -115,14 +115,14 @@ async def drive(
             env, holder=state.holder, begun_by=state.begun_by, unverified=state.unverified
         )
         if state.run_class is RunClass.TABLETOP:
-            env = replace(env, registry=talked_through(env.registry))
+            env = replace(env, registry=tabletop_registry(env.registry))
     try:
         if state.status.is_over:
             # Another process has ended the run in the meantime, or died after its last record.
             chain.store_status(None)
             if is_root:
                 env.store.release_claims(run)
-            return Outcome(run, stop_reason_of(state.status), (), state)
+            return DriverOutcome(run, stop_reason_of(state.status), (), state)
         return await _Driver(env, chain, stop, parent).run_until_stopped()
     finally:
         chain.release()
@@ -161,7 +161,7 @@ class _Driver:
         self._grace_ends = 0.0
         self._copy_error: NotCopied | None = None
 
-    async def run_until_stopped(self) -> Outcome:
+    async def run_until_stopped(self) -> DriverOutcome:
         """Run the loop, and cancel the tasks that are left when it ends."""
         try:
             return await self._loop()
@@ -170,7 +170,7 @@ class _Driver:
                 self._env.turn.forget(self._chain.run)
             await self._cancel_tasks(list(self._tasks))
 
-    async def _loop(self) -> Outcome:
+    async def _loop(self) -> DriverOutcome:
         while True:
             self._collect_finished_tasks()
             self._read_inbox()
@@ -294,10 +294,10 @@ class _Driver:
         child_run = child_id(self._chain.run, step_id)
         if step.foreach is not None:
             child_run = child_id(child_run, name)
-        scope = scope_of(self._chain.state, self._active_run.part)
+        scope = expression_scope(self._chain.state, self._active_run.part)
         fan_out_item = next(
             fan_out_item
-            for fan_out_item in items_of(step, scope)
+            for fan_out_item in fan_out_items(step, scope)
             if str(fan_out_item["name"]) == name
         )
         child_fields = {"step": step_id, "name": name, "run": child_run}
@@ -345,7 +345,7 @@ class _Driver:
             unverified=self._chain.state.unverified,
         )
 
-    def _park(self, key: str, outcome: Outcome) -> None:
+    def _park(self, key: str, outcome: DriverOutcome) -> None:
         """Remember why a child run stopped without ending, so that it isn't started again."""
         self._parked[key] = outcome.stop_reason
         if is_denied(outcome.state):
@@ -447,14 +447,14 @@ class _Driver:
         statuses = {step_state.status for step_state in steps}
         if StepStatus.IN_DOUBT in statuses or StepStatus.PROBING in statuses:
             return True  # the quiet period after a lost response counts from the opening
-        if any(outage_of(step_state) for step_state in steps):
+        if any(current_outage(step_state) for step_state in steps):
             return True  # so does the time limit of an outage
         waiting = (StopReason.WAITING, StopReason.PAUSED)
         if any(stop_reason not in waiting for stop_reason in self._parked.values()):
             return True  # another process would start a failed child again
         return bool(decision.commands or self._step_tasks())
 
-    def _finish(self, decision: Decision, stop_reason: StopReason) -> Outcome:
+    def _finish(self, decision: Decision, stop_reason: StopReason) -> DriverOutcome:
         """Record why the run stops, and release its children and targets if it has ended."""
         env = self._env
         run = self._chain.run
@@ -476,7 +476,7 @@ class _Driver:
             self._read_inbox()  # no later process would read what arrived since the last poll
             if "/" not in run:
                 env.store.release_claims(run)
-        return Outcome(run, stop_reason, decision.reasons, self._chain.state)
+        return DriverOutcome(run, stop_reason, decision.reasons, self._chain.state)
 
     def _record_stop(self, stop_reason: StopReason, reasons: tuple[str, ...]) -> None:
         """Append the record for a stop reason, unless the journal already shows that status."""

@@ -15,15 +15,15 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.cached_reads import later
+from drengine.actions.cached_reads import without_cached_responses
 from drengine.actions.lookup.hsm_update import settings_of, side_effects
 from drengine.actions.lookup.target import (
     HOLDER_TAG,
     RUN_TAG,
     has_moved,
     holder_of,
-    living_tag,
     refuse_if_superseded,
+    run_holder_tag,
     target_hsm,
 )
 from drengine.engine.chain import Chain
@@ -48,7 +48,7 @@ _MIN_TAG_ATTEMPTS: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Hold:
+class RequestDelay:
     """Why a request has to wait, and until when; 0 if it doesn't wait for a time."""
 
     why: str
@@ -73,7 +73,7 @@ class PendingSend:
     marks_living: bool = False
 
 
-async def check_holder_tag(pending: PendingSend) -> Hold | None:
+async def check_holder_tag(pending: PendingSend) -> RequestDelay | None:
     """Read the target's holder tag, and return why the request must wait; None if it may be sent.
 
     If the run has just moved to this host, the tag is set first. Reading the tag and sending are
@@ -94,13 +94,15 @@ async def check_holder_tag(pending: PendingSend) -> Hold | None:
         return None
     hsm = await target_hsm(ctx)
     if hsm is not None and holder_of(hsm) != ctx.holder:
-        hsm = await target_hsm(replace(ctx, cloud=later(ctx.cloud)))  # the cached tag may be old
+        hsm = await target_hsm(
+            replace(ctx, cloud=without_cached_responses(ctx.cloud))
+        )  # the cached tag may be old
     if hsm is None or hsm.tags.get(RUN_TAG) != ctx.root:
         return None  # no HSM yet, or not ours: the action's own guard reports that
     return await _ensure_holder(pending, hsm, HOLDER_TAG)
 
 
-async def _check_existing_hsm(pending: PendingSend, ctx: StepContext) -> Hold | None:
+async def _check_existing_hsm(pending: PendingSend, ctx: StepContext) -> RequestDelay | None:
     """Check the holder tag of an HSM that the run did not create.
 
     Only a restore uses a tag there, and sets it only once the run has moved: setting it takes
@@ -110,14 +112,14 @@ async def _check_existing_hsm(pending: PendingSend, ctx: StepContext) -> Hold | 
     hsm = await ctx.cloud.hsms.get(listed.resource_group, listed.name) if listed else None
     if hsm is None:
         return None  # the action's own guard reports that
-    tag = living_tag(ctx.root)
+    tag = run_holder_tag(ctx.root)
     if not has_moved(ctx.holder):
         refuse_if_superseded(hsm, ctx.holder, tag)
         return None
     return await _ensure_holder(pending, hsm, tag)
 
 
-async def _ensure_holder(pending: PendingSend, hsm: HsmResource, tag: str) -> Hold | None:
+async def _ensure_holder(pending: PendingSend, hsm: HsmResource, tag: str) -> RequestDelay | None:
     """Hold the request until the tag names this host and the quiet period after that is over."""
     root = pending.root
     ctx = pending.ctx
@@ -140,17 +142,17 @@ async def _ensure_holder(pending: PendingSend, hsm: HsmResource, tag: str) -> Ho
     quiet_ends_ms = tagged_ms + pending.quiet_ms
     if ctx.now_ms >= quiet_ends_ms:
         return None
-    return Hold("the target was marked as this host's; quiet period", quiet_ends_ms)
+    return RequestDelay("the target was marked as this host's; quiet period", quiet_ends_ms)
 
 
-async def _set_holder_tag(pending: PendingSend, hsm: HsmResource, tag: str) -> Hold:
+async def _set_holder_tag(pending: PendingSend, hsm: HsmResource, tag: str) -> RequestDelay:
     """Try to set the holder tag, and return until when the request waits.
 
     Raises:
         GuardError: the tag is still not set after half an hour and at least four attempts.
     """
     if why := pending.why_blocked():
-        return Hold(why, not_before_ms=0)
+        return RequestDelay(why, not_before_ms=0)
     hold = await _send_tag_update(pending, hsm, tag)
     attempts_ms = pending.root.tag_attempts_ms
     attempts_ms.append(pending.ctx.now_ms)
@@ -171,13 +173,13 @@ async def _set_holder_tag(pending: PendingSend, hsm: HsmResource, tag: str) -> H
     )
 
 
-async def _send_tag_update(pending: PendingSend, hsm: HsmResource, tag: str) -> Hold:
+async def _send_tag_update(pending: PendingSend, hsm: HsmResource, tag: str) -> RequestDelay:
     """Send the request that sets the tag, unless the HSM is busy; return when to check again."""
     ctx = pending.ctx
     retry_at_ms = ctx.now_ms + _TAG_RETRY_MS
     if hsm.provisioning_state.lower() != "succeeded":
         why = f"the target is {hsm.provisioning_state} and not yet marked as this host's"
-        return Hold(why, retry_at_ms)
+        return RequestDelay(why, retry_at_ms)
     last_holder = holder_of(hsm, tag)
     why = f"the holder tag of {hsm.name} is {last_holder!r}; this host took over and sets it"
     # This note is the intent. The change is safe to repeat: the tag has one value for each move.
@@ -189,10 +191,10 @@ async def _send_tag_update(pending: PendingSend, hsm: HsmResource, tag: str) -> 
     try:
         await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
     except UnknownOutcome as error:
-        return Hold(error.message, retry_at_ms)
+        return RequestDelay(error.message, retry_at_ms)
     except AzureError as error:
         if error.transient:
-            return Hold(error.message, retry_at_ms)
+            return RequestDelay(error.message, retry_at_ms)
         error.hint = command(
             "The HSM needs a tag before this host may change it. Ask someone with permission"
             " to set it: az keyvault update-hsm --hsm-name {} -g {} --set {}   Then: drengine"
@@ -203,7 +205,7 @@ async def _send_tag_update(pending: PendingSend, hsm: HsmResource, tag: str) -> 
             ctx.root,
         )
         raise
-    return Hold(why, ctx.now_ms + pending.quiet_ms)
+    return RequestDelay(why, ctx.now_ms + pending.quiet_ms)
 
 
 def last_host_may_have_sent(active_run: RunContext, step: Step) -> bool:

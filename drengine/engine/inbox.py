@@ -15,13 +15,13 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import Registry
-from drengine.actions.deliveries import NOTE, check_file, check_note, note_of
-from drengine.engine.chain import ENGINE, Chain, note_ignored, short_note, shorten_quote
+from drengine.actions.deliveries import NOTE, check_file, check_note, decode_note
+from drengine.engine.chain import ENGINE, Chain, note_ignored, oversized_signal_note, shorten_quote
 from drengine.engine.core.signals import (
-    Accepted,
-    Checked,
-    Ignored,
+    AcceptedSignal,
+    IgnoredSignal,
     Judgement,
+    SignalCheck,
     allows_break_glass,
     in_reading_order,
     judge,
@@ -119,9 +119,11 @@ def _incoming_signals(env: Environment, chain: Chain, runbook: Runbook) -> Itera
         )
 
 
-def _record_judgement(chain: Chain, signal: Signal, judgement: Accepted | Ignored) -> RecordType:
+def _record_judgement(
+    chain: Chain, signal: Signal, judgement: AcceptedSignal | IgnoredSignal
+) -> RecordType:
     """Record an accepted or ignored signal; return the type of its record."""
-    if isinstance(judgement, Ignored):
+    if isinstance(judgement, IgnoredSignal):
         note_ignored(
             lambda body, actor: chain.append(RecordType.NOTE, body, actor), signal, judgement
         )
@@ -133,13 +135,17 @@ def _record_judgement(chain: Chain, signal: Signal, judgement: Accepted | Ignore
     except Unwritable as error:
         # The store refuses such a signal, but one from an older version must not block the run.
         chain.append(
-            RecordType.NOTE, short_note(signal, error.message), shorten_quote(signal.actor)
+            RecordType.NOTE,
+            oversized_signal_note(signal, error.message),
+            shorten_quote(signal.actor),
         )
         return RecordType.NOTE
     return judgement.type
 
 
-def _check_signal(env: Environment, state: RunState, runbook: Runbook, signal: Signal) -> Checked:
+def _check_signal(
+    env: Environment, state: RunState, runbook: Runbook, signal: Signal
+) -> SignalCheck:
     """Check the signature or the file that comes with a signal.
 
     A signal that has neither, or names no step that takes it, is left to `judge`.
@@ -148,26 +154,26 @@ def _check_signal(env: Environment, state: RunState, runbook: Runbook, signal: S
         return check_stored_note(signal, state, env.store, env.judge, env.clock.now_ms())
     step_state = state.steps.get(str(signal.body.get("step")))
     if step_state is None:
-        return Checked()
+        return SignalCheck()
     step = runbook.step(step_state.id)
     if signal.kind in _GATE_DECISIONS:
         return check_signature(signal, state, step, env.judge, env.clock.now_ms())
     if signal.kind == "mark":
         sha256 = str(signal.body.get("evidence"))
         if not env.store.has_object(sha256):
-            return Checked("the evidence is not stored with the journal")
+            return SignalCheck("the evidence is not stored with the journal")
         findings = check_evidence(
             step, step_state, lambda: env.store.get_object(sha256), env.registry
         )
-        return Checked("" if all_hold(findings) else "the evidence does not fit", findings)
+        return SignalCheck("" if all_hold(findings) else "the evidence does not fit", findings)
 
     has_asked_for_file = step_state.request_seq >= 0
     if signal.kind not in _SIGNALS_WITH_FILE or not step.delivery or not has_asked_for_file:
-        return Checked()
+        return SignalCheck()
     try:
         content = env.store.get_object(str(signal.body.get("sha256")))
     except JournalDamaged as error:
-        return Checked(error.message)
+        return SignalCheck(error.message)
     if signal.kind == "attach":
         return _check_attachment(signal, state, content, env.registry)
     file_check = _check_delivery(signal, step_state, content, step.delivery.kind, env.registry)
@@ -180,17 +186,17 @@ def _check_signal(env: Environment, state: RunState, runbook: Runbook, signal: S
 
 def check_deliverer(
     signal: Signal, state: RunState, store: JournalStore, approvers: Judge | None, at_ms: int
-) -> Checked:
+) -> SignalCheck:
     """Check the signature of a person who delivers a file on a web page."""
     step_state = state.steps[str(signal.body["step"])]
     if approvers is None or step_state.request_seq < 0:
-        return Checked("the run has no register of approvers, or asks for no file")
+        return SignalCheck("the run has no register of approvers, or asks for no file")
     request = next(iter(store.read(state.run, step_state.request_seq - 1)))
     sha256 = str(signal.body.get("sha256"))
     try:
         file: JsonObject = {"sha256": sha256, "size": len(store.get_object(sha256))}
     except JournalDamaged as error:
-        return Checked(error.message)
+        return SignalCheck(error.message)
     request_position = (request.seq, request.sha256)
     asked = asked_to_deliver(
         str(state.run), state.first_record, request.body, request_position, file
@@ -201,13 +207,13 @@ def check_deliverer(
 
 def check_stored_note(
     signal: Signal, state: RunState, store: JournalStore, approvers: Judge | None, at_ms: int
-) -> Checked:
+) -> SignalCheck:
     """Check a note whose file is stored with the journal, and its signature if it has one."""
     checked = check_person_note(signal, store.get_object)
     if "envelope" not in signal.body or checked.refusal:
         return checked
     if approvers is None:
-        return Checked("the run has no register of approvers")
+        return SignalCheck("the run has no register of approvers")
     asked = note_request_of(store, signal)
     return _check_envelope(signal, approvers, _terms_without_gate(asked, state, at_ms))
 
@@ -241,7 +247,7 @@ def note_request_of(store: JournalStore, note: Signal) -> Asked:
     return asked_to_note(str(note.run), first_record, record_0.sha256, text, note.body)
 
 
-def check_person_note(signal: Signal, load: Callable[[str], bytes]) -> Checked:
+def check_person_note(signal: Signal, load: Callable[[str], bytes]) -> SignalCheck:
     """Check the text of a person's note, and the file that is attached to it.
 
     Parameters:
@@ -254,15 +260,15 @@ def check_person_note(signal: Signal, load: Callable[[str], bytes]) -> Checked:
         try:
             findings += check_file(load(str(note["sha256"])), {})
         except JournalDamaged as error:
-            return Checked(error.message)
+            return SignalCheck(error.message)
     blocking = tuple(finding for finding in findings if not finding.holds)
     refusal = "; ".join(f"{finding.rule}: {finding.message}" for finding in blocking)
-    return Checked(refusal, blocking)
+    return SignalCheck(refusal, blocking)
 
 
 def check_signature(
     signal: Signal, state: RunState, step: Step | None, approvers: Judge | None, at_ms: int
-) -> Checked:
+) -> SignalCheck:
     """Check the signature of an approval, a rejection or a withdrawal.
 
     Parameters:
@@ -272,7 +278,7 @@ def check_signature(
     step_id = str(signal.body["step"])
     step_state = state.steps.get(step_id)
     if approvers is None or step_state is None or step_state.gate is None:
-        return Checked()  # `judge` refuses a decision on a gate that is not open
+        return SignalCheck()  # `judge` refuses a decision on a gate that is not open
     terms = Terms(
         asked=approval_request_of(state, step_id),
         roles=step_state.gate.roles,
@@ -287,23 +293,23 @@ def check_signature(
     return _check_envelope(signal, approvers, terms)
 
 
-def _check_envelope(signal: Signal, approvers: Judge, terms: Terms) -> Checked:
+def _check_envelope(signal: Signal, approvers: Judge, terms: Terms) -> SignalCheck:
     """Verify a signal's signed envelope, and check that the signal claims only what was signed."""
     claims = signal.body
     judged = approvers(claims.get("envelope"), terms)
     approval = judged.approval
     person = judged.person
     if judged.why:
-        return Checked(judged.why)
+        return SignalCheck(judged.why)
     if approval is None or person is None:
-        return Checked("nothing shows who signed it")
+        return SignalCheck("nothing shows who signed it")
     if approval.decision != signal.kind or person.actor != signal.actor:
-        return Checked(f"it is signed as {approval.decision} of {person.actor}")
+        return SignalCheck(f"it is signed as {approval.decision} of {person.actor}")
     if approval.nonce != signal.id and not judged.stands:  # a standing approval serves many runs
-        return Checked("its nonce is not the signal's id: it was sent before in another cover")
+        return SignalCheck("its nonce is not the signal's id: it was sent before in another cover")
     claimed = (claims.get("role"), claims.get("reason"), claims.get("break_glass") is True)
     if (approval.role, approval.reason, approval.break_glass) != claimed:
-        return Checked("role, reason or break-glass are not those that were signed")
+        return SignalCheck("role, reason or break-glass are not those that were signed")
 
     record = {
         "envelope": claims["envelope"],
@@ -314,7 +320,7 @@ def _check_envelope(signal: Signal, approvers: Judge, terms: Terms) -> Checked:
         record[NOTED] = approval.issued_ms
     if judged.page:
         record["page"] = {"address": judged.page, "served_by": str(claims.get("served_by", ""))}
-    return Checked(record=record)
+    return SignalCheck(record=record)
 
 
 def approval_request_of(state: RunState, step: str) -> Asked:
@@ -356,7 +362,7 @@ def check_evidence(
 
 def _check_delivery(
     signal: Signal, step_state: StepState, content: bytes, kind: str, registry: Registry
-) -> Checked:
+) -> SignalCheck:
     """Check whether a file is what a delivery asks for, and note which ceremony created it."""
     sha256 = str(signal.body["sha256"])
     findings = (
@@ -366,7 +372,7 @@ def _check_delivery(
     outputs: dict[str, Any] = {"sha256": sha256, "size": len(content)}
     record: dict[str, Any] = {"outputs": outputs}
     if kind == NOTE and all_hold(findings):
-        outputs["text"] = note_of(content)
+        outputs["text"] = decode_note(content)
 
     # An attached transcript takes precedence over the form of ceremony that the deliverer names.
     ceremony = step_state.transcripts.get(sha256)
@@ -381,10 +387,10 @@ def _check_delivery(
     return _checked_by_findings(findings, record, "the delivered file does not fit")
 
 
-def _checked_by_findings(findings: Findings, record: JsonObject, refusal: str) -> Checked:
+def _checked_by_findings(findings: Findings, record: JsonObject, refusal: str) -> SignalCheck:
     """Return the result of a file's check, with `refusal` only if a finding blocks."""
     record = {**record, "findings": [finding.to_json() for finding in findings]}
-    return Checked("" if all_hold(findings) else refusal, findings, record)
+    return SignalCheck("" if all_hold(findings) else refusal, findings, record)
 
 
 def transcript_warnings(step: StepState, sha256: str) -> Findings:
@@ -401,12 +407,12 @@ def transcript_warnings(step: StepState, sha256: str) -> Findings:
 
 def _check_attachment(
     signal: Signal, state: RunState, content: bytes, registry: Registry
-) -> Checked:
+) -> SignalCheck:
     """Check whether a document belongs to the delivery that it is attached to."""
     kind = str(signal.body.get("kind"))
     check = registry.attachments.get(kind)
     if check is None:
-        return Checked(f"{kind!r} is nothing that this version can attach")
+        return SignalCheck(f"{kind!r} is nothing that this version can attach")
     attachment = check(content, state.steps[str(signal.body["step"])].expects, state.run_class)
     record = {
         "attached": kind,

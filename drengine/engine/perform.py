@@ -29,9 +29,9 @@ from drengine.engine.core.retry import (
     UNREACHABLE_MS,
     error_body,
     findings_hint,
-    next_step,
     patience_field,
     poll_delay_ms,
+    resume_hint,
     status_after_failed_poll,
 )
 from drengine.engine.send import copy_intent, is_still_cleared, wait_for_copy, why_blocked
@@ -49,7 +49,7 @@ from drengine.model.catalogue import ActionSpec
 from drengine.model.cloud import Exchange, Operation, OperationState, OperationStatus
 from drengine.model.findings import Findings, all_hold
 from drengine.model.ids import RunId
-from drengine.model.records import RecordType, excerpted
+from drengine.model.records import RecordType, with_excerpts
 from drengine.model.run import ENDS_RUN, StepState
 from drengine.model.runbook import Step
 from drengine.shell import command
@@ -204,9 +204,9 @@ def _operation_error(run: RunId, spec: ActionSpec, status: OperationStatus) -> d
     if status.hint:
         hint = status.hint
     elif status.error_code:
-        hint = next_step(run) + command("   # drengine explain {}", status.error_code)
+        hint = resume_hint(run) + command("   # drengine explain {}", status.error_code)
     else:
-        hint = next_step(run)
+        hint = resume_hint(run)
     code = status.error_code or "no error code"
     error = {
         "kind": "AzureError",
@@ -257,7 +257,7 @@ async def verify(active_run: RunContext, step_id: str) -> None:
 
     body: dict[str, Any] = {"findings": [finding.to_json() for finding in findings]}
     if evidence:
-        body["evidence"] = excerpted(evidence, active_run.env.store.put_object)
+        body["evidence"] = with_excerpts(evidence, active_run.env.store.put_object)
     now_ms = active_run.env.clock.now_ms()
 
     if all_hold(findings) and "could_not_read" not in evidence:
@@ -426,7 +426,7 @@ async def check_undo(active_run: RunContext, step_id: str) -> None:
     else:
         body["error"] = StepFailed(
             f"it still exists after the request to remove it: {remains}",
-            hint=next_step(active_run.chain.run),
+            hint=resume_hint(active_run.chain.run),
             code="DR-S005",
         ).to_json()
         record_step(active_run, RecordType.UNDO_REFUSED, step_id, body, exchanges)

@@ -13,11 +13,11 @@ from drengine.engine.context import (
     record_step,
 )
 from drengine.engine.core.fold import fold
-from drengine.engine.core.scope import confirms_operator, evaluate_text, scope_of
+from drengine.engine.core.scope import confirms_operator, evaluate_text, expression_scope
 from drengine.engine.environment import Environment
 from drengine.errors import DrError
 from drengine.model.canonical import digest
-from drengine.model.records import RecordType, excerpted
+from drengine.model.records import RecordType, with_excerpts
 from drengine.model.run import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED, RunState
 from drengine.model.runbook import Gate, RunClass
 from drengine.runbook.gate_context import gate_context
@@ -33,7 +33,9 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
         raise TypeError(f"step {step_id} is no gate")
     with active_run.env.collect() as exchanges:
         try:
-            question = evaluate_text(gate.ask, scope_of(active_run.chain.state, active_run.part))
+            question = evaluate_text(
+                gate.ask, expression_scope(active_run.chain.state, active_run.part)
+            )
             reads = active_run.reads_for_gate(step_id)
             facts = await read_step_facts(active_run, step_id, gate.facts, reads)
             findings = await evaluate_rules(active_run, step_id, gate.rules, reads)
@@ -49,7 +51,7 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
     request: dict[str, Any] = {
         "step": step_id,
         "ask": question_at(path, question, plan.summary, is_lab=plan.cloud.lab),
-        "facts": excerpted(facts, active_run.env.store.put_object),
+        "facts": with_excerpts(facts, active_run.env.store.put_object),
         "findings": [finding.to_json() for finding in findings],
         "generation": step_state.generation,
         "approvals": gate.approvals,

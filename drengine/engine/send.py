@@ -41,16 +41,16 @@ from drengine.engine.context import (
 from drengine.engine.core.retry import (
     FIRST_CHECK_MS,
     error_body,
-    next_step,
     poll_delay_ms,
     quiet_until_ms,
     resolve_hint,
+    resume_hint,
 )
 from drengine.engine.core.scope import first_invalid_gate, why_not_sending
 from drengine.engine.hosts import (
     NOT_DELIVERED_HERE,
-    Hold,
     PendingSend,
+    RequestDelay,
     check_holder_tag,
     lacks_delivery,
     last_host_may_have_sent,
@@ -133,7 +133,7 @@ async def _send_once(active_run: RunContext, step_id: str) -> None:
     # 2. Apply the signals that arrived during those reads, such as a pause or a withdrawn approval.
     # Nothing may be awaited between this and the intent, or a later signal would be missed.
     if why := why_blocked(active_run, step):
-        hold = Hold(why, not_before_ms=0)
+        hold = RequestDelay(why, not_before_ms=0)
     if hold is not None:
         postponement = {"why": hold.why, "not_before": hold.not_before_ms}
         record_step(active_run, RecordType.STEP_HELD, step_id, postponement, exchanges)
@@ -349,7 +349,7 @@ def _undecidable_record(
     if step_state.status is StepStatus.IN_DOUBT:
         unknown = UnknownOutcome(why, hint=advice or resolve_hint(run, step.id))
         return RecordType.OUTCOME_UNKNOWN, {"error": {**unknown.to_json(), "manual": manual}}
-    refusal = GuardError(why, hint=next_step(run, advice), code="DR-G002")
+    refusal = GuardError(why, hint=resume_hint(run, advice), code="DR-G002")
     return RecordType.PROBE_UNDECIDABLE, {"error": {**refusal.to_json(), "manual": manual}}
 
 
@@ -386,7 +386,7 @@ def _record_failed_probe(
 
 async def _check_gates_and_holder(
     active_run: RunContext, step: Step, spec: ActionSpec, reads: CachedReads
-) -> Hold | None:
+) -> RequestDelay | None:
     """Read the approved facts and the holder tag again; return why the request must wait, or None.
 
     A gate whose approval is no longer valid is voided, so that it asks again.
@@ -394,12 +394,12 @@ async def _check_gates_and_holder(
     invalid_gate = await drifted_gate(active_run, step, reads)
     if invalid_gate is not None:
         void_gate(active_run, invalid_gate)
-        return Hold(invalid_gate.why, not_before_ms=0)
+        return RequestDelay(invalid_gate.why, not_before_ms=0)
 
     root = active_run.chain
     if active_run.parent is not None:
         if why := await active_run.parent.recheck_gates(reads):
-            return Hold(why, not_before_ms=0)
+            return RequestDelay(why, not_before_ms=0)
         root = active_run.parent.root
 
     # The holder tag is read last, because another host may have continued the run while the gates'
@@ -423,9 +423,9 @@ async def _read_state_before(
 
     If that takes new reads, a request that can't be repeated reads the target HSM again.
     """
-    cached_count = reads.answers
+    cached_count = reads.response_count
     before = await action.before(replace(active_run.step_context(step_id), cloud=reads))
-    if reads.answers > cached_count and not active_run.is_repeatable(step_id):
+    if reads.response_count > cached_count and not active_run.is_repeatable(step_id):
         reads.forget("get")
     return before
 

@@ -160,7 +160,7 @@ def is_overdue(row: Mapping[str, Any], today: str) -> bool:
     return bool(row.get("due")) and row["status"] != "closed" and str(row["due"]) < today
 
 
-def kept_actions(home: Path) -> dict[str, Any]:
+def read_actions_document(home: Path) -> dict[str, Any]:
     """Return every action, review and changed task of the state directory as one document."""
     return {"schema": SCHEMA, **_read(home)}
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 
 if TYPE_CHECKING:  # every command loads this module, also `--version`
     from drengine.model.outcome import MissingFacts, ProtectionFacts
@@ -50,7 +50,7 @@ def minute(ms: int) -> str:
     return f"{utc(ms)[:10]} at {clock(ms)} UTC"
 
 
-def enumerated(names: Sequence[str]) -> str:
+def join_names(names: Sequence[str]) -> str:
     """Join names as `a, b and c`. Beyond `MOST_NAMES`, only their number is given.
 
     Raises:
@@ -167,7 +167,7 @@ def protection_sentence(protection: ProtectionFacts) -> str:
         after = f", {duration(protection.after_ms)} after the incident"
     if protection.is_protected:
         return f"{PROTECTED_AGAIN} {minute(protection.at_ms)}{after}."
-    count = counted(len(protection.missing), "item was", "items were")
+    count = format_count(len(protection.missing), "item was", "items were")
     return f"Not protected: {count} missing on {minute(protection.at_ms)}{after}."
 
 
@@ -177,7 +177,7 @@ def _describe_missing(missing: MissingFacts) -> str:
 
 def format_database_count(online: int, total: int) -> str:
     """Return how many databases are online. Those of SQL Database servers are not counted."""
-    return f"{online} of {counted(total, 'managed instance database')} online"
+    return f"{online} of {format_count(total, 'managed instance database')} online"
 
 
 def protection_details(protection: ProtectionFacts) -> list[str]:

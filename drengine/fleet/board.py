@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from drengine.app.runs.holds import Hold
-from drengine.app.status.summary import Summary
-from drengine.app.status.unreached import Unreached, unreached
-from drengine.fleet.campaign_report import state_of
-from drengine.fleet.campaign_tables import current
+from drengine.app.status.summary import RunSummary
+from drengine.app.status.unreached import Unreached, unreached_notifications
+from drengine.fleet.campaign_report import campaign_state
+from drengine.fleet.campaign_tables import current_drills
 from drengine.model.ids import RunId
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ class Board:
     holds: Mapping[str, Hold] = field(default_factory=dict)
     unreached: Sequence[Unreached] = ()
 
-    def shown(self, run: Summary) -> Summary:
+    def with_fleet_status(self, run: RunSummary) -> RunSummary:
         """Return a run's summary with its status in the fleet, such as "waits for a worker"."""
         fleet_run = self.submitted.get(run.run)
         if run.owner:  # show the owner without the start time and boot id of its process
@@ -65,7 +65,9 @@ def read_board(
     for progress in campaigns:
         if progress["campaign"] in holds and progress["state"] in ("running", "waiting"):
             progress.update(state="held back", why="until a person releases it")
-    return Board(fleet.workers(), campaigns, fleet.runs(now_ms), holds, unreached(store))
+    return Board(
+        fleet.workers(), campaigns, fleet.runs(now_ms), holds, unreached_notifications(store)
+    )
 
 
 def open_holds(fleet: FleetDatabase, now_ms: int, folder: Path | None = None) -> dict[str, Hold]:
@@ -89,8 +91,8 @@ def open_campaigns(fleet: FleetDatabase, now_ms: int) -> list[dict[str, Any]]:
         if now_ms >= started.campaign.until_ms:
             continue
         number = started.campaign.number_at(now_ms)
-        drills = current(fleet.campaigns.held(name, number))
-        state, why = state_of(started, drills, now_ms)
+        drills = current_drills(fleet.campaigns.list_attempts(name, number))
+        state, why = campaign_state(started, drills, now_ms)
         if state == "ended":
             continue
         in_round = [drill for drill in drills if drill.number == number]

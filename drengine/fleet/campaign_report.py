@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from drengine.app.status.notices import stuck
-from drengine.app.status.result import Ended, exit_of_evidence
+from drengine.app.status.notices import stuck_steps
+from drengine.app.status.result import RunResult, result_from_evidence
 from drengine.app.status.summary import copy_text
 from drengine.app.status.view import RunView, read_run
 from drengine.app.status.waits import waits_of
 from drengine.errors import DrError, StoreFailed
 from drengine.evidence.report.readiness import is_check, read_check
 from drengine.evidence.text import hsm_names, utc
-from drengine.fleet.campaign_tables import Held, Started, current
+from drengine.fleet.campaign_tables import DrillAttempt, StartedCampaign, current_drills
 from drengine.fleet.schedule import Drill
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
@@ -44,7 +44,7 @@ _MOST_FINDINGS: Final = 20
 def note_results(fleet: FleetDatabase, store: JournalStore) -> None:
     """Store the result of each drill that has ended, because later drills depend on it."""
     for run in fleet.campaigns.without_result():
-        fleet.campaigns.ended(run, _read_result(store, run))
+        fleet.campaigns.record_result(run, _read_result(store, run))
 
 
 def _read_result(store: JournalStore, run: RunId) -> dict[str, Any]:
@@ -52,7 +52,9 @@ def _read_result(store: JournalStore, run: RunId) -> dict[str, Any]:
     try:
         view = read_run(store, run)
         root = view.root
-        ended = exit_of_evidence(store, view) if root.status is RunStatus.FINISHED else Ended(0)
+        ended = (
+            result_from_evidence(store, view) if root.status is RunStatus.FINISHED else RunResult(0)
+        )
     except StoreFailed:
         raise
     except DrError as error:  # one damaged journal must not block a campaign
@@ -78,7 +80,7 @@ def _read_result(store: JournalStore, run: RunId) -> dict[str, Any]:
 def _list_findings(store: JournalStore, view: RunView) -> Iterator[str]:
     """Yield what a check found, why a run did not finish, and whom it waits for."""
     run = view.root_run
-    errors = [str(error.get("message", "")) for *_, error in stuck(view)]
+    errors = [str(error.get("message", "")) for *_, error in stuck_steps(view)]
     if view.root.status is RunStatus.FINISHED:
         if is_check(store.read(run)):
             yield from (finding.message for finding in read_check(store.read(run)).todo)
@@ -101,13 +103,13 @@ def _format_actor(actor: str) -> str:
     return f"{name} (simulated)" if actor.startswith("simulated:") else name
 
 
-def report_of(
-    store: JournalStore, started: Started, held: Sequence[Held], now_ms: int
+def build_report(
+    store: JournalStore, started: StartedCampaign, held: Sequence[DrillAttempt], now_ms: int
 ) -> dict[str, Any]:
     """Return the report of a campaign, as `-o json` prints it."""
     campaign = started.campaign
     current_round = campaign.number_at(now_ms)
-    state, why = state_of(started, current(held), now_ms)
+    state, why = campaign_state(started, current_drills(held), now_ms)
     drills = [_describe_drill(store, attempt) for attempt in held]
     # An HSM's later attempt in a round replaces its earlier attempt.
     attempts = {
@@ -156,7 +158,7 @@ def report_of(
     }
 
 
-def _can_still_be_tested(attempt: Held | None, *, may_begin: bool) -> bool:
+def _can_still_be_tested(attempt: DrillAttempt | None, *, may_begin: bool) -> bool:
     """Return whether an HSM that isn't tested in a round yet still can be.
 
     Parameters:
@@ -178,7 +180,7 @@ def _new_hsm_entry(name: str, *, is_removed: bool) -> dict[str, Any]:
     return {"hsm": name, **counts, "is_open": False, "is_missed": False, "is_removed": is_removed}
 
 
-def _due_drills(started: Started, now_ms: int) -> Iterator[tuple[int, str]]:
+def _due_drills(started: StartedCampaign, now_ms: int) -> Iterator[tuple[int, str]]:
     """Yield the round number and HSM name of each drill that was due so far.
 
     An HSM is due in a round if the campaign's file named it at any time while the round was open.
@@ -202,7 +204,7 @@ def _due_drills(started: Started, now_ms: int) -> Iterator[tuple[int, str]]:
             yield from ((number, name) for name in names)
 
 
-def _describe_history(started: Started) -> Iterator[dict[str, Any]]:
+def _describe_history(started: StartedCampaign) -> Iterator[dict[str, Any]]:
     """Yield who started, stopped or continued a campaign, and the HSMs a file added or removed."""
     previous_hsms: Sequence[str] | None = None
     for event in started.history:
@@ -230,7 +232,9 @@ def _format_summary(hsms: Sequence[Mapping[str, Any]], run_class: str) -> str:
     return f"{label}: {tested:,} done, {still_open:,} open, {missed:,} missed"
 
 
-def state_of(started: Started, drills: Sequence[Drill], now_ms: int) -> tuple[str, str]:
+def campaign_state(
+    started: StartedCampaign, drills: Sequence[Drill], now_ms: int
+) -> tuple[str, str]:
     """Return a campaign's state, and the reason if it is stopped, waiting or held back.
 
     The state is `running`, `waiting`, `held back`, `stopped` or `ended`.
@@ -259,7 +263,7 @@ def state_of(started: Started, drills: Sequence[Drill], now_ms: int) -> tuple[st
     return "running", ""
 
 
-def _describe_drill(store: JournalStore, attempt: Held) -> dict[str, Any]:
+def _describe_drill(store: JournalStore, attempt: DrillAttempt) -> dict[str, Any]:
     """Return a drill's entry in the report."""
     if attempt.result:
         result = attempt.result
@@ -281,7 +285,7 @@ def _describe_drill(store: JournalStore, attempt: Held) -> dict[str, Any]:
     return drill
 
 
-def _drill_status(attempt: Held) -> str:
+def _drill_status(attempt: DrillAttempt) -> str:
     if attempt.status == "created":
         return "running"
     if attempt.status:

@@ -68,7 +68,7 @@ _REPLACE: Final = """
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class DrillAttempt:
     """A drill that has begun.
 
     Attributes:
@@ -88,7 +88,7 @@ class Held:
 
 
 @dataclass(frozen=True, slots=True)
-class Started:
+class StartedCampaign:
     """A campaign that was started.
 
     Attributes:
@@ -117,7 +117,9 @@ class CampaignTables:
         with self._database.reading(f"starting the campaign {name}") as db:
             return db.execute(sql, (name, document, event["by"], json.dumps([event]))).rowcount > 0
 
-    def again(self, name: str, document: str, number: int, event: Mapping[str, Any]) -> list[str]:
+    def continue_with_file(
+        self, name: str, document: str, number: int, event: Mapping[str, Any]
+    ) -> list[str]:
         """Continue a campaign with a new file; return the HSMs that get another attempt."""
         sql = (
             "UPDATE fleet_campaigns SET document = ?, is_stopped = false,"
@@ -136,12 +138,12 @@ class CampaignTables:
         with self._database.reading("stopping campaigns") as db:
             db.execute(sql, (json.dumps([event]), [*names]))
 
-    def all(self) -> Mapping[str, Started]:
+    def all(self) -> Mapping[str, StartedCampaign]:
         """Return the campaigns by name."""
         with self._database.reading("listing the campaigns") as db:
             return _read_campaigns(db)
 
-    def held(self, name: str, first: int = 0) -> Sequence[Held]:
+    def list_attempts(self, name: str, first: int = 0) -> Sequence[DrillAttempt]:
         """Return a campaign's drills from round `first` on, and older drills that haven't ended."""
         with self._database.reading(f"listing the drills of {name}") as db:
             return _read_attempts(db, name, first)
@@ -154,7 +156,7 @@ class CampaignTables:
                 campaign = started.campaign
                 if started.is_stopped or name in on_hold or not campaign.is_open(now_ms):
                     continue
-                drills = current(_read_attempts(db, name, campaign.number_at(now_ms)))
+                drills = current_drills(_read_attempts(db, name, campaign.number_at(now_ms)))
                 for drill in campaign.next_drills(drills, now_ms):
                     db.execute(_BEGIN, (drill.id, drill.campaign, drill.hsm, drill.number))
                     begun.append(drill.id)
@@ -163,7 +165,7 @@ class CampaignTables:
             ]
         return begun
 
-    def undelivered(self, seconds: int, on_hold: Sequence[str]) -> Sequence[str]:
+    def find_undelivered(self, seconds: int, on_hold: Sequence[str]) -> Sequence[str]:
         """Return the drills that were offered `seconds` ago or more, and that no worker took."""
         with self._database.reading("finding drills that wait for a worker") as db:
             rows = db.execute(_UNDELIVERED, (seconds, [*on_hold], _PLANNING_SECONDS)).fetchall()
@@ -178,12 +180,12 @@ class CampaignTables:
             rows = db.execute(_TAKE, (drill, _PLANNING_SECONDS)).fetchall()
         return (Drill(*rows[0][:3]), RunId(rows[0][3])) if rows else None
 
-    def planned(self, drill: Drill, run: RunId) -> bool:
+    def record_run(self, drill: Drill, run: RunId) -> bool:
         """Store the run of a drill; return False if it has another run, or must not begin."""
         with self._database.reading(f"noting the run of {drill.id}") as db:
             return db.execute(_SET_RUN, (run, drill.id, run)).rowcount > 0
 
-    def failed(self, drill: Drill, problem: str) -> None:
+    def record_failure(self, drill: Drill, problem: str) -> None:
         """Store why planning a drill failed. After `TRIES` failures the drill is over."""
         with self._database.reading(f"noting the problem of {drill.id}") as db:
             db.execute(_RECORD_FAILURE, (problem, TRIES, drill.id))
@@ -202,7 +204,7 @@ class CampaignTables:
         with self._database.reading("finding drills that have ended") as db:
             return [run for (run,) in db.execute(sql, (OVER,)).fetchall()]
 
-    def ended(self, run: RunId, result: Mapping[str, Any]) -> None:
+    def record_result(self, run: RunId, result: Mapping[str, Any]) -> None:
         """Store the result of a drill's run, and mark the drill as over."""
         sql = "UPDATE fleet_drills SET result = ?, is_over = true WHERE run = ?"
         with self._database.reading(f"noting the result of run {run}") as db:
@@ -218,7 +220,7 @@ class CampaignTables:
             return bool(db.execute(sql, (run,)).fetchall())
 
 
-def current(attempts: Sequence[Held]) -> list[Drill]:
+def current_drills(attempts: Sequence[DrillAttempt]) -> list[Drill]:
     """Return the drills without the attempts that were replaced."""
     return [attempt.drill for attempt in attempts if not attempt.is_replaced]
 
@@ -226,18 +228,19 @@ def current(attempts: Sequence[Held]) -> list[Drill]:
 _read_campaign_cached: Final = lru_cache(maxsize=256)(read_campaign)
 
 
-def _read_campaigns(db: Connection) -> Mapping[str, Started]:
+def _read_campaigns(db: Connection) -> Mapping[str, StartedCampaign]:
     sql = (
         "SELECT name, document, started_by, is_stopped, history FROM fleet_campaigns"
         " ORDER BY started"
     )
     rows = db.execute(sql).fetchall()
     return {
-        name: Started(_read_campaign_cached(text, name), *columns) for name, text, *columns in rows
+        name: StartedCampaign(_read_campaign_cached(text, name), *columns)
+        for name, text, *columns in rows
     }
 
 
-def _read_attempts(db: Connection, name: str, first: int) -> Sequence[Held]:
+def _read_attempts(db: Connection, name: str, first: int) -> Sequence[DrillAttempt]:
     attempts = []
     for row in db.execute(_DRILLS, (name, first)).fetchall():
         campaign, hsm, number, run, problem, status, result_json, is_over, is_replaced = row
@@ -249,5 +252,5 @@ def _read_attempts(db: Connection, name: str, first: int) -> Sequence[Held]:
         else:
             has_failed = status == "stopped"
         drill = Drill(campaign, hsm, number, is_over, has_failed)
-        attempts.append(Held(drill, run, problem, status, result, is_replaced))
+        attempts.append(DrillAttempt(drill, run, problem, status, result, is_replaced))
     return attempts

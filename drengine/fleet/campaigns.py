@@ -12,8 +12,8 @@ from drengine.app.reporter import SILENT, Reporter
 from drengine.errors import InputError
 from drengine.files import read_text
 from drengine.fleet.board import open_campaigns
-from drengine.fleet.campaign_report import report_of
-from drengine.fleet.campaign_tables import Held, Started
+from drengine.fleet.campaign_report import build_report
+from drengine.fleet.campaign_tables import DrillAttempt, StartedCampaign
 from drengine.fleet.open import open_fleet, warn_without_workers
 from drengine.fleet.schedule import Campaign, read_campaign
 from drengine.model.times import utc_text
@@ -33,7 +33,7 @@ class CampaignStart:
 
     campaign: Campaign
     retried: Sequence[str] = ()
-    stopped: Sequence[Held] = ()
+    stopped: Sequence[DrillAttempt] = ()
 
 
 def start_campaign(
@@ -66,8 +66,8 @@ def start_campaign(
         else:
             _check_can_continue(fleet.campaigns.all()[name].campaign, campaign, file, again=again)
             event = _history_event(home, "continued", **details)
-            retried = fleet.campaigns.again(name, text, number, event)
-            attempts = fleet.campaigns.held(name, number)
+            retried = fleet.campaigns.continue_with_file(name, text, number, event)
+            attempts = fleet.campaigns.list_attempts(name, number)
             start = CampaignStart(
                 campaign,
                 retried=[hsm for hsm in retried if hsm in hsms],
@@ -103,8 +103,8 @@ def read_report(home: Home, name: str) -> dict[str, Any]:
     """
     with open_fleet(home) as fleet, home.open(only_reads=True) as store:
         started = _find_campaign(fleet.campaigns.all(), name)
-        attempts = fleet.campaigns.held(name)
-        report = report_of(store, started, attempts, home.clock().now_ms())
+        attempts = fleet.campaigns.list_attempts(name)
+        report = build_report(store, started, attempts, home.clock().now_ms())
     return {**report, "lab": home.lab is not None}
 
 
@@ -136,7 +136,7 @@ def _history_event(home: Home, what: str, **details: object) -> dict[str, object
     }
 
 
-def _find_campaign(campaigns: Mapping[str, Started], name: str) -> Started:
+def _find_campaign(campaigns: Mapping[str, StartedCampaign], name: str) -> StartedCampaign:
     if name not in campaigns:
         raise InputError(f"there is no campaign {name}; known: {', '.join(campaigns) or 'none'}")
     return campaigns[name]

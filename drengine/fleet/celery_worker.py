@@ -24,7 +24,7 @@ from drengine.fleet.continue_run import WorkerSetup, continue_run
 from drengine.fleet.database import ALIVE_SECONDS
 from drengine.fleet.open import open_fleet
 from drengine.fleet.slots import Slots
-from drengine.fleet.watch import PROBE, Watch
+from drengine.fleet.watch import PROBE, WorkerThreads
 
 BROKER: Final = "DRENGINE_BROKER"
 PASSWORD: Final = "DRENGINE_BROKER_PASSWORD"  # noqa: S105 - the name of a variable
@@ -72,14 +72,16 @@ def serve(setup: WorkerSetup, slots: int) -> int:
                 f"a worker {name} was seen within the last {ALIVE_SECONDS} seconds",
                 hint="Give this one another --name; if that one was killed, try again after that.",
             )
-        fleet.gone(name)  # an earlier worker of this name may have been killed while draining
+        fleet.remove_worker(
+            name
+        )  # an earlier worker of this name may have been killed while draining
         fleet.holds.detect(home.folder)
     # Celery's warning about running as root names an option that drengine doesn't have.
     warnings.filterwarnings("ignore", category=SecurityWarning)
     if os.geteuid() == 0:
         setup.reporter.notice("⚠ This worker runs as root. Give it a user of its own.")
     shared_slots = Slots(slots, partial(continue_run, setup))
-    threads = Watch(setup, shared_slots, partial(offer, app))
+    threads = WorkerThreads(setup, shared_slots, partial(offer, app))
 
     class BeginWatch(bootsteps.StartStopStep):  # type: ignore[misc]
         """Starts the threads after Celery has forked, and before it waits for the broker."""

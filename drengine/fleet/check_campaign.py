@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.library import Library, catalogue, find_document, shipped
+from drengine.app.library import Library, catalogue, find_document, shipped_runbook_names
 from drengine.app.notify.addresses import read_addresses
 from drengine.app.plans.inputs_file import locate, refuse_ambiguous, with_paths
 from drengine.app.plans.routine import check_class
@@ -34,7 +34,7 @@ def with_absolute_paths(text: str, file: Path) -> str:
     tree = parse_yaml(text, str(file))
     doc: Any = tree.value
     before = canonical(doc)
-    if campaign.runbook not in shipped():
+    if campaign.runbook not in shipped_runbook_names():
         doc["runbook"] = locate(campaign.runbook, file, may_be_absent=True)
     doc |= {key: locate(doc[key], file) for key in ("approvers", "notify") if key in doc}
     runbook = Library(catalogue()).load(find_document(doc["runbook"]))
@@ -58,7 +58,7 @@ def check_campaign(campaign: Campaign, now_ms: int, *, lab: bool = False) -> Non
     document = find_document(campaign.runbook)
     library = Library(catalogue(), Path(document.file).parent)
     runbook = library.load(document)
-    if campaign.runbook not in shipped():
+    if campaign.runbook not in shipped_runbook_names():
         _require_absolute(campaign.runbook)
     check_class(campaign.run_class, runbook, library.by_name)
     if campaign.run_class is not RunClass.TABLETOP:
@@ -95,7 +95,7 @@ def _refuse_changes(library: Library, runbook: Runbook) -> None:
     if changes := production_changes(runbook, catalogue(), library.by_name):
         harmless = [
             name
-            for name in shipped()
+            for name in shipped_runbook_names()
             if not production_changes(library.by_name(name), catalogue(), library.by_name)
         ]
         raise InputError(

@@ -130,14 +130,14 @@ def _take_turn(worker: WorkerSetup, fleet: FleetDatabase, run: RunId) -> None:
         worker.reporter.notice(
             f"Run {run} cannot be continued now; a worker tries again: {problem}"
         )
-        fleet.failed(run, f"{owner}: {problem}", home.worker)
+        fleet.record_failure(run, f"{owner}: {problem}", home.worker)
     except Exception as error:
-        fleet.failed(
+        fleet.record_failure(
             run, f"{owner}: {type(error).__name__}; see the log of that worker", home.worker
         )
         raise
     else:
-        fleet.continued(run, taken)
+        fleet.record_turn(run, taken)
 
 
 def _turn_limits(run_class: RunClass) -> Turn:
@@ -190,14 +190,14 @@ def begin_drill(worker: WorkerSetup, fleet: FleetDatabase, name: str) -> None:
             plan = stored_plan(store, run) if run else _plan_drill(worker, campaign, drill)
             # After a crash the next worker needs this plan, because the drill is tied to its run.
             store.put_document(plan.run_id, "plan", plan.to_json())
-            if fleet.campaigns.planned(drill, plan.run_id):
+            if fleet.campaigns.record_run(drill, plan.run_id):
                 sign_in = SignIn(worker.auth)
                 submit_plan(home, fleet, store, plan, sign_in, outputs, start, worker.reporter)
     except StoreFailed:
         raise  # not the drill's fault: it is given to a worker again
     except DrError as error:
         worker.reporter.notice(f"Drill {name} cannot begin: {error.message}")
-        fleet.campaigns.failed(drill, error.message)
+        fleet.campaigns.record_failure(drill, error.message)
 
 
 def submitters(history: Iterable[Mapping[str, Any]]) -> tuple[str, ...]:

@@ -202,7 +202,7 @@ class FleetDatabase:
                 if db.execute(_MUST_ADD).fetchall():  # another process may have added them by now
                     for statement in _ADDED_TABLES:
                         db.execute(statement)
-        self.holds: Final = holds.Holds(self.database)
+        self.holds: Final = holds.FleetHolds(self.database)
 
     def __enter__(self) -> Self:
         return self
@@ -253,11 +253,11 @@ class FleetDatabase:
         rows = self._query(f"reading the options of run {run}", _TAKE, run, OVER, now_ms)
         return TakenRun(json.loads(rows[0][0]), *rows[0][1:]) if rows else None
 
-    def continued(self, run: RunId, taken: TakenRun) -> None:
+    def record_turn(self, run: RunId, taken: TakenRun) -> None:
         """Record that a worker has finished a turn of a run without a problem."""
         self._execute(f"leaving run {run}", _RECORD_TURN, taken.again, taken.heard, run)
 
-    def failed(self, run: RunId, problem: str, worker: str = "") -> None:
+    def record_failure(self, run: RunId, problem: str, worker: str = "") -> None:
         """Record why a worker could not continue a run.
 
         An incident is offered again after five seconds, any other run after a growing delay.
@@ -277,14 +277,14 @@ class FleetDatabase:
 
     # workers
 
-    def seen(self, worker: str, slots: int, version: str, problem: str = "") -> bool:
+    def mark_alive(self, worker: str, slots: int, version: str, problem: str = "") -> bool:
         """Record that a worker is alive; return whether it was asked to end."""
         rows = self._query(
             "noting that this worker lives", _MARK_ALIVE, worker, slots, version, problem
         )
         return bool(rows[0][0])
 
-    def gone(self, worker: str) -> None:
+    def remove_worker(self, worker: str) -> None:
         """Remove a worker's row, including any request for it to end."""
         self._execute("forgetting a worker", "DELETE FROM fleet_workers WHERE worker = ?", worker)
 

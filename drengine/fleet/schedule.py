@@ -16,7 +16,7 @@ from drengine.model.runbook import RunClass
 from drengine.model.times import DAY_MS, HOUR_MS, typed_ms
 from drengine.runbook.durations import parse_duration
 from drengine.runbook.problems import Problems
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 from drengine.runbook.yaml import Path, parse_yaml
 
 MOST_HSMS: Final = 1000
@@ -267,7 +267,7 @@ def _check_campaign(problems: Problems, doc: Mapping[str, Any]) -> None:
     if not STEP_ID.fullmatch(doc["name"]):
         problems.add(("name",), "expected a short name of small letters, digits and hyphens")
     if doc["class"].lower() not in _CLASSES:
-        quoted = shown(doc["class"])
+        quoted = quote_text(doc["class"])
         problems.add(
             ("class",),
             f"a campaign starts drills and tabletops or routine runs, but not the class {quoted}",
@@ -304,8 +304,8 @@ def _check_hsms(problems: Problems, hsms: Sequence[Any]) -> None:
             identity = (key, str(value).casefold())
             other = listed_by.get(identity)
             if value and other:
-                problems.add(path, f"{shown(str(value))} is listed twice: see {other}")
-            listed_by[identity] = shown(name)
+                problems.add(path, f"{quote_text(str(value))} is listed twice: see {other}")
+            listed_by[identity] = quote_text(name)
 
 
 def _check_keys(
@@ -321,7 +321,7 @@ def _check_keys(
     for name, value in doc.items():
         kind = key_types.get(name)
         if kind is None:
-            why = f"unknown key {shown(name)}{did_you_mean(name, key_types)}"
+            why = f"unknown key {quote_text(name)}{did_you_mean(name, key_types)}"
             problems.add((*path, name), why, at_key=True)
         elif type(value) is not kind:
             problems.add((*path, name), f"'{name}' must be {_TYPE_NAMES[kind]}")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from drengine.app.home import Home
 from drengine.app.notify.addresses import read_addresses
-from drengine.app.notify.outbox import address_problems
+from drengine.app.notify.attempt import address_problems
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.runs.create import check_plan, create, read_plan_file, stored_plan
 from drengine.app.runs.options import Outputs, Start
@@ -55,7 +55,7 @@ def submit(
         for argument in arguments:
             plan = _load_plan(store, argument, find)
             plans.append(plan)
-            fleet.holds.refuse(home.folder, plan.run_id, reporter)
+            fleet.holds.refuse_if_held(home.folder, plan.run_id, reporter)
             check_plan(home, store, plan, reporter)
         _warn_about_hosts(
             [plan for plan in plans if not store.exists(plan.run_id)], outputs, reporter

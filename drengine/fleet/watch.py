@@ -52,7 +52,7 @@ PROBE: Final = "r-none"
 """Tests the broker: workers of every version ignore a run that doesn't exist."""
 
 
-class Watch:
+class WorkerThreads:
     """The threads that do a worker's jobs other than driving runs.
 
     Parameters:
@@ -93,7 +93,7 @@ class Watch:
         """Stop the threads, and remove this worker from the fleet's table."""
         self._ending.set()
         with suppress(DrError), open_fleet(self._home) as fleet:
-            fleet.gone(self._home.worker)
+            fleet.remove_worker(self._home.worker)
 
     def _repeat(self, job: Callable[[], None], seconds: float, failure: str) -> None:
         while not self._ending.is_set():
@@ -118,7 +118,7 @@ class Watch:
                     limitation = f"A restore of the database may go unnoticed: {limitation}."
                     self._warn(limitation)
                 problem = self._broker_problem or limitation
-                if fleet.seen(home.worker, self._slots.count, __version__, problem):
+                if fleet.mark_alive(home.worker, self._slots.count, __version__, problem):
                     os.kill(os.getpid(), signal.SIGTERM)
                     return
                 self._hand_out(fleet)
@@ -143,7 +143,7 @@ class Watch:
         if idle:
             runs = fleet.claim(now_ms, idle, _UNDELIVERED_SECONDS, also_new=is_broker_down)
             seconds = 0 if is_broker_down else _UNDELIVERED_SECONDS
-            waiting_drills = fleet.campaigns.undelivered(seconds, [*held])
+            waiting_drills = fleet.campaigns.find_undelivered(seconds, [*held])
             for name in [*runs, *waiting_drills][:idle]:
                 self._slots.start(name)
                 self._was_free -= 1

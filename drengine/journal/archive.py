@@ -42,7 +42,7 @@ _BLOCK: Final = 512
 _MAX_NAME: Final = 512
 _MAGICS: Final = (b"ustar\x0000", b"ustar  \x00")
 
-FILE_NAME: Final = "manifest.json"
+MANIFEST_FILE: Final = "manifest.json"
 MANIFEST_SCHEMA: Final = "drengine/journal-export/v1"
 MAX_MANIFEST_BYTES: Final = 32 << 20
 
@@ -138,7 +138,7 @@ class Manifest:
         return canonical(doc) + b"\n"
 
 
-def parse(content: bytes) -> Manifest:
+def parse_manifest(content: bytes) -> Manifest:
     """Parse the content of a manifest's file.
 
     Raises:
@@ -161,7 +161,7 @@ def parse(content: bytes) -> Manifest:
     return manifest
 
 
-def read_if_export(path: Path) -> Manifest | None:
+def read_export_manifest(path: Path) -> Manifest | None:
     """Return the manifest in a file, None if there is no file or it is another document.
 
     Raises:
@@ -176,7 +176,7 @@ def read_if_export(path: Path) -> Manifest | None:
         raise ValueError(f"cannot be read: {error}") from error
     if len(content) > MAX_MANIFEST_BYTES or b'"drengine/journal-export/' not in content:
         return None
-    return parse(content)
+    return parse_manifest(content)
 
 
 def _check_runs(manifest: Manifest) -> None:

@@ -98,22 +98,28 @@ def records_until(lines: Iterator[bytes], run: RunId, start: Head, end: Head) ->
     """
     if start.seq >= end.seq:
         if start != end:
-            codec.damaged(run, start.seq, f"the store has record {end.seq} as the chain's end")
+            codec.raise_damaged(
+                run, start.seq, f"the store has record {end.seq} as the chain's end"
+            )
         return
     last_seq = start.seq
     for record in codec.records_of(lines, run, start):
         last_seq = record.seq
         if last_seq == end.seq and record.sha256 != end.sha256:
-            codec.damaged(run, last_seq, "is not the record that the store has as the chain's end")
+            codec.raise_damaged(
+                run, last_seq, "is not the record that the store has as the chain's end"
+            )
         yield record
         if last_seq == end.seq:
             return
-    codec.damaged(
+    codec.raise_damaged(
         run, last_seq + 1, f"is missing: the store has record {end.seq} as the chain's end"
     )
 
 
-def arriving(chain: ArrivingChain, local_lines: Iterator[bytes]) -> Iterator[tuple[Record, bytes]]:
+def new_records(
+    chain: ArrivingChain, local_lines: Iterator[bytes]
+) -> Iterator[tuple[Record, bytes]]:
     """Yield each record of an arriving chain that follows the local lines, with its line.
 
     Raises:

@@ -108,10 +108,10 @@ def decode(line: bytes, expect_seq: int, expect_prev: str, run: RunId) -> Record
     try:
         return _parse_record(line, _parse_strictly(line, expect_seq, expect_prev, run))
     except ValueError as error:
-        damaged(run, expect_seq, str(error), error)
+        raise_damaged(run, expect_seq, str(error), error)
 
 
-def damaged(run: str, seq: int, reason: str, cause: BaseException | None = None) -> NoReturn:
+def raise_damaged(run: str, seq: int, reason: str, cause: BaseException | None = None) -> NoReturn:
     """Raise `JournalDamaged` for a record, in the standard form of that message."""
     raise JournalDamaged(
         f"run {run}: record {seq}: {reason}; nothing was repaired",
@@ -144,7 +144,7 @@ def records_of(
             seq = end.seq + 1
             is_torn = not line.endswith(b"\n") and len(line) <= MAX_LINE_BYTES
             if is_torn and count == len(slow_lines) and next(unread, None) is None:
-                damaged(run, seq, _describe_torn_line(len(line), seq))
+                raise_damaged(run, seq, _describe_torn_line(len(line), seq))
             record = decode(line, seq, end.sha256, run)
             end = Head(seq, record.sha256)
             yield record
@@ -273,7 +273,7 @@ def _run_named_in(line: bytes) -> RunId:
     try:
         return check_run_id(str(json.loads(line.decode("utf-8"))["run"]))
     except (ValueError, KeyError, TypeError, RecursionError) as error:
-        damaged("?", 0, "does not name its run", error)
+        raise_damaged("?", 0, "does not name its run", error)
 
 
 def _describe_torn_line(size: int, seq: int) -> str:

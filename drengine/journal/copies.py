@@ -116,11 +116,11 @@ class JournalCopy:
             StoreFailed: the copy cannot be written.
         """
         if root_of(run) not in self._checked_roots:
-            self.bring_up(run)
+            self.update_all(run)
         elif kind in WHEN:
-            self.bring(run)
+            self.update(run)
 
-    def bring_up(self, run: RunId) -> None:
+    def update_all(self, run: RunId) -> None:
         """Update the copy of a run and its children, whatever was recorded last.
 
         Raises:
@@ -130,9 +130,9 @@ class JournalCopy:
         self.check(root)
         # Children first, so that the copy has every child record that the parent refers to.
         for row in reversed(self._store.runs(root)):
-            self.bring(row.run)
+            self.update(row.run)
 
-    def bring(self, run: RunId, until: int | None = None) -> None:
+    def update(self, run: RunId, until: int | None = None) -> None:
         """Update the copy of one journal, at most to the record `until`.
 
         Only new records are read and written, because a recovery of many databases has tens of

@@ -32,7 +32,7 @@ def other_first_record(run: RunId) -> Locked:
     )
 
 
-def fenced(run: RunId, token: int, newest: int) -> Fenced:
+def lease_superseded(run: RunId, token: int, newest: int) -> Fenced:
     """Return the error for a lease that is not the newest."""
     return Fenced(
         f"run {run}: this process holds lease {token}, the newest is {newest}: another process "
@@ -41,7 +41,7 @@ def fenced(run: RunId, token: int, newest: int) -> Fenced:
     )
 
 
-def expired(run: RunId, token: int, seconds: float) -> Fenced:
+def lease_expired(run: RunId, token: int, seconds: float) -> Fenced:
     """Return the error for a lease that was not renewed in time."""
     return Fenced(
         f"run {run}: lease {token} of this process has expired: it was stopped, or had no"
@@ -58,7 +58,7 @@ def not_leased(run: RunId, token: int) -> Fenced:
     )
 
 
-def locked(run: RunId, owner: str) -> Locked:
+def run_locked(run: RunId, owner: str) -> Locked:
     """Return the error for a run that a running process has locked."""
     return Locked(
         f"run {run} is locked by a running process: {owner}; nothing was changed",
@@ -75,7 +75,7 @@ def head_moved(run: RunId, actual: Head, expected: Head) -> JournalDamaged:
     )
 
 
-def claimed(target: str, run: RunId, holder: str) -> Locked:
+def target_claimed(target: str, run: RunId, holder: str) -> Locked:
     """Return the error for a target that another run has reserved."""
     return Locked(
         f"run {run} needs {target}, but run {holder} has reserved it; nothing was changed",

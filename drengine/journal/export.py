@@ -209,7 +209,7 @@ def _spool_path(spool: Path, journal: JournalEntry) -> Path:
 def _export_files(store: JournalStore, run_manifest: Manifest, spool: Path) -> _FileSource:
 
     def send_files(sink: _Sink) -> None:
-        _send_bytes(sink, archive.FILE_NAME, run_manifest.to_bytes())
+        _send_bytes(sink, archive.MANIFEST_FILE, run_manifest.to_bytes())
         for journal in run_manifest.journals:
             path = _spool_path(spool, journal)
             with path.open("rb") as stream:
@@ -267,15 +267,15 @@ def _read_manifest(path: Path, files: ArchiveFiles) -> Manifest:
 
     A journal copy has no manifest, so one is built from its files.
     """
-    if archive.FILE_NAME not in files.sizes and path.is_dir() and _journal_names(files):
+    if archive.MANIFEST_FILE not in files.sizes and path.is_dir() and _journal_names(files):
         return _manifest_of_copy(path, files)
-    if archive.FILE_NAME not in files.sizes:
-        raise _not_an_export(path, f"there is no {archive.FILE_NAME}")
+    if archive.MANIFEST_FILE not in files.sizes:
+        raise _not_an_export(path, f"there is no {archive.MANIFEST_FILE}")
     try:
-        run_manifest = archive.parse(_read_file(files, archive.FILE_NAME))
+        run_manifest = archive.parse_manifest(_read_file(files, archive.MANIFEST_FILE))
     except ValueError as error:
         raise _not_an_export(path, str(error)) from error
-    expected = {*run_manifest.files(), archive.FILE_NAME}
+    expected = {*run_manifest.files(), archive.MANIFEST_FILE}
     present = set(files.sizes)
     if missing := sorted(expected - present):
         raise _not_an_export(path, f"{missing[0]} is missing")
@@ -371,7 +371,7 @@ def _report_read_errors(path: Path) -> Iterator[None]:
 def _arriving_chain(files: ArchiveFiles, journal: JournalEntry) -> ArrivingChain:
     def lines() -> Iterator[bytes]:
         with files.open(journal.file) as stream:
-            is_copy = archive.FILE_NAME not in files.sizes
+            is_copy = archive.MANIFEST_FILE not in files.sizes
             yield from _complete_lines(split_lines(stream)) if is_copy else split_lines(stream)
 
     return ArrivingChain(

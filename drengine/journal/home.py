@@ -109,11 +109,12 @@ def _refuse_network(home: Path, real_path: Path) -> None:
 
 def _unusable_home_error(home: Path, reason: str, hint: str = "") -> JournalError:
     return JournalError(
-        f"opening the journal store in {home}: the folder {reason}", hint=hint or way_on(home)
+        f"opening the journal store in {home}: the folder {reason}",
+        hint=hint or advice_for_unusable_home(home),
     )
 
 
-def way_on(home: Path) -> str:
+def advice_for_unusable_home(home: Path) -> str:
     """Return the advice for a state directory that cannot be used.
 
     Another directory is advised only if this one has no runs: a recovery would start again there.

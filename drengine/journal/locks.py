@@ -132,7 +132,7 @@ class LockFolder:
         if not _try_lock(descriptor, _TRIES):
             os.close(descriptor)
             owner = _read_owner(owner_path)
-            raise errors.locked(run, str(owner or "it has not given its name yet"))
+            raise errors.run_locked(run, str(owner or "it has not given its name yet"))
         try:
             owner_json = json.dumps(asdict(this_process(name)))
             write_whole(owner_path, owner_json.encode(), durable=False)

@@ -25,7 +25,7 @@ CREATE: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class OutboxEntry:
     """A message for one address or, in the state `watched`, a run that may cause messages.
 
     Attributes:
@@ -48,7 +48,7 @@ class Entry:
     why: str = ""
 
 
-Change = tuple[Entry | None, Entry | None]
+Change = tuple[OutboxEntry | None, OutboxEntry | None]
 """An entry as it was read (None to add an entry), and its replacement (None to delete it)."""
 
 
@@ -65,7 +65,7 @@ class Outbox:
     find: str
     create: Sequence[str]
 
-    def entries(self, run: str = "") -> list[Entry]:
+    def entries(self, run: str = "") -> list[OutboxEntry]:
         """Return the entries of one run or of all runs, oldest first, except the sent ones."""
         sql = "SELECT entry FROM outbox WHERE state <> 'sent' AND ? IN ('', run)"
         with self.database.reading("reading the outbox") as db:
@@ -118,7 +118,7 @@ def receipt_name(documents: Iterable[str], receipt: JsonObject) -> str:
     return f"{RECEIPTS}{number:05}-{sha256_hex(canonical(receipt))[:8]}"
 
 
-def _parse_entries(rows: Sequence[Any]) -> list[Entry]:
+def _parse_entries(rows: Sequence[Any]) -> list[OutboxEntry]:
     docs = (json.loads(text) for (text,) in rows)
     # Only known members are read, because a later release may have added others.
-    return [Entry(*(doc[member.name] for member in fields(Entry))) for doc in docs]
+    return [OutboxEntry(*(doc[member.name] for member in fields(OutboxEntry))) for doc in docs]

@@ -216,7 +216,7 @@ class PostgresStore(JournalStore):
             with self._database.reading("checking this process's session") as db:
                 sql = "SELECT 1 FROM living WHERE session = ?"
                 if not db.execute(sql, (self._session,)).fetchall():
-                    raise errors.expired(run, token, SESSION_SECONDS)
+                    raise errors.lease_expired(run, token, SESSION_SECONDS)
             return  # all leases belong to one session, so one check is enough
 
     def living_owner(self, run: RunId) -> str | None:
@@ -286,7 +286,7 @@ class PostgresStore(JournalStore):
         if head != expect:
             raise errors.head_moved(lease.run, head, expect)
         if not is_empty:  # the session ended in between
-            raise errors.expired(lease.run, lease.token, SESSION_SECONDS)
+            raise errors.lease_expired(lease.run, lease.token, SESSION_SECONDS)
 
     # objects
 
@@ -349,11 +349,11 @@ class PostgresStore(JournalStore):
         rows = db.execute(_LEASE, (lease.run,)).fetchall()
         newest_token, is_session_alive = rows[0] if rows else (0, False)
         if newest_token != lease.token:
-            raise errors.fenced(lease.run, lease.token, newest_token)
+            raise errors.lease_superseded(lease.run, lease.token, newest_token)
         if not self._holds_lease(lease):
             raise errors.not_leased(lease.run, lease.token)
         if not is_session_alive:
-            raise errors.expired(lease.run, lease.token, SESSION_SECONDS)
+            raise errors.lease_expired(lease.run, lease.token, SESSION_SECONDS)
 
     def _check_free(self, db: Connection, run: RunId) -> None:
         """Check that no running process holds the run, and detach it from an ended session.
@@ -362,7 +362,7 @@ class PostgresStore(JournalStore):
             Locked: a running process holds the run.
         """
         if holder := _find_holder(db, run):
-            raise errors.locked(run, str(holder))
+            raise errors.run_locked(run, str(holder))
         db.execute("UPDATE runs SET session = NULL WHERE run = ?", (run,))
 
     def _claim(self, db: Connection, run: RunId, targets: Sequence[str]) -> None:
@@ -381,7 +381,7 @@ class PostgresStore(JournalStore):
         if self._session is not None and self._renew(db, self._session):
             return self._session
         for run, (_, token) in self._leases.items():  # these runs were lost with the old session
-            raise errors.expired(run, token, SESSION_SECONDS)
+            raise errors.lease_expired(run, token, SESSION_SECONDS)
         (row,) = db.execute(_BEGIN_SESSION, (str(this_process("")), SESSION_SECONDS)).fetchall()
         is_first = self._session is None
         self._session = int(row[0])

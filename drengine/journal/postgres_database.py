@@ -19,7 +19,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.errors import InsufficientPrivilege
 
 from drengine.errors import InputError, JournalError, StoreFailed
-from drengine.journal.tables import Rows
+from drengine.journal.tables import SqlRows
 from drengine.model.addresses import is_loopback
 from drengine.model.ids import RunId, root_of
 
@@ -184,8 +184,8 @@ class _SqlConnection:
         _require_success(self._db.pgconn.prepare(name, sql.encode()))
         return name
 
-    def execute(self, sql: str, values: Sequence[Any] = (), /) -> Rows:
-        return cast("Rows", self._db.execute(_with_placeholders(sql), values, binary=True))
+    def execute(self, sql: str, values: Sequence[Any] = (), /) -> SqlRows:
+        return cast("SqlRows", self._db.execute(_with_placeholders(sql), values, binary=True))
 
 
 def _require_success(result: pq.abc.PGresult) -> pq.abc.PGresult:

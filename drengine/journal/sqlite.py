@@ -23,7 +23,7 @@ from drengine.errors import JournalDamaged, JournalError, StoreFailed
 from drengine.files import sync_folder
 from drengine.journal import errors, tables
 from drengine.journal.chain import ArrivingChain, extend
-from drengine.journal.home import FILE_NAME, ObjectFolder, prepare_home, way_on
+from drengine.journal.home import FILE_NAME, ObjectFolder, advice_for_unusable_home, prepare_home
 from drengine.journal.locks import LockFolder, RunLock, end_owner, waiting_lock
 from drengine.journal.outbox import CREATE, Outbox
 from drengine.journal.store import JournalStore
@@ -232,7 +232,7 @@ def _unusable_store_error(home: Path, reason: str) -> JournalError:
 _NOT_A_STORE: Final = (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT)
 
 
-class Database:
+class SqliteDatabase:
     """The SQLite connection of one store object, which stops permanently at the first error.
 
     After an error, the operating system may have dropped what it could not write, and a second
@@ -334,7 +334,7 @@ class WriteTransaction:
 
     __slots__ = ("_database", "_doing")
 
-    def __init__(self, database: Database, doing: str) -> None:
+    def __init__(self, database: SqliteDatabase, doing: str) -> None:
         self._database: Final = database
         self._doing: Final = doing
 
@@ -382,7 +382,8 @@ def _open_error(path: Path, error: Exception) -> JournalError:
             hint="Restore the file from a copy, or import an exported journal into another home.",
         )
     return JournalError(
-        f"opening the journal store {path}: {error}; nothing was changed", hint=way_on(path.parent)
+        f"opening the journal store {path}: {error}; nothing was changed",
+        hint=advice_for_unusable_home(path.parent),
     )
 
 
@@ -424,9 +425,12 @@ class SqliteStore(JournalStore):
                 objects.mkdir(mode=0o700, exist_ok=True)
         except OSError as error:
             raise JournalError(
-                f"opening the journal store in {home}: {error}", hint=way_on(self.home)
+                f"opening the journal store in {home}: {error}",
+                hint=advice_for_unusable_home(self.home),
             ) from error
-        self._database: Database = Database(self.home, locks, connect, only_reads=only_reads)
+        self._database: SqliteDatabase = SqliteDatabase(
+            self.home, locks, connect, only_reads=only_reads
+        )
         find = "SELECT 1 FROM sqlite_schema WHERE name = 'outbox'"
         self.outbox = Outbox(self._database, find, [f"{CREATE} STRICT"])
         self._locks = LockFolder(locks)
@@ -507,7 +511,7 @@ class SqliteStore(JournalStore):
         failpoints.reach("journal.before_write")
         with self._database.writing(f"appending to run {lease.run}") as db:
             own_lease = self._own_lease(lease)
-            if own_lease is None or not tables.grow(
+            if own_lease is None or not tables.try_append(
                 db, own_lease.number, own_lease.token, expect, own_lease.last, lines, end
             ):
                 # The fast path did not apply. Check the lease and the head separately.
@@ -576,7 +580,7 @@ class SqliteStore(JournalStore):
 
     def _check_token(self, newest_token: int, lease: Lease) -> _OwnLease:
         if newest_token != lease.token:
-            raise errors.fenced(lease.run, lease.token, newest_token)
+            raise errors.lease_superseded(lease.run, lease.token, newest_token)
         own_lease = self._own_lease(lease)
         if own_lease is None:
             raise errors.not_leased(lease.run, lease.token)

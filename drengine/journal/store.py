@@ -22,12 +22,12 @@ from drengine.journal.chain import (
     BEFORE_FIRST_RECORD,
     ArrivingChain,
     RunRow,
-    arriving,
     check_document_name,
     check_first_record,
     check_signal,
     extend,
     listing_order,
+    new_records,
     records_until,
 )
 from drengine.journal.outbox import Outbox
@@ -175,7 +175,9 @@ class JournalStore(ABC):
             if after >= 0:
                 line = tables.line_at(db, run, after)
                 if line is None:
-                    codec.damaged(run, after, f"is missing: the chain ends at record {end.seq}")
+                    codec.raise_damaged(
+                        run, after, f"is missing: the chain ends at record {end.seq}"
+                    )
                 start = Head(after, sha256_hex(line))
         return records_until(self._stored_lines(run, start.seq), run, start, end)
 
@@ -397,14 +399,14 @@ class JournalStore(ABC):
             tables.add_run(
                 db, chain.run, chain.title, chain.run_class, chain.created_at_ms, "imported"
             )
-        missing_records = arriving(chain, self._stored_lines(chain.run, -1))
+        missing_records = new_records(chain, self._stored_lines(chain.run, -1))
         return tables.add_lines(db, chain.run, missing_records) is not None
 
     def _claim(self, db: Connection, run: RunId, targets: Sequence[str]) -> None:
         for target in (target.lower() for target in targets):
             for holder in tables.other_claims(db, target, root_of(run)):
                 if self._is_alive(db, holder):
-                    raise errors.claimed(target, run, holder)
+                    raise errors.target_claimed(target, run, holder)
             tables.add_claim(db, target, run)
 
     def _is_alive(self, db: Connection, run: RunId) -> bool:

@@ -42,7 +42,7 @@ _MOVE_HEAD: Final = (
 _INSERT_RECORD: Final = "INSERT INTO records VALUES (?, ?)"
 
 
-class Rows(Protocol):
+class SqlRows(Protocol):
     """The result of an SQL statement."""
 
     @property
@@ -58,7 +58,7 @@ class Rows(Protocol):
 class Connection(Protocol):
     """A connection to a database whose statements use `?` as the placeholder for values."""
 
-    def execute(self, sql: str, values: Sequence[Any] = ..., /) -> Rows:
+    def execute(self, sql: str, values: Sequence[Any] = ..., /) -> SqlRows:
         """Run one statement."""
         ...
 
@@ -168,7 +168,7 @@ def checked_end(db: Connection, run: RunId) -> tuple[int, Head]:
     if (last_seq, last_sha256) != (seq, sha256):
         actual_end = f"record {last_seq} ({last_sha256[:12]}…)" if last_sha256 else "nothing"
         reason = f"the chain should end with it ({sha256[:12]}…), but ends with {actual_end}"
-        codec.damaged(run, seq, reason)
+        codec.raise_damaged(run, seq, reason)
     return int(token), Head(seq, sha256)
 
 
@@ -187,7 +187,7 @@ def add_lines(db: Connection, run: RunId, records: Iterable[tuple[Record, bytes]
     return head
 
 
-def grow(
+def try_append(
     db: Connection,
     number: int,
     token: int,

@@ -93,7 +93,7 @@ def verify_folder(path: Path, follower: ChainFollower | None = None) -> list[Pro
     chains: dict[RunId, Lines] = {}
     problems: list[Problem] = []
     for file in files:
-        if is_litter(file) or (journals == path and file.name == archive.FILE_NAME):
+        if is_litter(file) or (journals == path and file.name == archive.MANIFEST_FILE):
             continue
         if run := _run_of_file(file):
             chains[run] = partial(_lines_of_file, file)
@@ -102,9 +102,9 @@ def verify_folder(path: Path, follower: ChainFollower | None = None) -> list[Pro
     if not chains:
         problems.append(Problem(str(journals), "there is no journal in this folder"))
     try:
-        pins = _pins_of_manifest(path / archive.FILE_NAME)
+        pins = _pins_of_manifest(path / archive.MANIFEST_FILE)
     except ValueError as error:
-        problems.append(Problem(archive.FILE_NAME, str(error)))
+        problems.append(Problem(archive.MANIFEST_FILE, str(error)))
         pins = {}
     return problems + _verify_all(chains, pins, follower)
 
@@ -241,7 +241,7 @@ def _add_pin(
 
 
 def _pins_of_manifest(path: Path) -> dict[RunId, list[_Pin]]:
-    run_manifest = archive.read_if_export(path)
+    run_manifest = archive.read_export_manifest(path)
     if run_manifest is None:
         return {}
     return {

@@ -35,7 +35,7 @@ _PEM_LINE: Final = 64
 _SEQUENCE, _OCTETS, _INTEGER = 0x30, 0x04, 0x02
 
 
-def require_long(passphrase: bytes, what: str) -> None:
+def require_long_passphrase(passphrase: bytes, what: str) -> None:
     """Raise `InputError` if a passphrase is too short for a new key; `what` names the key."""
     if len(passphrase.decode("utf-8", "replace")) < MIN_PASSPHRASE:
         raise InputError(
@@ -45,13 +45,13 @@ def require_long(passphrase: bytes, what: str) -> None:
         )
 
 
-def lock_key(key: PrivateKeyTypes, passphrase: bytes) -> bytes:
+def encrypt_private_key(key: PrivateKeyTypes, passphrase: bytes) -> bytes:
     """Return a private key as encrypted PKCS#8 in PEM.
 
     Raises:
         InputError: the passphrase is too short.
     """
-    require_long(passphrase, "a key")
+    require_long_passphrase(passphrase, "a key")
     plain = key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
     salt = os.urandom(_BLOCK_BYTES)
     iv = os.urandom(_BLOCK_BYTES)

@@ -24,7 +24,7 @@ from drengine.model.ids import RunId, root_of
 from drengine.model.run import TWO_PEOPLE, unverified_operator
 from drengine.model.times import DAY_MS, describe_clock_ahead
 from drengine.text import utf8_bytes
-from drengine.trust.approval import Approval, read_approval
+from drengine.trust.approval import ApprovalStatement, read_approval
 from drengine.trust.check_approval import signer_in
 from drengine.trust.dsse import parse_json, read_envelope
 from drengine.trust.signatures import Signer
@@ -40,7 +40,7 @@ _CEREMONY_MS: Final = 7 * DAY_MS
 """How long after the confirming approvals an unverified person may call the custodians."""
 
 
-class Stage(StrEnum):
+class UnverifiedStage(StrEnum):
     """The progress of an unverified person's run. The kit has no journal that would show it."""
 
     RECOVERING = "recovering"
@@ -105,13 +105,14 @@ class UnverifiedCaller:
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class KitCall:
     """The decisions and ceremonies that a root run and its child runs need from people.
 
     Attributes:
         operator, at_ms: who signed the call, and when. They are set when a call is read.
         unverified: the signer, if that is not an operator; otherwise None.
-        stage: a `Stage`, once two people have confirmed an unverified person; otherwise empty.
+        stage: an `UnverifiedStage`, once two people have confirmed an unverified person; otherwise
+            empty.
     """
 
     run: str
@@ -156,7 +157,7 @@ class Call:
         return doc
 
     @classmethod
-    def from_json(cls, doc: Any, operator: str, at_ms: int) -> Call:
+    def from_json(cls, doc: Any, operator: str, at_ms: int) -> KitCall:
         """Read a call that `to_json` wrote. Keys that newer releases add are ignored."""
         gates = (
             GateCall(gate["request"], tuple(map(str, gate["people"]))) for gate in doc["gates"]
@@ -230,7 +231,7 @@ def caller_folder(run: str, keyid: str) -> str:
 
 def sign_unverified_call(
     kit_id: str,
-    call: Call,
+    call: KitCall,
     join_request: bytes,
     confirmation: JsonObject | None,
     at_ms: int,
@@ -259,7 +260,9 @@ def is_unverified_call(data: bytes) -> bool:
     return True
 
 
-def read_unverified_call(data: bytes, kit_id: str, people: People, now_ms: int) -> tuple[str, Call]:
+def read_unverified_call(
+    data: bytes, kit_id: str, people: People, now_ms: int
+) -> tuple[str, KitCall]:
     """Read the call of a person who isn't an operator; return its name in the kit, and the call.
 
     Anyone who can write to the kit can sign such a call. Its ceremonies are therefore dropped
@@ -283,7 +286,7 @@ def read_unverified_call(data: bytes, kit_id: str, people: People, now_ms: int) 
         owner_and_key = people.register.owner_of(keyid)
         if owner_and_key and has_end(owner_and_key[1]):
             raise ValueError("its key was retired")
-        call = Call.from_json(doc["body"], f"{request.name} (unverified)", at_ms)
+        call = KitCall.from_json(doc["body"], f"{request.name} (unverified)", at_ms)
         if any(_root_of_gate(gate.request) != call.run for gate in call.gates):
             raise ValueError("it asks about another run")
         approvals = _confirming_approvals(doc["confirmation"], call, keyid, people, now_ms)
@@ -306,8 +309,8 @@ def _root_of_gate(request: Any) -> str:
 
 
 def _confirming_approvals(
-    confirmation: Any, call: Call, keyid: str, people: People, now_ms: int
-) -> list[Approval]:
+    confirmation: Any, call: KitCall, keyid: str, people: People, now_ms: int
+) -> list[ApprovalStatement]:
     """Return the approval of each person who confirmed this key for this run.
 
     The list is empty unless two people did, or one person used a permitted break-glass approval.
@@ -319,7 +322,7 @@ def _confirming_approvals(
     if operator is None or operator.keyid != keyid:
         return []
     expected = ("approve", call.run, call.run_class, digest(gate_request))
-    by_person: dict[str, Approval] = {}
+    by_person: dict[str, ApprovalStatement] = {}
     for signed_approval in confirmation["approvals"]:
         envelope, approval = read_approval(signed_approval)
         asked = approval.asked
@@ -331,7 +334,7 @@ def _confirming_approvals(
             continue
         person, key = signer
         # The key must be valid now: whoever has a retired key could backdate an approval.
-        if approval.by == person.name and not key.refuses(now_ms):
+        if approval.by == person.name and not key.why_invalid(now_ms):
             by_person[person.name] = approval
     approvals = list(by_person.values())
     if len(approvals) >= TWO_PEOPLE:

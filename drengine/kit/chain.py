@@ -19,12 +19,12 @@ from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import KitRefused
 from drengine.kit.changes import losses, why_outdated
 from drengine.kit.version import OWNER, Content, People, Version, read_version
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.first_record import FirstRecord, KitVersionLabel
 from drengine.model.records import KIT_VERSION
 from drengine.trust.approval import Judged, Terms
 from drengine.trust.check_approval import judge
-from drengine.trust.register import Register
+from drengine.trust.register import ApproverRegister
 
 Chain: TypeAlias = tuple[Version, ...]
 """Consecutive verified versions, the newest last. It may start at any version.
@@ -95,7 +95,7 @@ def _removals(before: People, after: People) -> Iterator[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Verified:
+class VerifiedChain:
     """The result of `verify_chain`.
 
     Attributes:
@@ -119,7 +119,7 @@ def verify_chain(
     words: str = "",
     kit_id: str = "",
     by_earlier_rule: bool = False,
-) -> Verified:
+) -> VerifiedChain:
     """Return the longest valid chain through an anchor.
 
     At a fork, the chain follows the branch of the anchor or the words. Otherwise it ends there.
@@ -157,16 +157,16 @@ def verify_chain(
     kit_id = _kit_id_of(chain) or kit_id
     chain = tuple(replace(version, kit_id=kit_id) for version in chain)
 
-    outdated = "" if seen else why_outdated(since(chain, anchor))
+    outdated = "" if seen else why_outdated(versions_since(chain, anchor))
     if ends_at_fork and not outdated:
         outdated = _why_fork_matters(chain[-1], candidates)
     unused, forks = _explain_unused(chain, versions)
-    return Verified(chain, anchor, unused, forks, outdated)
+    return VerifiedChain(chain, anchor, unused, forks, outdated)
 
 
 def _no_anchor_error(candidates: Collection[Version], words: str) -> KitRefused:
     """Return the error for words that name no valid version."""
-    if refused_version := with_words(candidates, words):
+    if refused_version := find_by_words(candidates, words):
         half_signed = find_half_signed(_with_predecessors(refused_version, candidates), candidates)
         if half_signed:
             return KitRefused(half_signed.describe(), hint=SIGN_IT)
@@ -185,13 +185,15 @@ def signatures_needed(before: Content, after: Content, *, protects_runbooks: boo
     A change of people needs two owners, unless the kit has fewer. With `protects_runbooks`, so does
     a change of runbooks. Any other change needs one owner.
     """
-    is_protected = needs_two(before, after) if protects_runbooks else after.people != before.people
+    is_protected = (
+        requires_two_owners(before, after) if protects_runbooks else after.people != before.people
+    )
     if not is_protected:
         return 1
     return min(2, len(before.people.with_role(OWNER)))
 
 
-def needs_two(before: Content, after: Content) -> bool:
+def requires_two_owners(before: Content, after: Content) -> bool:
     """Return whether people or runbooks differ, including which shipped runbooks are replaced."""
     if after.people != before.people or after.runbooks != before.runbooks:
         return True
@@ -218,8 +220,8 @@ def why_not_after(chain: Chain, version: Version, *, by_earlier_rule: bool = Fal
     needed = signatures_needed(before, version.content, protects_runbooks=protects_runbooks)
     signers = version.signed_by(before.people)
     if len(signers) < needed:
-        return f"it needs the signature of {counted(needed, 'owner')}, and has {len(signers)}"
-    return version.content.people.problem()
+        return f"it needs the signature of {format_count(needed, 'owner')}, and has {len(signers)}"
+    return version.content.people.why_invalid()
 
 
 def find_half_signed(chain: Chain, candidates: Collection[Version]) -> HalfSigned | None:
@@ -253,7 +255,7 @@ def read_versions(files: Iterable[tuple[str, bytes]], skip: Skip) -> dict[str, V
     return versions
 
 
-def with_words(versions: Iterable[Version], words: str) -> Version | None:
+def find_by_words(versions: Iterable[Version], words: str) -> Version | None:
     """Return the version whose words someone typed, or None if no version has them."""
     if not words:
         return None
@@ -263,11 +265,15 @@ def with_words(versions: Iterable[Version], words: str) -> Version | None:
 
 def why_words_outdated(chain: Chain, words: str) -> str:
     """Return why a machine that has never seen the kit needs newer words; empty if it doesn't."""
-    version = with_words(chain, words)
-    return why_outdated(since(chain, version)) if version else "their version no longer exists"
+    version = find_by_words(chain, words)
+    return (
+        why_outdated(versions_since(chain, version))
+        if version
+        else "their version no longer exists"
+    )
 
 
-def since(chain: Chain, first: Version) -> Chain:
+def versions_since(chain: Chain, first: Version) -> Chain:
     """Return the part of a chain from the version `first` on."""
     return tuple(version for version in chain if version.number >= first.number)
 
@@ -283,7 +289,7 @@ def _chain_for_words(
 
     The chain is empty if no version has the words, or if that version is invalid.
     """
-    named_version = with_words(candidates, words)
+    named_version = find_by_words(candidates, words)
     if named_version is None:
         return ()
     # Words prove a version by themselves. Its signatures are still checked where that is possible.
@@ -292,7 +298,7 @@ def _chain_for_words(
     if named_version.number == 1 or has_predecessor:
         problem = why_not_after(chain[:-1], chain[-1], by_earlier_rule=by_earlier_rule)
     else:
-        problem = named_version.content.people.problem()
+        problem = named_version.content.people.why_invalid()
     return () if problem else chain
 
 
@@ -393,7 +399,9 @@ def why_not_next(first_record: FirstRecord, earlier: Chain, version: Version) ->
     return "it is not the version that the run began with"
 
 
-def judge_in_version(doc: object, terms: Terms, version: Version, register: Register) -> Judged:
+def judge_in_version(
+    doc: object, terms: Terms, version: Version, register: ApproverRegister
+) -> Judged:
     """Check a signed decision in a run whose journal has recorded a version of the kit.
 
     The engine and `drengine verify` both use this rule, and `templates/verify.py` repeats it.
@@ -406,4 +414,4 @@ def judge_in_version(doc: object, terms: Terms, version: Version, register: Regi
         return judged
     # A key that the version has ended no longer counts, even if the owner's clock was ahead.
     at_ms = max(terms.at_ms, version.at_ms + 1)
-    return replace(judged, why=version.content.people.refuses(judged.keyid, at_ms))
+    return replace(judged, why=version.content.people.why_key_invalid(judged.keyid, at_ms))

@@ -16,7 +16,7 @@ from drengine.kit.people import custodians
 from drengine.kit.version import OWNER, Content, People, Version, has_end, signing_keys
 from drengine.model.canonical import sha256_hex
 from drengine.model.times import utc_seconds
-from drengine.trust.approvers import TrustedKey
+from drengine.trust.approvers import TrustedPublicKey
 
 
 def describe_changes(before: Content, after: Content) -> list[str]:
@@ -77,7 +77,7 @@ def _people_facts(people: People) -> Iterator[tuple[str, str]]:
         yield "the custodians' register", _checksum(people.custodians)
 
 
-def _key_facts(subject: str, keys: Iterable[TrustedKey]) -> Iterator[tuple[str, str]]:
+def _key_facts(subject: str, keys: Iterable[TrustedPublicKey]) -> Iterator[tuple[str, str]]:
     for key in keys:
         name = f"key {key.keyid[:24]}"
         yield subject, name
@@ -133,7 +133,7 @@ def changes_owners(before: Version, after: Version) -> bool:
 def losses(before: People, after: People) -> Iterator[str]:
     """Yield a description of each key and role that someone had before, and no longer has."""
     for person in before.register.people:
-        later_person = after.named(person.name)
+        later_person = after.find_person(person.name)
         if later_person is None or not set(person.keys) <= set(later_person.keys):
             yield f"{person.name} lost a key"
         for role in person.roles:

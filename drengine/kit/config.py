@@ -17,8 +17,8 @@ from drengine.model.addresses import hsm_name
 from drengine.model.runbook import InputSpec, InputType
 from drengine.model.secret import USER_DELEGATION, SecretRef
 from drengine.runbook.input_types import MistypedInput, looks_secret, typed_value
-from drengine.runbook.suggest import did_you_mean, shown
-from drengine.runbook.yaml import Path, Tree
+from drengine.runbook.suggest import did_you_mean, quote_text
+from drengine.runbook.yaml import Path, YamlTree
 
 SIGNED_ONLY: Final = ("hsm", "standby", "consumers", "runbooks", "ceremony", "contacts")
 """The keys that count only as an owner signed them; a local file can't override them."""
@@ -171,7 +171,7 @@ class Config:
         }
 
 
-def read_config(tree: Tree) -> Config:
+def read_config(tree: YamlTree) -> Config:
     """Return the configuration in a parsed file.
 
     Raises:
@@ -205,7 +205,7 @@ def read_config(tree: Tree) -> Config:
     return replace(config, kit=config.kit.strip(), fingerprint=" ".join(config.fingerprint.split()))
 
 
-def ambiguities_in(tree: Tree) -> list[RunbookError]:
+def ambiguities_in(tree: YamlTree) -> list[RunbookError]:
     """Return an error for each free-text value that YAML may read differently than intended.
 
     Other keys are left out: after a duration or an id, `#4711` can only be a comment.
@@ -217,13 +217,13 @@ def ambiguities_in(tree: Tree) -> list[RunbookError]:
     ]
 
 
-def refuse(tree: Tree, path: Path, message: str, hint: str = _HINT) -> NoReturn:
+def refuse(tree: YamlTree, path: Path, message: str, hint: str = _HINT) -> NoReturn:
     """Raise a `RunbookError` that names the line of the key at `path`."""
     line, column = tree.place(path).key
     raise RunbookError(message, file=tree.file, line=line, column=column, hint=hint) from None
 
 
-def _read_value(tree: Tree, path: Path, value: Any, shape: Any) -> Any:
+def _read_value(tree: YamlTree, path: Path, value: Any, shape: Any) -> Any:
     """Return the value at `path`, checked against its shape. Keys without a value are dropped.
 
     Parameters:
@@ -249,14 +249,16 @@ def _read_value(tree: Tree, path: Path, value: Any, shape: Any) -> Any:
         child_shape = shape.values if isinstance(shape, _AnyKeys) else shape.get(key)
         if child_shape is None:
             refuse(
-                tree, (*path, key), f"unknown key {shown(key)}{did_you_mean(key.lower(), shape)}"
+                tree,
+                (*path, key),
+                f"unknown key {quote_text(key)}{did_you_mean(key.lower(), shape)}",
             )
         if child is not None:
             settings[key] = _read_value(tree, (*path, key), child, child_shape)
     return settings
 
 
-def config_text(config: Config, existing: Tree | None = None) -> str:
+def config_text(config: Config, existing: YamlTree | None = None) -> str:
     """Return the file's text. In an existing file, only the keys that differ are rewritten."""
     before = Config()
     lines = ["# Commit this file: it has no secrets. After you change it, run: drengine init"]

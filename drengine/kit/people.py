@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.ceremony.documents.fields import comparable
-from drengine.ceremony.documents.register import Enrolment, Proof, parse_enrolment
+from drengine.ceremony.documents.register import Enrolment, PossessionProof, parse_enrolment
 from drengine.ceremony.documents.spoken import words_of
 from drengine.ceremony.register.store import (
     ENROLMENT_PREFIX,
@@ -29,9 +29,9 @@ from drengine.kit.signed import (
 )
 from drengine.kit.version import OPERATOR, OWNER, People, has_end, signing_keys
 from drengine.model.canonical import sha256_hex
-from drengine.runbook.suggest import did_you_mean, shown
-from drengine.trust.approvers import Approver, TrustedKey
-from drengine.trust.register import NAME, key_from_json, not_a_name
+from drengine.runbook.suggest import did_you_mean, quote_text
+from drengine.trust.approvers import Approver, TrustedPublicKey
+from drengine.trust.register import NAME, describe_invalid_name, key_from_json
 from drengine.trust.signatures import Signer
 
 _JOIN_KIND: Final = "join"
@@ -42,7 +42,7 @@ class Custody:
     """A custodian's register entry and proof; `domain` is the SHA-256 of the file they showed."""
 
     enrolment: Enrolment
-    proof: Proof
+    proof: PossessionProof
     domain: str = ""
 
 
@@ -59,7 +59,7 @@ class JoinRequest:
     """
 
     name: str
-    key: TrustedKey
+    key: TrustedPublicKey
     at_ms: int
     roles: tuple[str, ...] = ()
     accounts: tuple[str, ...] = ()
@@ -72,7 +72,7 @@ class JoinRequest:
         """The twelve words that the person reads to an owner."""
         return words_of(self.digest)
 
-    def signed(self, signer: Signer) -> bytes:
+    def sign(self, signer: Signer) -> bytes:
         """Sign the request and return the content of its file."""
         doc: dict[str, Any] = {
             "name": self.name,
@@ -109,7 +109,7 @@ def read_request(data: bytes) -> JoinRequest:
             digest=sha256_hex(envelope.payload),
         )
         if not NAME.fullmatch(request.name):
-            raise ValueError(not_a_name(request.name))
+            raise ValueError(describe_invalid_name(request.name))
         if not is_signed(envelope, [request.key]):
             raise ValueError("it isn't signed with the key that it contains")
         custody = doc.get("custody")
@@ -152,7 +152,7 @@ def share_holders(people: People, domain: Mapping[str, Any]) -> list[Enrolment]:
 
 def is_admitted(people: People, request: JoinRequest) -> bool:
     """Return whether owners have already admitted every key in a request."""
-    person = people.named(request.name)
+    person = people.find_person(request.name)
     if person is None or all(key.keyid != request.key.keyid for key in signing_keys(person)):
         return False
     if request.custody is None:
@@ -169,7 +169,7 @@ def admit(people: People, request: JoinRequest, now_ms: int) -> People:
     Raises:
         InputError: the key is another person's, or was retired.
     """
-    person = people.named(request.name) or Approver(request.name, (), ())
+    person = people.find_person(request.name) or Approver(request.name, (), ())
     if owner_and_key := people.register.owner_of(request.key.keyid):
         key_owner, existing_key = owner_and_key
         if key_owner is not person:
@@ -230,8 +230,8 @@ def change_roles(
     Raises:
         InputError: there is no such person, or they have no key for a role.
     """
-    person = people.named(name)
-    if person is None or all(key.refuses(now_ms + 1) for key in person.keys):
+    person = people.find_person(name)
+    if person is None or all(key.why_invalid(now_ms + 1) for key in person.keys):
         raise unknown_person(people, name)
     roles = {*person.roles, *add} - {*drop}
     if roles & {OWNER, OPERATOR} and not signing_keys(person):
@@ -259,7 +259,7 @@ def remove(people: People, name: str, now_ms: int, *, is_compromised: bool = Fal
         for thumbprint, enrolment in custodians(people).items()
         if comparable(enrolment.name) == comparable(name)
     }
-    person = people.named(name)
+    person = people.find_person(name)
     if person is None and not thumbprints:
         raise unknown_person(people, name)
     people = _without_certificates(people, thumbprints)
@@ -277,7 +277,7 @@ def remove(people: People, name: str, now_ms: int, *, is_compromised: bool = Fal
     return _with_person(replace(people, contacts=contacts), person, now_ms)
 
 
-def _retire_key(key: TrustedKey, now_ms: int) -> TrustedKey:
+def _retire_key(key: TrustedPublicKey, now_ms: int) -> TrustedPublicKey:
     """Return the key with an end date of `now_ms`, unless it already ends earlier."""
     return replace(key, not_after_ms=min(key.not_after_ms or now_ms, now_ms))
 
@@ -287,7 +287,7 @@ def _with_person(people: People, person: Approver, now_ms: int) -> People:
 
     An operator's key file seals evidence, until the key ends or the person loses the role.
     """
-    earlier_person = people.named(person.name)
+    earlier_person = people.find_person(person.name)
     was_operator = earlier_person is not None and OPERATOR in earlier_person.roles
     sealers = {key.keyid: key for key in people.sealers}
     for key in person.keys:
@@ -304,8 +304,10 @@ def _with_person(people: People, person: Approver, now_ms: int) -> People:
 
 def unknown_person(people: People, name: str) -> InputError:
     """Return the error for a name that no current person has. It suggests a similar name."""
-    names = [person.name for person in people.register.people if person is not people.named(name)]
+    names = [
+        person.name for person in people.register.people if person is not people.find_person(name)
+    ]
     return InputError(
-        f"{shown(name)} isn't one of the kit's people{did_you_mean(name, names)}",
+        f"{quote_text(name)} isn't one of the kit's people{did_you_mean(name, names)}",
         hint="A person first runs 'drengine join', and is then admitted with their code.",
     )

@@ -154,7 +154,9 @@ def _verify_signature(
         return KitRecord(
             name, at_ms, by, body, is_retired=until_ms is not None, is_revoked=is_revoked
         )
-    if by_job and is_signed(envelope, (key for key in people.job_keys if not key.refuses(at_ms))):
+    if by_job and is_signed(
+        envelope, (key for key in people.job_keys if not key.why_invalid(at_ms))
+    ):
         return KitRecord(name, at_ms, JOB, body)
     raise ValueError(f"it isn't signed by an operator{' or the daily job' if by_job else ''}")
 

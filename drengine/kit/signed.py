@@ -9,10 +9,10 @@ from typing import Any
 from drengine.errors import InputFileError
 from drengine.model.canonical import JsonObject, canonical
 from drengine.text import utf8_bytes
-from drengine.trust.approvers import TrustedKey
+from drengine.trust.approvers import TrustedPublicKey
 from drengine.trust.check_approval import verify_with
 from drengine.trust.dsse import Envelope, parse_json, read_envelope
-from drengine.trust.signatures import Signer, signed
+from drengine.trust.signatures import Signer, sign_envelope
 
 
 def _payload_type(kind: str) -> str:
@@ -22,7 +22,7 @@ def _payload_type(kind: str) -> str:
 
 def sign_document(kind: str, document: JsonObject, signer: Signer) -> Envelope:
     """Sign a document, and return it in an envelope with that one signature."""
-    return signed(canonical(document), signer, _payload_type(kind))
+    return sign_envelope(canonical(document), signer, _payload_type(kind))
 
 
 def file_bytes(envelope: Envelope) -> bytes:
@@ -40,7 +40,7 @@ def read_unverified(kind: str, data: bytes) -> tuple[Envelope, Any]:
     return envelope, parse_json(envelope.payload)
 
 
-def is_signed(envelope: Envelope, keys: Iterable[TrustedKey]) -> bool:
+def is_signed(envelope: Envelope, keys: Iterable[TrustedPublicKey]) -> bool:
     """Return whether one of the keys has signed the envelope."""
     return any(
         verify_with(key, signature.sig, envelope.covered)

@@ -19,11 +19,11 @@ from drengine.model.records import KIT_VERSION, Record, RecordType, is_version_n
 from drengine.model.runbook import RunClass
 from drengine.trust.approval import read_approval
 from drengine.trust.check_approval import judge, terms_of
-from drengine.trust.register import Register
+from drengine.trust.register import ApproverRegister
 
 
 @dataclass(frozen=True, slots=True)
-class Succession:
+class HsmSuccession:
     """A finished recovery. The names of its HSMs are in lower case.
 
     Attributes:
@@ -38,14 +38,14 @@ class Succession:
 
 
 @dataclass(frozen=True, slots=True)
-class Serving:
+class ProductionHsm:
     """The current production HSM, and the storage settings that recoveries have changed."""
 
     hsm: str
     storage: Mapping[str, str]
 
 
-def read_succession(records: Sequence[Record], chain: Chain, operator: str) -> Succession:
+def read_succession(records: Sequence[Record], chain: Chain, operator: str) -> HsmSuccession:
     """Return the recovery that a journal proves. The caller has checked `operator`'s signature.
 
     Raises:
@@ -84,7 +84,7 @@ def read_succession(records: Sequence[Record], chain: Chain, operator: str) -> S
     return stated_succession(first_record["inputs"], max(approval_times))
 
 
-def stated_succession(inputs: Mapping[str, Any], at_ms: int) -> Succession:
+def stated_succession(inputs: Mapping[str, Any], at_ms: int) -> HsmSuccession:
     """Return the recovery that a run's inputs describe, without verifying anything."""
     storage = {}
     if container := inputs.get("target_container_url"):
@@ -92,11 +92,11 @@ def stated_succession(inputs: Mapping[str, Any], at_ms: int) -> Succession:
     if identity := inputs.get("storage_identity"):  # the identity that the recovery gave the HSM
         storage["storage_identity"] = str(identity)
     target = inputs["target_hsm"].lower()
-    return Succession((inputs.get("source_hsm") or target).lower(), target, at_ms, storage)
+    return HsmSuccession((inputs.get("source_hsm") or target).lower(), target, at_ms, storage)
 
 
 def _valid_approvals(
-    records: Sequence[Record], run_register: Register, chain: Chain
+    records: Sequence[Record], run_register: ApproverRegister, chain: Chain
 ) -> Iterator[tuple[str, int]]:
     """Yield the signer and time of each valid approval by someone with a role other than operator.
 
@@ -132,7 +132,7 @@ def changed_ms(chain: Chain) -> dict[str, int]:
     }
 
 
-def followed_successions(chain: Chain, successions: Iterable[Succession]) -> list[Succession]:
+def followed_successions(chain: Chain, successions: Iterable[HsmSuccession]) -> list[HsmSuccession]:
     """Return the recoveries that lead from the configured HSM to the production HSM, in order.
 
     A recovery is ignored if owners changed the configured HSM after it was approved.
@@ -143,7 +143,7 @@ def followed_successions(chain: Chain, successions: Iterable[Succession]) -> lis
     return follow_recoveries(chain[-1].content.config.hsm_name, later)
 
 
-def serving_after(chain: Chain, successions: Iterable[Succession]) -> Serving:
+def serving_after(chain: Chain, successions: Iterable[HsmSuccession]) -> ProductionHsm:
     """Return the production HSM after the recoveries, and the storage settings that they changed.
 
     An owner's later change of a setting takes precedence.
@@ -158,4 +158,4 @@ def serving_after(chain: Chain, successions: Iterable[Succession]) -> Serving:
             for key, setting in succession.storage.items()
             if succession.at_ms > changed_by_owners_ms.get(key, 0)
         }
-    return Serving(hsm, storage)
+    return ProductionHsm(hsm, storage)

@@ -12,9 +12,9 @@ from drengine.kit.config import Config
 from drengine.kit.signed import file_bytes, is_signed, read_unverified, sign_document, untrusted
 from drengine.model.canonical import JsonObject, sha256_hex
 from drengine.trust import passkeys
-from drengine.trust.approvers import Approver, TrustedKey
+from drengine.trust.approvers import Approver, TrustedPublicKey
 from drengine.trust.dsse import Envelope, Signature
-from drengine.trust.register import NAME, Register, key_from_json
+from drengine.trust.register import NAME, ApproverRegister, key_from_json
 from drengine.trust.signatures import Signer
 
 OWNER: Final = "owner"
@@ -26,12 +26,12 @@ OPERATOR: Final = "operator"
 _KIND: Final = "version"
 
 
-def has_end(key: TrustedKey) -> bool:
+def has_end(key: TrustedPublicKey) -> bool:
     """Return whether a key was retired or revoked."""
     return key.not_after_ms is not None or key.revoked_ms is not None
 
 
-def signing_keys(person: Approver) -> list[TrustedKey]:
+def signing_keys(person: Approver) -> list[TrustedPublicKey]:
     """Return the keys with which a person may sign files of the kit.
 
     A key with an end date doesn't count at all, because the signer chooses a file's date.
@@ -50,12 +50,12 @@ class People:
         job_keys: the daily job's key and its retired ones. They are not in the trust folder.
     """
 
-    register: Register = field(default_factory=lambda: Register(()))
-    sealers: tuple[TrustedKey, ...] = ()
+    register: ApproverRegister = field(default_factory=lambda: ApproverRegister(()))
+    sealers: tuple[TrustedPublicKey, ...] = ()
     tsa: str = ""
     custodians: Mapping[str, str] = field(default_factory=dict)
     contacts: Mapping[str, str] = field(default_factory=dict)
-    job_keys: tuple[TrustedKey, ...] = ()
+    job_keys: tuple[TrustedPublicKey, ...] = ()
 
     def with_role(self, role: str) -> list[Approver]:
         """Return the people who can sign files of the kit in a role."""
@@ -72,22 +72,22 @@ class People:
                 return person.name
         return ""
 
-    def refuses(self, keyid: str, at_ms: int) -> str:
+    def why_key_invalid(self, keyid: str, at_ms: int) -> str:
         """Return why a person's key is not valid at a time; empty if it is valid or unknown."""
         owner_and_key = self.register.owner_of(keyid)
         if owner_and_key is None:
             return ""
         _, key = owner_and_key
-        return key.refuses(at_ms)
+        return key.why_invalid(at_ms)
 
-    def named(self, name: str) -> Approver | None:
+    def find_person(self, name: str) -> Approver | None:
         """Return the person with a name, in any letter case, or None if there is no such person."""
         for person in self.register.people:
             if person.name.lower() == name.lower():
                 return person
         return None
 
-    def problem(self) -> str:
+    def why_invalid(self) -> str:
         """Return why a version with these people is invalid; empty if it is valid."""
         if not self.with_role(OWNER):
             return "the kit would have no owner"
@@ -143,7 +143,7 @@ class Content:
     def from_json(cls, doc: Any) -> Content:
         """Read content that `to_json` wrote."""
         people = People(
-            Register.from_json(doc["approvers"]),
+            ApproverRegister.from_json(doc["approvers"]),
             tuple(map(key_from_json, doc["sealers"])),
             str(doc["tsa"]),
             _read_named_texts(doc["custodians"]),
@@ -199,7 +199,7 @@ class Version:
         owners = people.with_role(OWNER)
         return [owner.name for owner in owners if is_signed(self.envelope, signing_keys(owner))]
 
-    def countersigned(self, signer: Signer) -> Version:
+    def countersign(self, signer: Signer) -> Version:
         """Return this version with the signer's signature added."""
         signature = Signature(signer.keyid, signer.sign(self.envelope.covered))
         envelope = replace(self.envelope, signatures=(*self.envelope.signatures, signature))

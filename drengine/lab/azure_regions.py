@@ -15,7 +15,7 @@ class Region:
     """A region, by its short name (`westeurope`) and its display name (`West Europe`)."""
 
     name: str
-    shown: str
+    display_name: str
     geography: str
     has_hsms: bool
 
@@ -79,7 +79,7 @@ NAMED_REGIONS: Final = tuple(name for name in HSM_REGIONS if not name.endswith("
 def region_name(location: str) -> str:
     """Return a region's display name, or `location` itself if the region is unknown."""
     region = REGIONS.get(region_key(location))
-    return region.shown if region else location
+    return region.display_name if region else location
 
 
 def geography_of(location: str) -> str:

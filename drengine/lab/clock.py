@@ -34,7 +34,7 @@ class ClockSetting:
         return int(self.virtual_ms + (wall_ms - self.wall_ms) * self.speed)
 
 
-class LabClock:
+class LabHomeClock:
     """The virtual clock of one lab home. The clock's file is created if it is missing."""
 
     def __init__(self, file: Path) -> None:

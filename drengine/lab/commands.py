@@ -22,7 +22,7 @@ from typing import Any, Final, NoReturn
 
 from drengine.errors import InputError, StepFailed
 from drengine.lab.client import LoopbackClient
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome
 from drengine.lab.settings import (
     Settings,
@@ -95,7 +95,7 @@ def up(
     new_speed = FAST_SPEED if fast and speed is None else speed
     if new_speed is not None:
         # not earlier: building an estate would take virtual minutes
-        LabClock(lab.clock).set(speed=new_speed)
+        LabHomeClock(lab.clock).set(speed=new_speed)
     return status(lab.root)
 
 
@@ -337,7 +337,7 @@ def disaster(home: Path, kind: str = "purge", target: str = "") -> dict[str, Any
 
 
 def add_fault(home: Path, **rule: Any) -> dict[str, Any]:
-    """Inject a fault; members are those of `drengine.lab.faults.Rule`, or `name`."""
+    """Inject a fault; members are those of `drengine.lab.faults.FaultRule`, or `name`."""
     return _send_control_request(home, "POST", "/faults", rule)
 
 
@@ -363,7 +363,7 @@ def set_clock(
 ) -> dict[str, Any]:
     """Change the lab's virtual time or speed and return both; works while the lab is down."""
     lab = _require_lab(home)
-    clock = LabClock(lab.clock)
+    clock = LabHomeClock(lab.clock)
     advance_ms = None if advance_seconds is None else int(advance_seconds * 1000)
     try:
         clock.set(speed=speed, advance_ms=advance_ms)
@@ -375,7 +375,7 @@ def set_clock(
 def late_seconds(home: Path) -> float:
     """Return by how many virtual seconds the lab's earliest job is overdue, or 0."""
     lab = LabHome(home.resolve())
-    now_ms = LabClock(lab.clock).now_ms()
+    now_ms = LabHomeClock(lab.clock).now_ms()
     with reading(lab.database, now_ms) as tx:
         jobs = tx.jobs(1)
     return max(now_ms - jobs[0].due_ms, 0) / 1000 if jobs else 0.0

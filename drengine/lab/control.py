@@ -12,26 +12,26 @@ from typing import Final
 from drengine.lab import disasters, faults
 from drengine.lab.hsm import network
 from drengine.lab.http_messages import LabFault, Response, arm_fault, json_response, whole_number
-from drengine.lab.service import ARM_HOST, Call, Route
+from drengine.lab.service import ARM_HOST, LabCall, Route
 from drengine.lab.store import read_calls
 
 CONTROL_HOST: Final = "lab\\.drengine\\.invalid"
 
 
-def _get_effects(call: Call) -> Response:
+def _get_effects(call: LabCall) -> Response:
     return json_response(200, {"effects": call.tx.count_effects(_parse_after(call))})
 
 
-def _list_faults(call: Call) -> Response:
+def _list_faults(call: LabCall) -> Response:
     return json_response(200, {"faults": call.lab.faults.rules()})
 
 
-def _get_clock(call: Call) -> Response:
+def _get_clock(call: LabCall) -> Response:
     clock = call.lab.clock
     return json_response(200, {"now_ms": clock.now_ms(), "speed": clock.speed})
 
 
-def _set_clock(call: Call) -> Response:
+def _set_clock(call: LabCall) -> Response:
     requested = call.request.json_object()
     advance = requested.get("advance_seconds")
     try:
@@ -46,12 +46,12 @@ def _set_clock(call: Call) -> Response:
     return _get_clock(call)
 
 
-def _get_log(call: Call) -> Response:
+def _get_log(call: LabCall) -> Response:
     rows = read_calls(call.lab.home / "lab.db", _parse_after(call))
     return json_response(200, {"calls": rows})
 
 
-def _parse_after(call: Call) -> int:
+def _parse_after(call: LabCall) -> int:
     """Return the query's `after`: the number of the last row of the call log to skip."""
     text = call.request.query.get("after", "0")
     number = whole_number(text)
@@ -60,7 +60,7 @@ def _parse_after(call: Call) -> int:
     return number
 
 
-def _cause_disaster(call: Call) -> Response:
+def _cause_disaster(call: LabCall) -> Response:
     requested = call.request.json_object()
     kind = str(requested.get("kind", "purge"))
     affected = disasters.strike(call.tx, kind, str(requested.get("target") or ""))
@@ -69,7 +69,7 @@ def _cause_disaster(call: Call) -> Response:
     return json_response(200, affected)
 
 
-def _add_fault(call: Call) -> Response:
+def _add_fault(call: LabCall) -> Response:
     requested = call.request.json_object()
     name = str(requested.get("name"))
     if name in disasters.KINDS:
@@ -86,12 +86,12 @@ def _add_fault(call: Call) -> Response:
     return json_response(200, {"id": rule.id, "kind": rule.kind})
 
 
-def _clear_faults(call: Call) -> Response:
+def _clear_faults(call: LabCall) -> Response:
     call.effect, call.target = "lab.fault.clear", "*"
     return json_response(200, {"cleared": call.lab.faults.clear(call.tx)})
 
 
-def _resolve_name(call: Call) -> Response:
+def _resolve_name(call: LabCall) -> Response:
     """Respond as the DNS server of the operator's network, from the zones linked to it.
 
     The response lists the addresses of a name such as `hsm.privatelink.managedhsm.azure.net`.

@@ -361,7 +361,7 @@ def _link_keys(tx: Tx, source: str, name: str) -> None:
             uris = {
                 part: _replace_hsm_name(row[part], source, name) for part in ("uri", "resolved_uri")
             }
-            tx.put(sql.KEYS, sql.key_key(key, label), {**row, **uris, "name": label})
+            tx.put(sql.KEYS, sql.linked_key_key(key, label), {**row, **uris, "name": label})
 
 
 def _replace_hsm_name(uri: str, source: str, name: str) -> str:

@@ -28,18 +28,18 @@ from urllib.parse import parse_qsl, unquote
 from drengine.lab import entra, faults, tokens
 from drengine.lab.arm import extensions, request_checks, rights, scope
 from drengine.lab.arm.request_checks import Budgets
-from drengine.lab.faults import Rule
+from drengine.lab.faults import FaultRule
 from drengine.lab.hsm import network, regions
 from drengine.lab.http_messages import (
-    Delivery,
     LabFault,
     NotReadyYet,
     Request,
     Response,
+    ResponseDelivery,
     Unreachable,
     arm_fault,
 )
-from drengine.lab.service import ARM_HOST, Call, Lab, Route
+from drengine.lab.service import ARM_HOST, Lab, LabCall, Route
 from drengine.lab.store import CallRow
 
 MAX_PREPARATIONS: Final = 50
@@ -113,7 +113,7 @@ class Dispatcher:
         with self._lab.store.transaction() as tx:
             tx.log_call(row)
 
-    def unreadable(self, host: str, status: int) -> Response:
+    def refuse_unreadable(self, host: str, status: int) -> Response:
         """Log a request that could not be parsed, and return the error response for it."""
         code, message = _UNREADABLE_ERRORS.get(status, _UNREADABLE_ERRORS[400])
         request = Request("UNREADABLE", host, "", {}, "", {}, b"", None)
@@ -128,7 +128,7 @@ class Dispatcher:
             return self._handle(request)
         return self._inject_fault(rule, request)
 
-    def _inject_fault(self, rule: Rule, request: Request) -> Response:
+    def _inject_fault(self, rule: FaultRule, request: Request) -> Response:
         """Return the response to a request that a fault rule hits."""
         if rule.kind not in faults.BEFORE:
             return faults.answer_after(rule, request, self._handle(request))
@@ -143,7 +143,7 @@ class Dispatcher:
         self._log(request, response, {"fault": rule.id, "kind": rule.kind})
         return self._with_common_headers(response, request, str(uuid.uuid4()))
 
-    def _handle_later(self, rule: Rule, request: Request) -> None:
+    def _handle_later(self, rule: FaultRule, request: Request) -> None:
         """Handle a request after the rule's delay, when its sender no longer waits for it."""
         due_ms = self._lab.clock.now_ms() + int(rule.seconds * 1000)
         timer = threading.Timer(self._lab.clock.wall_delay(due_ms), self._handle, (request,))
@@ -167,7 +167,7 @@ class Dispatcher:
         except LabFault as refusal:
             response = self._refuse(route, refusal, request, request_id)
         except Unreachable:
-            response = Response(503, delivery=Delivery("reset"))
+            response = Response(503, delivery=ResponseDelivery("reset"))
             self._log(request, response, {"unreachable": True})
         except Exception:  # noqa: BLE001 - a bug in the lab must not take the server down
             traceback.print_exc(file=sys.stderr)
@@ -271,7 +271,7 @@ class Dispatcher:
         for _ in range(MAX_PREPARATIONS):
             try:
                 with self._lab.store.transaction() as tx:
-                    call = Call(self._lab, tx, request, match, done=outside_results)
+                    call = LabCall(self._lab, tx, request, match, done=outside_results)
                     if route.auth == "arm":
                         scope.require(call)
                         extensions.require_unrestricted(tx, request)
@@ -339,7 +339,7 @@ def _has_other_credentials(request: Request) -> bool:
 
 
 def _build_log_row(
-    request: Request, response: Response, request_id: str, call: Call | None, *, authorised: bool
+    request: Request, response: Response, request_id: str, call: LabCall | None, *, authorised: bool
 ) -> CallRow:
     """Return the call log's row for a request, with signatures removed from its query."""
     effect, target = (call.effect, call.target) if call else (None, None)

@@ -12,7 +12,7 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from drengine.lab.http_messages import LabFault, Request, Response, json_response
-from drengine.lab.service import Call, Route
+from drengine.lab.service import LabCall, Route
 from drengine.lab.store import Tx
 from drengine.lab.tokens import mint_token
 
@@ -49,7 +49,7 @@ def is_deleted(tx: Tx, object_id: str) -> bool:
     return tx.get(_DELETED_KIND, object_id.lower()) is not None
 
 
-def _delete_principal(call: Call) -> Response:
+def _delete_principal(call: LabCall) -> Response:
     """Delete a user, group or service principal. As in Azure, its role assignments stay."""
     _require_caller(call)
     call.tx.put(_DELETED_KIND, call.match["id"].lower(), {})
@@ -74,7 +74,7 @@ def _render_fault(fault: LabFault, request: Request) -> Response:
     return json_response(fault.status, body, fault.headers)
 
 
-def _get_discovery(call: Call) -> Response:
+def _get_discovery(call: LabCall) -> Response:
     endpoint = f"https://{LOGIN_HOST}/{call.lab.tenant}/v2.0/.well-known/openid-configuration"
     aliases = [LOGIN_HOST, "login.windows.net", "login.microsoft.com", "sts.windows.net"]
     metadata = {
@@ -86,7 +86,7 @@ def _get_discovery(call: Call) -> Response:
     return json_response(200, document)
 
 
-def _get_openid_configuration(call: Call) -> Response:
+def _get_openid_configuration(call: LabCall) -> Response:
     tenant = call.lab.tenant
     base = f"https://{LOGIN_HOST}/{tenant}"
     return json_response(
@@ -112,7 +112,7 @@ def _get_openid_configuration(call: Call) -> Response:
     )
 
 
-def _issue_token(call: Call) -> Response:
+def _issue_token(call: LabCall) -> Response:
     form = dict(parse_qsl(call.request.body.decode("utf-8", "replace")))
     if call.match["tenant"].lower() != call.lab.tenant:
         raise LabFault(
@@ -161,11 +161,11 @@ def _parse_audience(scope: str) -> str:
     return default_scopes[0].removesuffix("/.default")
 
 
-def _list_nothing(_call: Call) -> Response:
+def _list_nothing(_call: LabCall) -> Response:
     return json_response(200, {"value": []})
 
 
-def _require_caller(call: Call) -> dict[str, str]:
+def _require_caller(call: LabCall) -> dict[str, str]:
     """Return the caller as a directory object; raise a 401 without a valid token.
 
     The real service responds to `/me` only for users.
@@ -176,7 +176,7 @@ def _require_caller(call: Call) -> dict[str, str]:
     return {"id": caller.object_id, "appId": caller.app_id, "displayName": "drengine lab operator"}
 
 
-def _list_service_principals(call: Call) -> Response:
+def _list_service_principals(call: LabCall) -> Response:
     return json_response(200, {"value": [_require_caller(call)]})
 
 

@@ -173,7 +173,7 @@ def _build_network(lab: Lab, tx: Tx, spec: EstateSpec, hsm_id: str) -> None:
             dns = arm_scope.subscription_id(main_subscription, spec.dns_subscription)
         private_access.build_hub_and_spoke(tx, hsm_id, connectivity, dns)
     elif lab.settings.source_network == "private":
-        private_access.close_hsm(tx, hsm_id, lab.settings.client_address)
+        private_access.make_hsm_private(tx, hsm_id, lab.settings.client_address)
 
 
 def identity_id(subscription: str, spec: EstateSpec) -> str:

@@ -27,7 +27,7 @@ from drengine.lab.azure_regions import NAMED_REGIONS, region_key
 from drengine.lab.blob.access import SKUS
 from drengine.lab.disasters import KINDS
 from drengine.lab.hsm.keystore import CURVES, OCT_SIZES, RSA_SIZES
-from drengine.lab.settings import misfit as settings_misfit
+from drengine.lab.settings import find_setting_error as settings_misfit
 from drengine.text import BACKSLASH_HINT, decode_text, json_as_yaml, plain_blanks
 
 MAX_BYTES: Final = 8 * 1024 * 1024
@@ -209,7 +209,7 @@ def _parse_estate(document: Any) -> EstateFile:
     except (TypeError, ValueError) as error:
         raise _InvalidMember(("scale",) if "scale" in members else (), f"{error}.") from None
     _check_estate(estate)
-    for where, text in governance.mistakes(estate):
+    for where, text in governance.find_mistakes(estate):
         _raise_if_problem(where, text)
     return EstateFile(estate, settings, rules)
 

@@ -23,7 +23,13 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, Final, Literal, get_args
 
-from drengine.lab.http_messages import Delivery, DeliveryKind, Request, Response, json_response
+from drengine.lab.http_messages import (
+    DeliveryKind,
+    Request,
+    Response,
+    ResponseDelivery,
+    json_response,
+)
 from drengine.lab.store import Store, Tx
 
 RULE: Final = "lab.fault"
@@ -59,7 +65,7 @@ _FOREIGN_BODY: Final = {"value": ["this", "answer", "belongs", "to", "another", 
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class FaultRule:
     """A fault to inject, and the requests that it hits."""
 
     kind: Kind
@@ -99,7 +105,7 @@ class Rule:
     seen: int = 0
     hit: int = 0
 
-    def fits(self, request: Request) -> bool:
+    def matches(self, request: Request) -> bool:
         """Return whether the rule matches the sender, method, host and path of a request."""
         principal = request.principal
         is_instance = principal is not None and principal.kind == "identity"
@@ -219,7 +225,7 @@ NAMED: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
 """Known behaviour and defects of the service and its SDKs: name -> description and rule."""
 
 
-def rule_from(document: Mapping[str, Any]) -> Rule:
+def rule_from(document: Mapping[str, Any]) -> FaultRule:
     """Return the rule that a document describes; its member `name` selects a named fault.
 
     Raises:
@@ -231,12 +237,12 @@ def rule_from(document: Mapping[str, Any]) -> Rule:
         if name not in NAMED:
             raise ValueError(f"unknown fault {name!r}; there are {', '.join(sorted(NAMED))}")
         members = {**NAMED[name][1], **members}
-    unknown = sorted(set(members) - {field.name for field in fields(Rule)})
+    unknown = sorted(set(members) - {field.name for field in fields(FaultRule)})
     if unknown:
         raise ValueError(f"unknown members of a fault: {', '.join(unknown)}")
     if members.get("kind") not in get_args(Kind):
         raise ValueError(f"kind must be one of {', '.join(get_args(Kind))}")
-    rule = Rule(**members)
+    rule = FaultRule(**members)
     for pattern in (rule.host, rule.method, rule.path):
         try:
             re.compile(pattern)
@@ -252,14 +258,14 @@ class FaultBook:
         self._store = store
         self._lock = threading.Lock()
         with store.transaction() as tx:
-            self._rules = {key: Rule(**document) for key, document in tx.find(RULE)}
+            self._rules = {key: FaultRule(**document) for key, document in tx.find(RULE)}
 
     def rules(self) -> list[dict[str, Any]]:
         """Return all rules, with how many requests each has matched and hit."""
         with self._lock:
             return [asdict(rule) for rule in self._rules.values()]
 
-    def add(self, tx: Tx, rule: Rule) -> None:
+    def add(self, tx: Tx, rule: FaultRule) -> None:
         """Store a rule; it applies from now on."""
         tx.put(RULE, rule.id, asdict(rule))
         with self._lock:
@@ -274,14 +280,14 @@ class FaultBook:
             tx.delete(RULE, key)
         return count
 
-    def take(self, request: Request) -> Rule | None:
+    def take(self, request: Request) -> FaultRule | None:
         """Return the first rule that hits this request, or None; update the rules' counters."""
         if not self._rules or not _can_be_hit(request):
             return None
         chosen = None
         with self._lock:
             for rule in self._rules.values():
-                if rule.kind == "job-failed" or rule.spent or not rule.fits(request):
+                if rule.kind == "job-failed" or rule.spent or not rule.matches(request):
                     continue
                 hit = _is_hit(rule)
                 counted = replace(rule, seen=rule.seen + 1, hit=rule.hit + int(hit))
@@ -294,14 +300,14 @@ class FaultBook:
                 tx.put(RULE, chosen.id, asdict(chosen))
         return chosen
 
-    def job_rule(self, name: str) -> Rule | None:
+    def job_rule(self, name: str) -> FaultRule | None:
         """Return the rule that makes a job such as a backup fail after its 202, or None."""
         for rule in self._rules.values():
             if rule.kind == "job-failed" and not rule.spent and re.fullmatch(rule.path, name):
                 return rule
         return None
 
-    def count(self, tx: Tx, rule: Rule) -> None:
+    def count(self, tx: Tx, rule: FaultRule) -> None:
         """Count a hit of a rule, in a transaction that is already open."""
         counted = replace(rule, seen=rule.seen + 1, hit=rule.hit + 1)
         with self._lock:
@@ -324,7 +330,7 @@ def _can_be_hit(request: Request) -> bool:
     return has_credentials or request.host.startswith("login.")
 
 
-def _is_hit(rule: Rule) -> bool:
+def _is_hit(rule: FaultRule) -> bool:
     if rule.seen < rule.skip:
         return False
     if rule.probability >= 1:
@@ -332,7 +338,7 @@ def _is_hit(rule: Rule) -> bool:
     return random.Random(f"{rule.seed}/{rule.seen}").random() < rule.probability  # noqa: S311 - repeatable on purpose
 
 
-def answer_before(rule: Rule) -> Response:
+def answer_before(rule: FaultRule) -> Response:
     """Return the response for a rule that keeps the request from reaching its service."""
     if rule.kind == "status":
         return _error_response(rule)
@@ -340,14 +346,14 @@ def answer_before(rule: Rule) -> Response:
         text = "The operation with the specified Id does not exist."
         body = {"error": {"code": "OperationIdNotFound", "message": text}}
         return json_response(404, body)
-    return Response(503, delivery=Delivery("reset"))
+    return Response(503, delivery=ResponseDelivery("reset"))
 
 
-def answer_after(rule: Rule, request: Request, response: Response) -> Response:
+def answer_after(rule: FaultRule, request: Request, response: Response) -> Response:
     """Return the service's response as the rule changes it."""
     delivery = _DELIVERIES.get(rule.kind)
     if delivery is not None:
-        return replace(response, delivery=Delivery(delivery, rule.seconds))
+        return replace(response, delivery=ResponseDelivery(delivery, rule.seconds))
     if rule.kind in {"lro-stuck", "lro-failed"}:
         return _rewrite_poll(rule, request, response)
     if rule.kind == "status-after":
@@ -357,7 +363,7 @@ def answer_after(rule: Rule, request: Request, response: Response) -> Response:
     return _replace_body(rule, response)
 
 
-def _replace_body(rule: Rule, response: Response) -> Response:
+def _replace_body(rule: FaultRule, response: Response) -> Response:
     if rule.kind == "truncated-json":
         return replace(response, body=response.body[: len(response.body) // 2])
     if rule.kind == "foreign-json":
@@ -373,18 +379,18 @@ def _headers_without_content_type(response: Response) -> dict[str, str]:
     return {name: value for name, value in response.headers.items() if name != "content-type"}
 
 
-def _retry_headers(rule: Rule) -> dict[str, str]:
+def _retry_headers(rule: FaultRule) -> dict[str, str]:
     headers = {"retry-after": rule.retry_after, "retry-after-ms": rule.retry_after_ms}
     return {name: value for name, value in headers.items() if value}
 
 
-def _error_response(rule: Rule) -> Response:
+def _error_response(rule: FaultRule) -> Response:
     body = {"error": {"code": rule.code, "message": rule.message}}
     headers = _retry_headers(rule)
     return json_response(rule.status, body, headers)
 
 
-def _rewrite_poll(rule: Rule, request: Request, response: Response) -> Response:
+def _rewrite_poll(rule: FaultRule, request: Request, response: Response) -> Response:
     """Change a poll's response so that the operation never ends, or has failed."""
     try:
         body = json.loads(response.body or b"null")

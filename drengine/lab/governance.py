@@ -29,7 +29,7 @@ _NETWORK_SCOPES: Final = {"hubs": "virtualnetworks", "dns-zones": "privatednszon
 Mistake = tuple[tuple[str | int, ...], str]
 
 
-def mistakes(spec: EstateSpec) -> Iterator[Mistake]:
+def find_mistakes(spec: EstateSpec) -> Iterator[Mistake]:
     """Yield the place and a description of each reference to something that doesn't exist."""
     possible_members = [OPERATOR, IDENTITY, *(instance.name for instance in spec.instances)]
     for number, group in enumerate(spec.entra_groups):

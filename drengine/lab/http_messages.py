@@ -64,7 +64,7 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class Delivery:
+class ResponseDelivery:
     """How a response reaches the client; fault rules can change this.
 
     `reset` sends nothing and resets the connection, `withhold` lets the client wait and then closes
@@ -76,7 +76,7 @@ class Delivery:
     seconds: float = 0.0
 
 
-NORMAL: Final = Delivery()
+NORMAL: Final = ResponseDelivery()
 _MAX_DIGITS: Final = 15
 
 
@@ -87,7 +87,7 @@ class Response:
     status: int
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b""
-    delivery: Delivery = NORMAL
+    delivery: ResponseDelivery = NORMAL
 
 
 class LabFault(Exception):

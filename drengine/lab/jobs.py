@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from drengine.lab.service import Lab
-from drengine.lab.store import Job
+from drengine.lab.store import LabJob
 
 MAX_FAILURES: Final = 8
 MAX_SLEEP_SECONDS: Final = 0.25
@@ -72,14 +72,14 @@ class JobRunner:
             self._start_job(job)
         return sleep_seconds
 
-    def _start_job(self, job: Job) -> None:
+    def _start_job(self, job: LabJob) -> None:
         with self._lock:
             if job.id in self._running or self._stopping:
                 return
             self._running.add(job.id)
         self._workers.submit(self._run, job)
 
-    def _run(self, job: Job) -> None:
+    def _run(self, job: LabJob) -> None:
         try:
             self._jobs[job.name](self._lab, job.payload)
         except Exception:  # noqa: BLE001 - the job is tried again, the lab continues
@@ -93,7 +93,7 @@ class JobRunner:
                 self._running.discard(job.id)
             self._wake.set()
 
-    def _defer(self, job: Job) -> None:
+    def _defer(self, job: LabJob) -> None:
         """Schedule a failed job again, or drop it after `MAX_FAILURES`."""
         with self._lab.store.transaction() as tx:
             if job.failures + 1 >= MAX_FAILURES:

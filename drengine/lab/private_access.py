@@ -1,6 +1,6 @@
 """Make an HSM of the estate private, in one of two layouts.
 
-- `close_hsm`: a private endpoint in each instance's network. One private DNS zone serves all
+- `make_hsm_private`: a private endpoint in each instance's network. One private DNS zone serves all
   networks: its record lists the address of each endpoint.
 - `build_hub_and_spoke`: a hub network in each region, with its own zone and one endpoint.
 """
@@ -19,7 +19,7 @@ from drengine.lab.store import Tx
 _ZONE: Final = ZONES["managedhsm.azure.net"]
 
 
-def close_hsm(tx: Tx, hsm_id: str, client_address: str) -> None:
+def make_hsm_private(tx: Tx, hsm_id: str, client_address: str) -> None:
     """Make an HSM private: only `client_address` and the instances' endpoints reach it."""
     network.put_resource(tx, _zone_id(hsm_id), {"location": "global"})
     add_endpoints(tx, hsm_id, [instance for _, instance in tx.find(sql.INSTANCES)])
@@ -162,7 +162,7 @@ def add_endpoints(tx: Tx, hsm_id: str, instances: Iterable[sql.Doc]) -> None:
         label = f"{instance['name']}-{name}"
         link_name = instance["name"]
         sibling_id = hsm_id
-        if not scope.is_same(instance["id"], hsm_id):
+        if not scope.is_same_subscription(instance["id"], hsm_id):
             # An endpoint is in its network's subscription, and names repeat across subscriptions.
             link_name += f"-{scope.subscription_of(vnet)[:8]}"
             sibling_id = instance["id"]

@@ -16,7 +16,7 @@ from drengine.lab.consumers import disk_sets
 from drengine.lab.hsm.network import CONNECTION, RESOURCE
 from drengine.lab.hsm.vault_access import VAULT
 from drengine.lab.http_messages import LabFault, Response
-from drengine.lab.service import SUBSCRIPTION, Call, Lab, arm_routes
+from drengine.lab.service import SUBSCRIPTION, Lab, LabCall, arm_routes
 from drengine.lab.sql import state as sql
 from drengine.lab.store import Tx
 
@@ -28,7 +28,7 @@ _PERMANENTLY_DELETED_KINDS: Final = (
 )
 
 
-def _begin_delete(call: Call) -> Response:
+def _begin_delete(call: LabCall) -> Response:
     name = call.match["group"]
     key = scope.group_key(call.tx, call.match["subscription"], name)
     group = call.tx.require(scope.GROUP, key, scope.missing_group(name))
@@ -50,7 +50,7 @@ def _begin_delete(call: Call) -> Response:
     return _accepted_response(call, operation)
 
 
-def _accepted_response(call: Call, operation: str) -> Response:
+def _accepted_response(call: LabCall, operation: str) -> Response:
     version = call.request.query.get("api-version", "2024-11-01")
     url = (
         f"https://{call.request.host}/subscriptions/{call.match['subscription']}"
@@ -59,7 +59,7 @@ def _accepted_response(call: Call, operation: str) -> Response:
     return Response(202, addresses.poll_headers(call, location=url))
 
 
-def _poll_delete(call: Call) -> Response:
+def _poll_delete(call: LabCall) -> Response:
     operation = call.match["operation"].lower()
     missing = LabFault(404, "OperationNotFound", "There is no such operation.")
     operation_state = call.tx.require(OPERATION, operation, missing)

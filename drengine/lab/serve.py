@@ -21,7 +21,7 @@ from pathlib import Path
 
 from drengine.lab import console, estate, spec
 from drengine.lab.client import LoopbackClient
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.dispatch import Dispatcher
 from drengine.lab.faults import FaultBook
 from drengine.lab.home import LabHome
@@ -38,7 +38,7 @@ from drengine.lab.tls import TrustAnchor
 
 def open_lab(home: LabHome) -> Lab:
     """Return the lab of a home, without serving it."""
-    clock = LabClock(home.clock)
+    clock = LabHomeClock(home.clock)
     store = Store(home.database, clock.now_ms)
     return Lab(
         home=home.root,

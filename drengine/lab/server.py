@@ -166,7 +166,7 @@ class LabServer:
     ) -> None:
         if connection.our_state not in {h11.IDLE, h11.SEND_RESPONSE}:
             return
-        response = self._dispatcher.unreadable(host, status)
+        response = self._dispatcher.refuse_unreadable(host, status)
         closing = replace(response, headers={**response.headers, "connection": "close"})
         _send(tls, connection, closing, head_only=False)
         # Read and drop the rest of the request; otherwise closing would reset the connection

@@ -1,6 +1,6 @@
 """The building blocks of a lab service, which is a tuple of `Route`s.
 
-A handler gets a `Call` (the request, an open transaction and the lab). It returns a `Response`
+A handler gets a `LabCall` (the request, an open transaction and the lab). It returns a `Response`
 or raises `LabFault`, which the route renders in its service's error format. Functions that
 handlers call also raise `LabFault`, and choose its status and code themselves.
 
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from drengine.lab.client import LoopbackClient
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.faults import FaultBook
 from drengine.lab.http_messages import (
     Auth,
@@ -43,7 +43,7 @@ class Lab:
 
     home: Path
     store: Store
-    clock: LabClock
+    clock: LabHomeClock
     settings: Settings
     https: LoopbackClient
     tls: TrustAnchor
@@ -64,7 +64,7 @@ class Lab:
 
 
 @dataclass(slots=True)
-class Call:
+class LabCall:
     """The context in which a handler processes one request."""
 
     lab: Lab
@@ -114,7 +114,7 @@ class Call:
         return {"retry-after": "10"} if own and settings.sends_retry_after else {}
 
 
-Handler: TypeAlias = Callable[[Call], Response]
+Handler: TypeAlias = Callable[[LabCall], Response]
 
 
 @dataclass(frozen=True, slots=True)

@@ -308,13 +308,13 @@ def from_document(document: dict[str, Any]) -> Settings:
     if unknown:
         raise ValueError(f"unknown lab settings: {', '.join(unknown)}")
     for name, value in document.items():
-        problem = misfit(name, value)
+        problem = find_setting_error(name, value)
         if problem:
             raise ValueError(f"the lab setting {name}: {problem.removesuffix('.')}")
     return Settings(**with_strict(document))
 
 
-def misfit(name: str, value: Any) -> str:
+def find_setting_error(name: str, value: Any) -> str:
     """Return why a setting cannot have a value; empty if it can."""
     if name not in _TYPES:
         close_matches = difflib.get_close_matches(name, _TYPES, 1)

@@ -6,7 +6,7 @@ from typing import Any
 
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import scope, subscription
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.consumers import estate as consumers
 from drengine.lab.home import LabHome
 from drengine.lab.spec import MAIN
@@ -18,7 +18,7 @@ def describe(lab: LabHome) -> dict[str, Any]:
     """Return the lab's status document. It is read from files, so the lab need not be running."""
     identity = lab.identity()
     server = lab.server_document()
-    clock = LabClock(lab.clock)
+    clock = LabHomeClock(lab.clock)
     running = lab.is_running()
     with reading(lab.database, clock.now_ms()) as tx:
         meta = tx.get(scope.META, scope.ESTATE) or {}

@@ -90,7 +90,7 @@ _INSERT_CALL: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class LabJob:
     """One scheduled piece of work."""
 
     id: int
@@ -217,13 +217,13 @@ class Tx:
         self.scheduled = True
         return int(cursor.lastrowid or 0)
 
-    def jobs(self, limit: int = -1) -> list[Job]:
+    def jobs(self, limit: int = -1) -> list[LabJob]:
         """Return at most `limit` unfinished jobs, the earliest due first; -1 means all."""
         rows = self._sql.execute(
             "SELECT id, job, payload, due_ms, failures FROM jobs ORDER BY due_ms, id LIMIT ?",
             (limit,),
         ).fetchall()
-        return [Job(row[0], row[1], json.loads(row[2]), row[3], row[4]) for row in rows]
+        return [LabJob(row[0], row[1], json.loads(row[2]), row[3], row[4]) for row in rows]
 
     def finish_job(self, job_id: int) -> None:
         """Remove a job that has run."""

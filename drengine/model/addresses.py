@@ -9,7 +9,7 @@ from itertools import takewhile
 from typing import Final
 from urllib.parse import unquote, urlsplit, urlunsplit
 
-from drengine.text import unquoted
+from drengine.text import strip_quotes
 
 # managedhsm.azure.net, managedhsm.azure.cn, managedhsm.usgovcloudapi.net
 _HSM_HOST: Final = re.compile(
@@ -68,7 +68,7 @@ def is_on_host(uri: str, host: str) -> bool:
 
 def hsm_name(text: str) -> str:
     """Return the name of an HSM from its name, its URL, a key's id or its resource id."""
-    text = unquoted(text)
+    text = strip_quotes(text)
     match = _HSM_HOST.fullmatch(text) or _HSM_ID.fullmatch(text)
     return match[1] if match else text
 
@@ -101,7 +101,7 @@ def web_address(text: str) -> str:
     Raises:
         ValueError: the URL cannot be parsed.
     """
-    text = unquoted(text)
+    text = strip_quotes(text)
     if re.search(r"\s", text):  # `urlsplit` would silently drop line breaks
         raise ValueError("a URL has no blanks")
     if host_and_path := _split_blob_url(text):
@@ -114,7 +114,7 @@ def web_address(text: str) -> str:
 
 def backup_folder(text: str) -> str:
     """Return the name of a backup's folder from its name or its URL."""
-    text = unquoted(text)
+    text = strip_quotes(text)
     host_and_path = _split_blob_url(text)
     if host_and_path is None:
         return "latest" if text.lower() == "latest" else text.rstrip("/")
@@ -127,7 +127,7 @@ def azblob_address(text: str) -> str:
 
     A text that is not a Blob Storage URL is only unquoted.
     """
-    text = unquoted(text)
+    text = strip_quotes(text)
     host_and_path = _split_blob_url(text)
     if host_and_path is None:
         return text

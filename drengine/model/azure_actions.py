@@ -26,7 +26,7 @@ the identity.
 """
 
 
-def lacking(permissions: Sequence[Permission], actions: Iterable[str]) -> list[str]:
+def find_missing_actions(permissions: Sequence[Permission], actions: Iterable[str]) -> list[str]:
     """Return the actions that none of the caller's role assignments allows."""
     return [
         action

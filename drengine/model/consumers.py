@@ -328,7 +328,7 @@ def as_consumer(doc: Mapping[str, Any]) -> Consumer:
     return Consumer(**{**present_fields, **list_fields})
 
 
-def recorded(consumer: Consumer) -> ConsumerEntry:
+def consumer_entry(consumer: Consumer) -> ConsumerEntry:
     """Return a consumer as an inventory stores it, with whether it can be switched after a loss."""
     kind = kind_of(consumer.type)
     entry = cast("ConsumerEntry", consumer.to_json())

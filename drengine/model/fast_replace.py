@@ -16,7 +16,7 @@ _Shape = tuple[Callable[[Any], tuple[Any, ...]], dict[str, int], tuple[Callable[
 _SHAPES: dict[type, _Shape] = {}
 
 
-def changed(original: T, changes: Mapping[str, Any]) -> T:
+def copy_with(original: T, changes: Mapping[str, Any]) -> T:
     """Return a copy of `original` with the fields of `changes` replaced.
 
     Only for dataclasses with slots, at least two fields and no `__post_init__`: the fields are
@@ -36,7 +36,7 @@ def changed(original: T, changes: Mapping[str, Any]) -> T:
     return copy
 
 
-def overwritten(instance: T, changes: Mapping[str, Any]) -> T:
+def overwrite_fields(instance: T, changes: Mapping[str, Any]) -> T:
     """Change a frozen value in place, and return it.
 
     Only for a value that the caller created and does not share before the last change.

@@ -104,13 +104,13 @@ reports show the full warning.
 _MOST_NAMES: Final = 10
 
 
-def named(names: Sequence[str]) -> str:
+def format_names(names: Sequence[str]) -> str:
     """Return names for use in a sentence: the first ten, and how many more there are."""
     more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
     return f"{', '.join(names[:_MOST_NAMES])}{more}"
 
 
-def counted(count: int, singular: str, plural: str = "") -> str:
+def format_count(count: int, singular: str, plural: str = "") -> str:
     """Return a number with its noun, such as "2 keys". Give `plural` only if it is irregular."""
     if count == 1:
         return f"{count} {singular}"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-from drengine.model.findings import counted, named
+from drengine.model.findings import format_count, format_names
 from drengine.model.times import MINUTE_MS
 
 DELETED: Final = "deleted"
@@ -64,10 +64,12 @@ class OptionForecast:
             "possibly ": self.possibly_left,
             "until their region is added, ": self.waits_for_region,
         }
-        running = "; ".join(word + named(names) for word, names in by_certainty.items() if names)
+        running = "; ".join(
+            word + format_names(names) for word, names in by_certainty.items() if names
+        )
         if not self.stopped:
             return running
-        stopped = f"stopped, and left as a manual task: {named(self.stopped)}"
+        stopped = f"stopped, and left as a manual task: {format_names(self.stopped)}"
         return f"{running or 'no running consumer found'}; {stopped}"
 
 
@@ -135,7 +137,7 @@ class LossForecast:
         if self.state == UNKNOWN:
             return "it couldn't be planned"
         lost = (*self.without_partner, *self.left_behind)
-        return f"not recovered: {named(lost)}" if lost else ""
+        return f"not recovered: {format_names(lost)}" if lost else ""
 
     @property
     def is_too_slow(self) -> bool:
@@ -189,7 +191,7 @@ class LossForecast:
     def _describe_search(self) -> str:
         if self.subscriptions is None:
             return ""
-        searched = f"Searched {counted(self.subscriptions, 'subscription')}"
+        searched = f"Searched {format_count(self.subscriptions, 'subscription')}"
         if not self.is_whole_tenant:
             return f"{searched} from the inventory"
         # Azure doesn't list a subscription in which the caller has no role.
@@ -199,12 +201,13 @@ class LossForecast:
         without_key = option.without_key
         if self.without_partner:  # whichever option is chosen
             lost = (
-                f"lost with the region, without a failover partner: {named(self.without_partner)}"
+                "lost with the region, without a failover partner:"
+                f" {format_names(self.without_partner)}"
             )
             without_key = f"{without_key}; {lost}" if without_key else lost
         if not self.gaps:
             return without_key or "none found"
-        gaps = f"the search has {counted(len(self.gaps), 'gap')}"
+        gaps = f"the search has {format_count(len(self.gaps), 'gap')}"
         if without_key:
             return f"{without_key}; there may be more, because {gaps}"
         return f"unknown: none was found, but {gaps}"
@@ -222,7 +225,7 @@ class LossForecast:
         if self.keys_back_ms is None:
             return ""
         if self.measured_in:
-            source = f"{minutes(self.measured_ms)} measured in {named(self.measured_in)}"
+            source = f"{minutes(self.measured_ms)} measured in {format_names(self.measured_in)}"
             source += ", the rest from planning values"
         else:
             source = "planning values; nothing measured in your runs"

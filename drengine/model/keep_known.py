@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, TypeVar, cast
 
 from drengine.model.backup_folders import BACKUP_CONTAINER, recorded_container
 from drengine.model.canonical import encode
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.ids import part_of_id
 from drengine.model.inventory import (
     CanaryEntry,
@@ -183,7 +183,7 @@ def _kept_by_day(inventory: Inventory) -> list[str]:
         descriptions = sorted(
             _describe_value(owner, part_names) for owner, part_names in parts_by_owner.items()
         )
-        texts.append(f"on {day}: {named(descriptions)}")
+        texts.append(f"on {day}: {format_names(descriptions)}")
     return texts
 
 
@@ -411,7 +411,7 @@ def _with_log_region(earlier: Inventory, later_region: object) -> Inventory:
     return {**earlier, "diagnostic_settings": marked}
 
 
-def with_given(own: Inventory, supplied: Inventory, *, is_before_loss: bool) -> Inventory:
+def with_supplied(own: Inventory, supplied: Inventory, *, is_before_loss: bool) -> Inventory:
     """Return a recovery's own inventory with what a supplied one adds. Nothing is removed.
 
     Parameters:

@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Final
 
 from drengine.model.addresses import NamedHsm
-from drengine.model.findings import counted, named
+from drengine.model.findings import format_count, format_names
 from drengine.model.stopped import is_stopped
 
 _INACCESSIBLE: Final = "inaccessible"
@@ -225,8 +225,8 @@ def _decide_on_production(reading: ConsumerReading) -> tuple[Cause, str]:
     if reading.state.lower() == _INACCESSIBLE:
         return Cause.INACCESSIBLE, "Azure reports it as inaccessible"
     if reading.inaccessible:
-        databases = counted(len(reading.inaccessible), "database is", "databases are")
-        return Cause.INACCESSIBLE, f"{databases} inaccessible: {named(reading.inaccessible)}"
+        databases = format_count(len(reading.inaccessible), "database is", "databases are")
+        return Cause.INACCESSIBLE, f"{databases} inaccessible: {format_names(reading.inaccessible)}"
     if reading.inaccessible is not None:
         return Cause.HEALTHY, "Azure shows no database that is inaccessible for lack of the key"
 

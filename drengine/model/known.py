@@ -103,7 +103,7 @@ class SignedEstate:
         return {"new": new_parties} if new_parties else {}
 
 
-def known_in(inventory: Inventory) -> tuple[str, ...]:
+def entries_to_sign(inventory: Inventory) -> tuple[str, ...]:
     """Return what an owner signs of an inventory: its parties, regions, firewall and roles."""
     settings = [*regions_in(inventory), *firewall_in(inventory)] if inventory.get("hsm") else []
     entries = {setting.known_as for setting in settings}

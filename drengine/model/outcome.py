@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.key_state import HasKey, format_key_count
 from drengine.model.key_users import with_remedy
 
@@ -161,14 +161,14 @@ class ProtectionFacts:
         return self.at_ms - self.incident_ms
 
 
-def to_reseed(copies: int) -> str:
+def format_reseed_suffix(copies: int) -> str:
     """Return the end of a sentence about secondary databases that aren't online; empty for none.
 
     It says "may need reseeding", because the secondaries may still heal.
     """
     if not copies:
         return ""
-    return f"; {counted(copies, 'secondary', 'secondaries')} may need reseeding"
+    return f"; {format_count(copies, 'secondary', 'secondaries')} may need reseeding"
 
 
 class Verdict(StrEnum):

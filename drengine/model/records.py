@@ -215,7 +215,7 @@ def register_in(envelope: Any) -> Any:
     return content["approvers"]
 
 
-def excerpted(value: Any, keep: Callable[[bytes], str]) -> Any:
+def with_excerpts(value: Any, keep: Callable[[bytes], str]) -> Any:
     """Return `value` with each long list replaced by an excerpt.
 
     Equal values have equal excerpts, so facts can be compared by their excerpts.
@@ -224,7 +224,7 @@ def excerpted(value: Any, keep: Callable[[bytes], str]) -> Any:
         keep: stores the document with a full list, and returns its SHA-256.
     """
     if isinstance(value, Mapping):
-        return {name: excerpted(member, keep) for name, member in value.items()}
+        return {name: with_excerpts(member, keep) for name, member in value.items()}
     if not isinstance(value, (list, tuple)):
         return value
     document = canonical({"rows": value})
@@ -258,7 +258,7 @@ def documents_of(value: Any) -> Iterator[str]:
             yield from documents_of(member)
 
 
-def whole(value: Any, load: Callable[[str], bytes]) -> Any:
+def expand_excerpts(value: Any, load: Callable[[str], bytes]) -> Any:
     """Return `value` with each excerpt replaced by its full list.
 
     Parameters:
@@ -278,17 +278,17 @@ def whole(value: Any, load: Callable[[str], bytes]) -> Any:
             raise ValueError(f"the document {value['sha256']} has other rows than its excerpt")
         return rows
     if isinstance(value, Mapping):
-        return {name: whole(member, load) for name, member in value.items()}
+        return {name: expand_excerpts(member, load) for name, member in value.items()}
     if isinstance(value, (list, tuple)):
-        return [whole(member, load) for member in value]
+        return [expand_excerpts(member, load) for member in value]
     return value
 
 
-def readable(value: Any, where: str) -> Any:
+def format_excerpts(value: Any, where: str) -> Any:
     """Return `value` with each excerpt replaced by its first rows and where to find the others."""
     if is_excerpt(value):
         more = f"and {value['more']} more: {where} (SHA-256 of the list: {value['sha256']})"
         return [*value["first"], more]
     if isinstance(value, Mapping):
-        return {name: readable(member, where) for name, member in value.items()}
+        return {name: format_excerpts(member, where) for name, member in value.items()}
     return value

@@ -66,7 +66,7 @@ class ConsumerChange(Change):
     advice: str = ""
 
 
-def one_line(changes: Sequence[Change]) -> str:
+def join_commands(changes: Sequence[Change]) -> str:
     """Return the commands of several changes as one command line, with `last_commands` last."""
     commands = [line for change in changes for line in change.commands]
     commands += [line for change in changes for line in change.last_commands]

@@ -43,7 +43,7 @@ def recorded_retention(recorded: object) -> RetentionEntry | None:
     return cast("RetentionEntry", retention)
 
 
-def lengthened(current: RetentionEntry, earlier: RetentionEntry) -> RetentionEntry:
+def lengthen_retention(current: RetentionEntry, earlier: RetentionEntry) -> RetentionEntry:
     """Return `current` with each field raised to its earlier value; nothing is ever shortened.
 
     A period that isn't understood is kept, because it may be the longer one.

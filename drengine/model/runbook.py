@@ -138,7 +138,7 @@ class Foreach:
     """Fan-out into child runs.
 
     Attributes:
-        items: an expression that gives a list of objects with a `name`; see `leading`.
+        items: an expression that gives a list of objects with a `name`; see `leading_item_names`.
         variable: the name of the current item in `with`.
         parallel: how many children run at once: a number, or an expression that gives one.
         stop_after_failures: no new child is started after this many have failed; a number or an
@@ -163,7 +163,7 @@ class Foreach:
         return StepOutput(*match.groups()) if match else None
 
 
-def leading(items: Iterable[Mapping[str, Json]]) -> list[str]:
+def leading_item_names(items: Iterable[Mapping[str, Json]]) -> list[str]:
     """Return the names of the items with `first: true`, which run before the others.
 
     Unlike a canary, such an item doesn't block the others when it stops for a person.

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Final
 
-from drengine.text import spell_ms, unquoted
+from drengine.text import spell_ms, strip_quotes
 
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
@@ -110,7 +110,7 @@ def typed_time(text: str) -> str:
 
 def _parse_typed_time(text: str) -> datetime:
     """Parse a time that has a time zone, and return it as a naive UTC datetime."""
-    match = _TYPED.fullmatch(" ".join(unquoted(text).split()))
+    match = _TYPED.fullmatch(" ".join(strip_quotes(text).split()))
     if match is None:
         raise ValueError("expected a UTC time such as 2026-11-22T03:00:00Z")
     if match[3] is None:

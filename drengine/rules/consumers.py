@@ -11,7 +11,7 @@ from typing import Any, Final
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.consumers import DISK_SET, FIRST_TAG, KINDS, OTHER, Switch, kind_of
-from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
+from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.shell import command, subscription_option
 
@@ -56,7 +56,8 @@ def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     without_key = {name for names in missing.values() for name in names}
     advice = "Others are switched. These stay without a key until a backup that has it is restored."
     warnings = tuple(
-        warn(rule, f"{named(names)}: {key}", advice) for key, names in sorted(missing.items())
+        warn(rule, f"{format_names(names)}: {key}", advice)
+        for key, names in sorted(missing.items())
     )
     # A recovery has verified the keys, and must reach its end even if no consumer can use them.
     has_other_work = ctx.plan.get("groups") or ctx.inputs.get("own_target")
@@ -68,7 +69,7 @@ def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
         return warnings
     if not count:
         return (ok(rule, "no consumer needs a key"),)
-    return (ok(rule, f"{target} has the keys of {counted(count, 'consumer')}"),)
+    return (ok(rule, f"{target} has the keys of {format_count(count, 'consumer')}"),)
 
 
 def consumers_can_switch(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -76,10 +77,14 @@ def consumers_can_switch(facts: JsonObject, ctx: RuleContext) -> Findings:
     planned, rule = facts["planned-consumers"], "consumers"
     switched = planned["switched"]
     findings = [
-        warn(rule, f"{named(names)}: {why}", "The run's end lists them, each with its command.")
+        warn(
+            rule,
+            f"{format_names(names)}: {why}",
+            "The run's end lists them, each with its command.",
+        )
         for why, names in _names_by(planned["people"], "why").items()
     ]
-    findings += after_loss(rule, _names_by(switched, "kind"), _IF_REFUSED)
+    findings += switch_after_loss_warnings(rule, _names_by(switched, "kind"), _IF_REFUSED)
     findings += [
         warn(rule, f"not everything could be searched: {scope}", "Others may use the keys, too.")
         for scope in planned["unread"]
@@ -91,7 +96,7 @@ def consumers_can_switch(facts: JsonObject, ctx: RuleContext) -> Findings:
     if not switched and not ctx.plan.get("groups"):
         text = "nothing was found that a run can switch"
         findings.append(warn(rule, text, "SQL Managed Instances are switched by sqlmi-repoint."))
-    text = f"{counted(len(switched), 'consumer is', 'consumers are')} switched"
+    text = f"{format_count(len(switched), 'consumer is', 'consumers are')} switched"
     return tuple(findings) or (ok(rule, text),)
 
 
@@ -107,7 +112,7 @@ def new_address(facts: JsonObject, ctx: RuleContext) -> Findings:
     names = [f"{name} ({title})" for name, title in _list_consumers(ctx) if title in refusing_kinds]
     if not names:
         return ()
-    text = f"under the new name {target}, these will probably have no key: {named(names)}"
+    text = f"under the new name {target}, these will probably have no key: {format_names(names)}"
     advice = (
         "Such resources may need the old key to accept a new one. If the name"
         f" {source} is available, reject this run and rebuild the HSM under that name."
@@ -125,7 +130,9 @@ def _list_consumers(ctx: RuleContext) -> list[tuple[str, str]]:
     return [(name, kind_of(resource_type).title) for name, resource_type in recorded]
 
 
-def after_loss(rule: str, kinds: Mapping[str, Sequence[str]], advice: str = "") -> list[Finding]:
+def switch_after_loss_warnings(
+    rule: str, kinds: Mapping[str, Sequence[str]], advice: str = ""
+) -> list[Finding]:
     """Return a warning for each kind of consumer that may not be switchable after a loss.
 
     Parameters:
@@ -140,7 +147,7 @@ def after_loss(rule: str, kinds: Mapping[str, Sequence[str]], advice: str = "") 
             continue
         text = (
             f"{title}: whether they can be switched after a loss: {kind.switch} ({kind.why};"
-            f" {kind.page}): {named(names)}"
+            f" {kind.page}): {format_names(names)}"
         )
         warnings.append(warn(rule, text, advice or _WHILE_ALIVE))
     return warnings
@@ -169,7 +176,7 @@ def ekm_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (warn(rule, text, advice),)
     if servers["missing_keys"]:
         advice = "Restore the backup into it, or correct the list of instances and plan again."
-        return (block(rule, f"{hsm} has no key {named(servers['missing_keys'])}", advice),)
+        return (block(rule, f"{hsm} has no key {format_names(servers['missing_keys'])}", advice),)
     return (ok(rule, f"{hsm} is active and has the keys of {len(servers['instances'])} instances"),)
 
 

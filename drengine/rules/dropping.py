@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.times import utc_seconds
 
 WINDOW_MS: Final = 30 * 60_000
@@ -119,7 +119,7 @@ def decide_drop(facts: DropFacts) -> DropDecision:
         return DropDecision(Move.BLOCKED, format_reasons(facts.obstacles))
     # The key may work through the public address now, and stop working with the first endpoint.
     if facts.missing_endpoints:
-        why = f"the HSM has no approved private endpoint {named(facts.missing_endpoints)}"
+        why = f"the HSM has no approved private endpoint {format_names(facts.missing_endpoints)}"
         return DropDecision(Move.WAIT_FOR_ENDPOINTS, why)
     if facts.key_proved_ms is None:
         return DropDecision(Move.TEST_KEY, "the secondary has not proved that it can use the key")

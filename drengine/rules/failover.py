@@ -15,11 +15,11 @@ from drengine.model.fail_back import (
     fail_back_command,
     set_primary_command,
 )
-from drengine.model.findings import BRIEF, Finding, Findings, block, named, ok, warn
+from drengine.model.findings import BRIEF, Finding, Findings, block, format_names, ok, warn
 from drengine.model.ids import region_key
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.rules.contract import DOCS, SQL_KEYS, Rule, RuleContext, rule_of
-from drengine.rules.placing import told_rights
+from drengine.rules.placing import permission_findings
 
 FAILOVER_GROUPS: Final = f"{DOCS}azure-sql/managed-instance/failover-group-sql-mi"
 _EARLIER_FAILOVER: Final = "earlier-failover"
@@ -32,7 +32,9 @@ def has_access(facts: JsonObject, ctx: RuleContext) -> Findings:
     inaccessible = failover["inaccessible"]
     if not inaccessible:
         return (ok("G06", "no database of the group is inaccessible"),)
-    text = "; ".join(f"{instance}: {named(names)}" for instance, names in inaccessible.items())
+    text = "; ".join(
+        f"{instance}: {format_names(names)}" for instance, names in inaccessible.items()
+    )
     return (
         block(
             "G06",
@@ -130,7 +132,7 @@ def warn_of_data_loss(facts: JsonObject, ctx: RuleContext) -> Findings:
 def may_fail_over(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A person who may not fail a group over learns it before the HSM is rebuilt, and not after."""
     del ctx
-    return told_rights(facts["failover-rights"], "failover-rights")
+    return permission_findings(facts["failover-rights"], "failover-rights")
 
 
 def warn_of_dropped_copies(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -143,7 +145,7 @@ def warn_of_dropped_copies(facts: JsonObject, ctx: RuleContext) -> Findings:
     )
     for group in facts["reseed"]:
         name = group["failover_group"].rsplit("/", 1)[-1]
-        copies = named([_short_database_name(copy) for copy in group["drop"]])
+        copies = format_names([_short_database_name(copy) for copy in group["drop"]])
         brief = f"Once approved, the run permanently drops {copies}, unless they heal."
         if group.get("discards_writes"):
             text = (
@@ -188,7 +190,7 @@ def originals_are_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
     del ctx
     originals = facts["originals"]
     if originals["missing"]:
-        text = f"{originals['primary']} lacks, or can't open: {named(originals['missing'])}"
+        text = f"{originals['primary']} lacks, or can't open: {format_names(originals['missing'])}"
         return (block("originals-kept", text, "Bring them online on the primary, then resume."),)
     return (ok("originals-kept", f"{originals['primary']} has its databases"),)
 
@@ -222,7 +224,7 @@ def _needs_warning(group: GroupHistory) -> bool:
 
 
 def _warn_of_unread(groups: Sequence[GroupHistory]) -> Finding:
-    names = named([group.name for group in groups])
+    names = format_names([group.name for group in groups])
     return warn(
         _EARLIER_FAILOVER,
         f"it is not known whether {names} had a forced failover: {groups[0].unread}",

@@ -11,7 +11,7 @@ from typing import Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
+from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import BACKUPS, DOCS, SAFETY, Rule, RuleContext, rule_of
 from drengine.rules.hsm import backup_fits
@@ -79,7 +79,7 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (_comparison_failure(rule, difference, ctx),)
     only_target, only_source = difference["only_target"], difference["only_source"]
     if only_target and not difference["common"]:
-        count = counted(len(only_target), "key version")
+        count = format_count(len(only_target), "key version")
         text = f"{target} holds {count}, and shares none with {source}"
         advice = "It is not the HSM from which that one was recovered: plan with the right one."
         return (block(rule, text, advice),)
@@ -88,7 +88,8 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
     findings: list[Finding] = []
     if lost:
         text = (
-            f"the restore would destroy {counted(len(lost), 'key version')} that only {target} has"
+            f"the restore would destroy {format_count(len(lost), 'key version')} that only {target}"
+            " has"
         )
         findings.append(
             block(rule, f"{text}: {_format_versions(lost)}", _rescue_advice(difference, lost))
@@ -96,23 +97,25 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
     findings += users_of_lost_keys(rule, facts["target-users"])
     abandoned = [version for version in only_target if version not in lost]
     if abandoned:
-        count = counted(len(abandoned), "key version")
+        count = format_count(len(abandoned), "key version")
         text = f"{count} that only {target} has will be lost: {_format_versions(abandoned)}"
         findings.append(
             warn(rule, text, "The plan gives them up (give_up_keys). The backup keeps them.")
         )
     if changed := difference["changed"]:
-        count = counted(len(changed), "key version is", "key versions are")
+        count = format_count(len(changed), "key version is", "key versions are")
         text = f"{count} enabled or dated otherwise on {target}"
         advice = f"They will be as on {source}. Where {target} is right, change them there first."
         findings.append(warn(rule, f"{text}: {_format_versions(changed)}", advice))
     if roles := difference["roles_only_target"]:
-        principals = named(sorted({principal for principal, _, _ in roles}))
-        count = counted(len(roles), "role assignment")
+        principals = format_names(sorted({principal for principal, _, _ in roles}))
+        count = format_count(len(roles), "role assignment")
         text = f"{count} that only {target} has will be lost, of: {principals}"
         advice = f"Give those that are still needed on {source} first: the backup has its roles."
         findings.append(warn(rule, text, advice))
-    text = f"{counted(difference['common'], 'key version is', 'key versions are')} on both HSMs"
+    text = (
+        f"{format_count(difference['common'], 'key version is', 'key versions are')} on both HSMs"
+    )
     if only_source:
         text += f"; {len(only_source)} more, only on {source} yet, come with the restore:"
         text += f" {_format_versions(only_source)}"
@@ -126,7 +129,7 @@ def keys_complete(facts: JsonObject, ctx: RuleContext) -> Findings:
     if difference["unread"]:
         return (_comparison_failure(rule, difference, ctx),)
     if missing := difference["only_source"]:
-        count = counted(len(missing), "key version")
+        count = format_count(len(missing), "key version")
         text = f"{target} lacks {count} that {source} has: {_format_versions(missing)}"
         advice = (
             "They were made after the backup. No instance was switched yet. Stop making keys, then"
@@ -139,7 +142,7 @@ def keys_complete(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _format_versions(versions: Iterable[Sequence[str]]) -> str:
-    return named([f"{name}/{version[:8]}" for name, version in versions])
+    return format_names([f"{name}/{version[:8]}" for name, version in versions])
 
 
 def _comparison_failure(rule: str, difference: JsonObject, ctx: RuleContext) -> Finding:
@@ -172,10 +175,13 @@ def _rescue_advice(difference: JsonObject, lost: Sequence[Sequence[str]]) -> str
             difference["source"],
             f"{whole_keys[0]}.backup",
         )
-        parts.append(f"Copy {named(whole_keys)} to {difference['source']} first: {copy_command}")
+        parts.append(
+            f"Copy {format_names(whole_keys)} to {difference['source']} first: {copy_command}"
+        )
     if shared_keys := sorted({name for name, _ in lost if name in names_on_source}):
         parts.append(
-            f"Of {named(shared_keys)} the other HSM has other versions, and a single version can't"
+            f"Of {format_names(shared_keys)} the other HSM has other versions, and a single version"
+            " can't"
             " be copied: have encrypted again what needs it"
         )
     parts.append("Keys that no one needs: plan with --input give_up_keys=NAME")
@@ -237,18 +243,19 @@ def _lost_key_findings(hsm: JsonObject, users: JsonObject) -> Iterator[Finding]:
         return
     lost, returning = hsm["would_be_lost"], hsm["would_come_back"]
     if keys := hsm["lost_protectors"]:
-        text = f"databases are protected now by keys that would be lost: {named(keys)}"
+        text = f"databases are protected now by keys that would be lost: {format_names(keys)}"
         advice = (
             "Point their instances at another key first, then plan again: drengine explain"
             " sqlmi-repoint"
         )
         yield block(rule, text, advice)
     if lost:
-        text = f"{len(lost)} of {hsm['keys_now']} key versions WOULD BE LOST: {named(lost)}"
+        text = f"{len(lost)} of {hsm['keys_now']} key versions WOULD BE LOST: {format_names(lost)}"
         advice = "The run backs them up first. A whole key can be restored from that backup alone."
         if partly := users["partly_lost"]:
             advice += (
-                f" The lost versions of {named(partly)} can't: Azure restores a single key only"
+                f" The lost versions of {format_names(partly)} can't: Azure restores a single key"
+                " only"
                 " after it was purged, so only a full restore of that backup recovers them."
             )
         yield warn(rule, text, advice)
@@ -256,7 +263,7 @@ def _lost_key_findings(hsm: JsonObject, users: JsonObject) -> Iterator[Finding]:
         if keys := hsm["unsure_protectors"]:
             text = (
                 "databases are protected now by keys of which nothing tells whether the backup has"
-                f" them: {named(keys)}"
+                f" them: {format_names(keys)}"
             )
             yield warn(rule, text, "Without them the databases go down.")
         text = "there is no inventory: only keys that are younger than the backup are known to go"
@@ -265,7 +272,7 @@ def _lost_key_findings(hsm: JsonObject, users: JsonObject) -> Iterator[Finding]:
             text += f". Before that restore there were {key_count} keys"
         yield warn(rule, text, "Plan with the last inventory from before the restore.")
         return
-    count = counted(len(returning), "key version comes", "key versions come")
+    count = format_count(len(returning), "key version comes", "key versions come")
     text = f"{count} back, {hsm['keys_then']} are there then"
     yield ok(rule, text if lost else f"no key version would be lost; {text}")
 

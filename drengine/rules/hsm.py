@@ -15,7 +15,7 @@ from drengine.model.backup_folders import (
 )
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Finding, Findings, Refusal, block, counted, ok, warn
+from drengine.model.findings import Finding, Findings, Refusal, block, format_count, ok, warn
 from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_USER
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import RoleEntry, SecurityDomainEntry
@@ -245,7 +245,7 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     if _was_listed_twice(listing, planned) and listing["digest"] != planned["digest"]:
         text = (
             f"folder {listing['folder']} is not what it was when the plan was made"
-            f" ({counted(listing['blobs'], 'blob')} now, {planned['blobs']} then)"
+            f" ({format_count(listing['blobs'], 'blob')} now, {planned['blobs']} then)"
         )
         if planned.get("may_be_unfinished"):
             advice = "It was probably still being written. Plan again when it is finished."
@@ -256,7 +256,7 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     external = [key for key in facts.get("external-keys") or () if key["created_ms"] <= taken_ms]
     if names := sorted({str(key["name"]) for key in external}):
         text = (
-            f"the backup holds {counted(len(names), 'external key')}"
+            f"the backup holds {format_count(len(names), 'external key')}"
             f" ({', '.join(names[:5])}): such keys cannot be restored, and trying can"
             " leave the HSM degraded"
         )
@@ -284,7 +284,7 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     findings += _recent_backup_warnings(planned)
     findings += _old_inventory_warnings(ctx)
     if newer := planned.get("newer"):
-        count = counted(len(newer), "newer backup")
+        count = format_count(len(newer), "newer backup")
         text = f"{count} existed when the plan was made, latest {newer[-1]}"
         if planned.get(SHARED_KEY):
             advice = f"Prefer one only if it was taken after {source} got its keys."
@@ -322,14 +322,17 @@ def _listing_findings(
     # A warning, so that the HSM can be created and activated while the blobs are rehydrated.
     if archived := planned.get("archived"):
         text = (
-            f"{folder} had {counted(archived, 'blob')} in the archive tier when the plan was made:"
+            f"{folder} had {format_count(archived, 'blob')} in the archive tier when the plan was"
+            " made:"
             " the HSM can't restore an archived backup"
         )
         advice = rehydrate_advice(str(planned["container"]), folder)
         findings.append(warn("H04", text, advice).refusing())
     if findings:
         return findings
-    return [ok("H04", f"{folder}: {counted(listing['blobs'], 'blob')}, unchanged since the plan")]
+    return [
+        ok("H04", f"{folder}: {format_count(listing['blobs'], 'blob')}, unchanged since the plan")
+    ]
 
 
 def _backup_origin_warnings(source: str, planned: Mapping[str, Any]) -> Findings:
@@ -433,7 +436,7 @@ def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
     overwritable = hsm_name(str(ctx.inputs.get("overwrite") or ""))
     if not names:
         return (ok("H03", "the target holds no key"),)
-    content = f"the target holds {counted(len(names), 'key')} ({', '.join(names[:5])})"
+    content = f"the target holds {format_count(len(names), 'key')} ({', '.join(names[:5])})"
     if overwritable.lower() == str(ctx.inputs["target_hsm"]).lower():
         text = f"{content} that the restore will replace"
         return (warn("H03", text, "The operator named it in `overwrite`."),)
@@ -489,7 +492,7 @@ def target_backed_up(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (_unlisted_restore_point(listing),)
     if not listing["blobs"]:
         return (block("H02", "storage has no backup of the target", "Resume from the backup."),)
-    return (ok("H02", f"{listing['folder']} holds {counted(listing['blobs'], 'blob')}"),)
+    return (ok("H02", f"{listing['folder']} holds {format_count(listing['blobs'], 'blob')}"),)
 
 
 def _unlisted_restore_point(listing: Mapping[str, Any]) -> Finding:

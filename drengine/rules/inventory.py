@@ -63,7 +63,7 @@ def like_source(facts: JsonObject, ctx: RuleContext) -> Findings:
     return (
         *creation,
         *_diagnostics_findings(diagnostics, name),
-        *new_warnings(_LIKE_SOURCE, ids, ctx),
+        *unsigned_warnings(_LIKE_SOURCE, ids, ctx),
     )
 
 
@@ -99,7 +99,7 @@ def _diagnostics_findings(diagnostics: JsonObject, name: str) -> Iterator[Findin
             yield ok(_LIKE_SOURCE, text)
 
 
-def new_warnings(rule: str, ids: Iterable[str], ctx: RuleContext) -> Iterator[Finding]:
+def unsigned_warnings(rule: str, ids: Iterable[str], ctx: RuleContext) -> Iterator[Finding]:
     """Warn of each principal, subnet, zone or log destination that the kit's owners didn't sign.
 
     An intruder may have added it to the inventory.

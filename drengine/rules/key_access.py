@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import Finding, Findings, block, named, ok, warn
+from drengine.model.findings import Finding, Findings, block, format_names, ok, warn
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.shell import command
 
@@ -43,7 +43,7 @@ class Fix(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Cause:
+class AccessCause:
     """One reason why databases can't use their key.
 
     Attributes:
@@ -69,7 +69,7 @@ class Cause:
         return ": ".join(filter(None, (self.who, self.what)))
 
 
-def causes_of(facts: JsonObject) -> tuple[Cause, ...]:
+def causes_of(facts: JsonObject) -> tuple[AccessCause, ...]:
     """Return the causes that the facts `key-access` show, the most basic first.
 
     If the HSM isn't active, that is the only cause: without it nothing else can be known.
@@ -80,31 +80,31 @@ def causes_of(facts: JsonObject) -> tuple[Cause, ...]:
     return tuple(_active_hsm_causes(facts))
 
 
-def _inactive_hsm_cause(hsm: JsonObject) -> Cause:
+def _inactive_hsm_cause(hsm: JsonObject) -> AccessCause:
     name, state = hsm["name"], str(hsm["state"])
     cause_id = f"hsm:{name}"
     if state == DELETED:
         text = f"the HSM {name} was deleted; Azure keeps it until {hsm['purged_at']}"
         how = command("drengine plan mhsm-recover-deleted --class incident --input hsm={}", name)
-        return Cause(cause_id, text, Fix.RUNBOOK, f"Bring it back: {how}")
+        return AccessCause(cause_id, text, Fix.RUNBOOK, f"Bring it back: {how}")
     if why := hsm.get("unknown"):
         text = f"whether the HSM {name} exists is not known: {why}"
         how = command("drengine recover --hsm {}", name)
-        return Cause(
+        return AccessCause(
             cause_id, text, Fix.PEOPLE, f"Plan again once it can be read. If it is lost: {how}"
         )
     if state == GONE:
         text = f"the HSM {name} is neither alive nor deleted: it was purged, and its keys with it"
         how = command("drengine recover --hsm {}", name)
-        return Cause(cause_id, text, Fix.RUNBOOK, f"Restore its backup into a new one: {how}")
+        return AccessCause(cause_id, text, Fix.RUNBOOK, f"Restore its backup into a new one: {how}")
     text = f"the HSM {name} is {state}, and answers no instance"
-    return Cause(cause_id, text, Fix.PEOPLE, "Wait until it is Active, then plan again")
+    return AccessCause(cause_id, text, Fix.PEOPLE, "Wait until it is Active, then plan again")
 
 
-def _active_hsm_causes(facts: JsonObject) -> Iterator[Cause]:
+def _active_hsm_causes(facts: JsonObject) -> Iterator[AccessCause]:
     hsm = str(facts["hsm"]["name"])
     if not facts["hsm"]["lets_in"]:
-        yield Cause(
+        yield AccessCause(
             f"firewall:{hsm}",
             f"the firewall of {hsm} lets no instance in: trusted services may not pass it, and it"
             " has no private endpoint",
@@ -114,7 +114,7 @@ def _active_hsm_causes(facts: JsonObject) -> Iterator[Cause]:
             holds_all=True,
         )
     if why := facts["unread"]:
-        yield Cause(
+        yield AccessCause(
             f"unread:{hsm}",
             f"the keys or roles of {hsm} cannot be read from here: {why}",
             Fix.PEOPLE,
@@ -131,11 +131,11 @@ def _active_hsm_causes(facts: JsonObject) -> Iterator[Cause]:
         yield from _network_causes(facts)
 
 
-def _identity_causes(instance: JsonObject) -> Iterator[Cause]:
+def _identity_causes(instance: JsonObject) -> Iterator[AccessCause]:
     """Yield a cause if the instance has no managed identity, and one for each role it lacks."""
     name, principal = instance["name"], instance["principal"]
     if not principal:
-        yield Cause(
+        yield AccessCause(
             f"identity:{name}",
             "no managed identity now, so no key can be used",
             Fix.PEOPLE,
@@ -146,7 +146,7 @@ def _identity_causes(instance: JsonObject) -> Iterator[Cause]:
             who=name,
         )
     for scope in instance["lacks"]:
-        yield Cause(
+        yield AccessCause(
             f"role:{name}:{scope}",
             "the managed identity has no role to use the key",
             Fix.RUN,
@@ -156,7 +156,7 @@ def _identity_causes(instance: JsonObject) -> Iterator[Cause]:
         )
 
 
-def _key_cause(hsm: str, key: JsonObject) -> Cause:
+def _key_cause(hsm: str, key: JsonObject) -> AccessCause:
     """Return the cause for a key that is deleted, missing, disabled or outside its validity."""
     name, problem, kid = key["name"], str(key["problem"]), key["kid"]
     is_missing = problem in (DELETED, GONE, MISSING)
@@ -167,7 +167,7 @@ def _key_cause(hsm: str, key: JsonObject) -> Cause:
     if problem == DELETED:
         text += f"; it can be recovered until {key['purged_at']}"
         how = "recovers the key, with all its versions"
-        return Cause(cause_id, text, Fix.RUN, how, {"recover": str(name).partition("/")[0]})
+        return AccessCause(cause_id, text, Fix.RUN, how, {"recover": str(name).partition("/")[0]})
     if problem in (MISSING, GONE):
         fate = "purged" if problem == GONE else "deleted or purged"
         text += f"; it was {fate}, or a restore replaced all keys of {hsm}: then cancel this run,"
@@ -179,27 +179,27 @@ def _key_cause(hsm: str, key: JsonObject) -> Cause:
             hsm,
             key["reader"],
         )
-        return Cause(cause_id, text, Fix.PEOPLE, how, holds_all=True)
+        return AccessCause(cause_id, text, Fix.PEOPLE, how, holds_all=True)
     if problem == GONE:
         how = "HSM administrator: restore it alone from a backup of the HSM:" + command(
             " az keyvault restore start --hsm-name {} --key-name {}", hsm, name.partition("/")[0]
         )
         how += " --use-managed-identity true --storage-account-name ACCOUNT --blob-container-name"
-        return Cause(cause_id, text, Fix.PEOPLE, f"{how} CONTAINER --backup-folder FOLDER")
+        return AccessCause(cause_id, text, Fix.PEOPLE, f"{how} CONTAINER --backup-folder FOLDER")
     change, how = {
         "is disabled": ({"enabled": True}, "enables the key version"),
         EXPIRED: ({"exp": None}, "moves the date on which the key version expires"),
         "is not valid yet": ({"nbf": None}, "lets the key version be valid from now on"),
     }[problem]
-    return Cause(cause_id, text, Fix.RUN, how, {"change": kid, "attributes": change})
+    return AccessCause(cause_id, text, Fix.RUN, how, {"change": kid, "attributes": change})
 
 
-def _network_causes(facts: JsonObject) -> Iterator[Cause]:
+def _network_causes(facts: JsonObject) -> Iterator[AccessCause]:
     """Yield a cause for each instance whose databases report that they can't reach the HSM."""
     host = facts["hsm"]["host"]
     for instance in facts["instances"]:
         if codes := sorted(NETWORK_CODES & instance["reasons"].keys()):
-            yield Cause(
+            yield AccessCause(
                 f"network:{instance['name']}",
                 f"{host} was not reached ({', '.join(codes)})",
                 Fix.PEOPLE,
@@ -220,19 +220,19 @@ def key_access(facts: JsonObject, ctx: RuleContext) -> Findings:
     if causes:
         return tuple(_cause_findings(causes, ctx))
     if inaccessible := _inaccessible_instances(access["instances"]):
-        text = f"nothing keeps {named(inaccessible)} from the key now"
+        text = f"nothing keeps {format_names(inaccessible)} from the key now"
         return (ok(_RULE, f"{text}: the databases only have to revalidate it"),)
     text = "no database is inaccessible, and every instance may use its key"
     return (block(_RULE, text, "There is nothing to recover here."),)
 
 
-def _cause_findings(causes: Sequence[Cause], ctx: RuleContext) -> Iterator[Finding]:
+def _cause_findings(causes: Sequence[AccessCause], ctx: RuleContext) -> Iterator[Finding]:
     """Yield one finding for each cause; instances that share one are named together."""
     instances_by_cause: dict[tuple[str, Fix, str], list[str]] = {}
     for cause in causes:
         instances_by_cause.setdefault((cause.what, cause.fix, cause.how), []).append(cause.who)
     for (what, fix, how), instances in instances_by_cause.items():
-        text = ": ".join(filter(None, (named(instances), what)))
+        text = ": ".join(filter(None, (format_names(instances), what)))
         if fix is Fix.RUNBOOK:
             yield block(_RULE, text, f"{how} --class {ctx.run_class}")
         elif fix is Fix.RUN:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import Finding, block, named, warn
+from drengine.model.findings import Finding, block, format_names, warn
 from drengine.model.key_users import APPLICATION
 
 
@@ -49,7 +49,7 @@ def stranded_findings(rule: str, search: JsonObject, *, blocks: bool = True) -> 
 def users_of_lost_keys(rule: str, search: JsonObject) -> Iterator[Finding]:
     """Block a restore that takes a key from a consumer, and warn of unchecked scopes."""
     if users := search["users"]:
-        text = f"the restore would take away key versions that are in use: {named(users)}"
+        text = f"the restore would take away key versions that are in use: {format_names(users)}"
         advice = (
             "Switch each to a key that stays (instances: drengine explain sqlmi-repoint; others:"
             " drengine explain consumers-repoint), and unlink the version from SQL servers."

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import BRIEF, Findings, counted, named, ok, reminder, warn
+from drengine.model.findings import BRIEF, Findings, format_count, format_names, ok, reminder, warn
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import Rule, RuleContext, rule_of
-from drengine.rules.inventory import new_warnings
+from drengine.rules.inventory import unsigned_warnings
 
 _PIPELINES: Final = "pipelines"
 _LEFT_TO_PEOPLE: Final = "left-to-people"
@@ -33,19 +33,20 @@ def all_is_restorable(facts: JsonObject, ctx: RuleContext) -> Findings:
     tasks = facts["planned-changes"]["left_to_people"]
     listed = list(tasks[:_MAX_TASKS_SHOWN])
     if more := len(tasks[_MAX_TASKS_SHOWN:]):
-        listed.append(counted(more, "further item"))
+        listed.append(format_count(more, "further item"))
     # The brief is empty, because the run's result names each of these as missing or not checked.
     findings = [
         warn(_LEFT_TO_PEOPLE, f"the run can't restore {task}", **{BRIEF: ""}) for task in listed
     ]
     if earlier := as_names(ctx.inputs.get("earlier_recoveries")):
         text = (
-            f"the estate was never protected after {named(earlier)}, so what it had before counts"
+            f"the estate was never protected after {format_names(earlier)}, so what it had before"
+            " counts"
         )
         findings.append(
             warn(_LEFT_TO_PEOPLE, text, "Name what is no longer wanted in accept_missing.")
         )
-    findings += new_warnings(_LEFT_TO_PEOPLE, facts["planned-changes"].get("new", ()), ctx)
+    findings += unsigned_warnings(_LEFT_TO_PEOPLE, facts["planned-changes"].get("new", ()), ctx)
     return tuple(findings) or (
         ok(_LEFT_TO_PEOPLE, "the run can restore everything that is missing"),
     )

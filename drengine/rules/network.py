@@ -8,9 +8,9 @@ from typing import Any, Final
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.endpoints import Endpoint
-from drengine.model.findings import BRIEF, Finding, Findings, Refusal, named, ok, warn
+from drengine.model.findings import BRIEF, Finding, Findings, Refusal, format_names, ok, warn
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
-from drengine.rules.inventory import new_warnings
+from drengine.rules.inventory import unsigned_warnings
 from drengine.rules.roles import restriction_text
 
 _RULE: Final = "endpoints"
@@ -33,7 +33,7 @@ def endpoints_prepared(facts: JsonObject, ctx: RuleContext) -> Findings:
         *_firewall_warnings(network, facts["network-before"], ctx),
         *_endpoint_findings(facts["planned-endpoints"], ctx),
         *_target_lock_warnings(facts["planned-endpoints"]),
-        *new_warnings(_RULE, facts["planned-endpoints"].get("new", ()), ctx),
+        *unsigned_warnings(_RULE, facts["planned-endpoints"].get("new", ()), ctx),
         *_manual_task_warnings(network, ctx),
     )
     if findings or facts["network-before"]["needs_endpoint"] is None:
@@ -84,12 +84,14 @@ def _firewall_warnings(
         allowed = [ip_rule["value"] for ip_rule in firewall["networkAcls"].get("ipRules", ())]
     routes = []
     if allowed:
-        routes.append(f"from {named(allowed)}")
+        routes.append(f"from {format_names(allowed)}")
     if network["endpoints"] or not allowed:
         routes.append("through a private endpoint")
     text = f"{name} is private: this machine must reach it {' or '.join(routes)}"
     if network["endpoints"]:
-        places = named([Endpoint.from_json(endpoint).place for endpoint in network["endpoints"]])
+        places = format_names(
+            [Endpoint.from_json(endpoint).place for endpoint in network["endpoints"]]
+        )
         brief = f"The run waits unless this machine reaches {name} {' or '.join(routes)}."
         yield warn(_RULE, f"{text} (in {places})", "If it can't, the run waits.", **{BRIEF: brief})
     elif allowed:
@@ -110,7 +112,7 @@ def _endpoint_findings(planned: JsonObject, ctx: RuleContext) -> Iterator[Findin
         return
     text = (
         f"the run can't create the private endpoints of {ctx.inputs['target_hsm']}:"
-        f" {named(planned['obstacles'])}"
+        f" {format_names(planned['obstacles'])}"
     )
     advice = (
         "Network Contributor and Private DNS Zone Contributor have the permissions; a lock must be"

@@ -15,8 +15,8 @@ from drengine.model.findings import (
     Findings,
     Refusal,
     block,
-    counted,
-    named,
+    format_count,
+    format_names,
     ok,
     warn,
 )
@@ -274,7 +274,7 @@ def _tag_findings(policies: JsonObject) -> Iterator[Finding]:
     for problem in policies.get("refused_tags") or ():
         yield block("new-hsm", f"the input tags has {problem}", "Plan again with other tags.")
     if left_out := policies.get("left_out_tags"):
-        text = f"the new HSM doesn't get these tags of the source: {named(left_out)}"
+        text = f"the new HSM doesn't get these tags of the source: {format_names(left_out)}"
         yield warn("new-hsm", text, "The tags in the input tags are set first.")
 
 
@@ -319,10 +319,10 @@ def same_geography(facts: JsonObject, ctx: RuleContext) -> Findings:
 def rights_to_change(facts: JsonObject, ctx: RuleContext) -> Findings:
     """What the operator may not do is better learnt now than in the second hour."""
     del ctx
-    return told_rights(facts["operator-rights"], "rights")
+    return permission_findings(facts["operator-rights"], "rights")
 
 
-def told_rights(rights: JsonObject, rule: str) -> Findings:
+def permission_findings(rights: JsonObject, rule: str) -> Findings:
     """Warn of missing permissions, locks and deny assignments; else return one OK finding.
 
     Scopes whose permissions could not be read also get a warning. Nothing here blocks.
@@ -348,7 +348,7 @@ def told_rights(rights: JsonObject, rule: str) -> Findings:
         findings.append(warn(rule, text, advice).refusing(Refusal.POSSIBLE))
     if findings:
         return tuple(findings)
-    scopes = counted(rights["scopes"], "scope")
+    scopes = format_count(rights["scopes"], "scope")
     return (ok(rule, f"{principal} has the required permissions on {scopes}"),)
 
 

@@ -8,7 +8,7 @@ from typing import Final
 from drengine.model.addresses import hsm_name
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Findings, block, named, ok, warn
+from drengine.model.findings import Findings, block, format_names, ok, warn
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import DOCS, SAFETY, Rule, RuleContext, rule_of
 from drengine.rules.roles import restriction_text, restriction_warnings
@@ -70,7 +70,9 @@ def no_external_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     del ctx
     rule = "external-keys"
     if names := sorted({str(key["name"]) for key in facts["external-keys"]}):
-        text = f"the source has external keys: {named(names)}. Azure cannot restore them, and"
+        text = (
+            f"the source has external keys: {format_names(names)}. Azure cannot restore them, and"
+        )
         text += " trying can leave the copy degraded"
         return (block(rule, text, "Ask Microsoft's support before you rehearse."),)
     return (ok(rule, "the inventory has no external keys"),)

@@ -8,7 +8,7 @@ from typing import Final
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.cloud import expiry_text
-from drengine.model.findings import Finding, Findings, all_hold, block, named, ok, warn
+from drengine.model.findings import Finding, Findings, all_hold, block, format_names, ok, warn
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import DOCS, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.rules.key_users import application_advice, gap_warnings, stranded_findings
@@ -32,7 +32,7 @@ def key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
     use, rule = facts["key-use"], "key-unused"
     findings: list[Finding] = []
     instances = use["protects"]
-    text = f"what goes of the key {use['key']} is still needed by {named(instances)}"
+    text = f"what goes of the key {use['key']} is still needed by {format_names(instances)}"
     is_before_new_version = ctx.inputs.get("compromised") and not ctx.outputs
     if instances and is_before_new_version:
         findings.append(ok(rule, f"{text}: the run gives it a new version first"))
@@ -45,7 +45,7 @@ def key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
         )
         findings.append(block(rule, text, advice))
     if consumers := use["consumers"]:
-        text = f"the key {use['key']} is still used by {named(consumers)}"
+        text = f"the key {use['key']} is still used by {format_names(consumers)}"
         advice = (
             "Switch each to a version that stays, or to another key."
             " A SQL server must also unlink the old version."
@@ -57,15 +57,20 @@ def key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
     # that still has the address of a lost HSM.
     findings += stranded_findings(rule, use, blocks=not ctx.inputs.get("compromised"))
     if inaccessible := use["inaccessible"]:
-        text = f"{named(inaccessible)} cannot be reached for want of a key, which may be this one"
+        text = (
+            f"{format_names(inaccessible)} cannot be reached for want of a key, which may be this"
+            " one"
+        )
         findings.append(block(rule, text, "Bring them back first."))
     if newer := use["newer"]:
-        text = f"the key {use['key']} has a version that the plan does not know: {named(newer)}"
+        text = (
+            f"the key {use['key']} has a version that the plan does not know: {format_names(newer)}"
+        )
         findings.append(block(rule, text, "Someone may use it: plan again."))
     if use["newest_goes"]:
         text = "the newest version of the key goes, and SQL takes no older one as a new protector"
         findings.append(warn(rule, text, "Make a newer version, where the key stays in use."))
-    linked = named(use["linked"]) or "none"
+    linked = format_names(use["linked"]) or "none"
     return tuple(findings) or (ok(rule, f"nothing that was found needs it; linked at: {linked}"),)
 
 
@@ -84,7 +89,7 @@ def standby_key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
     findings: list[Finding] = []
     for standby in facts["standby-key-use"]["standbys"]:
         if users := standby["users"]:
-            text = f"the key on the standby {standby['name']} is used by {named(users)}"
+            text = f"the key on the standby {standby['name']} is used by {format_names(users)}"
             advice = "Switch them to the new version, then disable it."
             findings.append(block(rule, text, advice))
         findings += gap_warnings(rule, standby["unread"])
@@ -92,7 +97,7 @@ def standby_key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _describe_backups(backups: JsonObject) -> str:
-    databases = named([f"{backups['instance']}/{name}" for name in backups["databases"]])
+    databases = format_names([f"{backups['instance']}/{name}" for name in backups["databases"]])
     return (
         f"backups of {databases} with data from before {backups['changed_at']}, the last of which"
         f" Azure deletes at {backups['until']}"
@@ -165,7 +170,7 @@ def backups_expired(facts: JsonObject, ctx: RuleContext) -> Findings:
             findings.append(block(rule, text, advice))
     if not all_hold(tuple(findings)):
         return tuple(findings)
-    checked = named(search["checked"]) or "no instance"
+    checked = format_names(search["checked"]) or "no instance"
     text = (
         f"checked: the backups of {checked}. Not checked, and lost if they need the key: backups"
         " of servers that have left this HSM; backups of deleted instances in other regions or"
@@ -194,17 +199,17 @@ def logs_rewritten(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = "The run watches the databases, and enables the key again if one is lost."
         return (warn(rule, text, advice),)
     if logs["cut"]:
-        text = f"the output is cut off: {named(logs['cut'])}"
+        text = f"the output is cut off: {format_names(logs['cut'])}"
         advice = "Run the query again, in sqlcmd with -W -w 65535, and deliver all that it prints."
         return (block(rule, text, advice),)
     if logs["missing"]:
-        text = f"the output names no database of {named(logs['missing'])}"
+        text = f"the output names no database of {format_names(logs['missing'])}"
         return (block(rule, text, "Run the query on each instance, and deliver all in one file."),)
     if not logs["has_thumbprints"]:
         text = "the output has no thumbprint at all, so nothing can be compared"
         return (block(rule, text, "Deliver what the query prints, without a change."),)
     if logs["against"]:
-        text = f"the live log still needs it: {named(logs['against'])}"
+        text = f"the live log still needs it: {format_names(logs['against'])}"
         advice = "Old parts go as the log is used and backed up. Run the query again in some hours."
         return (block(rule, text, advice),)
     return (ok(rule, f"the logs of {logs['read']} databases do not need it"),)

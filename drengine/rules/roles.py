@@ -6,12 +6,12 @@ from typing import Final
 
 from drengine.model.azure_actions import DENY_ASSIGNMENT, lock_commands
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import Finding, Findings, Refusal, named, ok, warn
+from drengine.model.findings import Finding, Findings, Refusal, format_names, ok, warn
 from drengine.model.hsm_roles import BUILT_IN
 from drengine.rules.contract import BACKUPS, Rule, RuleContext, rule_of
 from drengine.shell import command
 
-SHOWN: Final = 20
+MAX_ROLES_SHOWN: Final = 20
 
 
 def role_name(role: str) -> str:
@@ -19,7 +19,7 @@ def role_name(role: str) -> str:
     return BUILT_IN.get(role.lower(), (role,))[0]
 
 
-def caution(principal: str) -> str:
+def removal_caution(principal: str) -> str:
     """Return the warning that goes before the advice to remove a role of an unknown principal."""
     return command(
         "It may be the identity of a consumer, which would lose its key without the role. Identify"
@@ -28,7 +28,7 @@ def caution(principal: str) -> str:
     )
 
 
-def removal(hsm: str, scope: str, role: str, principal: str) -> str:
+def removal_command(hsm: str, scope: str, role: str, principal: str) -> str:
     """Return the command that removes a role assignment."""
     return command(
         "az keyvault role assignment delete --hsm-name {} --assignee-object-id {} --role {}"
@@ -39,8 +39,8 @@ def removal(hsm: str, scope: str, role: str, principal: str) -> str:
 
 def restriction_text(restriction: JsonObject) -> tuple[str, str]:
     """Return a message on what a lock or deny assignment refuses, and the advice for it."""
-    places = named(sorted({scope.rsplit("/", 1)[-1] for scope, _ in restriction["refuses"]}))
-    actions = named(list(dict.fromkeys(action for _, action in restriction["refuses"])))
+    places = format_names(sorted({scope.rsplit("/", 1)[-1] for scope, _ in restriction["refuses"]}))
+    actions = format_names(list(dict.fromkeys(action for _, action in restriction["refuses"])))
     text = (
         f"the {restriction['kind']} '{restriction['name']}' on {restriction['scope']} refuses"
         f" {actions} on {places}"
@@ -63,15 +63,15 @@ def restriction_warnings(rights: JsonObject, rule: str) -> list[Finding]:
     """Warn of the locks and deny assignments in `rights`, and of any that could not be read."""
     restricted = rights.get("restricted") or ()
     warnings = []
-    for restriction in restricted[:SHOWN]:
+    for restriction in restricted[:MAX_ROLES_SHOWN]:
         refusal = Refusal.POSSIBLE if restriction.get("may_be_excluded") else Refusal.CERTAIN
         warnings.append(warn(rule, *restriction_text(restriction)).refusing(refusal))
-    more = len(restricted) - SHOWN
+    more = len(restricted) - MAX_ROLES_SHOWN
     if more > 0:
         text = f"{more} more locks or deny assignments refuse a step"
         warnings.append(warn(rule, text, "List the locks of each subscription: az lock list"))
     if unread := rights.get("restrictions_unread"):
-        subscriptions = named(sorted({subscription for subscription, _ in unread}))
+        subscriptions = format_names(sorted({subscription for subscription, _ in unread}))
         text = f"whether a lock or deny assignment refuses a step is not known in {subscriptions}"
         advice = "The role Reader on the subscription allows reading them."
         warnings.append(warn(rule, f"{text}: {unread[0][1]}", advice).refusing(Refusal.POSSIBLE))
@@ -97,12 +97,12 @@ def unknown_roles(facts: JsonObject, ctx: RuleContext) -> Findings:
             rule,
             f"{principal} has the role {role_name(role)} at {scope}, and the inventory does not"
             " know it",
-            f"{caution(principal)}. If the role is not intended, remove it:"
-            f" {removal(comparison['hsm'], scope, role, principal)}",
+            f"{removal_caution(principal)}. If the role is not intended, remove it:"
+            f" {removal_command(comparison['hsm'], scope, role, principal)}",
         )
-        for scope, role, principal in roles[:SHOWN]
+        for scope, role, principal in roles[:MAX_ROLES_SHOWN]
     ]
-    more = len(roles) - SHOWN
+    more = len(roles) - MAX_ROLES_SHOWN
     if more > 0:
         text = f"and {more} more role assignments that the inventory does not know"
         advice = command("az keyvault role assignment list --hsm-name {}", comparison["hsm"])

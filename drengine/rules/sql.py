@@ -7,7 +7,16 @@ from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import READ_ROLES
-from drengine.model.findings import Finding, Findings, Severity, block, counted, named, ok, warn
+from drengine.model.findings import (
+    Finding,
+    Findings,
+    Severity,
+    block,
+    format_count,
+    format_names,
+    ok,
+    warn,
+)
 from drengine.model.known_inputs import given_object
 from drengine.model.stopped import is_stopped, start_command
 from drengine.model.times import instant_ms, utc_seconds
@@ -183,12 +192,12 @@ def auto_heal(facts: JsonObject, ctx: RuleContext) -> Findings:
     unchecked = facts["key-losses"].get("unchecked")
     # Without a loss there is no deadline. The daily check reports such an instance as a gap.
     if unchecked and ctx.inputs.get("incident_at"):
-        text = f"whether databases of {named(unchecked)} are inaccessible could not be read"
+        text = f"whether databases of {format_names(unchecked)} are inaccessible could not be read"
         advice = "If they are, their auto-heal window has already begun."
         warnings = [finding for finding in findings if finding.severity is not Severity.OK]
         findings = (*warnings, warn("T02", text, advice))
     if earlier := facts["key-losses"].get("past_window"):
-        text = f"also inaccessible, and already past the auto-heal window: {named(earlier)}"
+        text = f"also inaccessible, and already past the auto-heal window: {format_names(earlier)}"
         findings = (*findings, warn("T02", text, "These databases must be revalidated."))
     return findings
 
@@ -214,12 +223,12 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
     inaccessible, window_ms = losses["inaccessible"], ctx.inputs.get("autoheal_window")
     if not inaccessible:
         if cached := losses["cached"]:
-            count = counted(len(cached), "instance has", "instances have")
+            count = format_count(len(cached), "instance has", "instances have")
             text = f"{count} only a cached key of the lost HSM"
             return (warn("T02", text, KEEP_CACHED_KEY),)
         subject = "no database that could be read" if losses.get("unchecked") else "no database"
         return (ok("T02", f"{subject} is inaccessible"),)
-    text = f"{counted(len(inaccessible), 'database is', 'databases are')} inaccessible"
+    text = f"{format_count(len(inaccessible), 'database is', 'databases are')} inaccessible"
     logged_ms = instant_ms(losses["first"])
     evidence = {INACCESSIBLE: inaccessible[:_MAX_GROUP_DATABASES]}
     # Entries arrive late and in any order, so one that is missing may be about an earlier loss.
@@ -314,7 +323,8 @@ def _role_limit_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
                 " --scope /keys; the run then adds none to the key."
             )
         text = (
-            f"{place} would have {counted(count, 'role assignment')} with those that the instances'"
+            f"{place} would have {format_count(count, 'role assignment')} with those that the"
+            " instances'"
             f" identities need, and {limit} are allowed"
         )
         yield warn("switch", text, advice)

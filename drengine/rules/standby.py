@@ -6,7 +6,7 @@ from typing import Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
+from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
 from drengine.model.known_inputs import as_names
 from drengine.model.standby import StandbyState
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, Rule, RuleContext, rule_of
@@ -47,7 +47,7 @@ def standby_place(facts: JsonObject, ctx: RuleContext) -> Findings:
         )
     if left_behind := place["left_behind"]:
         text += ". Left behind, as they take only an HSM of their own region: "
-        return (warn(rule, text + named(left_behind), advice),)
+        return (warn(rule, text + format_names(left_behind), advice),)
     if unread := place["unread"]:
         text += f". Who would be left behind is not known: {unread[0]}"
         return (warn(rule, text, advice),)
@@ -69,7 +69,7 @@ def refresh_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
         actual = f"the standby of {owner}" if owner else "no standby"
         return (block(rule, f"{name} is {actual}, not that of {source}", "Correct the names."),)
     if users := standby["users"]:
-        return (block(rule, f"{name} is in use by {named(users)}", rebuild),)
+        return (block(rule, f"{name} is in use by {format_names(users)}", rebuild),)
     if standby["state"] != StandbyState.READY:
         return (block(rule, f"a takeover by {name} has begun: consumers may use it", rebuild),)
     if not standby["answers"]:
@@ -85,7 +85,7 @@ def refresh_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
         )
         return (block(rule, text, advice),)
     if unread := standby["unread"]:
-        text = f"not everything could be read that may use a key of {name}: {named(unread)}"
+        text = f"not everything could be read that may use a key of {name}: {format_names(unread)}"
         return (warn(rule, text, "Check that none does: a refresh replaces its keys."),)
     return (ok(rule, f"no one uses {name}, and {source} answers"),)
 
@@ -100,18 +100,18 @@ def refresh_changes(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (warn(rule, text, "It is not known what the refresh would take away."),)
     findings: list[Finding] = []
     if vanished := changes["vanished"]:
-        names = named([f"{key}/{version[:8]}" for key, version in vanished])
-        count = counted(len(vanished), "key version")
+        names = format_names([f"{key}/{version[:8]}" for key, version in vanished])
+        count = format_count(len(vanished), "key version")
         text = f"{count} vanished from {source} since the last refresh: {names}"
         advice = f"Were they deleted on purpose? After the refresh {standby} lacks them, too."
         findings.append(warn(rule, text, advice))
     if weakened := changes["weakened"]:
-        count = counted(len(weakened), "key version")
+        count = format_count(len(weakened), "key version")
         text = f"{count} of {source} can do less than at the last refresh: "
         advice = f"Was that on purpose? After the refresh {standby} can't use them either."
-        findings.append(warn(rule, text + named(weakened), advice))
+        findings.append(warn(rule, text + format_names(weakened), advice))
     if added := changes["administrators"]:
-        text = f"{source} has new administrators since the last refresh: {named(added)}"
+        text = f"{source} has new administrators since the last refresh: {format_names(added)}"
         advice = f"After the refresh they administer {standby}, too: a break-in would reach both."
         findings.append(warn(rule, text, advice))
     if findings:
@@ -136,14 +136,14 @@ def catch_up_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (block(rule, text, instead),)
     if younger := standby["younger"]:
         text = f"{name} has key versions that are newer than the backup of {backup_at}"
-        return (block(rule, f"{text}: {named(younger)}", instead),)
+        return (block(rule, f"{text}: {format_names(younger)}", instead),)
     findings: list[Finding] = []
     if backup_at == standby["refreshed_at"]:
         text = f"{name} has already received the backup of {backup_at}"
         advice = "Restoring it again helps only if keys were deleted or changed on the standby."
         findings.append(warn(rule, text, advice))
     if deleted := standby["deleted"]:
-        text = f"{name} has key versions that the inventory doesn't list: {named(deleted)}"
+        text = f"{name} has key versions that the inventory doesn't list: {format_names(deleted)}"
         advice = "If the backup lacks them, too, they remain only in the restore point."
         findings.append(warn(rule, text, advice))
     if standby["state"] == StandbyState.TAKEN_OVER:
@@ -164,7 +164,7 @@ def standby_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
             " for the resources that need a newer version of a key: mhsm-full-recovery.",
             name,
         )
-        return (block(rule, f"{name} is in use by {named(users)}", advice),)
+        return (block(rule, f"{name} is in use by {format_names(users)}", advice),)
     advice = f"Approve only if nothing there uses {name}: the restore replaces its keys."
     warnings = [warn(rule, f"could not be read: {scope}", advice) for scope in search["unread"]]
     return tuple(warnings) or (ok(rule, f"nothing uses {name}"),)
@@ -199,8 +199,8 @@ def standby_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = f"It lacks the keys and role assignments that were created on {source}."
         findings.append(warn(rule, text, advice))
     if younger := standby["younger_keys"]:
-        names = named([f"{key}/{version[:8]}" for key, version in younger])
-        count = counted(len(younger), "key version is", "key versions are")
+        names = format_names([f"{key}/{version[:8]}" for key, version in younger])
+        count = format_count(len(younger), "key version is", "key versions are")
         text = f"{count} younger than the standby's keys: {names}"
         advice = command(
             "What needs them stays without a key. If a backup has them, restore it into the standby"
@@ -254,14 +254,14 @@ def standby_needed(facts: JsonObject, ctx: RuleContext) -> Findings:
 def why_not_attachable(comparison: JsonObject) -> str:
     """Return why the keys of an old standby must not be replaced; empty if they may."""
     if users := comparison["users"]:
-        return f"it is in use by {named(users)}"
+        return f"it is in use by {format_names(users)}"
     # Only a backup copies a key version, and it can be restored only in its own security domain.
     if not comparison["common"]:
         text = f"it shares no key version with {comparison['serving']}"
         return f"{text}, so it may have another security domain"
     if only_on_standby := comparison["only_standby"]:
-        count = counted(len(only_on_standby), "key version")
-        return f"it has {count} that {comparison['serving']} lacks: {named(only_on_standby)}"
+        count = format_count(len(only_on_standby), "key version")
+        return f"it has {count} that {comparison['serving']} lacks: {format_names(only_on_standby)}"
     return ""
 
 
@@ -273,7 +273,10 @@ def standby_attachable(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (block(rule, f"{name} is left as it is: {why}", "Build a new standby."),)
     accepted = as_names(ctx.inputs.get("accepted_gaps"))
     if gaps := [gap for gap in comparison["gaps"] if gap not in accepted]:
-        text = f"a user of {name} may be hidden, and the approval doesn't cover that: {named(gaps)}"
+        text = (
+            f"a user of {name} may be hidden, and the approval doesn't cover that:"
+            f" {format_names(gaps)}"
+        )
         return (block(rule, text, "Plan again: the gate then lists it."),)
     text = f"no user of {name} was found, and {comparison['serving']} has each of its key versions"
     return (ok(rule, text),)

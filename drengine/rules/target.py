@@ -16,7 +16,7 @@ from drengine.model.inventory import HsmEntry
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import SAFETY, SQL_KEYS, Rule, RuleContext, rule_of
 
-INSTEAD: Final = (
+INSTEAD_OF_ADOPTING: Final = (
     "Plan without the input `adopt`, and with another target_hsm: the run then creates a new HSM."
 )
 
@@ -138,7 +138,9 @@ def adoptable(facts: JsonObject, ctx: RuleContext) -> Findings:
         return ()
     rule, name = "adoptable", hsm["name"]
     if problems := hsm["problems"]:
-        return (block(rule, f"{name} can't be adopted: {'; '.join(problems)}", INSTEAD),)
+        return (
+            block(rule, f"{name} can't be adopted: {'; '.join(problems)}", INSTEAD_OF_ADOPTING),
+        )
     domain = "has the security domain of this plan" if hsm["domain"] else "has no security domain"
     return (ok(rule, f"{name}, which run {hsm['run']} created and left, {domain}"),)
 

@@ -25,7 +25,7 @@ from drengine.runbook.expression_syntax import (
 )
 from drengine.runbook.expressions import is_expression, references
 from drengine.runbook.problems import Problems
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 from drengine.runbook.yaml import Path
 
 ROOTS: Final = ("inputs", "plan", "run", "steps")
@@ -113,14 +113,15 @@ def check_comparisons(runbook: Runbook, problems: Problems) -> None:
                 if literal is not None and candidates and literal not in candidates:
                     problems.add(
                         context.path,
-                        f"{shown(text)} compares with {_format_literal(literal)}, which can never"
+                        f"{quote_text(text)} compares with {_format_literal(literal)}, which can"
+                        " never"
                         " match",
                         hint=f"Possible values: {', '.join(map(_format_literal, candidates))}.",
                     )
 
 
 def _format_literal(value: Json) -> str:
-    return shown(value) if isinstance(value, str) else str(value).lower()
+    return quote_text(value) if isinstance(value, str) else str(value).lower()
 
 
 def _literal_and_candidates(runbook: Runbook, node: Node) -> tuple[Json, list[Json]]:
@@ -237,7 +238,7 @@ def _check_text(context: _TextContext, text: str, names: _KnownNames, problems: 
     try:
         if context.is_single and not is_expression(text):
             message = (
-                f'expected exactly one expression such as "${{inputs.x}}", found {shown(text)}'
+                f'expected exactly one expression such as "${{inputs.x}}", found {quote_text(text)}'
             )
             problems.add(context.path, message)
             return
@@ -254,7 +255,7 @@ def _check_text(context: _TextContext, text: str, names: _KnownNames, problems: 
 def _check_boolean(context: _TextContext, text: str, problems: Problems) -> None:
     node = parse_template(text)[0]
     if isinstance(node, Literal) and not isinstance(node.value, bool):
-        problems.add(context.path, f"expected true or false, found {shown(text)}")
+        problems.add(context.path, f"expected true or false, found {quote_text(text)}")
 
 
 def _reference_problem(
@@ -266,7 +267,7 @@ def _reference_problem(
         return ""
     if root not in ROOTS:
         roots = (*ROOTS, context.variable) if context.variable else ROOTS
-        return f"there is no {shown(root)} here{did_you_mean(root, roots)}"
+        return f"there is no {quote_text(root)} here{did_you_mean(root, roots)}"
     if not rest:
         return f"names all of `{root}`; name one value in it"
     match root:
@@ -283,12 +284,14 @@ def _reference_problem(
 def _unknown_name_problem(
     name: str, known: Mapping[str, object] | frozenset[str], kind: str
 ) -> str:
-    return "" if name in known else f"there is no {kind} {shown(name)}{did_you_mean(name, known)}"
+    return (
+        "" if name in known else f"there is no {kind} {quote_text(name)}{did_you_mean(name, known)}"
+    )
 
 
 def _run_problem(name: str, context: _TextContext) -> str:
     if name not in RUN_NAMES:
-        return f"a run has no {shown(name)}{did_you_mean(name, RUN_NAMES)}"
+        return f"a run has no {quote_text(name)}{did_you_mean(name, RUN_NAMES)}"
     if name == "id" and context.at_plan_time:
         return "the run has no id yet when the plan is made"
     return ""
@@ -299,7 +302,7 @@ def _step_problem(segments: tuple[str, ...], context: _TextContext, names: _Know
         return "no step has run yet when the plan is made"
     target = names.steps.get(segments[0])
     if target is None:
-        return f"there is no step {shown(segments[0])}{did_you_mean(segments[0], names.steps)}"
+        return f"there is no step {quote_text(segments[0])}{did_you_mean(segments[0], names.steps)}"
     if target.id not in names.above[context.step.id]:
         if target.id == context.step.id:
             return "a step cannot see its own outputs"
@@ -317,7 +320,7 @@ def _step_problem(segments: tuple[str, ...], context: _TextContext, names: _Know
         return ""
     if not outputs:
         return f"step '{target.id}' has no outputs"
-    return f"step '{target.id}' has no output {shown(output)}{did_you_mean(output, outputs)}"
+    return f"step '{target.id}' has no output {quote_text(output)}{did_you_mean(output, outputs)}"
 
 
 def discovery_order(runbook: Runbook) -> dict[str, set[str]]:

@@ -16,7 +16,7 @@ from drengine.model.catalogue import COMMANDS, WORK, WORK_ACTION, Catalogue, Nee
 from drengine.model.known_inputs import KNOWN_DISCOVERIES, KNOWN_INPUTS, can_be_read_as
 from drengine.model.runbook import InputSpec, InputType, Position, Runbook, Step, StepKind
 from drengine.runbook.input_types import MistypedInput, require_unit, typed_value
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 
 Load = Callable[[str], Runbook]
 
@@ -94,7 +94,7 @@ def unfit_inputs(runbook: Runbook, step: Step, child: Runbook) -> Iterator[str]:
     for name in step.with_:
         if name not in child.inputs:
             suggestion = did_you_mean(name, child.inputs)
-            yield f"runbook '{child.name}' has no input {shown(name)}{suggestion}"
+            yield f"runbook '{child.name}' has no input {quote_text(name)}{suggestion}"
     for name, spec in child.inputs.items():
         if name in step.with_:
             if mismatch := _type_mismatch(runbook, spec, step.with_[name]):

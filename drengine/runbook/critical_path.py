@@ -13,7 +13,7 @@ from drengine.model.canonical import Json
 from drengine.model.catalogue import ActionSpec, Catalogue
 from drengine.model.people_times import ceremony_ms
 from drengine.model.plan_summary import PlannedLeg
-from drengine.model.runbook import Step, leading
+from drengine.model.runbook import Step, leading_item_names
 from drengine.runbook.draft_plan import Branch
 from drengine.runbook.graph import in_order
 
@@ -223,6 +223,6 @@ def rounds(items: Sequence[Mapping[str, Json]], canary: int, parallel: int) -> i
     The items run in three waves: the canaries, the items with `first: true`, and the others.
     """
     canaries = {str(child["name"]) for child in items[:canary]}
-    leaders = set(leading(items)) - canaries
+    leaders = set(leading_item_names(items)) - canaries
     waves = (len(canaries), len(leaders), len(items) - len(canaries) - len(leaders))
     return sum(-(-wave // parallel) for wave in waves)  # division that rounds up

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from drengine.model.catalogue import COMMANDS, WORK, WORK_ACTION, Catalogue
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.runbook import InputSpec, InputType, Runbook, Step
 from drengine.runbook.child import load_child
 from drengine.runbook.durations import format_duration
@@ -240,7 +240,7 @@ def _describe_people(step: Step, runbook: Runbook) -> str:
         break_glass = (
             "; in an emergency, any one approver with a reason" if gate.break_glass else ""
         )
-        return f"{roles} ({counted(gate.approvals, 'approval')}{break_glass})"
+        return f"{roles} ({format_count(gate.approvals, 'approval')}{break_glass})"
     if step.delivery:
         return "custodians" if step.delivery.kind == "restore_blob" else ""
     people = dict.fromkeys(str(task.get("who", "")) for task in _tasks(step))

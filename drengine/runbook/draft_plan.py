@@ -15,7 +15,7 @@ from drengine.model.plan import DerivedStep, PlanPart
 from drengine.model.runbook import MOST, Runbook, Step
 from drengine.runbook.expressions import references_in, resolve
 from drengine.runbook.irreversible import IrreversibleAction
-from drengine.text import truth_of
+from drengine.text import parse_boolean
 
 
 @dataclass(slots=True)
@@ -117,7 +117,7 @@ class Branch:
                 return None
             return outcomes.pop()
         try:
-            return bool(truth_of(resolve(value, self.scope)))
+            return bool(parse_boolean(resolve(value, self.scope)))
         except ExpressionError:
             return None  # the step reports that, if it runs
 

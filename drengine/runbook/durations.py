@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from drengine.text import unquoted
+from drengine.text import strip_quotes
 
 _WORDS: Final = {
     "d": "d|days?",
@@ -28,7 +28,7 @@ _UNITS: Final = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000
 
 def parse_duration(text: str) -> int:
     """Convert a duration such as `1h30m` to milliseconds; raise ValueError for other text."""
-    match = _DURATION.fullmatch(" ".join(unquoted(text).split()).lower())
+    match = _DURATION.fullmatch(" ".join(strip_quotes(text).split()).lower())
     if match is None:
         unit = f"; say the unit of {text.strip()}" if text.strip().isdecimal() else ""
         raise ValueError(f"expected a duration {EXAMPLES}{unit}")

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Final, TypeAlias
 
 from drengine.errors import ExpressionError
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 
 MAX_LENGTH: Final = 1_000
 MAX_DEPTH: Final = 20
@@ -216,7 +216,7 @@ class _Parser:
                 return self._error(f"the expression is longer than {MAX_LENGTH:,} characters", at)
             return self._error("a quoted text is not closed; `'` is missing", at)
         hint = " (write text in single quotes)" if self._text[at] == '"' else ""
-        return self._error(f"character {shown(self._text[at])} is not allowed here{hint}", at)
+        return self._error(f"character {quote_text(self._text[at])} is not allowed here{hint}", at)
 
     def _error(self, message: str, at: int) -> ExpressionError:
         return ExpressionError(message, expression=self._source(), column=at + 1)
@@ -226,7 +226,9 @@ class _Parser:
 
     def _unexpected_token_error(self, expected: str) -> ExpressionError:
         token = self._token
-        return self._error(f"found {shown(token.text)} where {expected} was expected", token.at)
+        return self._error(
+            f"found {quote_text(token.text)} where {expected} was expected", token.at
+        )
 
     def _advance(self) -> _ExpressionToken:
         """Consume the current token and return it."""
@@ -321,7 +323,7 @@ class _Parser:
     def _call(self, name: _ExpressionToken) -> Call:
         if name.text not in FUNCTIONS:
             suggestion = did_you_mean(name.text, FUNCTIONS)
-            raise self._error(f"unknown function {shown(name.text)}{suggestion}", name.at)
+            raise self._error(f"unknown function {quote_text(name.text)}{suggestion}", name.at)
         self._advance()
         arguments: list[Node] = []
         if self._token.text != ")":

@@ -31,8 +31,8 @@ from drengine.runbook.recovery import (
     rolls_back_on_failure,
 )
 from drengine.runbook.schema import AddedStepDoc, ExtensionDoc, read_as
-from drengine.runbook.suggest import did_you_mean, shown
-from drengine.runbook.yaml import Path, Place, Tree, parse_yaml, to_yaml
+from drengine.runbook.suggest import did_you_mean, quote_text
+from drengine.runbook.yaml import Path, Place, YamlTree, parse_yaml, to_yaml
 from drengine.shell import command
 
 Shipped = Callable[[str], Runbook]
@@ -70,7 +70,7 @@ An extension may be older than the parallel steps, and they must not bypass a ga
 """
 
 
-def merge(problems: Problems, shipped: Shipped, catalogue: Catalogue) -> Tree | None:
+def merge(problems: Problems, shipped: Shipped, catalogue: Catalogue) -> YamlTree | None:
     """Merge the extension in `problems.tree` with the shipped runbook that it extends.
 
     Return the merged document, whose positions point into the extension's file. Return None if
@@ -122,7 +122,9 @@ def _check_defaults(doc: ExtensionDoc, base: Runbook, problems: Problems) -> Non
     for name, value in doc.defaults.items():
         path = ("defaults", name)
         if name not in base.inputs:
-            message = f"{base.name} has no input {shown(name)}{did_you_mean(name, base.inputs)}"
+            message = (
+                f"{base.name} has no input {quote_text(name)}{did_you_mean(name, base.inputs)}"
+            )
             problems.add(path, message, at_key=True)
         elif name in _ONLY_LONGER:
             least = base.inputs[name].default
@@ -199,7 +201,7 @@ def _assign_slots(
             hint = f"An extension only adds steps. Use another id, such as our-{step.id}."
             problems.add((*path, "id"), f"there is already a step '{step.id}'", hint=hint)
         elif not anchor or (step.before and step.after):
-            problems.add(path, f"step {shown(step.id)} needs either `before` or `after`")
+            problems.add(path, f"step {quote_text(step.id)} needs either `before` or `after`")
         elif anchor in slot_of and not names_phase:
             slot = slot_of[step.id] = slot_of[anchor]
             position = slot.added.index(anchor)
@@ -253,7 +255,8 @@ def _added_step(
     if waits or is_long or written.get("optional") is False:
         problems.add(
             path,
-            f"step {shown(step.id)} comes before the keys are back, and could delay them by more"
+            f"step {quote_text(step.id)} comes before the keys are back, and could delay them by"
+            " more"
             " than two minutes",
             hint="Add `required: true` if the recovery must wait for it, or place it later.",
         )
@@ -297,7 +300,7 @@ def _merge_documents(
     return {**heading, "merged_from": source, **merged}
 
 
-def _source_places(doc: ExtensionDoc, tree: Tree, order: list[str]) -> dict[Path, Place]:
+def _source_places(doc: ExtensionDoc, tree: YamlTree, order: list[str]) -> dict[Path, Place]:
     """Map each path of the merged document to its place in the extension's file.
 
     Whatever comes from the shipped runbook falls back to the place of `extends`.
@@ -381,7 +384,7 @@ def _find_steps(base: Runbook, name: str) -> list[Step]:
     steps = steps or [step for step in base.steps if step.id == name.removeprefix("step/")]
     if not steps:
         suggestion = did_you_mean(name, [*base.phases, *(step.id for step in base.steps)])
-        raise Misplaced(f"{base.name} has no phase or step {shown(name)}{suggestion}")
+        raise Misplaced(f"{base.name} has no phase or step {quote_text(name)}{suggestion}")
     if all(step.clean_up for step in steps):
         raise Misplaced(f"'{name}' cleans up however the run ends, so no step can be added there")
     return [step for step in steps if not step.clean_up]

@@ -10,7 +10,7 @@ from drengine.errors import InputError
 from drengine.model.canonical import sha256_hex
 from drengine.model.runbook import Runbook, Step
 from drengine.runbook.problems import Problems
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 from drengine.runbook.yaml import parse_yaml, to_yaml
 
 _LATE_GATES: Final = {"approve-takeover": "approve-repoint"}
@@ -38,19 +38,19 @@ def check_gates(
             if new in (other, roles.get(other))
         ]
         if old not in used_roles:
-            message = f"no gate of {runbooks[0].name} has the role {shown(old)}"
+            message = f"no gate of {runbooks[0].name} has the role {quote_text(old)}"
             hint = f"Its roles: {', '.join(used_roles) or 'none'}."
             problems.add(("roles", old), message, hint=hint, at_key=True)
         elif clashes:
             message = (
-                f"'{old}' and '{clashes[0]}' would both be {shown(new)}; roles can't be merged"
+                f"'{old}' and '{clashes[0]}' would both be {quote_text(new)}; roles can't be merged"
             )
             problems.add(("roles", old), message, hint="Give each role its own name.")
     for name, number in approvals.items():
         minimum = max((gate.approvals for step, gate in gates if step == name), default=0)
         if not minimum:
             suggestion = did_you_mean(name, dict(gates))
-            message = f"{runbooks[0].name} has no gate {shown(name)}{suggestion}"
+            message = f"{runbooks[0].name} has no gate {quote_text(name)}{suggestion}"
             hint = f"Its gates: {', '.join(dict(gates)) or 'none'}."
             problems.add(("approvals", name), message, hint=hint, at_key=True)
         elif number < minimum:

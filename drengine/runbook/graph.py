@@ -10,7 +10,7 @@ from drengine.errors import ExpressionError
 from drengine.model.runbook import Runbook, Step, StepKind
 from drengine.runbook.expression_syntax import parse_template
 from drengine.runbook.problems import Problems
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 
 
 def upstream(runbook: Runbook) -> dict[str, frozenset[str]]:
@@ -73,7 +73,9 @@ def check_needs(runbook: Runbook, problems: Problems) -> bool:
             path = ("steps", index, "needs", position)
             if need not in step_ids:
                 suggestion = did_you_mean(need, step_ids)
-                problems.add(path, f"step '{step.id}' needs unknown step {shown(need)}{suggestion}")
+                problems.add(
+                    path, f"step '{step.id}' needs unknown step {quote_text(need)}{suggestion}"
+                )
                 is_sound = False
             elif need in step.needs[:position]:
                 problems.add(path, f"step '{step.id}' needs '{need}' twice")

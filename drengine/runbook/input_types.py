@@ -19,8 +19,8 @@ from drengine.model.secret import SECRET_SCHEMES, USER_DELEGATION, SecretRef
 from drengine.model.times import typed_time
 from drengine.runbook import durations
 from drengine.runbook.expression_functions import kind_of
-from drengine.runbook.suggest import did_you_mean, shown
-from drengine.text import truth_of, unquoted
+from drengine.runbook.suggest import did_you_mean, quote_text
+from drengine.text import parse_boolean, strip_quotes
 
 MAX_TEXT: Final = 64 * 1024
 MAX_JSON: Final = 4 * 1024 * 1024
@@ -103,7 +103,7 @@ def _check_choices(spec: InputSpec, value: Json) -> None:
 def _describe_value(value: Json) -> str:
     """Return a value for a message, or only its type if it may be a secret or is no scalar."""
     if isinstance(value, str) and not looks_secret(value):
-        return shown(value)
+        return quote_text(value)
     return kind_of(value) if not isinstance(value, int) else str(value)
 
 
@@ -132,7 +132,7 @@ def _read_string(value: Json) -> Json:
 
 def read_bool(value: Json) -> Json:
     """Read true or false; `yes`, `no` and capital letters count, too."""
-    truth = truth_of(value)
+    truth = parse_boolean(value)
     if isinstance(truth, bool):
         return truth
     raise wrong_type("true or false", value)
@@ -143,7 +143,7 @@ def read_int(value: Json) -> Json:
     if isinstance(value, int) and not isinstance(value, bool):
         return value
     expected = "a whole number"
-    return int(_require_match(_INTEGER, expected, unquoted(_require_text(expected, value))))
+    return int(_require_match(_INTEGER, expected, strip_quotes(_require_text(expected, value))))
 
 
 def read_duration(value: Json) -> Json:
@@ -151,7 +151,7 @@ def read_duration(value: Json) -> Json:
     if isinstance(value, int) and not isinstance(value, bool) and value >= 0:
         return value
     expected = f"a duration {durations.EXAMPLES}"
-    text = unquoted(_require_text(expected, value))
+    text = strip_quotes(_require_text(expected, value))
     if text.isdecimal():
         raise _missing_unit_error(text)
     try:
@@ -182,7 +182,7 @@ def require_unit(spec: InputSpec, value: Json, *, strict: bool = False) -> None:
 
 def _read_time(value: Json) -> Json:
     expected = "a UTC time such as 2026-11-22T03:00:00Z, or now"
-    text = unquoted(_require_text(expected, value))
+    text = strip_quotes(_require_text(expected, value))
     try:
         typed = typed_time(text)
     except ValueError as error:
@@ -204,7 +204,7 @@ def _read_hsm_name(value: Json, *, allow_lab_names: bool) -> Json:
 
 def _read_location(value: Json) -> Json:
     """Read a region. Azure accepts `West Europe` for `westeurope`; the plan stores one form."""
-    text = unquoted(_require_text("a region such as westeurope", value))
+    text = strip_quotes(_require_text("a region such as westeurope", value))
     name = region_key(text)
     if not _LOCATION.fullmatch(name):
         raise wrong_type("a region such as westeurope", value)
@@ -212,14 +212,14 @@ def _read_location(value: Json) -> Json:
 
 
 def _read_guid(value: Json) -> Json:
-    text = unquoted(_require_text("a GUID", value)).strip("{}").lower()
+    text = strip_quotes(_require_text("a GUID", value)).strip("{}").lower()
     if not GUID.fullmatch(text):
         raise wrong_type("a GUID", value)
     return text
 
 
 def _read_resource_id(value: Json) -> Json:
-    text = unquoted(_require_text("an Azure resource id", value)).rstrip("/")
+    text = strip_quotes(_require_text("an Azure resource id", value)).rstrip("/")
     if not _RESOURCE_ID.fullmatch(text):
         raise wrong_type(
             "an Azure resource id (/subscriptions/…/resourceGroups/…/providers/…)", value

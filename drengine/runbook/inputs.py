@@ -11,7 +11,7 @@ from drengine.model.canonical import Json, JsonObject
 from drengine.model.plan import PlanPart
 from drengine.model.runbook import InputSpec, InputType, Runbook
 from drengine.runbook.input_types import MistypedInput, require_unit, typed_value
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 
 ReadFile = Callable[[str], JsonObject]
 
@@ -49,7 +49,7 @@ class _InputReader:
             raise MistypedInput(error.message) from error
         actual = typed_value(spec, file, now=self.now, allow_lab_names=False)
         if expected is not None and actual != expected:
-            raise MistypedInput(f"file {shown(path)} is not the one that was named by digest")
+            raise MistypedInput(f"file {quote_text(path)} is not the one that was named by digest")
         return actual
 
 
@@ -82,7 +82,7 @@ def resolve_inputs(
     reader = _InputReader(read_file, now, allow_lab_names)
     values: dict[str, Json] = {}
     problems = [
-        f"unknown input {shown(name)}{did_you_mean(name, runbook.inputs)}"
+        f"unknown input {quote_text(name)}{did_you_mean(name, runbook.inputs)}"
         for name in (*given, *deferred)
         if name not in runbook.inputs
     ]
@@ -137,7 +137,7 @@ def typed_inputs(
     for name, value in values.items():
         spec = runbook.inputs.get(name)
         if spec is None:
-            problems.append(f"unknown input {shown(name)}{did_you_mean(name, runbook.inputs)}")
+            problems.append(f"unknown input {quote_text(name)}{did_you_mean(name, runbook.inputs)}")
             continue
         try:
             typed[name] = _value_or_default(spec, value, reader)
@@ -161,7 +161,9 @@ def bind_child_inputs(
     unexpected = sorted(values.keys() - set(part.deferred))
     if missing or unexpected:
         problems = [f"input '{name}' was deferred and is not there now" for name in missing]
-        problems += [f"input {shown(name)} is already fixed by the plan" for name in unexpected]
+        problems += [
+            f"input {quote_text(name)} is already fixed by the plan" for name in unexpected
+        ]
         raise _inputs_error(runbook, problems)
     bound = typed_inputs(runbook, values, allow_lab_names=allow_lab_names)
     return {**part.inputs, **bound}

@@ -11,7 +11,7 @@ from drengine.model.catalogue import Catalogue, Irreversible
 from drengine.model.runbook import Runbook, Step
 from drengine.runbook.expressions import texts
 from drengine.runbook.graph import upstream
-from drengine.text import truth_of
+from drengine.text import parse_boolean
 
 ALWAYS: Final = "${true}"
 
@@ -29,7 +29,7 @@ class IrreversibleAction:
 
 def literal_truth(value: Json) -> bool | None:
     """Return a literal value as a boolean; None if it contains an expression."""
-    return None if any("${" in text for text in texts(value)) else bool(truth_of(value))
+    return None if any("${" in text for text in texts(value)) else bool(parse_boolean(value))
 
 
 def irreversible_actions(

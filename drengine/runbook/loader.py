@@ -48,10 +48,10 @@ from drengine.runbook.input_types import MistypedInput, looks_secret, require_un
 from drengine.runbook.problems import Problems
 from drengine.runbook.schema import NAME, RunbookDoc, StepDoc, build_runbook, kinds_of, read_as
 from drengine.runbook.step_values import typed_parameter
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 from drengine.runbook.yaml import Path, parse_yaml
 from drengine.shell import command
-from drengine.text import truth_of
+from drengine.text import parse_boolean
 
 _NAME: Final = re.compile(NAME)
 _ID_RULE: Final = "lower-case letters, digits and hyphens, a letter first, at most 63"
@@ -156,7 +156,7 @@ def _parse_and_merge(
     else:  # report only a misspelled `extends`: every other error would follow from it
         for key in value:
             if str(key).lower().startswith("exten"):
-                message = f"unknown key {shown(key)}; did you mean 'extends'?"
+                message = f"unknown key {quote_text(key)}; did you mean 'extends'?"
                 problems.add((key,), message, at_key=True)
     return problems
 
@@ -283,17 +283,17 @@ def _blobs_without_exchange_key(runbook: Runbook) -> Iterator[RunbookError]:
 
 def _check_names(doc: RunbookDoc, problems: Problems) -> None:
     if not STEP_ID.fullmatch(doc.name):
-        problems.add(("name",), f"runbook name {shown(doc.name)} must be {_ID_RULE}")
+        problems.add(("name",), f"runbook name {quote_text(doc.name)} must be {_ID_RULE}")
     for section, declared in (("inputs", doc.inputs), ("discovery", doc.discovery)):
         for name in declared:
             if not _NAME.fullmatch(name):
-                message = f"name {shown(name)} must be {_NAME_RULE}"
+                message = f"name {quote_text(name)} must be {_NAME_RULE}"
                 problems.add((section, name), message, at_key=True)
     first_index: dict[str, int] = {}
     for index, step in enumerate(doc.steps):
         path = ("steps", index)
         if not STEP_ID.fullmatch(step.id):
-            problems.add((*path, "id"), f"step id {shown(step.id)} must be {_ID_RULE}")
+            problems.add((*path, "id"), f"step id {quote_text(step.id)} must be {_ID_RULE}")
         elif step.id in first_index:
             line = problems.tree.place(("steps", first_index[step.id], "id")).value[0]
             problems.add((*path, "id"), f"step id '{step.id}' is there twice; also at line {line}")
@@ -307,11 +307,13 @@ def _check_phases(doc: RunbookDoc, problems: Problems) -> None:
         if step.phase is not None and step.phase not in doc.phases:
             suggestion = did_you_mean(step.phase, doc.phases)
             problems.add(
-                (*path, "phase"), f"phase {shown(step.phase)} is not in `phases`{suggestion}"
+                (*path, "phase"), f"phase {quote_text(step.phase)} is not in `phases`{suggestion}"
             )
     for name, title in doc.phases.items():
         if not STEP_ID.fullmatch(name):
-            problems.add(("phases", name), f"phase {shown(name)} must be {_ID_RULE}", at_key=True)
+            problems.add(
+                ("phases", name), f"phase {quote_text(name)} must be {_ID_RULE}", at_key=True
+            )
         elif not title.strip():
             problems.add(("phases", name), f"phase '{name}' needs a title")
 
@@ -321,7 +323,8 @@ def _check_kind(step: StepDoc, path: Path, problems: Problems) -> None:
     if len(kinds) != 1:
         listed = " and ".join(kinds) or "none of them"
         message = (
-            f"step {shown(step.id)} must have exactly one of action, gate, delivery, runbook and "
+            f"step {quote_text(step.id)} must have exactly one of action, gate, delivery, runbook"
+            " and "
             f"work; it has {listed}"
         )
         problems.add(path, message)
@@ -401,7 +404,7 @@ def _check_catalogue(runbook: Runbook, catalogue: Catalogue, problems: Problems)
             case StepKind.DELIVERY if step.delivery:
                 _check_delivery(step.delivery, catalogue, (*path, "delivery"), problems)
             case StepKind.RUNBOOK if not STEP_ID.fullmatch(step.runbook):
-                message = f"a sub-runbook is named, not a path: {shown(step.runbook)}"
+                message = f"a sub-runbook is named, not a path: {quote_text(step.runbook)}"
                 problems.add((*path, "runbook"), message)
             case _:
                 pass
@@ -415,7 +418,7 @@ def _check_delivery(
         _report_unknown(problems, (*path, "kind"), "delivery kind", delivery.kind, kinds)
     elif delivery.kind in _ALLOWED_EXPECTS:
         for name in delivery.expects.keys() - _ALLOWED_EXPECTS[delivery.kind]:
-            message = f"nothing of a {delivery.kind} is compared with {shown(name)}"
+            message = f"nothing of a {delivery.kind} is compared with {quote_text(name)}"
             problems.add((*path, "expects", name), message, at_key=True)
 
 
@@ -434,14 +437,14 @@ def _check_rules_facts_and_roles(
         for position, role in enumerate(step.gate.roles):
             if not STEP_ID.fullmatch(role):
                 at = (*path, "gate", "roles", position)
-                problems.add(at, f"role {shown(role)} must be {_ID_RULE}")
+                problems.add(at, f"role {quote_text(role)} must be {_ID_RULE}")
     for subpath, kind, names, known in lists:
         for position, name in enumerate(names):
             if name in known:
                 continue
             at = (*path, *subpath, position)
             if reason := catalogue.unusable.get(name):
-                problems.add(at, f"{kind} {shown(name)} cannot be used: {reason}")
+                problems.add(at, f"{kind} {quote_text(name)} cannot be used: {reason}")
             else:
                 _report_unknown(problems, at, kind, name, known)
 
@@ -455,7 +458,7 @@ def _check_action(
     if spec is None:
         at = (*path, "action")
         if reason := catalogue.unusable.get(step.action):
-            problems.add(at, f"action {shown(step.action)} cannot be used: {reason}")
+            problems.add(at, f"action {quote_text(step.action)} cannot be used: {reason}")
         else:
             _report_unknown(problems, at, "action", step.action, catalogue.actions)
         return
@@ -497,7 +500,7 @@ def _check_with(
                 did_you_mean(name, accepted)
                 or f" (it takes {'none' if not accepted else 'others'})"
             )
-            message = f"{owner} has no parameter {shown(name)}{suggestion}"
+            message = f"{owner} has no parameter {quote_text(name)}{suggestion}"
             problems.add((*path, "with", name), message, at_key=True)
     missing = [
         parameter.name
@@ -541,20 +544,22 @@ def _check_keys(doc: StepDoc, step: Step, path: Path, problems: Problems) -> Non
             message = f"`{key}` is only for a step with {allowed}; '{step.id}' is a {step.kind}"
             problems.add((*path, key), message, at_key=True)
     if step.group is not None and not STEP_ID.fullmatch(step.group):
-        problems.add((*path, "group"), f"group {shown(step.group)} must be {_ID_RULE}")
+        problems.add((*path, "group"), f"group {quote_text(step.group)} must be {_ID_RULE}")
     if step.retry.max_wait_ms < step.retry.first_wait_ms:
         problems.add((*path, "retry"), "`max_wait` is shorter than `first_wait`")
     if step.foreach:
         name = step.foreach.variable
         if not _NAME.fullmatch(name) or name in RESERVED or name in ROOTS:
-            message = f"{shown(name)} cannot be a loop variable: {_NAME_RULE}, not a reserved word"
+            message = (
+                f"{quote_text(name)} cannot be a loop variable: {_NAME_RULE}, not a reserved word"
+            )
             problems.add((*path, "foreach", "as"), message)
 
 
 def _report_unknown(
     problems: Problems, path: Path, kind: str, name: str, known: Iterable[str]
 ) -> None:
-    problems.add(path, f"unknown {kind} {shown(name)}{did_you_mean(name, known)}")
+    problems.add(path, f"unknown {kind} {quote_text(name)}{did_you_mean(name, known)}")
 
 
 def _check_command(runbook: Runbook, step: Step, path: Path, problems: Problems) -> None:
@@ -563,7 +568,7 @@ def _check_command(runbook: Runbook, step: Step, path: Path, problems: Problems)
         if name in step.with_:
             _check_arguments(runbook, step.with_[name], (*path, name), problems)
     _check_outputs(step.with_.get("outputs", []), (*path, "outputs"), problems)
-    read_only = truth_of(step.with_.get("read_only", False))
+    read_only = parse_boolean(step.with_.get("read_only", False))
     if not isinstance(read_only, bool):
         problems.add((*path, "read_only"), "expected true or false, without an expression")
     elif read_only and ("check" in step.with_ or step.irreversible):
@@ -575,7 +580,7 @@ def _check_command(runbook: Runbook, step: Step, path: Path, problems: Problems)
     for name, value in variables.items():
         place = (*path, "environment", name)
         if not _VARIABLE_NAME.fullmatch(name):
-            problems.add(place, f"{shown(name)} cannot be the name of a variable", at_key=True)
+            problems.add(place, f"{quote_text(name)} cannot be the name of a variable", at_key=True)
         if name not in step.secrets:
             _check_command_text(runbook, value, place, problems)
         elif step.secrets[name] == runbook.name_of("storage_sas"):
@@ -594,7 +599,7 @@ def _check_arguments(runbook: Runbook, arguments: Json, path: Path, problems: Pr
     if "/" in program and not program.startswith(("/", "${")):
         problems.add(
             (*path, 0),
-            f"the program {shown(program)} is looked for in an empty folder",
+            f"the program {quote_text(program)} is looked for in an empty folder",
             hint="Name a program on the PATH, a whole path, or ${inputs.NAME.path} of a file.",
         )
 

@@ -9,7 +9,7 @@ from drengine.errors import InputFileError, LimitExceeded, PlanStale
 from drengine.model.canonical import digest, plain, sha256_hex
 from drengine.model.plan import PLAN_SCHEMA, Plan, PlanPart
 from drengine.runbook.input_types import read_json
-from drengine.runbook.suggest import shown
+from drengine.runbook.suggest import quote_text
 from drengine.text import UnknownEncoding, decode_text
 
 MAX_BYTES: Final = 16 * 1024 * 1024
@@ -54,7 +54,7 @@ def read_plan(text: bytes) -> Plan:
         raise LimitExceeded(f"the plan has {len(text):,} bytes; at most {MAX_BYTES:,} are read")
     doc = _parse_object(text)
     if doc.get("schema") != PLAN_SCHEMA:
-        schema = shown(str(doc.get("schema")))
+        schema = quote_text(str(doc.get("schema")))
         raise InputFileError(
             f"not a plan: schema is {schema}, expected {PLAN_SCHEMA!r}", hint=_HINT
         )
@@ -93,7 +93,8 @@ def _check_digest(doc: dict[str, Any]) -> None:
         raise InputFileError(f"not a plan: {error}", hint=_HINT) from error
     if actual != recorded:
         raise PlanStale(
-            f"the plan was changed after it was made: it says its digest is {shown(recorded)}, but"
+            f"the plan was changed after it was made: it says its digest is {quote_text(recorded)},"
+            " but"
             f" it is {actual}; nothing was started",
             hint=_HINT,
         )
@@ -103,8 +104,8 @@ def _check_runbook_digests(part: PlanPart) -> None:
     actual = sha256_hex(part.runbook_text.encode())
     if actual != part.runbook_sha256:
         raise PlanStale(
-            f"runbook {shown(part.runbook_name)} in the plan is not the one that was planned: "
-            f"SHA-256 is {actual}, expected {shown(part.runbook_sha256)}; nothing was started",
+            f"runbook {quote_text(part.runbook_name)} in the plan is not the one that was planned: "
+            f"SHA-256 is {actual}, expected {quote_text(part.runbook_sha256)}; nothing was started",
             hint=_HINT,
         )
     for child in part.children.values():

@@ -42,7 +42,7 @@ from drengine.runbook.inputs import ReadFile, resolve_inputs, typed_inputs
 from drengine.runbook.irreversible import ALWAYS, IrreversibleAction, irreversible_actions
 from drengine.runbook.recovery import recovers
 from drengine.runbook.step_values import typed_values
-from drengine.runbook.suggest import shown
+from drengine.runbook.suggest import quote_text
 from drengine.runbook.summary import summarize
 
 Discover = Callable[[str, JsonObject], Awaitable[Json]]
@@ -283,7 +283,7 @@ class _PlanBuilder:
             if name not in (runbook.name, runbook.origin):
                 raise InputError(
                     f"sub-runbook '{name}' was asked for, but the document calls itself "
-                    f"{shown(runbook.name)}"
+                    f"{quote_text(runbook.name)}"
                 )
             self.loaded[name] = runbook
         return self.loaded[name]
@@ -320,7 +320,7 @@ class _PlanBuilder:
             if branch.is_late(value, variable) and not branch.is_late(value)
         }
         for loop_value in branch.items[step.id]:
-            where = f"`with` of step '{step.id}', item {shown(str(loop_value['name']))},"
+            where = f"`with` of step '{step.id}', item {quote_text(str(loop_value['name']))},"
             values = {
                 name: branch.value(value, where, {variable: loop_value})
                 for name, value in item_dependent.items()
@@ -360,7 +360,8 @@ def _check_unique(items: tuple[JsonObject, ...], where: str) -> None:
         run_id = child_id(RunId(""), name).casefold()
         if run_id in names_by_id:
             raise InputError(
-                f"{where}: items {shown(names_by_id[run_id])} and {shown(name)} would get the"
+                f"{where}: items {quote_text(names_by_id[run_id])} and {quote_text(name)} would get"
+                " the"
                 " same run id"
             )
         names_by_id[run_id] = name

@@ -9,7 +9,7 @@ from drengine.errors import RunbookError
 from drengine.model.runbook import Position
 
 if TYPE_CHECKING:
-    from drengine.runbook.yaml import Path, Tree
+    from drengine.runbook.yaml import Path, YamlTree
 
 MAX_PROBLEMS: Final = 100
 
@@ -18,7 +18,7 @@ MAX_PROBLEMS: Final = 100
 class Problems:
     """The problems of one document; more than `MAX_PROBLEMS` are not kept."""
 
-    tree: Tree
+    tree: YamlTree
     _errors: list[RunbookError] = field(default_factory=list)
 
     @property

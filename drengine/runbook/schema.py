@@ -49,9 +49,9 @@ from drengine.runbook import durations
 from drengine.runbook.expression_functions import kind_of
 from drengine.runbook.expressions import is_expression
 from drengine.runbook.problems import Problems
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 from drengine.runbook.yaml import Path
-from drengine.text import truth_of
+from drengine.text import parse_boolean
 
 MAX_STEPS: Final = 500
 MAX_ADDED_STEPS: Final = 100
@@ -74,7 +74,7 @@ def _validate_duration(value: object) -> int:
 
 
 def _validate_condition(value: object) -> str | None:
-    value = truth_of(value)
+    value = parse_boolean(value)
     if isinstance(value, str):
         return value
     if isinstance(value, bool):
@@ -106,7 +106,7 @@ Duration = Annotated[
     BeforeValidator(_validate_duration),
     WithJsonSchema({"type": "string", "pattern": durations.PATTERN, "examples": ["4h", "1h30m"]}),
 ]
-Flag = Annotated[bool, BeforeValidator(truth_of)]
+Flag = Annotated[bool, BeforeValidator(parse_boolean)]
 Condition = Annotated[
     str | None,
     BeforeValidator(_validate_condition),
@@ -365,7 +365,7 @@ def _report(problems: Problems, details: ErrorDetails, root: type[BaseModel]) ->
             suggestion = "; it belongs under `with`"
         else:
             suggestion = did_you_mean(key, _allowed_keys(root, path[:-1]))
-        message = f"unknown key {shown(key)}{_format_parent(path)}{suggestion}"
+        message = f"unknown key {quote_text(key)}{_format_parent(path)}{suggestion}"
         problems.add(path, message, at_key=True)
     elif details["type"] == "missing":
         problems.add(path[:-1], f"key '{path[-1]}' is missing{_format_parent(path)}")
@@ -418,7 +418,9 @@ def _describe_value(value: Any) -> str:
         return f"the number {value}"
     if isinstance(value, str):
         return (
-            f"the text {shown(value)}" if len(value) < _MAX_SHOWN and "=" not in value else "text"
+            f"the text {quote_text(value)}"
+            if len(value) < _MAX_SHOWN and "=" not in value
+            else "text"
         )
     return "nothing" if value is None else kind_of(value)
 
@@ -616,7 +618,7 @@ def _action_name(doc: StepDoc) -> str:
     """Return the action that the engine runs for a step; empty if it is not an action."""
     if doc.work:
         return WORK_ACTION
-    if doc.action == COMMAND and truth_of(doc.with_.get("read_only")) is True:
+    if doc.action == COMMAND and parse_boolean(doc.with_.get("read_only")) is True:
         return READ_COMMAND
     if doc.action == COMMAND and "check" in doc.with_:
         return CHECKED_COMMAND

@@ -25,7 +25,7 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
     return ""
 
 
-def shown(text: str) -> str:
+def quote_text(text: str) -> str:
     """Return `text` quoted and shortened for a message, with control characters escaped."""
     short = text if len(text) <= MAX_NAME else f"{text[: MAX_NAME - 1]}…"
     return ascii(short) if not short.isprintable() else f"'{short}'"

@@ -27,7 +27,7 @@ from drengine.model.plan_summary import (
     ProductionChanges,
     StepEffects,
 )
-from drengine.model.runbook import Foreach, RunClass, Step, StepKind, leading
+from drengine.model.runbook import Foreach, RunClass, Step, StepKind, leading_item_names
 from drengine.runbook.critical_path import Leg, critical_path, key_path, length_ms, rounds
 from drengine.runbook.draft_plan import Branch
 from drengine.runbook.durations import format_duration
@@ -435,7 +435,7 @@ def _describe_fan_out(
         "expected_ms": round_ms * rounds(items, foreach.canary, parallel),
         "runbook": step.runbook,
         "items": [loop_value["name"] for loop_value in items],
-        "first": [*leading(items)],
+        "first": [*leading_item_names(items)],
         "parallel": parallel,
         "faster": None,
         "canary": foreach.canary,

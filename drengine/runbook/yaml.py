@@ -15,7 +15,7 @@ import yaml
 
 from drengine.errors import RunbookError
 from drengine.model.canonical import Json
-from drengine.runbook.suggest import shown
+from drengine.runbook.suggest import quote_text
 from drengine.text import (
     BACKSLASH_HINT,
     BYTE_ORDER_MARK,
@@ -73,7 +73,7 @@ class Place(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Tree:
+class YamlTree:
     """A parsed document: plain JSON values, the place of each path in it, and the original text."""
 
     value: Json
@@ -90,7 +90,7 @@ class Tree:
         return self.places[path]
 
 
-def parse_yaml(text: str | bytes, file: str) -> Tree:
+def parse_yaml(text: str | bytes, file: str) -> YamlTree:
     """Parse the single document in `text`.
 
     These are refused: tags, anchors, aliases, merge keys, directives, repeated keys, a second
@@ -188,12 +188,12 @@ class _TreeBuilder:
     documents: int = 0
     nodes: int = 0
 
-    def read(self) -> Tree:
+    def read(self) -> YamlTree:
         for event in self._events():
             self._handle_event(event)
         if not self.documents:
             raise RunbookError("the document is empty", file=self.file, line=1, column=1)
-        return Tree(self.root, self.places, self.file, self.original, self.ambiguous)
+        return YamlTree(self.root, self.places, self.file, self.original, self.ambiguous)
 
     def _events(self) -> Iterator[yaml.Event]:
         try:
@@ -278,7 +278,7 @@ class _TreeBuilder:
         is_plain = not event.style
         cut_off = _find_cut_off_text(event.value, self.text, end) if is_plain else ""
         if cut_off:
-            message = f"{shown(cut_off)} starts a YAML comment, so it is not part of the value"
+            message = f"{quote_text(cut_off)} starts a YAML comment, so it is not part of the value"
             hint = "Put the whole text in quotes. If it is a comment, add a space after the #."
             self.ambiguous[path] = self._error_at(event, message, hint)
         elif _loses_backslash(self.text[start:end]):
@@ -296,7 +296,8 @@ class _TreeBuilder:
         if key in top.value:
             line, column = self.places[(*top.path, key)].key
             raise self._error_at(
-                event, f"key {shown(key)} is there twice; it is already at line {line}:{column}"
+                event,
+                f"key {quote_text(key)} is there twice; it is already at line {line}:{column}",
             )
         top.key, top.key_mark = key, _start_of(event)
 
@@ -354,7 +355,7 @@ class _TreeBuilder:
         if _FLOAT.fullmatch(text) or _SPECIAL_FLOAT.fullmatch(text):
             raise self._error_at(
                 event,
-                f"{shown(text)} is a decimal fraction; a plan holds none",
+                f"{quote_text(text)} is a decimal fraction; a plan holds none",
                 "Write a whole number, or put it in quotes if it is text (a version, say).",
             )
         return text

@@ -149,7 +149,7 @@ def asked_to_note(
 
 
 @dataclass(frozen=True, slots=True)
-class Approval:
+class ApprovalStatement:
     """One person's decision about a gate request.
 
     Attributes:
@@ -230,7 +230,7 @@ class Judged:
     """
 
     why: str = ""
-    approval: Approval | None = None
+    approval: ApprovalStatement | None = None
     person: Approver | None = None
     keyid: str = ""
     stands: bool = False
@@ -250,7 +250,7 @@ _APPROVAL_KEYS: Final = {
 }
 
 
-def read_approval(doc: object) -> tuple[Envelope, Approval]:
+def read_approval(doc: object) -> tuple[Envelope, ApprovalStatement]:
     """Return the envelope and statement of a signed approval, without checking the signature.
 
     Raises:
@@ -260,7 +260,7 @@ def read_approval(doc: object) -> tuple[Envelope, Approval]:
     return envelope, read_statement(envelope.payload)
 
 
-def read_statement(payload: bytes) -> Approval:
+def read_statement(payload: bytes) -> ApprovalStatement:
     """Return the decision that a statement contains.
 
     Raises:
@@ -284,7 +284,7 @@ def read_statement(payload: bytes) -> Approval:
         raise ValueError(f"decides {str(predicate['decision'])[:20]!r}, expected {DECISIONS}")
     if not isinstance(predicate["nonce"], str) or not _NONCE.fullmatch(predicate["nonce"]):
         raise ValueError("its nonce is not 32 hex digits")
-    approval = Approval(
+    approval = ApprovalStatement(
         asked=Asked.from_json(predicate["asked"]),
         decision=predicate["decision"],
         by=predicate["by"],
@@ -359,9 +359,9 @@ class Standing:
             }
         )
 
-    def applied_to(self, terms: Terms) -> Approval:
+    def as_approval(self, terms: Terms) -> ApprovalStatement:
         """Return the standing approval as an approval of the gate request in `terms`."""
-        return Approval(
+        return ApprovalStatement(
             asked=terms.asked,
             decision="approve",
             by=self.by,
@@ -372,7 +372,7 @@ class Standing:
             nonce=self.nonce,
         )
 
-    def why_not(self, terms: Terms) -> str:
+    def why_not_applicable(self, terms: Terms) -> str:
         """Return why the standing approval doesn't apply to a gate request; empty if it does."""
         name = self.runbook["name"]
         first_record = terms.first_record

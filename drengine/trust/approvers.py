@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.model.canonical import Json
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.runbook import Gate
 from drengine.model.times import instant_ms, utc_text
 
@@ -16,7 +16,7 @@ END_OF_TIME_MS: Final = 2**62
 
 
 @dataclass(frozen=True, slots=True)
-class TrustedKey:
+class TrustedPublicKey:
     """A public key and when it is valid.
 
     Attributes:
@@ -33,7 +33,7 @@ class TrustedKey:
     not_after_ms: int | None = None
     revoked_ms: int | None = None
 
-    def refuses(self, at_ms: int) -> str:
+    def why_invalid(self, at_ms: int) -> str:
         """Return why the key is not valid at this time; empty if it is."""
         if self.not_before_ms is not None and at_ms < self.not_before_ms:
             return f"the key is not valid before {utc_text(self.not_before_ms)}"
@@ -67,7 +67,7 @@ class Approver:
 
     name: str
     roles: tuple[str, ...]
-    keys: tuple[TrustedKey, ...]
+    keys: tuple[TrustedPublicKey, ...]
     accounts: tuple[str, ...] = ()
     simulated: bool = False
 
@@ -101,12 +101,12 @@ class Approver:
         }
 
 
-def read_unverified(person: Mapping[str, Any]) -> Approver:
+def read_approver_unverified(person: Mapping[str, Any]) -> Approver:
     """Read a person of a stored register for display, without the slow check of the keys."""
     keys = []
     for key in person["keys"]:
         limits = (instant_ms(key.get(name)) for name in ("not_before", "not_after", "revoked"))
-        keys.append(TrustedKey(key["kind"], key["keyid"], key["public"], *limits))
+        keys.append(TrustedPublicKey(key["kind"], key["keyid"], key["public"], *limits))
     accounts = tuple(person.get("accounts", ()))
     is_simulated = bool(person.get("simulated"))
     return Approver(person["name"], tuple(person["roles"]), tuple(keys), accounts, is_simulated)
@@ -134,7 +134,7 @@ def who_may_approve(
     def may_approve(person: Approver) -> bool:
         if roles and set(roles).isdisjoint(person.roles):
             return False
-        if all(key.refuses(at_ms) for key in person.keys):
+        if all(key.why_invalid(at_ms) for key in person.keys):
             return False
         if person.is_initiator(*starters):
             return False
@@ -145,11 +145,11 @@ def who_may_approve(
     return [person for person in people if may_approve(person)]
 
 
-def who_lacks(gate: Gate, people: Sequence[Approver]) -> str:
+def describe_missing_approvers(gate: Gate, people: Sequence[Approver]) -> str:
     """Describe how many approvers a gate needs and who is eligible; empty if there are enough."""
     eligible = [person for person in people if not gate.roles or {*gate.roles} & {*person.roles}]
     if len(eligible) >= gate.approvals:
         return ""
     role = f" with the role {' or '.join(gate.roles)}" if gate.roles else ""
     available = f"only {', '.join(person.name for person in eligible)}" if eligible else "none"
-    return f"needs {counted(gate.approvals, 'approver')}{role}, but has {available}"
+    return f"needs {format_count(gate.approvals, 'approver')}{role}, but has {available}"

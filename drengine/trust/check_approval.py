@@ -16,7 +16,7 @@ from drengine.model.times import SKEW_MS, describe_clock_ahead, utc_text
 from drengine.text import spell_ms
 from drengine.trust import passkeys
 from drengine.trust.approval import (
-    Approval,
+    ApprovalStatement,
     Asked,
     Judged,
     Terms,
@@ -24,14 +24,14 @@ from drengine.trust.approval import (
     read_approval,
     read_standing,
 )
-from drengine.trust.approvers import Approver, TrustedKey
+from drengine.trust.approvers import Approver, TrustedPublicKey
 from drengine.trust.dsse import Envelope
 from drengine.trust.keys import is_signed_by
-from drengine.trust.register import Register
+from drengine.trust.register import ApproverRegister
 from drengine.trust.signatures import cms_verifies, ssh_verifies
 
 
-def judge(doc: object, terms: Terms, register: Register) -> Judged:
+def judge(doc: object, terms: Terms, register: ApproverRegister) -> Judged:
     """Check a signed decision, and return who made it and, if it is refused, the first reason.
 
     The checks are, in order: the format, the signature, the request that was signed, the signer's
@@ -41,8 +41,8 @@ def judge(doc: object, terms: Terms, register: Register) -> Judged:
     try:
         if is_standing_approval:
             envelope, standing = read_standing(doc)
-            approval = standing.applied_to(terms)
-            request_mismatch = standing.why_not(terms)
+            approval = standing.as_approval(terms)
+            request_mismatch = standing.why_not_applicable(terms)
         else:
             envelope, approval = read_approval(doc)
             request_mismatch = _why_other_request(approval.asked, terms.asked)
@@ -64,8 +64,8 @@ def judge(doc: object, terms: Terms, register: Register) -> Judged:
 
 
 def signer_in(
-    envelope: Envelope, asked: Asked | None, register: Register
-) -> tuple[Approver, TrustedKey] | str:
+    envelope: Envelope, asked: Asked | None, register: ApproverRegister
+) -> tuple[Approver, TrustedPublicKey] | str:
     """Return who signed a decision and with which key, or a text that says why it doesn't count.
 
     Parameters:
@@ -94,7 +94,7 @@ def signer_in(
 
 
 def _why_passkey_refused(
-    key: TrustedKey, envelope: Envelope, asked: Asked, register: Register
+    key: TrustedPublicKey, envelope: Envelope, asked: Asked, register: ApproverRegister
 ) -> str:
     """Return why a passkey's signature is invalid, or its page doesn't count; else empty."""
     (signature,) = envelope.signatures
@@ -106,7 +106,7 @@ def _why_passkey_refused(
     )
 
 
-def verify_with(key: TrustedKey, signature: bytes, data: bytes) -> bool:
+def verify_with(key: TrustedPublicKey, signature: bytes, data: bytes) -> bool:
     """Return whether a key file, an SSH key or a certificate has signed the data.
 
     The result is always False for a passkey: it signs only decisions, never a seal or a review.
@@ -125,7 +125,7 @@ def verify_with(key: TrustedKey, signature: bytes, data: bytes) -> bool:
             return is_signed_by(key.public, signature, data)
 
 
-def why_not_sealed(envelope: Envelope, sealers: Sequence[TrustedKey]) -> str:
+def why_not_sealed(envelope: Envelope, sealers: Sequence[TrustedPublicKey]) -> str:
     """Return why a seal was not made with one of these keys; empty if it was."""
     if len(envelope.signatures) != 1:
         return f"has {len(envelope.signatures)} signatures, expected one"
@@ -139,7 +139,7 @@ def why_not_sealed(envelope: Envelope, sealers: Sequence[TrustedKey]) -> str:
     return ""
 
 
-def why_revoked(key: TrustedKey, stamped_ms: Iterable[int]) -> str:
+def why_revoked(key: TrustedPublicKey, stamped_ms: Iterable[int]) -> str:
     """Return why a seal by a revoked key is not accepted; empty if it is.
 
     A thief of the key can write any time into a bundle, but cannot get a time stamp of the past.
@@ -176,13 +176,13 @@ def _why_other_request(signed: Asked, asked: Asked) -> str:
     return ""
 
 
-def _why_other_signer(approval: Approval, person: Approver) -> str:
+def _why_other_signer(approval: ApprovalStatement, person: Approver) -> str:
     if approval.by != person.name:
         return f"it names {approval.by[:40]!r}, but the key is {person.name}'s"
     return ""
 
 
-def _why_not_allowed(approval: Approval, person: Approver, terms: Terms) -> str:
+def _why_not_allowed(approval: ApprovalStatement, person: Approver, terms: Terms) -> str:
     """Return why a person may not make this decision at this gate; empty if they may."""
     asked = terms.asked
     if person.simulated and not (asked.lab and asked.run_class == "drill"):
@@ -212,7 +212,7 @@ def _why_not_independent(person: Approver, terms: Terms) -> str:
     return ""
 
 
-def _why_no_break_glass(approval: Approval, terms: Terms) -> str:
+def _why_no_break_glass(approval: ApprovalStatement, terms: Terms) -> str:
     if not terms.break_glass:
         return "break-glass: the runbook does not allow it at this gate"
     if approval.decision != "approve":
@@ -222,7 +222,7 @@ def _why_no_break_glass(approval: Approval, terms: Terms) -> str:
     return ""
 
 
-def _why_not_in_time(approval: Approval, key: TrustedKey, terms: Terms) -> str:
+def _why_not_in_time(approval: ApprovalStatement, key: TrustedPublicKey, terms: Terms) -> str:
     """Return why the dates of an approval or of its key rule it out; empty if they don't.
 
     The key must be valid both when the approval was signed and when it is used.
@@ -236,7 +236,7 @@ def _why_not_in_time(approval: Approval, key: TrustedKey, terms: Terms) -> str:
             f" {spell_ms(terms.at_ms - approval.issued_ms)} ago by this machine's clock. If it is"
             f" newer than that, correct this clock or that of {approval.by}, and sign again"
         )
-    return key.refuses(approval.issued_ms) or key.refuses(terms.at_ms)
+    return key.why_invalid(approval.issued_ms) or key.why_invalid(terms.at_ms)
 
 
 def terms_of(asked: Asked, request: JsonObject, first_record: FirstRecord, at_ms: int) -> Terms:

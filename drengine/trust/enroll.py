@@ -26,7 +26,7 @@ from drengine.model.canonical import Json, parse_strict
 from drengine.model.times import typed_ms, utc_text
 from drengine.shell import command
 from drengine.system import try_lock
-from drengine.trust.approvers import TrustedKey
+from drengine.trust.approvers import TrustedPublicKey
 from drengine.trust.keys import public_text
 from drengine.trust.passkeys import typed_address
 from drengine.trust.register import (
@@ -35,9 +35,9 @@ from drengine.trust.register import (
     SEALER_FILE,
     TRUST_FILE,
     TSA_FILE,
-    Register,
+    ApproverRegister,
+    describe_invalid_name,
     key_id,
-    not_a_name,
     read_member,
     read_trust,
 )
@@ -49,7 +49,7 @@ _SUFFIX: Final = {"p256": "pem", "ssh": "pub", "cms": "crt", "passkey": "passkey
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class KeyToEnrol:
     """A key to add to a trust folder, and its owner.
 
     Attributes:
@@ -71,7 +71,7 @@ class Entry:
     until: str = ""
 
 
-def enrol(folder: Path, *entries: Entry) -> None:
+def enrol(folder: Path, *entries: KeyToEnrol) -> None:
     """Add keys to a trust folder; a person who is already in it gets another key.
 
     A key that is already in the folder is not added twice. Its entry gets the roles, accounts and
@@ -104,9 +104,9 @@ def enrol(folder: Path, *entries: Entry) -> None:
             raise
 
 
-def _check_entry(entry: Entry) -> None:
+def _check_entry(entry: KeyToEnrol) -> None:
     if not NAME.fullmatch(entry.name):
-        raise InputError(not_a_name(entry.name))
+        raise InputError(describe_invalid_name(entry.name))
     if entry.sealer and entry.dropped:
         raise InputError("a key that seals has no roles; none can be taken away with it")
     if conflicting_roles := sorted({*entry.roles} & {*entry.dropped}):
@@ -159,19 +159,21 @@ def list_address(folder: Path, typed: str, *, remove: bool = False) -> str:
     return address
 
 
-def trust_files(register: Register, sealers: Sequence[TrustedKey], tsa: str) -> dict[str, bytes]:
+def trust_files(
+    register: ApproverRegister, sealers: Sequence[TrustedPublicKey], tsa: str
+) -> dict[str, bytes]:
     """Return the files of a trust folder with these people, sealing keys and roots, by name."""
     files = {TSA_FILE: tsa} if tsa else {}
 
-    def add_key_file(key: TrustedKey, file: str) -> dict[str, Json]:
+    def add_key_file(key: TrustedPublicKey, file: str) -> dict[str, Json]:
         """Add the key's file to `files`, and return the key's entry for the list."""
         key_doc = {**key.to_json(), "file": file}
         files[file] = str(key_doc.pop("public"))
         return key_doc
 
-    def name_key_file(key: TrustedKey, subfolder: str, name: str) -> str:
+    def name_key_file(key: TrustedPublicKey, subfolder: str, name: str) -> str:
         taken = [{"file": file} for file in files]
-        return _unused_file_name(taken, Entry(name[:48], key.kind, key.public), subfolder)
+        return _unused_file_name(taken, KeyToEnrol(name[:48], key.kind, key.public), subfolder)
 
     doc = _empty_list()
     if tsa:
@@ -243,7 +245,7 @@ def _wait_for_lock(folder: Path, descriptor: int) -> None:
     )
 
 
-def _key_fields(entry: Entry) -> dict[str, Any]:
+def _key_fields(entry: KeyToEnrol) -> dict[str, Any]:
     """Return the kind and end dates of a key, as the list stores them."""
     key: dict[str, Any] = {"kind": entry.kind}
     for field, typed_time in (("revoked", entry.revoked), ("not_after", entry.until)):
@@ -256,7 +258,7 @@ def _key_fields(entry: Entry) -> dict[str, Any]:
     return key
 
 
-def _add_sealer_key(folder: Path, doc: dict[str, Any], entry: Entry) -> None:
+def _add_sealer_key(folder: Path, doc: dict[str, Any], entry: KeyToEnrol) -> None:
     """Add a sealing key to the list `doc` and write its file, or update it if it is listed."""
     key = _key_fields(entry)
     sealers = doc.setdefault("sealers", [])
@@ -269,7 +271,7 @@ def _add_sealer_key(folder: Path, doc: dict[str, Any], entry: Entry) -> None:
     _write_file(folder / str(key["file"]), entry.public)
 
 
-def _add_approver_key(folder: Path, doc: dict[str, Any], entry: Entry) -> None:
+def _add_approver_key(folder: Path, doc: dict[str, Any], entry: KeyToEnrol) -> None:
     """Add a person's key to the list `doc` and write its file, or update it if it is listed.
 
     Raises:
@@ -300,7 +302,7 @@ def _add_approver_key(folder: Path, doc: dict[str, Any], entry: Entry) -> None:
     _write_file(folder / str(key["file"]), entry.public)
 
 
-def _unused_file_name(keys: list[dict[str, Any]], entry: Entry, subfolder: str) -> str:
+def _unused_file_name(keys: list[dict[str, Any]], entry: KeyToEnrol, subfolder: str) -> str:
     """Return the first of the file names NAME, NAME-2, NAME-3, ... that none of `keys` has."""
     taken = {str(key["file"]).lower() for key in keys}  # Windows and macOS ignore letter case
     suffix = _SUFFIX[entry.kind]
@@ -366,7 +368,7 @@ def key_id_of(folder: Path, key: dict[str, Any]) -> str:
     return key_id(str(key["kind"]), public)
 
 
-def _find_key(folder: Path, keys: list[dict[str, Any]], entry: Entry) -> dict[str, Any] | None:
+def _find_key(folder: Path, keys: list[dict[str, Any]], entry: KeyToEnrol) -> dict[str, Any] | None:
     """Return the element of `keys` with the same key as `entry`, or None if the key is new."""
     for key in keys:
         if key["kind"] == entry.kind and key_id_of(folder, key) == key_id(entry.kind, entry.public):
@@ -374,7 +376,7 @@ def _find_key(folder: Path, keys: list[dict[str, Any]], entry: Entry) -> dict[st
     return None
 
 
-def _add_or_update_person(doc: dict[str, Any], entry: Entry) -> dict[str, Any]:
+def _add_or_update_person(doc: dict[str, Any], entry: KeyToEnrol) -> dict[str, Any]:
     """Return the entry's person in the list `doc`, with the entry's roles and accounts applied.
 
     Raises:

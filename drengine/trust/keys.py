@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.serialization import (
 from drengine.errors import InputFileError
 from drengine.files import read_file, write_new
 from drengine.keyfiles.certificates import certificates_in, is_der, last_of_chain
-from drengine.keyfiles.encryption import lock_key, require_long
+from drengine.keyfiles.encryption import encrypt_private_key, require_long_passphrase
 from drengine.keyfiles.private_keys import KeyRefused, PassphraseRefused, open_private_key
 from drengine.model.canonical import sha256_hex
 from drengine.shell import command
@@ -75,7 +75,7 @@ def public_text(data: bytes) -> str:
     return text.replace("\r\n", "\n").encode("ascii", "replace").decode("ascii")
 
 
-def given_public(data: bytes) -> str:
+def extract_public_key(data: bytes) -> str:
     """Return the public key or certificate in a person's file, as a trust folder stores it.
 
     If the file also contains a private key and the certificates of the issuers, only the
@@ -133,8 +133,8 @@ def save_key(key: PrivateKey, path: Path, passphrase: bytes) -> Path:
         InputError: the passphrase is too short.
         InputFileError: one of the files already exists or cannot be written.
     """
-    require_long(passphrase, f"the key {path}")
-    data = lock_key(key, passphrase)
+    require_long_passphrase(passphrase, f"the key {path}")
+    data = encrypt_private_key(key, passphrase)
     public_path = path.with_suffix(PUBLIC_SUFFIX)
     if public_path.exists():
         raise InputFileError(f"making the key {path}: {public_path} exists already")

@@ -160,7 +160,7 @@ class Assertion:
         return assertion
 
     @property
-    def said(self) -> dict[str, Any]:
+    def client_data(self) -> dict[str, Any]:
         """The parsed client data, in which the browser names the page and the challenge.
 
         Raises:
@@ -178,7 +178,7 @@ def address_in(signature: bytes) -> str:
     Raises:
         ValueError: `signature` is not a passkey's signature.
     """
-    return str(Assertion.from_bytes(signature).said.get("origin"))
+    return str(Assertion.from_bytes(signature).client_data.get("origin"))
 
 
 def challenge_of(covered: bytes) -> bytes:
@@ -194,7 +194,7 @@ def why_invalid(public: str, signature: bytes, covered: bytes) -> str:
     try:
         key = read_passkey(public).public
         assertion = Assertion.from_bytes(signature)
-        client_data = assertion.said
+        client_data = assertion.client_data
     except ValueError as error:
         return f"its signature {error}"
     is_framed = client_data.get("crossOrigin") not in (None, False) or "topOrigin" in client_data
@@ -237,7 +237,7 @@ def _verifies(key: _PublicKey, signature: bytes, data: bytes) -> bool:
     return True
 
 
-def as_browsers_write(address: str) -> str:
+def normalize_address(address: str) -> str:
     """Return an address in lower case, without the default port or a trailing slash."""
     normalized = address.strip().lower().removesuffix("/")
     return normalized.removesuffix(":443" if normalized.startswith("https:") else ":80")
@@ -249,7 +249,7 @@ def typed_address(text: str) -> str:
     Raises:
         ValueError: no passkey can be used at this address.
     """
-    address = as_browsers_write(text)
+    address = normalize_address(text)
     if _ADDRESS.fullmatch(address) is None:
         raise ValueError(
             f"{text[:80]!r} is not the address of a page for passkeys: https://NAME or"

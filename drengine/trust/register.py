@@ -23,7 +23,7 @@ from drengine.model.canonical import Json, digest, parse_strict, sha256_hex
 from drengine.model.times import typed_ms
 from drengine.shell import command
 from drengine.trust import passkeys
-from drengine.trust.approvers import Approver, TrustedKey
+from drengine.trust.approvers import Approver, TrustedPublicKey
 from drengine.trust.keys import keyid_of, public_text
 
 SCHEMA: Final = "drengine/trust/v1"
@@ -41,7 +41,7 @@ _KEY_FIELDS: Final = ("kind", "keyid", "file", "public", "not_before", "not_afte
 
 
 @dataclass(frozen=True, slots=True)
-class Register:
+class ApproverRegister:
     """The approvers of a run.
 
     Attributes:
@@ -51,7 +51,7 @@ class Register:
     people: tuple[Approver, ...]
     addresses: tuple[str, ...] = ()
 
-    def owner_of(self, keyid: str) -> tuple[Approver, TrustedKey] | None:
+    def owner_of(self, keyid: str) -> tuple[Approver, TrustedPublicKey] | None:
         """Return the person who has a key, and that key; None if no one has it."""
         for person in self.people:
             for key in person.keys:
@@ -59,7 +59,7 @@ class Register:
                     return person, key
         return None
 
-    def as_of(self, earlier: Register) -> Register:
+    def as_of(self, earlier: ApproverRegister) -> ApproverRegister:
         """Return the people with the roles and accounts that they had in an earlier register.
 
         The owner of each key, the end of its validity and the addresses of pages come from this
@@ -74,7 +74,7 @@ class Register:
                 people.append(
                     replace(owner, roles=person.roles, accounts=person.accounts, keys=keys)
                 )
-        return Register(tuple(people), self.addresses)
+        return ApproverRegister(tuple(people), self.addresses)
 
     def to_json(self) -> dict[str, Json]:
         """Return the register as a run stores it."""
@@ -90,7 +90,7 @@ class Register:
         return digest(self.to_json())
 
     @staticmethod
-    def from_json(doc: Any) -> Register:
+    def from_json(doc: Any) -> ApproverRegister:
         """Read the register that a run stores.
 
         Raises:
@@ -99,7 +99,7 @@ class Register:
         if not isinstance(doc, Mapping) or doc.get("schema") != REGISTER_SCHEMA:
             raise ValueError(f"is not a register of approvers ({REGISTER_SCHEMA})")
         people = _read_people(doc.get("people"), lambda key_doc: str(key_doc["public"]))
-        return Register(people, _read_addresses(doc.get("addresses", ())))
+        return ApproverRegister(people, _read_addresses(doc.get("addresses", ())))
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,8 +112,8 @@ class Trust:
         folder: the folder itself.
     """
 
-    register: Register
-    sealers: tuple[TrustedKey, ...]
+    register: ApproverRegister
+    sealers: tuple[TrustedPublicKey, ...]
     tsa: Path | None
     folder: Path
 
@@ -153,7 +153,7 @@ def _parse_trust(doc: Any, folder: Path) -> Trust:
     if tsa is not None:
         read_member(folder, str(tsa))
     people = _read_people(doc.get("people", []), read_public)
-    register = Register(people, _read_addresses(doc.get("addresses", ())))
+    register = ApproverRegister(people, _read_addresses(doc.get("addresses", ())))
     return Trust(register, sealers, None if tsa is None else folder / str(tsa), folder)
 
 
@@ -168,7 +168,7 @@ def _read_addresses(addresses: Any) -> tuple[str, ...]:
     return tuple(addresses)
 
 
-def _require_unique_sealers(sealers: tuple[TrustedKey, ...], folder: Path) -> None:
+def _require_unique_sealers(sealers: tuple[TrustedPublicKey, ...], folder: Path) -> None:
     """Refuse a sealing key with two entries: a revocation in one of them would have no effect.
 
     Raises:
@@ -190,7 +190,7 @@ def without_passkeys(person: Approver) -> Approver:
     return replace(person, keys=tuple(key for key in person.keys if key.kind != passkeys.KIND))
 
 
-def not_a_name(name: str) -> str:
+def describe_invalid_name(name: str) -> str:
     """Return the message for a name that doesn't match `NAME`."""
     return f"{name[:60]!r} is not a name of the letters a to z, digits, . _ @ and -"
 
@@ -237,14 +237,14 @@ def _read_person(doc: Mapping[str, Any], read_public: Any) -> Approver:
     _require_known_fields(doc, _PERSON_FIELDS, "a person")
     name = doc["name"]
     if not isinstance(name, str) or not NAME.fullmatch(name):
-        raise ValueError(not_a_name(str(name)))
+        raise ValueError(describe_invalid_name(str(name)))
     roles = tuple(str(role) for role in doc.get("roles", ()))
     keys = tuple(_read_key(key_doc, read_public) for key_doc in doc["keys"])
     accounts = tuple(str(account) for account in doc.get("accounts", ()))
     return Approver(name, roles, keys, accounts, simulated=doc.get("simulated", False) is True)
 
 
-def key_from_json(doc: Any) -> TrustedKey:
+def key_from_json(doc: Any) -> TrustedPublicKey:
     """Read a key that `TrustedKey.to_json` wrote.
 
     Raises:
@@ -253,7 +253,7 @@ def key_from_json(doc: Any) -> TrustedKey:
     return _read_key(doc, lambda key_doc: key_doc["public"])
 
 
-def _read_key(doc: Mapping[str, Any], read_public: Any) -> TrustedKey:
+def _read_key(doc: Mapping[str, Any], read_public: Any) -> TrustedPublicKey:
     _require_known_fields(doc, _KEY_FIELDS, "a key")
     kind = str(doc["kind"])
     public = str(read_public(doc))
@@ -263,7 +263,7 @@ def _read_key(doc: Mapping[str, Any], read_public: Any) -> TrustedKey:
         raise ValueError(f"{doc.get('file', 'a key')}: {error}") from None
     if doc.get("keyid", keyid) != keyid:
         raise ValueError(f"a key says its id is {doc['keyid']}, but it is {keyid}")
-    return TrustedKey(
+    return TrustedPublicKey(
         kind,
         keyid,
         public,

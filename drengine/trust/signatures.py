@@ -19,7 +19,7 @@ from typing import Final
 from drengine.errors import InputError, InputFileError
 from drengine.files import read_file
 from drengine.trust.dsse import IN_TOTO, Envelope, Signature, pae
-from drengine.trust.keys import PrivateKey, given_public, keyid_of, public_pem, sign
+from drengine.trust.keys import PrivateKey, extract_public_key, keyid_of, public_pem, sign
 from drengine.trust.register import key_id
 
 NAMESPACE: Final = "drengine"
@@ -140,7 +140,9 @@ def cms_sign(certificate: Path, key: str, data: bytes) -> bytes:
         signature_file = Path(name) / "statement.p7s"
         file.write_bytes(data)
         signer = Path(name) / "signer.pem"
-        signer.write_text(given_public(read_file(certificate, "the certificate")), encoding="ascii")
+        signer.write_text(
+            extract_public_key(read_file(certificate, "the certificate")), encoding="ascii"
+        )
         arguments = ["cms", "-sign", "-binary", "-md", "sha256", "-outform", "DER"]
         arguments += ["-in", str(file), "-signer", str(signer), "-inkey", key]
         arguments += ["-out", str(signature_file), *pkcs11_options]
@@ -235,7 +237,7 @@ def cms_signer(path: Path, certificate: str, key: str) -> Signer:
     return Signer(key_id("cms", certificate), partial(cms_sign, path, key))
 
 
-def signed(payload: bytes, signer: Signer, payload_type: str = IN_TOTO) -> Envelope:
+def sign_envelope(payload: bytes, signer: Signer, payload_type: str = IN_TOTO) -> Envelope:
     """Sign a payload, and return it in an envelope with that one signature."""
     signature = Signature(signer.keyid, signer.sign(pae(payload_type, payload)))
     return Envelope(payload_type, payload, (signature,))

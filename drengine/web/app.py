@@ -20,8 +20,8 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from drengine.actions.deliveries import MAX_FILE_BYTES
 from drengine.errors import DrError
 from drengine.installation import template_folder
-from drengine.trust.passkeys import as_browsers_write
-from drengine.web.decide import Desk
+from drengine.trust.passkeys import normalize_address
+from drengine.web.decide import DecisionPages
 from drengine.web.pages import Pages
 from drengine.web.site import Site
 
@@ -50,7 +50,7 @@ _MAX_REQUEST_BYTES: Final = MAX_FILE_BYTES + (1 << 20)
 
 def create_app(site: Site) -> ASGIApp:
     """Return the web application for one state directory."""
-    desk = Desk(site)
+    desk = DecisionPages(site)
     pages = Pages(site, desk)
     routes = [
         Route("/", pages.runs),
@@ -152,7 +152,7 @@ class _Guard:
         site = self._site
         request.state.person = None
         scheme = urlsplit(site.address).scheme
-        if as_browsers_write(f"{scheme}://{request.headers.get('host', '')}") != site.address:
+        if normalize_address(f"{scheme}://{request.headers.get('host', '')}") != site.address:
             return site.refuse(request, 421, f"These pages are at {site.address} only.")
         origin = request.headers.get("origin")
         is_foreign = bool(origin) and origin != site.address
@@ -179,6 +179,6 @@ class _Guard:
             self._minute = minute
             self._requests.clear()
             with suppress(DrError), self._site.store() as store:  # the page says what is wrong
-                self._site.people.end_old(store)
+                self._site.people.remove_expired(store)
         self._requests[cookie] += 1
         return self._requests[cookie] > _MAX_REQUESTS_PER_MINUTE

@@ -19,16 +19,16 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
 from drengine.app.decisions import passkeys
-from drengine.app.decisions.approve import Answer
+from drengine.app.decisions.approve import GateAnswer
 from drengine.app.decisions.passkeys import Pending
 from drengine.app.decisions.prose import describe_request
-from drengine.app.decisions.question import Question, request_lines
+from drengine.app.decisions.question import StepQuestion, request_lines
 from drengine.app.decisions.request import exchange_certificate
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder, kit_link
-from drengine.app.status.command_prefix import prefixed
-from drengine.app.status.next_commands import after_signal, answering
+from drengine.app.status.command_prefix import add_prefix
+from drengine.app.status.next_commands import after_signal, answer_commands
 from drengine.app.status.view import read_run
 from drengine.errors import InputError
 from drengine.evidence.text import visible
@@ -36,8 +36,8 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, sha256_hex
 from drengine.model.ids import RunId, root_of
 from drengine.trust.passkeys import Assertion, Passkey, new_passkey, short_code
-from drengine.web.run_page import shown_commands
-from drengine.web.site import Site, attached, person_of, uploaded
+from drengine.web.run_page import page_commands
+from drengine.web.site import Site, download_response, person_of, read_upload
 
 _MAX_PENDING: Final = 500
 """How many statements can wait for a passkey; older ones are dropped."""
@@ -50,7 +50,7 @@ _MAX_SUMMARY_NAMES: Final = 8
 """How many names the summary of a collapsed fact lists."""
 
 
-class Desk:
+class DecisionPages:
     """Holds the statements that wait for a signature, and new passkeys until they are saved."""
 
     def __init__(self, site: Site) -> None:
@@ -90,7 +90,7 @@ class Desk:
             downloads = [*self._request_files(store, question)]
             has_kit = kit_link(store, view.root_run) is not None
         step_request = question.request
-        commands = shown_commands(answering(view, run, state.steps[step]))
+        commands = page_commands(answer_commands(view, run, state.steps[step]))
         prose = describe_request(question.digested, subject) if question.gate else None
         notable = [*prose.failed_checks, *prose.warnings] if prose else []
         findings = step_request.get("findings", ())
@@ -125,7 +125,7 @@ class Desk:
             downloads=downloads,
         )
 
-    def _request_files(self, store: JournalStore, question: Question) -> dict[str, bytes]:
+    def _request_files(self, store: JournalStore, question: StepQuestion) -> dict[str, bytes]:
         """Return the public files that people need on their machines; never the security domain."""
         files = {}
         with suppress(OSError):  # only a run with a kit has it
@@ -144,13 +144,13 @@ class Desk:
         name = request.path_params["name"]
         if name not in files:
             return self._site.refuse(request, 404, "This request has no such file.")
-        return attached(files[name], name)
+        return download_response(files[name], name)
 
     async def prepare(self, request: Request) -> Response:
         """Check an answer, and redirect to the page on which it is signed."""
         async with request.form(max_files=1, max_fields=10) as form:
             file = form.get("file")
-            data = await uploaded(file) if isinstance(file, UploadFile) else b""
+            data = await read_upload(file) if isinstance(file, UploadFile) else b""
             fields = {name: str(value) for name, value in form.items() if value is not file}
         return await run_in_threadpool(self._prepare, fields, data)
 
@@ -168,7 +168,9 @@ class Desk:
                 )
             else:
                 break_glass = "break_glass" in fields
-                answer = Answer(fields.get("decision", ""), Person(name), reason, break_glass)
+                answer = GateAnswer(
+                    fields.get("decision", ""), ActingPerson(name), reason, break_glass
+                )
                 words = fields.get("words", "")
                 pending = passkeys.prepare_decision(home, store, question, answer, words)
         return self._offer_for_signing(pending)
@@ -227,7 +229,7 @@ class Desk:
             hsm=self._site.hsm_of(run),
             code=shown.code,
             root=view.root_run,
-            follow="" if view.owner else prefixed(after_signal(view)),
+            follow="" if view.owner else add_prefix(after_signal(view)),
         )
 
     def _refuse_not_pending(self, request: Request) -> Response:
@@ -268,7 +270,7 @@ class Desk:
             return self._site.refuse(request, 404, "This decision is no longer kept here.")
         approval = pending.shown.approval
         name = f"{approval.asked.step or approval.decision}-{approval.by}"
-        return attached(pending.shown.to_json().encode(), f"{name}.json")
+        return download_response(pending.shown.to_json().encode(), f"{name}.json")
 
     def passkey(self, request: Request) -> Response:
         """Offer to create a passkey."""
@@ -299,10 +301,10 @@ class Desk:
         passkey = self._new_passkeys.get(request.path_params["name"])
         if passkey is None:
             return self._site.refuse(request, 404, "This passkey is no longer kept here.")
-        return attached(passkey.to_text().encode(), f"{name_in_trust(request)}.passkey")
+        return download_response(passkey.to_text().encode(), f"{name_in_trust(request)}.passkey")
 
 
-def _open_question(home: Home, store: JournalStore, fields: Mapping[str, str]) -> Question:
+def _open_question(home: Home, store: JournalStore, fields: Mapping[str, str]) -> StepQuestion:
     return passkeys.open_question(home, store, fields.get("run", ""), fields.get("step", ""))
 
 

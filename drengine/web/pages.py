@@ -13,7 +13,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response, StreamingResponse
 
 from drengine.app.decisions.note import add_note
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.evidence.report import report_page
 from drengine.app.status.closures import kit_of_run
 from drengine.app.status.summary import Overview
@@ -25,10 +25,10 @@ from drengine.fleet.open import open_fleet
 from drengine.model.ids import RunId, root_of
 from drengine.model.incident import SEALED, done_text
 from drengine.model.records import documents_of
-from drengine.web.decide import Desk, name_in_trust
-from drengine.web.parts import Part, Parts
+from drengine.web.decide import DecisionPages, name_in_trust
+from drengine.web.parts import PlayedPart, PlayedParts
 from drengine.web.run_page import TONES, work_id
-from drengine.web.site import Site, attached, person_of, uploaded
+from drengine.web.site import Site, download_response, person_of, read_upload
 from drengine.web.stream import Feed
 
 _REPORT_POLICY: Final = (
@@ -58,7 +58,7 @@ cookie would be lost when the browser is closed, and the link works only once.""
 class Pages:
     """The pages of a site."""
 
-    def __init__(self, site: Site, desk: Desk) -> None:
+    def __init__(self, site: Site, desk: DecisionPages) -> None:
         self._site = site
         self._desk = desk
         self._feed = Feed(site.home)
@@ -77,7 +77,7 @@ class Pages:
             # A read-only database server, such as a standby, still shows the runs.
             with suppress(JournalError), open_fleet(home) as fleet, self._site.store() as store:
                 board = read_board(fleet, store, now_ms, home.folder)
-                runs = [board.shown(run) for run in runs]
+                runs = [board.with_fleet_status(run) for run in runs]
         return self._site.page(
             "runs.html.j2",
             request,
@@ -143,7 +143,7 @@ class Pages:
                 names[str(note.body.get("sha256"))] = str(note.body.get("file"))
             if sha256 not in names:
                 return self._site.refuse(request, 404, "This run has no such file.")
-            return attached(store.get_object(sha256), names[sha256] or sha256)
+            return download_response(store.get_object(sha256), names[sha256] or sha256)
 
     def work(self, request: Request) -> Response:
         """Show the form that marks a manual task of a run as done."""
@@ -166,7 +166,7 @@ class Pages:
             file = None
             if isinstance(upload, UploadFile) and upload.filename:
                 # Browsers write a quotation mark in a file's name as %22, and escape no %.
-                file = upload.filename.replace("%22", '"'), await uploaded(upload)
+                file = upload.filename.replace("%22", '"'), await read_upload(upload)
             fields = {name: str(value) for name, value in form.items() if value is not upload}
         return await run_in_threadpool(self._add_note, request, fields, file)
 
@@ -189,7 +189,7 @@ class Pages:
                 self._site.home,
                 store,
                 find_run(store, run),
-                Person(person.name),
+                ActingPerson(person.name),
                 text,
                 file,
                 self._site.reporter,
@@ -199,12 +199,12 @@ class Pages:
 
     async def part(self, request: Request) -> Response:
         """Let people decide in a drill, in place of a simulated approver."""
-        parts = Parts(self._site.home.folder)
+        parts = PlayedParts(self._site.home.folder)
         if not parts.are_open:
             return self._site.refuse(request, 403, "This is no drill in which people take parts.")
         async with request.form(max_files=0, max_fields=8) as form:
             role, decision, reason, run, step, seq = (
-                str(form.get(name, "")) for name in Part._fields[1:]
+                str(form.get(name, "")) for name in PlayedPart._fields[1:]
             )
         is_decision = decision in ("approve", "reject") and run and step and seq.isdecimal()
         only_takes_role = not decision and not seq
@@ -212,12 +212,12 @@ class Pages:
             raise InputError("the form names no part or no decision; nothing was sent")
         person = person_of(request)
         name = person.name if person else ""
-        parts.add(Part(name, role, decision, reason, run, step, int(seq or -1)))
+        parts.add(PlayedPart(name, role, decision, reason, run, step, int(seq or -1)))
         return RedirectResponse(f"/runs/{_run_of(request)}#now", 303)
 
     def link(self, request: Request) -> Response:
         """Ask before signing in, so that a link preview in a chat does not use up the link."""
-        person = self._site.people.invited(request.path_params["secret"])
+        person = self._site.people.find_invitation(request.path_params["secret"])
         if person is None:
             return self._refuse_used_link(request)
         return self._site.page("sign-in.html.j2", request, name=person.name)

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from drengine.model.ids import RunId
 
 
-class Part(NamedTuple):
+class PlayedPart(NamedTuple):
     """A person takes over a role from the simulated approvers, or decides in that role.
 
     Attributes:
@@ -27,7 +27,7 @@ class Part(NamedTuple):
     seq: int = -1
 
 
-class Parts:
+class PlayedParts:
     """The roles that people took over in a drill. The page writes them; the drill reads them."""
 
     def __init__(self, home: Path) -> None:
@@ -42,25 +42,25 @@ class Parts:
         """Whether people may take over roles, which only a drill with a page allows."""
         return self._file.exists()
 
-    def add(self, part: Part) -> None:
+    def add(self, part: PlayedPart) -> None:
         """Record that someone took over a role, or decided."""
         with self._file.open("a", encoding="utf-8") as stream:
             stream.write(json.dumps(part) + "\n")
 
-    def taken(self) -> dict[str, str]:
+    def players_by_role(self) -> dict[str, str]:
         """Return role -> the person who took it over."""
         return {part.role: part.by for part in self._read()}
 
-    def decision(self, run: RunId, step: str, seq: int) -> Part | None:
+    def decision(self, run: RunId, step: str, seq: int) -> PlayedPart | None:
         """Return the first decision that someone made on a request; None if there is none."""
         for part in self._read():
             if (part.run, part.step, part.seq) == (run, step, seq):
                 return part
         return None
 
-    def _read(self) -> Iterator[Part]:
+    def _read(self) -> Iterator[PlayedPart]:
         lines = self._file.read_text(encoding="utf-8").splitlines() if self.are_open else ()
-        return (Part(*json.loads(line)) for line in lines)
+        return (PlayedPart(*json.loads(line)) for line in lines)
 
 
 def role_of(roles: tuple[str, ...]) -> str:

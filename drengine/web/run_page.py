@@ -12,10 +12,10 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from drengine.app.status.auto_heal import KEEP_STILL, LOST_IF_LATE, expected
+from drengine.app.status.auto_heal import KEEP_STILL, LOST_IF_LATE, estimate_for_run
 from drengine.app.status.board import (
     PHASE_SYMBOLS,
-    Line,
+    BoardRow,
     Phase,
     board,
     is_abandoned,
@@ -24,21 +24,21 @@ from drengine.app.status.board import (
     symbol_of,
     why_check_failed,
 )
-from drengine.app.status.command_prefix import as_typed, prefixed
+from drengine.app.status.command_prefix import add_prefix, as_typed
 from drengine.app.status.copy_left import copy_lines
 from drengine.app.status.events import Event
 from drengine.app.status.next_commands import next_commands
 from drengine.app.status.notices import (
+    blocking_findings,
     closed_tasks,
-    findings_against,
     notices,
     open_task_lines,
-    stuck,
+    stuck_steps,
 )
 from drengine.app.status.planned import PlannedStep
-from drengine.app.status.result import Ended
+from drengine.app.status.result import RunResult
 from drengine.app.status.view import RunView, step_name
-from drengine.app.status.waits import Wait, waits_of
+from drengine.app.status.waits import RunWait, waits_of
 from drengine.evidence.text import hsm_names, split_task
 from drengine.model.canonical import sha256_hex
 from drengine.model.ids import RunId
@@ -60,7 +60,7 @@ _MAX_EVENTS: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class PageContext:
     """What the page shows of a run besides its states.
 
     Attributes:
@@ -75,13 +75,13 @@ class Known:
     planned: Callable[[RunState, str], PlannedStep]
     events: Sequence[Event] = ()
     of_people: Container[int] = ()
-    ended: Ended | None = None
+    ended: RunResult | None = None
     ended_why: str = ""
     parts: Mapping[str, str] | None = None
     unreached: Sequence[str] = ()
 
 
-class Head(NamedTuple):
+class PageHeader(NamedTuple):
     """The header: the class and status of the run, and the reasons if it did not succeed."""
 
     run: str
@@ -134,7 +134,7 @@ class PageRequest(NamedTuple):
         played_by: the person who took it over.
     """
 
-    wait: Wait
+    wait: RunWait
     name: str
     who: str
     against: tuple[str, ...]
@@ -197,7 +197,7 @@ class StepRow(NamedTuple):
         events: its newest events, shown when it is opened.
     """
 
-    line: Line
+    line: BoardRow
     planned: PlannedStep
     tone: str
     axis: Axis
@@ -205,7 +205,7 @@ class StepRow(NamedTuple):
     events: tuple[Event, ...]
 
 
-class Fold(NamedTuple):
+class PhaseGroup(NamedTuple):
     """A phase. It has only the part names of its rows, so that each row is updated separately."""
 
     phase: Phase
@@ -259,11 +259,11 @@ class Evidence(NamedTuple):
     copies_to: str
 
 
-Parts = dict[str, object]
+PageParts = dict[str, object]
 """Name of a part -> its content. A name such as `step:ID` belongs to the list `step`."""
 
 
-def parts_of(view: RunView, now_ms: int, context: Known) -> Parts:
+def build_page_parts(view: RunView, now_ms: int, context: PageContext) -> PageParts:
     """Return all parts of the page, in their order."""
     done_notes = view.done_notes
     closed = closed_tasks(view)
@@ -298,10 +298,10 @@ def parts_of(view: RunView, now_ms: int, context: Known) -> Parts:
     }
 
 
-def _build_header(view: RunView, context: Known) -> Head:
+def _build_header(view: RunView, context: PageContext) -> PageHeader:
     root = view.root
     symbol, word, colour = run_word(view, context.ended)
-    return Head(
+    return PageHeader(
         run=root.run,
         title=str(root.first_record["title"]),
         run_class=str(root.run_class),
@@ -315,7 +315,7 @@ def _build_header(view: RunView, context: Known) -> Head:
     )
 
 
-def _header_reasons(view: RunView, context: Known) -> tuple[str, ...]:
+def _header_reasons(view: RunView, context: PageContext) -> tuple[str, ...]:
     """Return why a check failed, else why the run was ended early, else its outcome."""
     check_failure = why_check_failed(view)
     if check_failure:
@@ -332,7 +332,7 @@ def _tone(colour: str) -> str:
     return TONES.get(colour, "")
 
 
-def _build_clocks(view: RunView, now_ms: int, ended: Ended | None) -> Clocks:
+def _build_clocks(view: RunView, now_ms: int, ended: RunResult | None) -> Clocks:
     root = view.root
     has_objective = root.run_class is not RunClass.TABLETOP and not is_abandoned(view)
     recovery_ms = ended.recovery_ms if ended else None
@@ -341,7 +341,7 @@ def _build_clocks(view: RunView, now_ms: int, ended: Ended | None) -> Clocks:
         recovery_ms = None
     rto_ms = root.first_record["objectives"].get("rto_ms") if has_objective else None
     heal = None
-    estimate = expected(view, now_ms)
+    estimate = estimate_for_run(view, now_ms)
     if estimate is not None:
         people = tuple(
             f"{who} ({path.rpartition('/')[2]})" for path, _, who in estimate.legs if who
@@ -356,11 +356,11 @@ def _build_clocks(view: RunView, now_ms: int, ended: Ended | None) -> Clocks:
     return Clocks(view.started_ms(), root.finished_ms, rto_ms, recovery_ms, heal)
 
 
-def _build_current_needs(view: RunView, now_ms: int, context: Known) -> CurrentNeeds:
+def _build_current_needs(view: RunView, now_ms: int, context: PageContext) -> CurrentNeeds:
     # A step that has failed is shown under `troubles`, with its error.
     waits = [wait for wait in waits_of(view) if wait.kind not in ("correction", "scripts")]
     wait_commands = {command for wait in waits for command in wait.commands}
-    other_commands = shown_commands(
+    other_commands = page_commands(
         command for command in next_commands(view) if command not in wait_commands
     )
     troubles = tuple(
@@ -368,12 +368,12 @@ def _build_current_needs(view: RunView, now_ms: int, context: Known) -> CurrentN
             step_name(state.run, step.id),
             symbol_of(step)[1],
             str(error.get("message", "")),
-            prefixed(str(error.get("hint", ""))),
+            add_prefix(str(error.get("hint", ""))),
             str(error.get("code", "")),
         )
-        for state, step, error in stuck(view)
+        for state, step, error in stuck_steps(view)
     )
-    remarks = (*copy_lines(view.root, now_ms), *notices(view), *map(prefixed, context.unreached))
+    remarks = (*copy_lines(view.root, now_ms), *notices(view), *map(add_prefix, context.unreached))
     needs = tuple(_build_request(view, wait, context) for wait in waits)
     return CurrentNeeds(_idle_text(view), needs, troubles, remarks, other_commands)
 
@@ -385,19 +385,19 @@ def _idle_text(view: RunView) -> str:
             return "The run is over."
         total = len(view.checklist or view.work_left)
         return f"The run is over. Open manual tasks: {open_count} of {total}."
-    if view.owner is None and any(stuck(view)):
+    if view.owner is None and any(stuck_steps(view)):
         return "Operator: the run has stopped, for the reason below."
     if view.owner is None:
         return "Operator: drengine is not working on this run. Continue it."
     return "No one: the run continues by itself."
 
 
-def shown_commands(commands: Iterable[NextCommand]) -> tuple[PageCommand, ...]:
+def page_commands(commands: Iterable[NextCommand]) -> tuple[PageCommand, ...]:
     """Return commands as a page shows them."""
     return tuple(PageCommand(as_typed(command), command.why) for command in commands)
 
 
-def _build_request(view: RunView, wait: Wait, context: Known) -> PageRequest:
+def _build_request(view: RunView, wait: RunWait, context: PageContext) -> PageRequest:
     step = wait.step or ""
     commands = wait.commands
     if view.exchange_folder and wait.kit_command:
@@ -407,8 +407,8 @@ def _build_request(view: RunView, wait: Wait, context: Known) -> PageRequest:
         wait=wait,
         name=step_name(wait.run, step),
         who=role_in_words(wait.who),
-        against=tuple(findings_against(view.requests.get((wait.run, step), {}))),
-        commands=shown_commands(commands),
+        against=tuple(blocking_findings(view.requests.get((wait.run, step), {}))),
+        commands=page_commands(commands),
         role=role,
         played_by=(context.parts or {}).get(role, ""),
     )
@@ -426,7 +426,7 @@ def _running_operations(
             )
 
 
-def _group_by_phase(view: RunView, rows: Mapping[str, StepRow]) -> Iterator[Fold]:
+def _group_by_phase(view: RunView, rows: Mapping[str, StepRow]) -> Iterator[PhaseGroup]:
     rows_by_step = defaultdict[str, list[str]](list)
     top_step = ""
     for name, row in rows.items():
@@ -436,10 +436,10 @@ def _group_by_phase(view: RunView, rows: Mapping[str, StepRow]) -> Iterator[Fold
     for phase in phases_of(view):
         symbol, colour = PHASE_SYMBOLS[phase.state]
         names = tuple(name for step in phase.steps for name in rows_by_step[step])
-        yield Fold(phase, symbol, _tone(colour), names)
+        yield PhaseGroup(phase, symbol, _tone(colour), names)
 
 
-def _build_rows(view: RunView, now_ms: int, context: Known) -> Iterator[StepRow]:
+def _build_rows(view: RunView, now_ms: int, context: PageContext) -> Iterator[StepRow]:
     planned = context.planned
     events = defaultdict[str, list[Event]](list)
     for event in context.events:
@@ -489,7 +489,7 @@ def _estimate_starts(
     return begins
 
 
-def _row_id(line: Line) -> str:
+def _row_id(line: BoardRow) -> str:
     if not line.run:
         return f"{line.symbol}{line.depth}{line.name}"
     return f"{line.run}/{line.step}"
@@ -530,7 +530,7 @@ def _build_note(view: RunView, record: Record) -> Note:
     return Note(by, body[NOTED], str(body["why"]), "envelope" in body, file, link)
 
 
-def _build_evidence(view: RunView, context: Known) -> Evidence:
+def _build_evidence(view: RunView, context: PageContext) -> Evidence:
     root = view.root
     ended = context.ended
     verdict = reservation = ""

@@ -26,7 +26,7 @@ _LOG: Final = "log.jsonl"
 _LARGEST_LOG: Final = 4 << 20
 
 
-class Person(NamedTuple):
+class InvitedPerson(NamedTuple):
     """Someone who was invited.
 
     Attributes:
@@ -60,7 +60,7 @@ class SignIns:
             InputFileError: it cannot be written.
         """
         secret = secrets.token_urlsafe(32)
-        person = Person(name, _now_ms(), run, may_note)
+        person = InvitedPerson(name, _now_ms(), run, may_note)
         try:
             write_whole(self._invited / _digest(secret), json.dumps(person._asdict()).encode())
         except OSError as error:
@@ -71,7 +71,7 @@ class SignIns:
         self.log("invited", name=name, may_note=may_note)
         return secret
 
-    def invited(self, secret: str) -> Person | None:
+    def find_invitation(self, secret: str) -> InvitedPerson | None:
         """Return the person whom a link invites; None if it is unknown, used or over a day old."""
         person = _read_person(self._invited / _digest(secret))
         if person is None or person.invited_ms + DAY_MS < _now_ms():
@@ -80,7 +80,7 @@ class SignIns:
 
     def accept(self, secret: str) -> str | None:
         """Use up a link; return the secret for the cookie, or None if the link is not valid."""
-        if self.invited(secret) is None:
+        if self.find_invitation(secret) is None:
             return None
         cookie = secrets.token_urlsafe(32)
         file = self._signed_in / _digest(cookie)
@@ -92,7 +92,7 @@ class SignIns:
             self.log("signed in", name=person.name)
         return cookie
 
-    def signed_in(self, cookie: str) -> Person | None:
+    def signed_in(self, cookie: str) -> InvitedPerson | None:
         """Return the person who is signed in with a cookie; None if the cookie isn't valid."""
         return _read_person(self._signed_in / _digest(cookie)) if cookie else None
 
@@ -103,7 +103,7 @@ class SignIns:
             "withdrawn", lambda person: person.name.strip().casefold() == folded_name
         )
 
-    def end_old(self, store: JournalStore) -> None:
+    def remove_expired(self, store: JournalStore) -> None:
         """Remove expired links and sign-ins.
 
         A sign-in lasts at least a day, and until a day after the end of the run that its link
@@ -123,7 +123,7 @@ class SignIns:
             if valid_until[row.run] >= now_ms:
                 live_starts_ms.append(_written_at_ms(store, row.run, 0))
 
-        def is_expired(person: Person) -> bool:
+        def is_expired(person: InvitedPerson) -> bool:
             expiry_ms = max(person.invited_ms + DAY_MS, valid_until.get(person.run, 0))
             if expiry_ms >= now_ms:
                 return False
@@ -132,7 +132,7 @@ class SignIns:
 
         self._remove("expired", is_expired)
 
-    def _remove(self, what: str, matches: Callable[[Person], bool]) -> int:
+    def _remove(self, what: str, matches: Callable[[InvitedPerson], bool]) -> int:
         """Remove the matching links and sign-ins, log each as `what`, and return how many."""
         removed = 0
         for folder in (self._invited, self._signed_in):
@@ -168,9 +168,9 @@ def _digest(secret: str) -> str:
     return sha256(secret.encode()).hexdigest()
 
 
-def _read_person(file: Path) -> Person | None:
+def _read_person(file: Path) -> InvitedPerson | None:
     """Return the person in a file; None if it is missing, or a crash left it incomplete."""
     try:
-        return Person(**json.loads(file.read_bytes()))
+        return InvitedPerson(**json.loads(file.read_bytes()))
     except (FileNotFoundError, ValueError, TypeError):
         return None

@@ -22,7 +22,7 @@ from drengine.evidence.text import hsm_names
 from drengine.journal.store import JournalStore
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import root_of
-from drengine.web.sign_in import Person, SignIns
+from drengine.web.sign_in import InvitedPerson, SignIns
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,13 +89,13 @@ class Site:
         return self.page("refused.html.j2", request, status, **values)
 
 
-def attached(data: bytes, name: str) -> Response:
+def download_response(data: bytes, name: str) -> Response:
     """Return a response that the browser downloads, and never displays."""
     headers = {"Content-Disposition": f"attachment; filename*=UTF-8''{quote(name, safe='')}"}
     return Response(data, media_type="application/octet-stream", headers=headers)
 
 
-async def uploaded(file: UploadFile) -> bytes:
+async def read_upload(file: UploadFile) -> bytes:
     """Return the content of a file in a form.
 
     Raises:
@@ -107,7 +107,7 @@ async def uploaded(file: UploadFile) -> bytes:
     return data
 
 
-def person_of(request: Request) -> Person | None:
+def person_of(request: Request) -> InvitedPerson | None:
     """Return the signed-in person; None only on pages that need no sign-in."""
-    person: Person | None = getattr(request.state, "person", None)
+    person: InvitedPerson | None = getattr(request.state, "person", None)
     return person

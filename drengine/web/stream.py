@@ -17,17 +17,17 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from drengine.app.home import Home
 from drengine.app.kit.run_view import with_kit
 from drengine.app.status.events import Event, Events
-from drengine.app.status.planned import limits_of, planned_steps
-from drengine.app.status.result import Ended, verdict_of
-from drengine.app.status.unreached import unreached, unreached_lines
-from drengine.app.status.view import Follower
+from drengine.app.status.planned import planned_steps, poll_limits
+from drengine.app.status.result import RunResult, verdict_of
+from drengine.app.status.unreached import unreached_lines, unreached_notifications
+from drengine.app.status.view import RunFollower
 from drengine.engine.chain import ENGINE
 from drengine.evidence.report.render import render_part
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
 from drengine.model.records import Record, RecordType
 from drengine.web import parts
-from drengine.web.run_page import Fold, Head, Known, Parts, parts_of
+from drengine.web.run_page import PageContext, PageHeader, PageParts, PhaseGroup, build_page_parts
 
 _POLL_SECONDS: Final = 0.25
 _UNCHANGED_SECONDS: Final = 5.0
@@ -44,7 +44,7 @@ class RenderedPage(NamedTuple):
     """A rendered page of a run; its version determines which updates the browser needs."""
 
     version: str
-    head: Head
+    head: PageHeader
     parts: Mapping[str, str]
     now_ms: int
     speed: float
@@ -56,11 +56,11 @@ class _OpenRun:
     def __init__(self, home: Home, store: JournalStore, run: RunId) -> None:
         self._store = store
         self._clock = home.clock()
-        self._follower = Follower(store, run, self._clock)
-        self._drill = parts.Parts(home.folder)
+        self._follower = RunFollower(store, run, self._clock)
+        self._drill = parts.PlayedParts(home.folder)
         self._name = secrets.token_hex(4)
         self._version = 0
-        self._parts: Parts = {}
+        self._parts: PageParts = {}
         self._part_versions: dict[str, int] = {}  # the version in which each part last changed
         self._list_versions: dict[str, int] = {}  # and in which each list gained or lost a part
         self._events: list[Event] = []
@@ -68,7 +68,7 @@ class _OpenRun:
         self._ended_why = ""
         self._timeline: Events | None = None
         self._verdict_basis: object = ""
-        self._verdict: Ended | None = None
+        self._verdict: RunResult | None = None
         self._outside_journal: Any = None
         self._computed_at = 0.0
         self._clock_reading = (0, 0.0, 0.0)  # the run's time, the monotonic time, the speed
@@ -83,11 +83,11 @@ class _OpenRun:
         if self._timeline is None:
             self._planned = planned_steps(view.plan)
             with_kit(self._store, view)
-            self._timeline = Events(view.started_ms(), limits_of(view.plan))
+            self._timeline = Events(view.started_ms(), poll_limits(view.plan))
         for state, record in records:
             if event := self._timeline.event(state, record):
                 self._add_event(event, record)
-        players = self._drill.taken() if self._drill.are_open else None
+        players = self._drill.players_by_role() if self._drill.are_open else None
         signal_ids = [signal.id for signal in view.inbox]
         outside_journal = view.owner, signal_ids, view.invalid_signatures, players
         has_news = bool(records) or outside_journal != self._outside_journal
@@ -108,20 +108,20 @@ class _OpenRun:
             self._ended_why = str(record.body.get("reason", ""))
         self._events.append(event._replace(text=text))
 
-    def _compute_parts(self, players: Mapping[str, str] | None) -> Parts:
+    def _compute_parts(self, players: Mapping[str, str] | None) -> PageParts:
         view = self._follower.view
-        context = Known(
+        context = PageContext(
             planned=self._planned,
             events=self._events,
             of_people=self._of_people,
             ended=self._read_verdict(),
             ended_why=self._ended_why,
             parts=players,
-            unreached=unreached_lines(unreached(self._store, view.root_run)),
+            unreached=unreached_lines(unreached_notifications(self._store, view.root_run)),
         )
-        return parts_of(view, self._clock.now_ms(), context)
+        return build_page_parts(view, self._clock.now_ms(), context)
 
-    def _read_verdict(self) -> Ended | None:
+    def _read_verdict(self) -> RunResult | None:
         """Return the verdict, which is computed again only if its basis changes; None if open."""
         view = self._follower.view
         if not view.root.status.is_over:
@@ -132,7 +132,7 @@ class _OpenRun:
             self._verdict_basis = basis
         return self._verdict
 
-    def _store_if_changed(self, parts: Parts) -> bool:
+    def _store_if_changed(self, parts: PageParts) -> bool:
         """Store the parts as a new version if any has changed; return whether one has."""
         changed = [name for name, part in parts.items() if self._parts.get(name) != part]
         lists = {name.partition(":")[0] for name in self._parts.keys() ^ parts.keys()}
@@ -168,7 +168,7 @@ class _OpenRun:
             parts[name] = _render_html(name, part, now_ms, parts)
         version = f"{self._name}-{self._version}"
         return RenderedPage(
-            version, cast("Head", self._parts["head"]), parts, now_ms, self._clock.speed
+            version, cast("PageHeader", self._parts["head"]), parts, now_ms, self._clock.speed
         )
 
     def update_since(self, page_version: str) -> tuple[str, str]:
@@ -208,7 +208,7 @@ def _format_event(data: Mapping[str, Any]) -> str:
 
 
 def _render_html(name: str, part: object, now_ms: int, rendered: Mapping[str, str]) -> str:
-    if isinstance(part, Fold):  # in an update it is empty: the browser moves its rows into it
+    if isinstance(part, PhaseGroup):  # in an update it is empty: the browser moves its rows into it
         return render_part("web/phase.html.j2", "phase", name, part, now_ms, rendered)
     return render_part("web/parts.html.j2", name.partition(":")[0], name, part, now_ms)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.library import Library, catalogue, shipped
+from drengine.app.library import Library, catalogue, shipped_runbook_names
 
 ROOT = Path(__file__).resolve().parents[2]
 DEFINE_THE_NAMES = ("drengine/actions/", "drengine/rules/", "drengine/lab/")
@@ -64,9 +64,11 @@ def names() -> dict[str, set[str]]:
     library = Library(known)
     actions = {name for name in known.actions if "." in name and name not in known.others}
     return {
-        "runbook": set(shipped()),
+        "runbook": set(shipped_runbook_names()),
         "action": actions | {f"{name.partition('.')[0]}." for name in actions},
-        "step": {step.id for name in shipped() for step in library.by_name(name).steps},
+        "step": {
+            step.id for name in shipped_runbook_names() for step in library.by_name(name).steps
+        },
     }
 
 

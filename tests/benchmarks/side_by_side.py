@@ -49,7 +49,7 @@ from typing import Any, Final
 from ceremony_bench import az_command
 from reporting import Figure, show
 
-from drengine.app.status.view import Follower
+from drengine.app.status.view import RunFollower
 from drengine.drills.people import PlayedPeople, engage
 from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands
@@ -339,7 +339,7 @@ class ByDrengine:
                 [*DRENGINE, *words], env=estate.environment, stdout=log, stderr=subprocess.STDOUT
             ) as running,
         ):
-            follower = Follower(store, self.run)
+            follower = RunFollower(store, self.run)
 
             def step() -> None:
                 follower.advance()

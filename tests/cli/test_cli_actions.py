@@ -11,9 +11,9 @@ import pytest
 
 from drengine.evidence.corrective_actions_store import (
     FILE,
-    kept_actions,
     open_action,
     read_actions,
+    read_actions_document,
 )
 from drengine.journal.sqlite import SqliteStore
 
@@ -142,11 +142,11 @@ def runs(home):
 def test_that_nothing_is_to_be_mended_is_recorded_and_carried_on(command, home, runs):
     told = ("actions", "none", runs[0], "--by", "ada", "--note", "read the report")
     assert command(*told).code == 0
-    (row,) = kept_actions(home)["reviews"]
+    (row,) = read_actions_document(home)["reviews"]
     assert (row["run"], row["by"], row["note"]) == (runs[0], "ada", "read the report")
     command("actions", "add", "Another thing", "--owner", "ada")
-    assert len(kept_actions(home)["reviews"]) == 1
-    assert kept_actions(home)["reviews"] == [row]
+    assert len(read_actions_document(home)["reviews"]) == 1
+    assert read_actions_document(home)["reviews"] == [row]
 
 
 def test_a_run_with_deviations_is_not_talked_away(command, home, runs):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.app.recover.documents import Documents
+from drengine.app.recover.documents import RecoveryDocuments
 from drengine.app.status.recoveries import list_runs
 from drengine.model.records import RecordType as R
 
@@ -48,7 +48,7 @@ def test_recover_knows_what_became_of_a_run_that_another_host_had(story, is_canc
     lease = told.store.acquire(told.run, "an import")
     told.store.set_status(lease, "imported", None)
     told.store.release(lease)
-    found = Documents("contoso-hsm")
+    found = RecoveryDocuments("contoso-hsm")
     found.add_runs(told.store)
     (known,) = found.attempts
     assert (known.run, known.is_cancelled, known.is_over) == (told.run, is_cancelled, is_cancelled)
@@ -62,7 +62,7 @@ def test_recover_knows_an_earlier_run_by_its_steps_and_not_by_its_runbooks_name(
     story, runbook, action, is_recovery
 ):
     told = story(inputs=INPUTS, runbook={"name": runbook}, actions={"restore": action}).asks()
-    found = Documents("contoso-hsm")
+    found = RecoveryDocuments("contoso-hsm")
     found.add_runs(told.store)
     assert [known.run for known in found.attempts] == ([told.run] if is_recovery else [])
     assert list_runs(told.store) == []  # without a proof of keys, it is no incident

@@ -15,10 +15,10 @@ from dataclasses import replace
 import pytest
 from support.gated_run import Place, Token
 
-from drengine.app.decisions.approve import VALID_MS, signed_decision
+from drengine.app.decisions.approve import VALID_MS, sign_decision
 from drengine.app.decisions.note import new_note
 from drengine.app.home import Home
-from drengine.cli.decisions.signer import signer_of
+from drengine.cli.decisions.signer import signer_from_options
 from drengine.engine.inbox import note_request_of
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.records import RecordType as R
@@ -436,8 +436,8 @@ def test_a_signed_note_that_waits_is_a_note_after_a_cancel(keys, command, open_g
     store, run = place.store, place.chain.run
     note = new_note(Home.from_environment(), store, run, "approver:ada", "We give up", None)
     blank = replace(note, body={"role": "", "reason": ""})
-    signer = signer_of(keys / "ada.key", "env:PASS", None, None, None)
-    signed = signed_decision(blank, note_request_of(store, note), signer, VALID_MS)
+    signer = signer_from_options(keys / "ada.key", "env:PASS", None, None, None)
+    signed = sign_decision(blank, note_request_of(store, note), signer, VALID_MS)
     store.put_signal(replace(signed, body={**signed.body, **note.body}))
     place.chain.release()
     assert command("cancel", run, "--reason", "hopeless").code == 0

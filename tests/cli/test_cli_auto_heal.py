@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from drengine.app.status.auto_heal import expected, heal_lines, planned
+from drengine.app.status.auto_heal import estimate_for_plan, estimate_for_run, heal_lines
 from drengine.evidence.report.render import render_part
 from drengine.model.run import RunStatus, StepState, StepStatus
 from drengine.model.times import instant_ms
@@ -46,7 +46,7 @@ def run(**steps: StepState) -> Any:
 
 
 def test_a_plan_says_how_late_the_key_is_and_who_is_needed():
-    told = heal_lines(planned({"key_path": PATH}, INPUTS, [], NOW))
+    told = heal_lines(estimate_for_plan({"key_path": PATH}, INPUTS, [], NOW))
     assert "in about 22 min (2 min of that waiting for people)" in told[0]
     assert "02:30 UTC: 20m00s left. Expected to be about 2 min late" in told[1]
     assert "do not fail over, restart or scale" in told[1]
@@ -55,14 +55,14 @@ def test_a_plan_says_how_late_the_key_is_and_who_is_needed():
 
 def test_a_window_that_is_over_is_not_called_missed_by_hours():
     late = instant_ms("2026-12-01T06:00:00Z") or 0
-    told = heal_lines(planned({"key_path": PATH}, INPUTS, [], late))
+    told = heal_lines(estimate_for_plan({"key_path": PATH}, INPUTS, [], late))
     assert told[1].startswith("⚠ The auto-heal deadline passed at 02:30 UTC")
     assert "Until the key is back, do not fail over, restart or scale" in told[1]
 
 
 def test_the_window_begins_when_sql_lost_the_key_if_azure_tells():
     found = [{"facts": {"key_lost_at": "2026-12-01T02:05:00Z"}}]
-    back = planned({"key_path": PATH}, INPUTS, found, NOW)
+    back = estimate_for_plan({"key_path": PATH}, INPUTS, found, NOW)
     assert back is not None
     assert back.late_ms == -3 * MINUTE
     assert "3 min more than needed" in heal_lines(back)[1]
@@ -71,7 +71,7 @@ def test_the_window_begins_when_sql_lost_the_key_if_azure_tells():
 def test_a_run_counts_only_what_is_left():
     approved = StepState("approve", StepStatus.SUCCEEDED)
     making = StepState("make", StepStatus.RUNNING, began_ms=NOW - 6 * MINUTE)
-    back = expected(run(approve=approved, make=making), NOW)
+    back = estimate_for_run(run(approve=approved, make=making), NOW)
     assert back is not None
     assert back.legs == (("make", 9 * MINUTE, ""), ("sql/switch", 5 * MINUTE, ""))
     assert back.late_ms == -6 * MINUTE
@@ -80,7 +80,7 @@ def test_a_run_counts_only_what_is_left():
 def test_a_run_that_has_stopped_promises_no_time():
     stopped = run()
     stopped.root.status = RunStatus.STOPPED
-    assert heal_lines(expected(stopped, NOW))[0].endswith("once the run continues")
+    assert heal_lines(estimate_for_run(stopped, NOW))[0].endswith("once the run continues")
 
 
 @pytest.mark.parametrize("is_stopped", [True, False])
@@ -91,11 +91,13 @@ def test_the_page_of_a_run_says_if_the_time_depends_on_what_has_stopped(is_stopp
 
 
 def test_nothing_is_told_where_no_database_waits_for_a_key():
-    assert planned({"key_path": []}, INPUTS, [], NOW) is None
-    assert planned({"key_path": PATH}, {}, [], NOW) is None
+    assert estimate_for_plan({"key_path": []}, INPUTS, [], NOW) is None
+    assert estimate_for_plan({"key_path": PATH}, {}, [], NOW) is None
 
 
 def test_people_on_whom_everything_waits_are_named_though_the_plan_had_time_for_them():
     late = run(approve=StepState("approve", StepStatus.AWAITING_APPROVAL, began_ms=NOW))
     late.key_path = [leg("approve", 0, "incident-commander"), leg("make", 15)]
-    assert heal_lines(expected(late, NOW))[2].endswith("order: incident-commander (approve)")
+    assert heal_lines(estimate_for_run(late, NOW))[2].endswith(
+        "order: incident-commander (approve)"
+    )

@@ -186,7 +186,7 @@ def fullest(planned, page, monkeypatch, tmp_path):
     def entry(name, _):
         return SimpleNamespace(name=name, contact=f"+41 44 555 010{name[-1]}", location="Zurich")
 
-    monkeypatch.setattr(card, "read_register", lambda _: SimpleNamespace(of=entry))
+    monkeypatch.setattr(card, "read_register", lambda _: SimpleNamespace(current_enrolment=entry))
     return page(run.run, "--register", tmp_path)
 
 

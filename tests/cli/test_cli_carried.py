@@ -11,14 +11,14 @@ import pytest
 from drengine.app.decisions.offline import read_signed
 from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.messages import follow_carried_versions, queue_call
-from drengine.cli.kit.person import Person
+from drengine.cli.kit.person import TerminalPerson
 from drengine.errors import KitRefused, UsageError
-from drengine.kit.call import Call, CeremonyCall, GateCall
+from drengine.kit.call import CeremonyCall, GateCall, KitCall
 from drengine.kit.people import remove
 from tests.cli.test_cli_waiting import RUN, Keyboard, request
 from tests.support.kits import Site, first_content, private_key, public_key, signer, with_person
 
-CALL = Call(
+CALL = KitCall(
     RUN,
     "incident",
     "Recover",
@@ -49,7 +49,7 @@ def site(tmp_path, monkeypatch, command):
     site.change(admit_ines_and_sam)
     save_identity(site.home("ines"), Identity("ines", "p256", __file__, public_key("ines").public))
     monkeypatch.setenv("DRENGINE_HOME", str(site.home("ines").folder))
-    monkeypatch.setattr(Person, "_unlock", lambda *_: private_key("ines"))
+    monkeypatch.setattr(TerminalPerson, "_unlock", lambda *_: private_key("ines"))
     monkeypatch.chdir(tmp_path)
     write_request(site)
     return site

@@ -29,7 +29,7 @@ def kept(story, share, monkeypatch):
     monkeypatch.setattr(copy_journals, "_RETRY_SECONDS", 0.01)
     told, said = story(), []
     copy = JournalCopy(told.store, share)
-    copy.bring_up(RUN)
+    copy.update_all(RUN)
     found = Copier(lambda wanted: copy_journals.write_to_folder(copy, wanted), share, said.append)
 
     def go_on() -> None:
@@ -43,7 +43,7 @@ def copied(told, found: Copier, seconds: float) -> None:
     class State:
         run, head = RUN, told.store.head(RUN)
 
-    asyncio.run(found.copied(State, seconds))
+    asyncio.run(found.wait_until_copied(State, seconds))
 
 
 def journal(share: Path) -> bytes:

@@ -27,7 +27,7 @@ def end_with(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     def end(code: int, *reasons: str, lab: Path | None = None) -> None:
         verdict = "not finished" if reasons else "recovered"
         result = drill.DrillResult(RUN, code, verdict, reasons, (), Path("/out") / RUN, lab, 1.0)
-        monkeypatch.setattr(drill, "hold", lambda _request, _watching: result)
+        monkeypatch.setattr(drill, "run_drill", lambda _request, _watching: result)
 
     return end
 
@@ -72,7 +72,7 @@ def test_the_rebuild_uses_the_shorter_creation_and_prints_the_command_for_the_lo
         asked.append((request.settings or {}).get("create_hsm"))
         return RECOVERED
 
-    monkeypatch.setattr(drill, "hold", hold)
+    monkeypatch.setattr(drill, "run_drill", hold)
     printed = shlex.split(command("drill").out.splitlines()[-1], comments=True)
     longer = command(*printed[printed.index("drill") :])
     command("drill", "mhsm-rehearsal")
@@ -94,7 +94,7 @@ def test_a_recovery_and_its_follow_up_end_with_one_verdict(
 ) -> None:
     follow_up = replace(RECOVERED, verdict="finished", protection=protection)
     result = replace(RECOVERED, follow_up=follow_up, outcome=("The listener is gone.",), **recovery)
-    monkeypatch.setattr(drill, "hold", lambda _request, _watching: result)
+    monkeypatch.setattr(drill, "run_drill", lambda _request, _watching: result)
     ending = command("drill").out
     (line,) = [line for line in ending.splitlines() if "DRILL" in line]
     assert verdict in line
@@ -107,7 +107,7 @@ def test_a_protected_estate_ends_with_its_losses_and_no_outdated_count(
     then, lost = "4 of 6 databases online.", "Lost: the restore history."
     follow_up = replace(RECOVERED, protection="protected")
     result = replace(RECOVERED, follow_up=follow_up, outcome=(then, lost), lasting=(lost,))
-    monkeypatch.setattr(drill, "hold", lambda _request, _watching: result)
+    monkeypatch.setattr(drill, "run_drill", lambda _request, _watching: result)
     ending = command("drill").out
     assert (then in ending, lost in ending) == (False, True)
 
@@ -118,7 +118,7 @@ def test_the_newest_count_of_consumers_follows_the_verdict(
     then, now = "1 of 3 consumers have their key.", "3 of 3 consumers have their key."
     follow_up = replace(RECOVERED, protection="protected", outcome=(now,), key_count=now)
     result = replace(RECOVERED, follow_up=follow_up, outcome=(then,), key_count=then)
-    monkeypatch.setattr(drill, "hold", lambda _request, _watching: result)
+    monkeypatch.setattr(drill, "run_drill", lambda _request, _watching: result)
     ending = command("drill").out
     assert ending.partition("DRILL")[2].splitlines()[1].strip() == now
     assert (ending.count(now), ending.count(then)) == (1, 1)
@@ -132,7 +132,7 @@ def test_the_window_is_counted_from_when_the_databases_became_inaccessible(
     command: Any, monkeypatch: pytest.MonkeyPatch, inaccessible_ms: int | None, told: str
 ) -> None:
     result = replace(RECOVERED, keys_back=KeysBack(2_100_000, inaccessible_ms, 1_800_000))
-    monkeypatch.setattr(drill, "hold", lambda _request, _watching: result)
+    monkeypatch.setattr(drill, "run_drill", lambda _request, _watching: result)
     assert f"00:35:00, {told}" in command("drill").out
 
 
@@ -174,7 +174,7 @@ def test_a_drill_that_crashes_leaves_its_report_in_out(
             raise record_crash(bug)
         raise bug
 
-    monkeypatch.setattr(drill, "hold", crash)
+    monkeypatch.setattr(drill, "run_drill", crash)
     ended = command("drill", "--out", tmp_path / "out")
     (report,) = (tmp_path / "out").iterdir()
     assert ended.code == 1
@@ -189,7 +189,7 @@ def test_the_time_of_a_recovery_leaves_out_building_the_lab_and_sealing(
     result = drill.DrillResult(
         RUN, 0, "recovered", (), (), Path("/out") / RUN, None, 36.1, 21.04, simulated_ms=1_500_000
     )
-    monkeypatch.setattr(drill, "hold", lambda _request, _watching: result)
+    monkeypatch.setattr(drill, "run_drill", lambda _request, _watching: result)
     assert "recovered in 25m00s (simulated; 36 s here)" in command("drill").out
     told = command("drill", "-o", "json").document
     assert (told["seconds"], told["run_seconds"]) == (36.1, 21.0)

@@ -172,7 +172,7 @@ def put_back(copied, share, tmp_path):
         import_run(first, there, actor="operator:x", at_ms=1, mono_ms=0, take_over="the backup")
         lease = first.acquire(RUN, "the first life")
         first.append(lease, first.head(RUN), [copied._draft(R.RUN_WAITING, {"for": []})])
-        JournalCopy(first, share).bring_up(RUN)
+        JournalCopy(first, share).update_all(RUN)
     return copied
 
 

@@ -290,7 +290,7 @@ def test_what_looks_on_behind_an_error_of_an_inventory_is_ended(monkeypatch):
     @asynccontextmanager
     async def closing(*_arguments, **_named):
         try:
-            yield SimpleNamespace(cloud=None, where=None)
+            yield SimpleNamespace(cloud=None, identity=None)
         finally:
             told.append("closed")
 

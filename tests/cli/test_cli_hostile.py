@@ -57,6 +57,6 @@ def test_what_was_hostile_is_readable_and_kept_in_json(command):
 def test_our_own_colours_pass_and_nobody_elses(capsys, monkeypatch):
     monkeypatch.setattr(output, "is_plain", lambda _: False)
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True, raising=False)
-    output.say(output.styled("bold", bold=True) + f" {HOSTILE}")
+    output.say(output.apply_style("bold", bold=True) + f" {HOSTILE}")
     said = capsys.readouterr().out
     assert said.startswith("\x1b[1mbold\x1b[0m ⟦U+001B⟧[2J")

@@ -10,9 +10,9 @@ from dataclasses import replace
 import pytest
 
 from drengine.app.library import find_document
-from drengine.app.plans.incident import check_incident, passed_ms
+from drengine.app.plans.incident import check_incident, rto_overrun_ms
 from drengine.app.plans.make_plan import check_about
-from drengine.cli.runs.write_plan import ask_incident
+from drengine.cli.runs.write_plan import ask_incident_time
 from drengine.errors import InputError
 from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.incident import SEALED
@@ -106,7 +106,7 @@ class Terminal:
 def test_a_terminal_is_asked_when_the_incident_began(monkeypatch, capsys, typed, named):
     monkeypatch.setattr("sys.stdin", Terminal(io.StringIO(f"yesterday\n{typed}")))
     monkeypatch.setattr("sys.stderr", Terminal(sys.stderr))
-    assert ask_incident(utc_ms(NOW)) == named
+    assert ask_incident_time(utc_ms(NOW)) == named
     assert "'yesterday'" in capsys.readouterr().err
 
 
@@ -121,18 +121,18 @@ def test_a_terminal_is_asked_when_the_incident_began(monkeypatch, capsys, typed,
 def test_a_plain_time_of_day_is_one_of_this_night_in_utc(monkeypatch, now, typed, meant):
     monkeypatch.setattr("sys.stdin", Terminal(io.StringIO(f"{typed}\n\n")))
     monkeypatch.setattr("sys.stderr", Terminal(sys.stderr))
-    assert ask_incident(utc_ms(now)) == meant
+    assert ask_incident_time(utc_ms(now)) == meant
 
 
 def test_an_objective_that_has_passed_is_told_with_how_long_ago():
     plan = replace(plan_with("2026-11-22T04:00:00Z"), summary={"objectives": {"rto_ms": 4 * HOUR}})
-    assert passed_ms(plan, utc_ms(NOW)) == 2 * HOUR
-    assert passed_ms(plan, utc_ms(NOW) - 3 * HOUR) == 0
+    assert rto_overrun_ms(plan, utc_ms(NOW)) == 2 * HOUR
+    assert rto_overrun_ms(plan, utc_ms(NOW) - 3 * HOUR) == 0
 
 
 def test_nobody_is_asked_where_nobody_can_answer(monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO(""))
-    assert ask_incident(utc_ms(NOW)) == ""
+    assert ask_incident_time(utc_ms(NOW)) == ""
 
 
 UNNAMED = {"target_hsm": "contoso-hsm2", "incident_at": "2026-12-01T09:58:00.000Z"}

@@ -19,7 +19,7 @@ from unit.kit.test_kit_lock import revoke, runbook, sign_as_released, store
 from drengine.app.kit.config_file import load_config
 from drengine.app.kit.identity import read_identity
 from drengine.app.kit.lock import read_lock, write_lock
-from drengine.app.kit.people import waiting
+from drengine.app.kit.people import pending_join_requests
 from drengine.app.kit.roles import gates_of, unfilled_roles
 from drengine.app.kit.storage import Folder
 from drengine.ceremony.documents.domain import describe_domain
@@ -141,7 +141,7 @@ def test_two_owners_replace_a_lost_one_whose_old_signatures_stay_valid(site, by,
     listed = by("ada", "people", "--export", "out").document
     assert ([one["name"] for one in listed["people"]], listed["waiting"]) == (["ada", "ben"], [])
     (key,) = read_trust(site.folder / "out/trust").register.people[0].keys
-    assert (key.refuses(site.chain[0].at_ms), bool(key.refuses(2 * 10**12))) == ("", True)
+    assert (key.why_invalid(site.chain[0].at_ms), bool(key.why_invalid(2 * 10**12))) == ("", True)
     assert by("olga", "people", "--role", "olga=owner").code == 8
 
 
@@ -150,7 +150,7 @@ def test_a_new_key_retires_the_old_one_and_keeps_the_roles(site, by, join):
     admitted = by("olga", "people", "--admit", join("ada", "--new-key")["code"])
     assert roles(admitted) == {"ada": ["incident-commander"]}
     with site.open() as kit:
-        keys = kit.content.people.named("ada").keys
+        keys = kit.content.people.find_person("ada").keys
     assert [key.not_after_ms is None for key in keys] == [False, True]
 
 
@@ -233,7 +233,7 @@ def test_join_asks_again_after_each_mistake_and_keeps_the_other_answers(site, by
     assert (joined.code, joined.err.count("✗")) == (0, 7)
     assert "is missing." in joined.err
     with site.open() as kit:
-        (request,) = waiting(kit)
+        (request,) = pending_join_requests(kit)
     assert (request.name, request.contact, request.roles) == (
         "ada",
         "+353 1",

@@ -14,7 +14,7 @@ from support.ceremony_people import AtTerminal
 from drengine.app.decisions.offline import read_signed
 from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.messages import queue_call
-from drengine.kit.call import Call, GateCall, sign_unverified_call
+from drengine.kit.call import GateCall, KitCall, sign_unverified_call
 from drengine.kit.people import JoinRequest, remove
 from drengine.trust.keys import save_key
 from tests.cli.test_cli_waiting import FAILED, RUN, request
@@ -61,7 +61,7 @@ class Desk:
     def call(self, ask, *, run=RUN, by="olga", **more):
         gates = (GateCall(request(run, ask=ask, **more), ("ines",)),) if ask else ()
         with self.site.open() as kit:
-            queue_call(kit, Call(run, "incident", "Recover", gates), signer(by))
+            queue_call(kit, KitCall(run, "incident", "Recover", gates), signer(by))
             kit.flush()
 
     def start(self, *words):
@@ -174,8 +174,10 @@ def test_waiting_survives_a_replaced_request_and_an_outage_but_not_a_removal(des
 
 def test_an_unverified_request_is_only_announced_and_blocks_no_other(desk):
     terminal, mallory = desk.start_waiting(), signer("mallory")
-    joins = JoinRequest("olga", public_key("mallory"), 0).signed(mallory)
-    call = Call(OTHER_RUN, "incident", "", (GateCall(request(OTHER_RUN, ask="Evil?"), ("ines",)),))
+    joins = JoinRequest("olga", public_key("mallory"), 0).sign(mallory)
+    call = KitCall(
+        OTHER_RUN, "incident", "", (GateCall(request(OTHER_RUN, ask="Evil?"), ("ines",)),)
+    )
     with desk.site.open() as kit:
         now_ms = kit.home.clock().now_ms()
         kit.storage.create(*sign_unverified_call(kit.id, call, joins, None, now_ms, mallory))

@@ -29,7 +29,7 @@ from drengine.cli import output
 from drengine.cli.ceremony.guided import questions
 from drengine.cli.kit import people as people_cli
 from drengine.errors import UsageError
-from drengine.kit.call import Call, CeremonyCall, GateCall
+from drengine.kit.call import CeremonyCall, GateCall, KitCall
 from drengine.kit.people import admit, change_roles
 from drengine.shell import next_command
 
@@ -62,7 +62,7 @@ def test_a_lab_command_for_someone_else_does_not_use_the_speaker_s_home(
 ):
     monkeypatch.setenv(command_prefix.VARIABLE, f"{LAB} {speaker}--")
     monkeypatch.setattr(command_prefix, "program", lambda: ["drengine"])
-    printed = command_prefix.prefixed(command_prefix.as_typed(command))
+    printed = command_prefix.add_prefix(command_prefix.as_typed(command))
     assert printed == f"{LAB} {person}-- {command.text}"
 
 
@@ -108,14 +108,14 @@ def test_each_needed_person_is_named_once_and_those_without_a_contact_share_a_li
     holders = {name: SimpleNamespace(name=name) for name in ("ada", "ben")}
     monkeypatch.setattr(calls, "custodians", lambda _: holders)
     known = SimpleNamespace(contacts={"ada": "+41 2"})
-    at_gate = Call("r-1", "incident", "", gates=(GateCall({}, ("ines", "ada", "ben")),))
-    later = Call("r-1", "incident", "", ceremonies=(CeremonyCall("r-1", "blob", "hsm", ""),))
-    output.forget()
-    assert calls.contacts_for(known, at_gate, output.is_news) == [
+    at_gate = KitCall("r-1", "incident", "", gates=(GateCall({}, ("ines", "ada", "ben")),))
+    later = KitCall("r-1", "incident", "", ceremonies=(CeremonyCall("r-1", "blob", "hsm", ""),))
+    output.forget_reported()
+    assert calls.describe_contacts(known, at_gate, output.is_news) == [
         "To reach ada (custodian): +41 2",
         "ines, ben (custodian) gave no contact when joining.",
     ]
-    assert calls.contacts_for(known, later, output.is_news) == []
+    assert calls.describe_contacts(known, later, output.is_news) == []
 
 
 @pytest.mark.parametrize(
@@ -125,18 +125,18 @@ def test_each_needed_person_is_named_once_and_those_without_a_contact_share_a_li
 def test_advice_says_whether_a_custodian_is_spare(monkeypatch, enrolled, ending):
     monkeypatch.setattr(people.changes, "share_holders", lambda *_: [None] * enrolled)
     content = kits.first_content(domain={"custodians": [None] * 4, "required": 2})
-    (line,) = (line for line in people.advice(content) if "custodians are" in line)
+    (line,) = (line for line in people.safety_advice(content) if "custodians are" in line)
     assert line.endswith(ending)
 
 
 def test_each_question_for_the_security_domain_file_says_who_has_it(it, monkeypatch, capsys):
     members = [
-        people.Member("ada", (), "+41 2", custodian=True, domain_shown="2026-01-02T03:04:05Z"),
-        people.Member("ben", custodian=True),
-        people.Member("ines"),
+        people.KitMember("ada", (), "+41 2", custodian=True, domain_shown="2026-01-02T03:04:05Z"),
+        people.KitMember("ben", custodian=True),
+        people.KitMember("ines"),
     ]
-    monkeypatch.setattr(questions, "members", lambda _: members)
-    monkeypatch.setattr(questions, "checked_domain", lambda path, _: path.name.encode())
+    monkeypatch.setattr(questions, "list_members", lambda _: members)
+    monkeypatch.setattr(questions, "read_expected_domain", lambda path, _: path.name.encode())
     monkeypatch.setattr(sys, "stdin", Screen("\nsd.json\n"))
     assert questions.find_domain(Mailbox(it.adas)) == b"sd.json"
     shown = capsys.readouterr().err
@@ -175,8 +175,8 @@ def test_an_owner_is_offered_the_role_operator_only_for_whoever_has_started_an_i
     it, monkeypatch, capsys
 ):
     start_incident(it)
-    (request,) = people.waiting(it.adas)
-    wishes = people.Wishes(0)
+    (request,) = people.pending_join_requests(it.adas)
+    wishes = people.PeopleChanges(0)
     for name in ("dora", "eve"):
         joined = replace(request, name=name, key=identity(name).key, roles=())  # as `join` asks
         monkeypatch.setattr(sys, "stdin", Screen(f"{joined.code}\n\n"))
@@ -189,7 +189,7 @@ def test_the_list_of_people_has_the_command_for_a_deputy_who_was_admitted_withou
     it, monkeypatch
 ):
     start_incident(it)
-    (request,) = people.waiting(it.adas)
+    (request,) = people.pending_join_requests(it.adas)
     monkeypatch.setattr(people, "unsigned_incidents", lambda _: [(it.run, "", "")])
     monkeypatch.setattr(people, "confirmed_calls", people.unverified_calls)
     admitted = admit(it.adas.content.people, request, 0)
@@ -207,7 +207,7 @@ def test_the_list_of_people_has_the_command_for_a_deputy_who_was_admitted_withou
 
 def test_a_person_without_the_role_operator_gets_the_owner_s_exact_command(it, monkeypatch):
     start_incident(it)
-    (request,) = people.waiting(it.adas)
+    (request,) = people.pending_join_requests(it.adas)
     save_identity(it.kit.home, identity("dora"))
     kit = _with_people(it.kit, admit(it.kit.content.people, request, 0), monkeypatch)
     with pytest.raises(UsageError, match="dora is not an operator") as refused:

@@ -8,7 +8,7 @@ import pytest
 
 from drengine.app.decisions import note
 from drengine.app.home import Home
-from drengine.app.status.view import Follower
+from drengine.app.status.view import RunFollower
 from drengine.cli.progress import Lines
 from drengine.engine.cancel import cancel
 from drengine.model.canonical import sha256_hex
@@ -156,7 +156,7 @@ def test_a_note_of_several_lines_is_one_line_on_the_screen(story, command):
 def test_watch_shows_a_note_when_it_is_recorded(story, command, capsys):
     begun = story().plans()
     command("note", begun.run, "The lights are off", "--as", "dana")
-    follower, lines = Follower(begun.store, begun.run), Lines()
+    follower, lines = RunFollower(begun.store, begun.run), Lines()
     capsys.readouterr()
     for state, record in follower.advance():
         lines.listen(state, record)

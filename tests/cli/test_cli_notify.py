@@ -24,13 +24,14 @@ from drengine.app.notify import notifier as notifier_module
 from drengine.app.notify import outbox, send
 from drengine.app.notify.addresses import read_addresses, store_addresses
 from drengine.app.notify.message import news_of
-from drengine.app.notify.notifier import notifying
+from drengine.app.notify.notifier import notify_in_background
 from drengine.app.reporter import SILENT
 from drengine.app.runs import drive
 from drengine.app.runs.copy_journals import copying
 from drengine.app.secrets import SecretResolver
 from drengine.app.status import brief
-from drengine.app.status.result import Ended
+from drengine.app.status.result import RunResult
+from drengine.app.status.unreached import unreached_notifications
 from drengine.app.status.view import read_run
 from drengine.errors import InputError, StoreFailed
 from drengine.journal.copies import JournalCopy
@@ -136,7 +137,7 @@ def told(tmp_path):
             file = tmp_path / "to.yaml"
             file.write_text(entries)
         secret, warned = SecretResolver({"HOOK_SECRET": SECRET, **more}), []
-        with notifying(
+        with notify_in_background(
             Home.from_environment(),
             story.store,
             story.run,
@@ -219,7 +220,7 @@ def test_a_server_that_fails_once_is_tried_again(story, told, hook):
 def test_what_no_one_took_is_recorded_and_sent_by_the_next_process(story, told, hook):
     run, to = story().asks(), hook(*[503] * 50)
     assert "drengine notifications --send" in told(run, to.entry)[-1]
-    assert [one.attempts for one in outbox.unreached(run.store)] == [1]
+    assert [one.attempts for one in unreached_notifications(run.store)] == [1]
     to.codes.clear()
     told(run)
     assert (len(to.taken), records(run)[-1]["sent"]) == (1, True)
@@ -253,7 +254,7 @@ def test_a_store_that_fails_once_is_opened_again_without_a_new_record(story, hoo
 
     address = {"webhook": f"http://{to.address}/", "secret": "env:HOOK_SECRET"}
     store_addresses(run.store, run.run, [address])
-    sender = outbox.Sender(Home.from_environment(), SILENT, run.run)
+    sender = outbox.OutboxSender(Home.from_environment(), SILENT, run.run)
     notifier = notifier_module.Notifier(
         open_store, sender, SILENT, lambda store: outbox.watch(store, run.run, has_kit=False)
     )
@@ -294,8 +295,8 @@ def test_the_first_word_is_the_class(story, run_class, lab, word):
 
 
 def test_a_run_that_did_not_recover_is_not_told_as_a_success(story, monkeypatch):
-    ended = Ended(10, "not recovered", reasons=("files-1 still has the old key",))
-    monkeypatch.setattr(brief, "exit_of_evidence", lambda *_: ended)
+    ended = RunResult(10, "not recovered", reasons=("files-1 still has the old key",))
+    monkeypatch.setattr(brief, "result_from_evidence", lambda *_: ended)
     found = (R.PROBE_PRESENT, {"step": "declare", "outputs": {WORK_LEFT: ["start dc-1"]}})
     run = story().tell(BEGUN, found, (R.STEP_SUCCEEDED, {"step": "declare"}), (R.RUN_FINISHED, {}))
     [message] = messages(run)
@@ -440,7 +441,7 @@ def test_a_signature_is_that_of_the_example_of_standard_webhooks():
     secret, body = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", b'{"test": 2432232314}'
     found = send.signature(secret, "msg_p5jXN8AQM9LWM0D4loKWxJek", "1614265330", body)
     assert found == "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="
-    assert send.key_of(SECRET.rstrip("=")) == bytes(range(32))
+    assert send.webhook_key(SECRET.rstrip("=")) == bytes(range(32))
 
 
 @pytest.mark.parametrize(

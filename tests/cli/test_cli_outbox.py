@@ -13,10 +13,11 @@ from support.webhook import SECRET, Hook
 
 from drengine.app.home import Home
 from drengine.app.notify import outbox, send
-from drengine.app.notify.addresses import keys_of, store_addresses
+from drengine.app.notify.addresses import recipient_keys, store_addresses
 from drengine.app.notify.message import news_of
 from drengine.app.notify.notifier import notify_of_end
 from drengine.app.reporter import SILENT
+from drengine.app.status.unreached import unreached_notifications
 from drengine.app.status.view import read_run
 from drengine.errors import StoreFailed
 from drengine.journal.postgres import PostgresStore
@@ -52,7 +53,7 @@ def test_a_call_arrives_a_minute_after_a_long_outage_under_its_first_id(it, comm
     [waiting] = json.loads(command("status", "-o", "json").out)["unreached"]
     assert it.hook.address in command("status").out
     assert (after(it, 0), after(it, 1)) == (0, 1)
-    assert ([one["id"] for one in it.hook.events], outbox.unreached(it.store)) == (
+    assert ([one["id"] for one in it.hook.events], unreached_notifications(it.store)) == (
         [waiting["id"]],
         [],
     )
@@ -65,7 +66,7 @@ def test_retry_after_is_respected_and_410_ends_the_attempts(it, command):
     assert (command("notifications", "--send").code, it.hook.tried) == (4, [429])
     after(it, 1)
     after(it, 60)
-    assert (it.hook.tried, outbox.unreached(it.store)[0].due_ms) == ([429, 410], None)
+    assert (it.hook.tried, unreached_notifications(it.store)[0].due_ms) == ([429, 410], None)
 
 
 def test_a_call_that_was_answered_is_not_sent_late(it):
@@ -73,13 +74,13 @@ def test_a_call_that_was_answered_is_not_sent_late(it):
     after(it, 0)
     body = {"step": "declare", "request_seq": 1}
     it.store.put_signal(Signal("s1", it.run.run, "approve", "approver:ada", body, 0))
-    assert (after(it, 1), outbox.unreached(it.store)) == (0, [])
+    assert (after(it, 1), unreached_notifications(it.store)) == (0, [])
 
 
 def test_the_claim_of_a_killed_sender_expires(it, monkeypatch):
     with monkeypatch.context() as killed:
-        killed.setattr(outbox, "Attempt", lambda *_, **__: None)
-        outbox.Sender(Home.from_environment(), SILENT).advance(it.store)
+        killed.setattr(outbox, "SendAttempt", lambda *_, **__: None)
+        outbox.OutboxSender(Home.from_environment(), SILENT).advance(it.store)
     assert (after(it, 0), after(it, 1)) == (0, 1)
 
 
@@ -93,7 +94,11 @@ def test_a_process_without_the_secret_leaves_the_message_to_others(it, monkeypat
 
 def test_a_message_is_abandoned_after_two_days(it):
     it.hook.codes = [503]
-    assert (after(it, 0), after(it, 49 * 60), outbox.unreached(it.store)[0].due_ms) == (0, 0, None)
+    assert (
+        after(it, 0),
+        after(it, 49 * 60),
+        unreached_notifications(it.store)[0].due_ms,
+    ) == (0, 0, None)
 
 
 def test_reminders_are_limited_and_an_ended_run_leaves_the_outbox(it):
@@ -108,7 +113,7 @@ def test_an_upgrade_repeats_nothing_and_ignores_old_runs(it, story):
     old = story("r-00000000000a").tell((R.RUN_CANCELLED, {"reason": "enough"}))
     store_addresses(it.store, old.run, [it.address])
     [point] = news_of(it.store, read_run(it.store, it.run.run)).points
-    receipt = {"keys": keys_of(it.address), "points": [point.id], "sent": True}
+    receipt = {"keys": recipient_keys(it.address), "points": [point.id], "sent": True}
     it.store.put_document(
         it.run.run, "notification-00001", {**receipt, "at": "2001-09-09T01:46:40+00:00"}
     )
@@ -147,7 +152,7 @@ def test_an_alarm_that_failed_is_dropped_when_its_cause_has_ended(it):
         outbox.queue_event(it.store, [address], kind, name, name, [], subject=name)
     after(it, 0)
     outbox.drop_events(it.store, [kind], {(kind, "halted")})
-    assert [one.title for one in outbox.unreached(it.store)] == ["halted"]
+    assert [one.title for one in unreached_notifications(it.store)] == ["halted"]
 
 
 def test_a_role_that_cannot_create_the_outbox_still_sends_each_call_once(it, monkeypatch):

@@ -13,12 +13,12 @@ from support.gated_run import Person
 from drengine.app.kit import run_view
 from drengine.app.kit.run_link import KitLink, exchange_folder, link_to_kit
 from drengine.app.library import catalogue
-from drengine.app.runs.drive import Result
+from drengine.app.runs.drive import DriveResult
 from drengine.app.status.board import phases_of
 from drengine.app.status.needed import operator_commands
-from drengine.app.status.view import Follower, read_run
+from drengine.app.status.view import RunFollower, read_run
 from drengine.ceremony.documents.spoken import exchange_words
-from drengine.cli.output import say, unstyled, wrapped
+from drengine.cli.output import remove_style, say, wrap_line
 from drengine.cli.progress import PhaseLines, RunLines
 from drengine.cli.runs.foreground import show_result
 from drengine.cli.screen import screen
@@ -100,7 +100,7 @@ def test_with_a_kit_no_command_has_an_id_and_custodians_are_called_early(with_ki
 
 @pytest.mark.parametrize("verbose", [False, True])
 def test_ids_and_skipped_steps_need_verbose_but_failed_checks_dont(run, command, capsys, verbose):
-    follower = Follower(run.store, run.run)
+    follower = RunFollower(run.store, run.run)
     lines = RunLines(follower.view, None, stays=False, verbose=verbose)
     for state, record in follower.advance():
         lines.listen(state, record)
@@ -113,7 +113,7 @@ def test_a_small_screen_keeps_all_words_of_the_exchange_certificate(with_kit):
     asked = {"step": "the-blob", "kind": "restore_blob", "ask": "Blob"}
     with_kit.tell((R.DELIVERY_REQUESTED, asked | {"expects": {"exchange": EXCHANGE}}))
     lines = screen(view_of(with_kit), with_kit.now_ms, 50, 20)
-    assert exchange_words(EXCHANGE) in " ".join(unstyled(" ".join(lines[:20])).split())
+    assert exchange_words(EXCHANGE) in " ".join(remove_style(" ".join(lines[:20])).split())
 
 
 def test_a_line_during_a_live_screen_goes_through_it_and_is_not_erased(monkeypatch):
@@ -124,8 +124,8 @@ def test_a_line_during_a_live_screen_goes_through_it_and_is_not_erased(monkeypat
 
 
 def test_lines_break_at_words_but_never_inside_a_command():
-    assert wrapped("lost contoso--hsm today", 15) == ["lost", "  contoso--hsm", "  today"]
-    assert len(wrapped("Then: drengine resume r-0123456789ab", 15)) == 1
+    assert wrap_line("lost contoso--hsm today", 15) == ["lost", "  contoso--hsm", "  today"]
+    assert len(wrap_line("Then: drengine resume r-0123456789ab", 15)) == 1
 
 
 def test_a_phase_names_the_custodians_and_not_their_certificates(run):
@@ -151,7 +151,7 @@ def test_after_a_rejection_no_custodian_is_called_and_a_resume_asks_again(reject
 
 
 def test_a_run_that_people_rejected_is_not_headed_failed(rejected, capsys):
-    show_result(rejected.store, Result(view_of(rejected), StopReason.FAILED, ()), 6, "text")
+    show_result(rejected.store, DriveResult(view_of(rejected), StopReason.FAILED, ()), 6, "text")
     assert capsys.readouterr().out.strip().splitlines()[0].endswith(f"{rejected.run}  rejected")
 
 

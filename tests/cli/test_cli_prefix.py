@@ -92,7 +92,9 @@ def test_no_printed_command_that_changes_something_leaves_the_lab(monkeypatch):
     files = [*(root / "drengine").rglob("*.py"), *(root / "runbooks").glob("*.yaml")]
     named = {found[0]: found[1] for file in files for found in CHANGING.finditer(file.read_text())}
     assert {"lock", "monitor"} <= set(named.values())
-    bare = [text for text in named if not command_prefix.prefixed(text).startswith("drengine lab")]
+    bare = [
+        text for text in named if not command_prefix.add_prefix(text).startswith("drengine lab")
+    ]
     assert bare == ["az cloud register"]  # it changes nothing but az itself
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-from drengine.app.status.board import Line, board
+from drengine.app.status.board import BoardRow, board
 from drengine.app.status.next_commands import next_commands
-from drengine.app.status.planned import limits_of
-from drengine.app.status.view import Follower, read_run
+from drengine.app.status.planned import poll_limits
+from drengine.app.status.view import RunFollower, read_run
 from drengine.cli.progress import Lines
 from drengine.cli.screen import fold_rows
 from drengine.model.records import RecordType as R
@@ -26,8 +26,8 @@ POLLED = (R.OPERATION_POLLED, {**STEP, "detail": "InProgress", "not_before": 0, 
 
 
 def lines_of(told, capsys):
-    show = Lines(until_ms=limits_of(read_run(told.store, told.run).plan))
-    for state, record in Follower(told.store, told.run).advance():
+    show = Lines(until_ms=poll_limits(read_run(told.store, told.run).plan))
+    for state, record in RunFollower(told.store, told.run).advance():
         show.listen(state, record)
     return capsys.readouterr().out.splitlines()
 
@@ -89,7 +89,7 @@ def test_a_child_that_was_paused_by_its_own_name_is_continued_by_it(story):
 
 
 def row(symbol, name):
-    return Line(0, name, symbol, "", "", "", "")
+    return BoardRow(0, name, symbol, "", "", "", "")
 
 
 ROWS = [
@@ -251,5 +251,5 @@ def test_records_keep_their_order_after_the_clock_was_set_back(story):
     told = story().tell(*BEGUN)
     told.now_ms -= 600_000
     told.tell(POLLED, POLLED)
-    order = [record.seq for _, record in Follower(told.store, told.run).advance()]
+    order = [record.seq for _, record in RunFollower(told.store, told.run).advance()]
     assert order == list(range(len(BEGUN) + 3))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine.app.home import Home
-from drengine.app.runs.drive import Result
+from drengine.app.runs.drive import DriveResult
 from drengine.app.runs.options import Outputs, Start
 from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
@@ -31,7 +31,7 @@ def test_only_a_typed_word_and_a_reason_resolve_an_unknown_outcome(
 
     def drive(*_, **__):
         reason = StopReason.DONE if told.signals() else StopReason.UNKNOWN
-        return Result(read_run(told.store, told.run), reason, ())
+        return DriveResult(read_run(told.store, told.run), reason, ())
 
     monkeypatch.setattr(operator, "drive", drive)
     monkeypatch.setattr(operator.signal, "signal", lambda *_: None)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from drengine.app.check import estate_status
-from drengine.app.library import Library, catalogue, shipped
+from drengine.app.library import Library, catalogue, shipped_runbook_names
 from drengine.app.plans.routine import check_class
 from drengine.cli.runs import arguments
 from drengine.errors import InputError
@@ -116,7 +116,9 @@ def test_only_checks_and_refreshes_can_be_routine_whatever_their_names():
     for runbook in (check, refresh):
         check_class(RunClass.ROUTINE, replace(runbook, name="ours"), load)
     child = replace(check.steps[0], id="more", action="", runbook="mhsm-full-recovery")
-    others = [load(name) for name in shipped() if name not in (check.name, refresh.name)]
+    others = [
+        load(name) for name in shipped_runbook_names() if name not in (check.name, refresh.name)
+    ]
     for runbook in (*others, replace(check, steps=(*check.steps, child))):
         with pytest.raises(InputError):
             check_class(RunClass.ROUTINE, runbook, load)

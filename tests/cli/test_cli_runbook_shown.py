@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.library import Library, catalogue, shipped
+from drengine.app.library import Library, catalogue, shipped_runbook_names
 from drengine.app.runbooks.show import description_of, outline
 from drengine.runbook.in_words import condition_in_words
 
@@ -116,7 +116,7 @@ def test_the_list_is_not_a_diagram(command):
 
 @pytest.mark.slow
 def test_every_shipped_runbook_is_shown_without_expressions():
-    for found in map(description_of, shipped()):
+    for found in map(description_of, shipped_runbook_names()):
         assert [text for _, text in outline(found) if "${" in text] == []
         assert [step.when for *_, step in found.paths() if "the plan's" in step.when] == []
 

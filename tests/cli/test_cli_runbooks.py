@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.library import shipped
+from drengine.app.library import shipped_runbook_names
 from drengine.trust.keys import make_key, public_pem
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -51,7 +51,7 @@ def test_a_new_runbook_is_valid_and_gets_no_advice(command):
     assert command("lint", "--strict", "move-dns.yaml").code == 0
 
 
-@pytest.mark.parametrize("source", shipped())
+@pytest.mark.parametrize("source", shipped_runbook_names())
 def test_a_copy_of_a_shipped_runbook_is_valid_under_its_new_name(command, folder, source):
     assert command("new", "our-own", "--from", source).code == 0
     assert "\nname: our-own\n" in (folder / "our-own.yaml").read_text()
@@ -136,7 +136,7 @@ def test_a_drill_that_leaves_what_it_makes_is_told_where_it_is_asked_for(command
     command("new", "move-dns")
     ended = command("validate", "--drill", "move-dns.yaml")
     assert (ended.code, "would leave what step 'make-group' makes" in ended.out) == (3, True)
-    assert command("validate", "--drill", *shipped()).code == 0
+    assert command("validate", "--drill", *shipped_runbook_names()).code == 0
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 from drengine.cli import output, streams
 streams.prepare()
-streams.write_beside()
+streams.write_in_background()
 for number in range(4_000):
     output.say(f"line {number} " + "." * 100)
 Path(sys.argv[1]).write_text("recovered")

@@ -18,7 +18,7 @@ from drengine.app.home import Home
 from drengine.app.status.view import read_run
 from drengine.app.telemetry import export, settings
 from drengine.app.telemetry.sending import sending_telemetry
-from drengine.app.telemetry.settings import for_lab, why_not_sent
+from drengine.app.telemetry.settings import variables_for_lab, why_not_sent
 from drengine.cli import main
 from drengine.model.records import RecordType as R
 
@@ -330,9 +330,9 @@ def test_a_lab_neither_tells_a_collector_elsewhere_nor_gets_its_headers():
     here = {ENDPOINT: "http://localhost:4318", "OTEL_EXPORTER_OTLP_HEADERS": "api-key=k1"}
     away = {**here, "OTEL_EXPORTER_OTLP_METRICS_ENDPOINT": "https://otel.invalid/v1/metrics"}
     assert (why_not_sent(here, lab=True), why_not_sent(away, lab=False)) == ("", "")
-    assert "a lab stays on this machine" in why_not_sent(for_lab(away), lab=True)
-    assert for_lab({**here, "OTHER": "x"}) == here
-    assert "OTEL_EXPORTER_OTLP_HEADERS" not in for_lab(away)
+    assert "a lab stays on this machine" in why_not_sent(variables_for_lab(away), lab=True)
+    assert variables_for_lab({**here, "OTHER": "x"}) == here
+    assert "OTEL_EXPORTER_OTLP_HEADERS" not in variables_for_lab(away)
     assert [*settings.endpoints({**away, "OTEL_METRICS_EXPORTER": "none"})] == ["traces"]
 
 
@@ -351,7 +351,7 @@ def test_the_spans_of_ended_steps_are_not_sent_again_after_a_kill(story, collect
 
     run = story()
     with monkeypatch.context() as patch:
-        patch.setattr(export.Sender, "close", killed)
+        patch.setattr(export.TelemetrySender, "close", killed)
         driven(run, *SUCCEEDS)
     driven(run, CANCELLED)
     assert names(collector) == ["GET", "step create-hsm", "run mhsm-full-recovery"]

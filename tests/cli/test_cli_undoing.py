@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.app.runs.drive import Result
+from drengine.app.runs.drive import DriveResult
 from drengine.app.status.notices import in_flight_lines, undone_lines
 from drengine.app.status.view import read_run
 from drengine.cli.runs.foreground import result_json
@@ -239,7 +239,7 @@ def test_json_of_status_says_what_the_lines_below_the_board_say(command, story):
 
 def test_json_of_a_run_that_ended_says_the_same(story):
     told = story().asks().tell(noted("approve", "declare", "the key is revoked"), *sent())
-    shown = result_json(Result(read_run(told.store, told.run), None, ()), 130)
+    shown = result_json(DriveResult(read_run(told.store, told.run), None, ()), 130)
     assert [each["step"] for each in shown["in_flight"]] == ["create-hsm"]
     assert [each["step"] for each in shown["uncounted"]] == ["declare"]
     assert (shown["handed_to"], shown["undone"], shown["stays"]) == (None, [], [])

@@ -11,13 +11,13 @@ from drengine.app.decisions.override import read_evidence
 from drengine.app.home import Home
 from drengine.app.runbooks.validate import validate
 from drengine.errors import DrError, RunbookError
-from drengine.evidence.bundle.hsm_signature import question_of
+from drengine.evidence.bundle.hsm_signature import prepare_hsm_signature
 from drengine.evidence.bundle.layout import MANIFEST
 from drengine.files import read_file
 from drengine.lab import estatefile
 from drengine.runbook.check_whole import USE_FEWER
 from drengine.runbook.yaml import parse_yaml
-from drengine.text import BACKSLASH_HINT, plain_blanks, unquoted
+from drengine.text import BACKSLASH_HINT, plain_blanks, strip_quotes
 
 HEAD = "apiVersion: drengine/v1\nkind: Runbook\nname: r{}\ntitle: T\ndescription: D\nsteps:\n"
 NOTE = "- {id: a, title: A, delivery: {kind: note, ask: it}}\n"
@@ -38,7 +38,7 @@ def test_a_windows_path_in_double_quotes_gets_a_hint(path):
 @pytest.mark.parametrize("piece", ["\xa0", " ", '\\"'])
 def test_a_long_run_inside_a_line_is_kept(piece):
     line = f"x: [a\xa0{piece * 300_000}b"
-    assert plain_blanks(line) == unquoted(line) == line
+    assert plain_blanks(line) == strip_quotes(line) == line
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ def test_a_long_run_inside_a_line_is_kept(piece):
         estatefile.read,
         read_evidence,
         lambda file: read_file(file, "it", max_bytes=1 << 35),
-        lambda file: question_of(file.parent, "key"),
+        lambda file: prepare_hsm_signature(file.parent, "key"),
     ],
 )
 def test_a_huge_file_is_refused_by_its_size(tmp_path, read):

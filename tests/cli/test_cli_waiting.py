@@ -17,9 +17,9 @@ from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.journals import CopyHead
 from drengine.app.kit.messages import queue_call
 from drengine.ceremony.documents.spoken import blob_words
-from drengine.cli.kit.person import Person
+from drengine.cli.kit.person import TerminalPerson
 from drengine.errors import GuardError, KitUnavailable
-from drengine.kit.call import Call, GateCall
+from drengine.kit.call import GateCall, KitCall
 from drengine.kit.people import JoinRequest, admit, remove
 from drengine.kit.records import sign_record
 from drengine.model.canonical import digest
@@ -54,7 +54,7 @@ class Night:
         monkeypatch.chdir(folder)
         monkeypatch.setattr(waiting, "_POLL_SECONDS", 0)
         monkeypatch.setattr(
-            Person, "_unlock", lambda *_: self.opened.append(1) or private_key("ines")
+            TerminalPerson, "_unlock", lambda *_: self.opened.append(1) or private_key("ines")
         )
 
     def sit_down(self, me):
@@ -65,7 +65,7 @@ class Night:
     def call(self, *requests, run=RUN, people=("ines",)):
         gates = tuple(GateCall(one, people) for one in requests)
         with self.site.open() as kit:
-            data = queue_call(kit, Call(run, "incident", "Recover", gates), signer("olga"))
+            data = queue_call(kit, KitCall(run, "incident", "Recover", gates), signer("olga"))
             kit.flush()
         return data
 
@@ -254,7 +254,7 @@ def test_an_ssh_key_signs(night):
     ],
 )
 def test_a_request_from_another_clock_is_shown_with_the_difference(night, minutes_ahead, expected):
-    call = Call(RUN, "incident", "Recover", (GateCall(request(), ("ines",)),))
+    call = KitCall(RUN, "incident", "Recover", (GateCall(request(), ("ines",)),))
     with night.site.open() as kit:
         at_ms = kit.home.clock().now_ms() + int(minutes_ahead * 60_000)
         kit.put_file(*sign_record(kit.id, f"calls/{RUN}", call.to_json(), at_ms, signer("olga")))

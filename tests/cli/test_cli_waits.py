@@ -16,7 +16,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.records import Signal
 from drengine.model.run import SECOND_PERSON, UNVERIFIED
 from drengine.shell import next_command
-from drengine.trust.register import Register
+from drengine.trust.register import ApproverRegister
 
 ROLE = "commander"
 
@@ -27,7 +27,7 @@ def at_gate(story, *, revoked=(), **request):
     for person in people:
         if person.name in revoked:
             person.entry = replace(person.entry, keys=(replace(person.key, revoked_ms=0),))
-    register = Register(tuple(person.entry for person in people))
+    register = ApproverRegister(tuple(person.entry for person in people))
     run = story(approvers=register.digest).plans()
     run.store.put_document(run.run, "approvers", register.to_json())
     return run.asks(roles=[ROLE], **request)

@@ -132,9 +132,9 @@ def test_a_readable_key_is_used_with_a_note_only_on_fat(
 
 def test_ctrl_v_at_a_hidden_prompt_is_not_tried_as_a_pin(monkeypatch):
     monkeypatch.setattr(terminal, "IS_WINDOWS", True)
-    assert terminal.not_ctrl_v("1234") == "1234"
+    assert terminal.refuse_ctrl_v("1234") == "1234"
     with pytest.raises(UsageError):
-        terminal.not_ctrl_v("\x16")
+        terminal.refuse_ctrl_v("\x16")
 
 
 def test_a_path_that_starts_with_a_tilde_is_in_the_profile(monkeypatch, tmp_path):

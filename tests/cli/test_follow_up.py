@@ -14,7 +14,7 @@ from support.kits import Site, signer
 
 from drengine.app.home import Home
 from drengine.app.kit.inventories import put_inventory
-from drengine.app.kit.results import Outcome
+from drengine.app.kit.results import RunOutcome
 from drengine.app.plans.follow_up import refuse_if_superseded, with_inputs_of_recovery
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest, load_runbook
@@ -178,7 +178,7 @@ def test_an_unprotected_recovery_of_another_machine_must_be_imported(
     store = recovery(SECOND, {**INPUTS, "source_hsm": "contoso-hsm"}).store
     monkeypatch.setattr(Home, "open", lambda _: nullcontext(store))
     with Site(tmp_path / "site").open() as kit:
-        earlier = Outcome(FIRST, ("lost", "contoso-hsm"), recovery=FIRST)
+        earlier = RunOutcome(FIRST, ("lost", "contoso-hsm"), recovery=FIRST)
         kit.put_record("outcomes", asdict(earlier), signer("olga"))
         for run in (FIRST, SECOND):
             request = PlanRequest("mhsm-protect-again", RunClass.INCIDENT, {"recovery": run})

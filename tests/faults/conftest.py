@@ -17,8 +17,8 @@ import pytest
 from campaigns.faults.fixtures import living, quick_stage, zygote  # noqa: F401 - for the tests of this folder
 from campaigns.faults.people import said_already
 
-from drengine.app.status.view import Follower
-from drengine.drills.drill import DrillRequest, Watching, _Stage
+from drengine.app.status.view import RunFollower
+from drengine.drills.drill import DrillDisplay, DrillRequest, _Stage
 from drengine.drills.people import PlayedPeople
 from drengine.drills.processes import Engine
 from drengine.engine.core.fold import fold
@@ -120,7 +120,7 @@ class FaultStage:
         # A folder of their own: what a killed attempt left half written is not in the way.
         place = Path(tempfile.mkdtemp(prefix="people-", dir=self.folder))
         people = PlayedPeople(store, self.lab, self.environment, place)
-        follower = Follower(store, self.run)
+        follower = RunFollower(store, self.run)
         follower.advance()
         with closing(people), ended(child):
             while (code := child.popen.poll()) is None:
@@ -170,7 +170,7 @@ def stage(tmp_path):
         labs.append(home)
         lab = commands.up(home, speed=1.0)
         environment = commands.env(home)
-        watching = Watching(lambda _: None, lambda _: None)
+        watching = DrillDisplay(lambda _: None, lambda _: None)
         with closing(Engine(environment, tmp_path / "engine.log")) as engine:
             request = DrillRequest(tmp_path / "evidence", runbook=runbook)
             drill = _Stage(request, watching, tmp_path, lab, engine)

@@ -13,7 +13,7 @@ import pytest
 from campaigns.faults.host import Host, host_in, wait_for
 from campaigns.faults.people import People
 
-from drengine.app.status.view import Follower
+from drengine.app.status.view import RunFollower
 from drengine.engine.core.fold import fold
 from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands
@@ -33,7 +33,7 @@ def state_of(host: Host) -> RunState:
 def run_until(host: Host, step: str, status: StepStatus) -> int:
     """Run with played people until a step has come that far; return the living process."""
     with SqliteStore(host.home) as store:
-        people, follower = People(host.stage, store, host.folder), Follower(store, host.run)
+        people, follower = People(host.stage, store, host.folder), RunFollower(store, host.run)
         pid = host.begin("run", str(host.stage.plan), "--wait")
         while True:
             assert host.zygote.poll(pid) is None, host.log()
@@ -97,7 +97,7 @@ def test_a_paused_run_sends_nothing_until_it_is_continued(quick_stage, zygote, t
         wait_for(lambda: zygote.poll(pid) is not None)
         assert zygote.poll(pid) == WAITING, host.log(1)
         with SqliteStore(host.home) as store:
-            follower = Follower(store, host.run)
+            follower = RunFollower(store, host.run)
             follower.advance()
             People(quick_stage, store, host.folder).answer(follower.view)
         assert host.do("resume", host.run) == WAITING, host.log()

@@ -14,7 +14,7 @@ from campaigns.faults.host import host_in, stopped_before_the_restore, wait_for
 from campaigns.faults.judge import judge
 from campaigns.faults.people import People
 
-from drengine.app.status.view import Follower
+from drengine.app.status.view import RunFollower
 from drengine.engine.core.fold import fold
 from drengine.errors import Locked
 from drengine.journal.sqlite import SqliteStore
@@ -128,7 +128,7 @@ def test_a_signal_ends_it_within_two_seconds_and_says_how_to_go_on(
         pid = host.begin("run", str(quick_stage.plan), "--wait")
         wait_for(host.waits)
         with SqliteStore(host.home) as store:
-            follower = Follower(store, quick_stage.run)
+            follower = RunFollower(store, quick_stage.run)
             follower.advance()
             People(quick_stage, store, host.folder).answer(follower.view)
         time.sleep(moment)

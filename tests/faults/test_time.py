@@ -11,13 +11,13 @@ from campaigns.faults.host import host_in
 from campaigns.faults.people import People
 from campaigns.faults.trial import Fault
 
-from drengine.app.status.view import Follower
+from drengine.app.status.view import RunFollower
 from drengine.evidence.bundle.folder import write_evidence
 from drengine.evidence.bundle.verify_folder import verify_folder
 from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands
 from drengine.lab.blob.domain import make_sas
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome
 from drengine.lab.store import Store
 from drengine.model.canonical import digest
@@ -85,7 +85,7 @@ def through_eight_days(host, stage, zygote) -> int:
     days pass: the service needs the SAS until their end.
     """
     with SqliteStore(host.home) as store:
-        people, follower = People(stage, store, host.folder), Follower(store, host.run)
+        people, follower = People(stage, store, host.folder), RunFollower(store, host.run)
         pid, jumped = host.begin("run", str(host.plan), "--wait"), False
         while (code := zygote.poll(pid)) is None:
             if follower.advance():
@@ -144,7 +144,7 @@ def test_a_sas_that_the_operators_sign_in_makes_is_made_anew_and_never_waited_fo
 
 def _new_sas(host) -> str:
     """Return a SAS of the lab's account that lives ten days from the lab's time on."""
-    clock = LabClock(host.lab / "clock.json")
+    clock = LabHomeClock(host.lab / "clock.json")
     store = Store(LabHome(host.lab).database, clock.now_ms)
     storage = host.stage.status["storage"]
     try:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from drengine.fleet.campaign_report import report_of
-from drengine.fleet.campaign_tables import Held, Started
+from drengine.fleet.campaign_report import build_report
+from drengine.fleet.campaign_tables import DrillAttempt, StartedCampaign
 from drengine.fleet.schedule import Drill, read_campaign
 from drengine.model.times import typed_ms
 
@@ -23,16 +23,18 @@ hsms: [{name: one}, {name: two}]
 def started(*files, text=DAILY, is_stopped=False):
     history = [{"what": "started", "by": "operator:ada", "at": at, "hsms": it} for at, it in files]
     stop = {"what": "stopped", "by": "operator:ada", "at": files[-1][0], "reason": "a freeze"}
-    return Started(read_campaign(text, "file"), "", is_stopped, history + [stop] * is_stopped)
+    return StartedCampaign(
+        read_campaign(text, "file"), "", is_stopped, history + [stop] * is_stopped
+    )
 
 
 def done(hsm, number):
     drill = Drill("daily", hsm, number, has_ended=True)
-    return Held(drill, "r-1", "", "finished", {"tested": True})
+    return DrillAttempt(drill, "r-1", "", "finished", {"tested": True})
 
 
 def counted(campaign, held, now):
-    report = report_of(None, campaign, held, typed_ms(now))
+    report = build_report(None, campaign, held, typed_ms(now))
     return {it["hsm"]: (it["tested"], it["missed"], it["is_missed"]) for it in report["hsms"]}
 
 
@@ -57,7 +59,7 @@ def test_a_campaign_that_is_stopped_before_it_begins_has_missed_nothing():
 
 def test_a_drill_that_was_never_planned_is_missed_once_its_campaign_is_stopped():
     campaign = started(("2026-12-01T00:00:00Z", ["one", "two"]), is_stopped=True)
-    offered = Held(Drill("daily", "one"), "", "", "", None)
+    offered = DrillAttempt(Drill("daily", "one"), "", "", "", None)
     assert counted(campaign, [offered], "2027-01-01T09:00:00Z")["one"] == (0, 1, True)
 
 

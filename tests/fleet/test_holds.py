@@ -17,7 +17,7 @@ from support.postgres_server import running
 
 from drengine.app.home import Home
 from drengine.app.notify.addresses import store_addresses
-from drengine.app.runs.holds import hold_of
+from drengine.app.runs.holds import find_hold
 from drengine.errors import GuardError
 from drengine.fleet import watch
 from drengine.fleet.board import read_board
@@ -110,11 +110,11 @@ def test_a_new_worker_detects_a_dump_that_was_restored_into_the_same_database(si
 
 
 def test_status_shows_an_unrecorded_restore_and_the_first_release_only_records_it(site):
-    assert hold_of(site.home, site.run) is None
+    assert find_hold(site.home, site.run) is None
     site.sql("UPDATE drengine.fleet_marks SET mark = 1")
     with open_fleet(site.home) as fleet, site.home.open() as store:
         assert [*read_board(fleet, store, 0, site.home.folder).holds] == [site.run]
-        assert hold_of(site.home, f"{site.run}/child").name == site.run
+        assert find_hold(site.home, f"{site.run}/child").name == site.run
         assert not fleet.holds.active()
     with pytest.raises(GuardError):
         release(site.home, [], "Ada", "unseen")
@@ -129,25 +129,25 @@ def test_only_a_home_that_wrote_to_a_copy_holds_the_original_and_it_names_the_co
     dump = subprocess.check_output([programs / "pg_dump", site.server.url])
     subprocess.run([programs / "psql", url], input=dump, check=True, capture_output=True)
     trial = Home(site.home.folder, database=url)
-    assert hold_of(trial, site.run)
+    assert find_hold(trial, site.run)
     assert site.held_for("old") == []
     with pytest.raises(GuardError):
         release(trial, [], "Ada", "a trial")
     assert site.held_for("old") == [site.run]
-    assert "/trial" in hold_of(site.home, site.run).why
+    assert "/trial" in find_hold(site.home, site.run).why
 
 
 def test_a_new_fleet_at_an_old_address_is_held_like_a_backup_from_before_the_id(site):
     site.sql("DROP SCHEMA drengine CASCADE")
     run = site.submit()
     assert site.held_for("old") == [run]
-    assert "new fleet" in hold_of(site.home, run).why
+    assert "new fleet" in find_hold(site.home, run).why
 
 
 def test_a_failed_turn_does_not_make_a_held_run_due(site):
     with open_fleet(site.home) as fleet:
         fleet.holds.hold("a test")
-        fleet.failed(site.run, "the lease was lost")
+        fleet.record_failure(site.run, "the lease was lost")
     site.sql("UPDATE drengine.fleet_runs SET not_before = not_before - interval '1h'")
     assert not site.due()
 
@@ -169,7 +169,7 @@ def test_a_stuck_run_is_one_event_for_each_spell_in_which_all_workers_fail(site,
 
         def fail(*workers):
             for worker in workers:
-                fleet.failed(site.run, "not signed in", worker)
+                fleet.record_failure(site.run, "not signed in", worker)
             site.sql(
                 "UPDATE drengine.fleet_failures SET since = since - interval '61s'"
                 " WHERE since > now() - interval '1m'"
@@ -177,8 +177,8 @@ def test_a_stuck_run_is_one_event_for_each_spell_in_which_all_workers_fail(site,
             watch.queue_alerts(fleet, store, 0, pytest.fail)
             return len(events)
 
-        fleet.seen("a", 1, "1.0")
-        fleet.seen("b", 1, "1.0")
+        fleet.mark_alive("a", 1, "1.0")
+        fleet.mark_alive("b", 1, "1.0")
         assert [fail(*"aaa"), fail("b"), fail("a")] == [0, 1, 1]
         fleet.submit(site.run, "me", {})
         assert [fail("a"), fail(*"ab")] == [1, 2]

@@ -19,7 +19,7 @@ class Tables:
 
     def __init__(self, store, fleet):
         self.store, self.fleet = store, fleet
-        fleet.seen("worker", 1, "1.0")
+        fleet.mark_alive("worker", 1, "1.0")
 
     def submit(self, run_class="drill"):
         run = RunId(f"r-{secrets.token_hex(6)}")
@@ -32,7 +32,7 @@ class Tables:
         lease = self.store.acquire(run, "worker")
         self.store.set_status(lease, status, wake_at_ms)
         self.store.release(lease)
-        self.fleet.continued(run, taken)
+        self.fleet.record_turn(run, taken)
 
     def send(self, run):
         self.store.put_signal(Signal(secrets.token_hex(4), RunId(run), "approve", "ada", {}, 1))
@@ -93,14 +93,14 @@ def test_a_run_that_is_submitted_while_a_worker_drives_it_is_driven_once_more(it
     run = it.submit()
     taken = it.fleet.take(run, 0)
     it.fleet.submit(run, "me", {})
-    it.fleet.continued(run, taken)
+    it.fleet.record_turn(run, taken)
     assert it.fleet.offer(0) == [run]
 
 
 def test_an_incident_waits_only_seconds_however_often_a_worker_has_failed_with_it(it):
     run = it.submit("incident")
     for _ in range(9):
-        it.fleet.failed(run, "not signed in")
+        it.fleet.record_failure(run, "not signed in")
     with it.fleet.database.reading("reading the pause") as db:
         assert db.execute("SELECT not_before < now() + '6 s' FROM fleet_runs").fetchall() == [
             (True,)
@@ -119,7 +119,7 @@ def test_drills_are_offered_as_workers_become_free_and_an_incident_at_once(it):
 
 def test_a_run_that_a_worker_could_not_continue_waits_before_it_is_offered_again(it):
     run = it.submit()
-    it.fleet.failed(run, "not signed in")
+    it.fleet.record_failure(run, "not signed in")
     assert it.fleet.offer(0) == []
     assert it.fleet.runs(0)[run].problem == "not signed in"
     it.fleet.submit(run, "me", {})

@@ -12,7 +12,7 @@ from support.brokers import Redis
 from support.managed_identity import managed_identity
 
 from drengine.app.decisions.prose.wording import _describe_context
-from drengine.app.status.result import exit_of_evidence
+from drengine.app.status.result import result_from_evidence
 from drengine.app.status.view import read_run
 from drengine.app.status.waits import approver_names
 from drengine.drills.people import Cast, engage
@@ -74,7 +74,7 @@ def test_workers_rebuild_an_hsm_that_another_principal_planned(fleet):
         fleet.until_over(250)
 
     view = read_run(store, run)
-    assert exit_of_evidence(store, view).verdict.startswith("recovered")
+    assert result_from_evidence(store, view).verdict.startswith("recovered")
     starters = {"planner:paula", "submitter:sam", f"submitter:{later}", f"worker:{workers}"}
     assert all(
         one.principal == workers and starters <= one.begun_by for one in view.states.values()

@@ -18,7 +18,7 @@ from azure.identity import ClientSecretCredential
 
 from drengine.lab import commands
 from drengine.lab.client import LoopbackClient
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.tokens import mint_token
 
 
@@ -119,7 +119,7 @@ def prepare_home(home: Path) -> None:
             (first / name).unlink(missing_ok=True)
         _built.append(first)
     shutil.copytree(_built[0], home, dirs_exist_ok=True)
-    clock = LabClock(home / "clock.json")
+    clock = LabHomeClock(home / "clock.json")
     clock.set(now_ms=max(clock.now_ms(), int(time.time() * 1000)), speed=1.0)
 
 

@@ -43,7 +43,7 @@ def test_a_lab_with_another_setting_differs_in_exactly_that(tmp_path: Path) -> N
     request = drill.DrillRequest(
         tmp_path / "evidence", settings={"sends_retry_after": False}, record_answers=answers
     )
-    drill.hold(request, drill.Watching(lambda _: None, silently))
+    drill.run_drill(request, drill.DrillDisplay(lambda _: None, silently))
     found = compare_with_lab(answers, tmp_path)
     differences = [
         (each["kind"], each["where"], each["recorded"], each["lab"])

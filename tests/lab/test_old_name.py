@@ -34,8 +34,8 @@ def test_an_hsm_is_recovered_under_its_old_name_and_the_databases_find_their_key
             sent.extend(str(call["effect"]) for call in commands.log(self._home))
 
     monkeypatch.setattr(drill, "_Stage", Watched)
-    watching = drill.Watching(print, lambda *_: contextlib.nullcontext(lambda *_: None))
-    ended = drill.hold(drill.DrillRequest(tmp_path / "evidence"), watching)
+    watching = drill.DrillDisplay(print, lambda *_: contextlib.nullcontext(lambda *_: None))
+    ended = drill.run_drill(drill.DrillRequest(tmp_path / "evidence"), watching)
     assert (ended.exit_code, ended.verdict, ended.problems) == (0, "recovered", ())
     assert [sent.count(effect) for effect in ("hsm.create", "hsm.restore")] == [1, 1]
     assert "sql.protector.set" not in sent

@@ -20,7 +20,7 @@ import pytest
 from drengine.app.home import Home
 from drengine.app.plans.make_plan import PlanRequest, make_plan
 from drengine.app.sign_in import SignIn
-from drengine.drills.drill import TARGET, DrillRequest, Watching, hold
+from drengine.drills.drill import TARGET, DrillDisplay, DrillRequest, run_drill
 from drengine.drills.processes import Engine
 from drengine.drills.situations import SITUATIONS, Scene
 from drengine.errors import DrError
@@ -151,10 +151,10 @@ def used_by_drill(runbook: str, folder: Path) -> set[str]:
         if line.startswith("Planning"):
             began.append(commands.log(next(folder.glob("drengine-drill-*/lab")))[-1]["seq"])
 
-    watching = Watching(say, lambda *_: nullcontext(lambda *_: None), detail=say)
+    watching = DrillDisplay(say, lambda *_: nullcontext(lambda *_: None), detail=say)
     try:
         request = DrillRequest(folder / "out", keep=True, runbook=runbook)
-        assert hold(request, watching).exit_code == 0
+        assert run_drill(request, watching).exit_code == 0
     finally:
         home = next(folder.glob("drengine-drill-*/lab"))
         commands.down(home)

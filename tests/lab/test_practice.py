@@ -35,7 +35,7 @@ def test_a_practice_recovers_an_hsm_of_its_own_and_leaves_nothing(
 
     monkeypatch.setattr(drill, "_Stage", Watched)
     request = drill.DrillRequest(tmp_path / "evidence", runbook="mhsm-practice")
-    result = drill.hold(request, drill.Watching(say=lambda _: None, follow=follow))
+    result = drill.run_drill(request, drill.DrillDisplay(say=lambda _: None, follow=follow))
     assert (result.exit_code, result.verdict, result.problems) == (0, "recovered", ())
     made = ("contoso--hsm-practice", "contoso--hsm-practice2")
     for what in ("hsm.create", "hsm.delete", "hsm.purge"):

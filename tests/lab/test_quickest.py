@@ -10,7 +10,7 @@ from campaigns.recovery_time.incident import played
 from campaigns.recovery_time.path import covered_ms, way
 
 from drengine.lab import commands
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.settings import Settings
 from drengine.lab.spec import EntraGroupSpec, EstateSpec, RoleSpec
 
@@ -40,7 +40,7 @@ def test_protectors_are_switched_within_28_minutes_where_an_hsm_is_created_in_se
 
 def databases_left_lost(lab: Path) -> int:
     """Let every instance check its keys twice; return how many databases are still lost."""
-    clock = LabClock(lab / "clock.json")
+    clock = LabHomeClock(lab / "clock.json")
     until_ms = clock.now_ms() + 2 * CHECK_CYCLE_MS
     while clock.now_ms() < until_ms or commands.late_seconds(lab):
         if not commands.late_seconds(lab):  # a check that comes late finds the half hour over

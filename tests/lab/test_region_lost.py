@@ -57,8 +57,8 @@ def test_a_rebuild_after_the_loss_of_a_region_ends_and_asks_for_the_failover(
     def follow(*_: Any) -> Any:
         yield lambda *_: None
 
-    watching = drill.Watching(say=lambda _: None, follow=follow)
-    result = drill.hold(drill.DrillRequest(out=tmp_path / "evidence"), watching)
+    watching = drill.DrillDisplay(say=lambda _: None, follow=follow)
+    result = drill.run_drill(drill.DrillRequest(out=tmp_path / "evidence"), watching)
     assert (result.exit_code, result.verdict, result.problems) == (10, "not recovered", ())
     facts = json.loads((result.evidence / "facts.json").read_bytes())
     assert facts["users"]["without_primary"] == ["contoso-fog"]

@@ -30,9 +30,9 @@ def test_the_closing_inventory_uses_the_listing_of_the_verdict_and_reads_health_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pdf, "why_no_pdf", lambda: "nobody reads this one")
-    watching = drill.Watching(print, lambda *_: contextlib.nullcontext(lambda *_: None))
+    watching = drill.DrillDisplay(print, lambda *_: contextlib.nullcontext(lambda *_: None))
 
-    ended = drill.hold(drill.DrillRequest(tmp_path / "evidence"), watching)
+    ended = drill.run_drill(drill.DrillRequest(tmp_path / "evidence"), watching)
 
     assert (ended.verdict, ended.problems) == ("recovered", ())
     journals = ended.evidence.rglob("*.jsonl")

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from drengine.azure.pace import BUCKET, UNDER_WAY
-from drengine.drills.drill import DrillRequest, Watching, hold
+from drengine.drills.drill import DrillDisplay, DrillRequest, run_drill
 from drengine.drills.processes import Engine
 from drengine.evidence.bundle.layout import ATTACHED
 from drengine.lab import commands
@@ -34,7 +34,7 @@ def _silent(*_: Any) -> Iterator[Any]:
 def test_a_bank_recovers_and_its_evidence_holds_every_key(tmp_path: Path) -> None:
     estate = scaled_estate(keys=KEYS, instances=INSTANCES, databases=DATABASES)
     request = DrillRequest(tmp_path / "evidence", estate=estate)
-    held = hold(request, Watching(lambda _: None, _silent))
+    held = run_drill(request, DrillDisplay(lambda _: None, _silent))
     # Whether so many instances are switched within the objective is another matter.
     assert held.exit_code in (0, 10), held
     assert held.verdict.startswith("recovered"), held

@@ -26,8 +26,8 @@ def test_an_hsm_is_recovered_without_an_inventory_and_people_are_told_what_is_no
     monkeypatch.setitem(
         SITUATIONS, FULL_RECOVERY, Situation("", "purge", "is purged", inputs=without)
     )
-    watching = drill.Watching(print, lambda *_: contextlib.nullcontext(lambda *_: None))
-    ended = drill.hold(drill.DrillRequest(tmp_path / "evidence"), watching)
+    watching = drill.DrillDisplay(print, lambda *_: contextlib.nullcontext(lambda *_: None))
+    ended = drill.run_drill(drill.DrillRequest(tmp_path / "evidence"), watching)
     assert (ended.exit_code, ended.verdict, ended.problems) == (0, "recovered", ())
     facts = json.loads((ended.evidence / "facts.json").read_bytes())
     assert {row["status"] for row in facts["databases"]} == {"Online"}

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from drengine.ceremony.crypto.jwe import SoftwareKey, open_direct, open_with
 from drengine.ceremony.crypto.recover import make_restore_blob, open_domain, open_share
-from drengine.ceremony.crypto.shamir import PRIME, Share, recover
+from drengine.ceremony.crypto.shamir import PRIME, ShamirShare, recover
 from drengine.ceremony.documents import encoding
 from drengine.ceremony.documents.domain import inspect_restore_blob, parse_security_domain
 from drengine.ceremony.documents.encoding import KeyAgreement, parse_jwe
@@ -54,7 +54,8 @@ def dealt(draw, surplus=0):
     numbers = draw(st.permutations(range(1, total + 1)))
     taken = draw(st.integers(required + surplus, total))
     shares = [
-        Share.from_bytes(writer.share_words(rows, x), f"custodian {x}") for x in numbers[:taken]
+        ShamirShare.from_bytes(writer.share_words(rows, x), f"custodian {x}")
+        for x in numbers[:taken]
     ]
     return bytes(row[0] for row in rows), required, shares
 
@@ -72,7 +73,7 @@ def test_a_share_whose_values_are_all_256_is_read_and_combined(secret, number, d
     slope = [(256 - byte) * pow(number, -1, PRIME) % PRIME for byte in secret]
     rows = [[byte, first] for byte, first in zip(secret, slope, strict=True)]
     other = data.draw(st.integers(1, 10).filter(lambda x: x != number))
-    shares = [Share.from_bytes(writer.share_words(rows, x), "x") for x in (number, other)]
+    shares = [ShamirShare.from_bytes(writer.share_words(rows, x), "x") for x in (number, other)]
     assert set(shares[0].values) == {256}
     assert recover(shares, 2, lambda _: True).secret == secret
 
@@ -80,8 +81,8 @@ def test_a_share_whose_values_are_all_256_is_read_and_combined(secret, number, d
 @given(st.integers(1, 126), st.lists(field_element, min_size=32, max_size=32))
 @UNHURRIED
 def test_a_share_has_one_spelling(x, values):
-    share = Share("holder", x, tuple(values))
-    assert Share.from_bytes(share.to_bytes(), "holder") == share
+    share = ShamirShare("holder", x, tuple(values))
+    assert ShamirShare.from_bytes(share.to_bytes(), "holder") == share
 
 
 @given(dealt(surplus=1), st.data())
@@ -93,7 +94,7 @@ def test_a_wrong_share_is_named_when_one_more_than_the_quorum_is_there(sharing, 
     delta = data.draw(st.integers(1, PRIME - 1))
     values = list(shares[wrong].values)
     values[byte] = (values[byte] + delta) % PRIME
-    shares[wrong] = Share(shares[wrong].holder, shares[wrong].x, tuple(values))
+    shares[wrong] = ShamirShare(shares[wrong].holder, shares[wrong].x, tuple(values))
     found = recover(shares, required, lambda key: key == secret)
     assert found is not None
     assert found.secret == secret

@@ -31,13 +31,13 @@ from support.card import commands_on, text_of_page
 
 from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.home import Home
-from drengine.app.kit.history import History
+from drengine.app.kit.history import HsmHistory
 from drengine.app.kit.inventories import inventory_files
 from drengine.app.kit.journals import kit_runs, newest_head
-from drengine.app.kit.messages import Reply, new_replies, open_calls
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.messages import ReplyKind, new_replies, open_calls
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import measured
+from drengine.app.kit.results import read_durations
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unpack import custody_proofs
 from drengine.app.notify import outbox
@@ -61,11 +61,11 @@ def test_an_empty_machine_reads_every_part_of_an_earlier_kit(sample, tmp_path, m
     monkeypatch.setattr(Home, "clock", lambda _: clock)
     home = Home(tmp_path / "home", tmp_path / "lab")
     options = KitOptions(tmp_path / "drengine.yaml", str(tmp_path / "kit"))
-    with open_kit(home, options, SignIn(), Use.CHANGE) as kit:
+    with open_kit(home, options, SignIn(), KitUse.CHANGE) as kit:
         assert (len(kit.chain), kit.edits, len(custody_proofs(kit))) == (2, {}, 1)
         found = [parse_inventory(one.read_bytes(), one.name) for one in inventory_files(kit, HSM)]
         assert [one["hsm"]["name"] for one in found] == [HSM, HSM]
-        history, (head,) = History.read(kit, HSM), kit_runs(kit)
+        history, (head,) = HsmHistory.read(kit, HSM), kit_runs(kit)
         assert (history.last.hsm, bool(history.followed.present)) == (HSM, True)
         assert [one.run for one in history.work.incidents(HSM)] == [head.run]
         rules = [finding.rule for finding in history.assess().todo]
@@ -91,7 +91,7 @@ def files(request, tmp_path):
 
 def open_in_home(files, home_name):
     home = Home(files / home_name, files / "lab")
-    return open_kit(home, KitOptions(files / "drengine.yaml"), SignIn(), Use.CHANGE)
+    return open_kit(home, KitOptions(files / "drengine.yaml"), SignIn(), KitUse.CHANGE)
 
 
 @pytest.fixture
@@ -166,7 +166,7 @@ def test_a_call_names_its_gates_and_an_unread_reply_verifies(kit, operator):
     (call,) = open_calls(kit)
     assert {gate.request["asked"]["step"] for gate in call.gates} == FOLLOW_UP_GATES
     assert (call.operator, {gate.people for gate in call.gates}) == ("olga", {("ines", "ivan")})
-    ((name, _),) = new_replies(kit, call.run, Reply.DECISION, set())
+    ((name, _),) = new_replies(kit, call.run, ReplyKind.DECISION, set())
     operator.say("people", "--export", "exported")
     shown = operator.say("approval", "show", f"kit/{name}", "--trust", "exported/trust")
     assert (shown["by"], shown["step"], shown["decision"]) == ("ines", ANSWERED_GATE, "approve")
@@ -180,7 +180,7 @@ def test_a_forecast_names_the_recovery_option_for_each_loss(kit):
 
 def test_a_recorded_duration_names_its_run(kit):
     (recovery,) = (head.run for head in kit_runs(kit) if head.is_over)
-    duration_ms, run = measured(kit, HSM)["hsm.recover_deleted"]
+    duration_ms, run = read_durations(kit, HSM)["hsm.recover_deleted"]
     assert run == recovery
     assert duration_ms > 3 * 60_000  # the lab takes about four minutes
 

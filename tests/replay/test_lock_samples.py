@@ -16,4 +16,4 @@ def test_a_lock_of_the_first_format_gives_the_chain_and_the_kits_id():
     newest = verified.chain[-1]
     assert (lock.problem, verified.unused, verified.outdated) == ("", {}, "")
     assert (newest.number, newest.kit_id, newest.protects_runbooks) == (3, lock.kit_id, True)
-    assert newest.content.people.named("ines").roles == ("security-officer",)
+    assert newest.content.people.find_person("ines").roles == ("security-officer",)

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 import pytest
 
 from drengine.app.home import Home
-from drengine.app.kit.history import History
+from drengine.app.kit.history import HsmHistory
 from drengine.app.kit.inventories import newest_inventory
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.sign_in import SignIn
 from drengine.evidence.report.readiness import gap_id
@@ -31,17 +31,17 @@ def kit(tmp_path, monkeypatch):
         archive.extractall(tmp_path, filter="data")
     monkeypatch.setattr(Home, "clock", lambda _: SimpleNamespace(now_ms=lambda: NEXT_DAY_MS))
     options = KitOptions(address=str(tmp_path / "kit"), words=(tmp_path / "words").read_text())
-    with open_kit(Home(tmp_path / "home", None), options, SignIn(), Use.CHANGE) as opened:
+    with open_kit(Home(tmp_path / "home", None), options, SignIn(), KitUse.CHANGE) as opened:
         yield opened
 
 
 def test_an_accepted_gap_is_still_shown_because_the_result_has_all_that_was_observed(kit):
-    result = History.read(kit, HSM).assess()
+    result = HsmHistory.read(kit, HSM).assess()
     assert [finding.rule for finding in result.todo] == ["custodians"]
     assert [(each.finding.id, each.acceptance.by) for each in result.accepted] == [(GAP_ID, "otto")]
 
 
 def test_the_inventory_and_the_result_give_the_gap_the_id_that_was_accepted(kit):
     subjects = newest_inventory(kit, HSM)[GAP_SUBJECTS]
-    assert History.read(kit, HSM).last.subjects == subjects
+    assert HsmHistory.read(kit, HSM).last.subjects == subjects
     assert [gap_id(subject) for subject in subjects.values()] == [GAP_ID]

@@ -16,7 +16,7 @@ from support.journal_chains import verify_lines
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.engine.core.decide import DriverSession, decide
-from drengine.engine.core.fold import apply, begin, fold
+from drengine.engine.core.fold import apply, fold, initial_state
 from drengine.errors import JournalDamaged
 from drengine.journal import codec
 from drengine.journal.archive import split_lines
@@ -74,7 +74,7 @@ def test_a_decision_can_be_made_at_every_record_and_none_at_the_end(tmp_path, ve
     for file in _unpacked(version, tmp_path).iterdir():
         with file.open("rb") as stream:
             records = list(codec.records_of(split_lines(stream)))
-        state = begin(records[0])
+        state = initial_state(records[0])
         part = plan.part(state.first_record["path"])
         runbook = load_planned(part.runbook_text, part.derived, CATALOGUE)
         for record in records[1:]:

@@ -54,11 +54,11 @@ def hold(
                 sent.extend(str(call["effect"]) for call in commands.log(self._home))
 
         monkeypatch.setattr(drill, "_Stage", Troubled)
-        watching = drill.Watching(say=lambda _: None, follow=follow)
+        watching = drill.DrillDisplay(say=lambda _: None, follow=follow)
         wanted = drill.DrillRequest(tmp_path / "evidence", runbook=runbook, settings=settings)
         if estate:
             wanted = drill.in_estate(wanted, estatefile.find(estate))
-        result = drill.hold(wanted, watching)
+        result = drill.run_drill(wanted, watching)
         request.node.user_properties.append((ROW, _row(runbook, result)))
         return result, sent
 

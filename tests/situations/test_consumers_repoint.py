@@ -14,7 +14,7 @@ import pytest
 from drengine.drills import drill
 from drengine.drills.situations import SITUATIONS
 from drengine.lab import commands
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome
 from drengine.lab.hsm import state as hsm_state
 from drengine.lab.spec import EstateSpec, InstanceSpec
@@ -74,7 +74,7 @@ def test_a_lost_answer_has_nothing_sent_twice(hold):
 
 
 def turn_on_setting_and_rotation(home: Path) -> None:
-    store = Store(LabHome(home).database, LabClock(home / "clock.json").now_ms)
+    store = Store(LabHome(home).database, LabHomeClock(home / "clock.json").now_ms)
     with closing(store), store.transaction() as tx:
         for _, hsm in list(tx.find(hsm_state.HSM)):
             hsm_state.store(tx, {**hsm, "setting": "true"})
@@ -119,8 +119,10 @@ def test_protecting_again_switches_consumers_and_restores_rotation_and_settings(
         estate=replace(SITUATIONS[RUNBOOK].estate or EstateSpec(), groups=(), standalone=(ALONE,)),
         settings={"storage_without_old_key": "accept"},
     )
-    watching = drill.Watching(say=lambda _: None, follow=lambda *_: nullcontext(lambda *_: None))
-    result = drill.hold(request, watching)
+    watching = drill.DrillDisplay(
+        say=lambda _: None, follow=lambda *_: nullcontext(lambda *_: None)
+    )
+    result = drill.run_drill(request, watching)
 
     assert result.follow_up is not None
     assert (result.follow_up.protection, result.follow_up.problems) == ("protected", ())

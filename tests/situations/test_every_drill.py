@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.library import shipped
+from drengine.app.library import shipped_runbook_names
 from drengine.drills.situations import SITUATIONS
 
 TESTS = Path(__file__).parents[1]
@@ -64,7 +64,7 @@ def test_the_drill_leads_from_the_situation_to_evidence_that_verifies(hold, runb
 
 def test_ci_runs_every_shipped_runbook():
     children = {child for runbook in SITUATIONS for child in CHILDREN.get(runbook, ())}
-    assert set(shipped()) == {*SITUATIONS, *children, *ELSEWHERE}, (
+    assert set(shipped_runbook_names()) == {*SITUATIONS, *children, *ELSEWHERE}, (
         "give a new runbook a drill, or name what runs it in CHILDREN or ELSEWHERE"
     )
 

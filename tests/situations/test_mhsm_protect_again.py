@@ -103,7 +103,7 @@ def test_in_a_landing_zone_the_estate_is_as_before_and_a_second_run_changes_noth
     assert request.estate is not None
     # Without its storage account, the estate is rebuilt under a new name.
     request = replace(request, estate=keep_only_instances(request.estate))
-    result = drill.hold(request, drill.Watching(say=lambda _: None, follow=silently))
+    result = drill.run_drill(request, drill.DrillDisplay(say=lambda _: None, follow=silently))
 
     assert (result.verdict, result.problems) == ("recovered", ())
     assert result.follow_up is not None

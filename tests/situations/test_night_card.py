@@ -16,7 +16,7 @@ from support.night import PASS, Night
 from drengine.evidence.report.pdf import why_no_pdf
 from drengine.lab import commands
 from drengine.lab.blob.domain import create_container
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome
 from drengine.lab.store import Store
 
@@ -41,7 +41,7 @@ def night(tmp_path, tools):
 def add_container(lab):
     """Create a container with the longest name that Azure allows, and return its URL."""
     home, account = LabHome(lab), commands.status(lab)["storage"]["account"]
-    store = Store(home.database, LabClock(home.clock).now_ms)
+    store = Store(home.database, LabHomeClock(home.clock).now_ms)
     with closing(store), store.transaction() as tx:
         create_container(tx, account, LONGEST_CONTAINER)
     return f"https://{account}.blob.core.windows.net/{LONGEST_CONTAINER}"

@@ -129,7 +129,7 @@ def test_each_refusal_has_a_task_that_leads_to_a_protected_estate(tmp_path, monk
     may_list_keys = RoleSpec("Storage Account Contributor", "hsm-operators", "/connectivity")
     estate = replace(request.estate, roles=(*request.estate.roles, may_list_keys))
     request = replace(request, estate=keep_only_instances(estate))
-    result = drill.hold(request, drill.Watching(say=lambda _: None, follow=silently))
+    result = drill.run_drill(request, drill.DrillDisplay(say=lambda _: None, follow=silently))
 
     assert (result.verdict, result.problems) == ("recovered", ())
     deleted = [row["target"] for row in seen["log"] if row["effect"] == "network.delete"]

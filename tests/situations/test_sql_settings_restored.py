@@ -83,8 +83,10 @@ def test_retention_tags_and_rotation_are_restored_and_no_protector_changes(tmp_p
     monkeypatch.setattr(drill, "_Stage", Configured)
     monkeypatch.setattr(drill._Stage, "_can_make_pdf", lambda _: False)
     request = drill.DrillRequest(tmp_path / "out", protects=True, settings={"autoheal_window": 60})
-    watching = drill.Watching(say=lambda _: None, follow=lambda *_: nullcontext(lambda *_: None))
-    result = drill.hold(request, watching)
+    watching = drill.DrillDisplay(
+        say=lambda _: None, follow=lambda *_: nullcontext(lambda *_: None)
+    )
+    result = drill.run_drill(request, watching)
 
     assert seen["recovered"]["sqlmi-c"][1] == (False, {}, {}, {"days": 7})
     task = "-n archive --retention-days 21"

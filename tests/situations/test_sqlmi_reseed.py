@@ -37,7 +37,7 @@ def test_lost_copies_are_dropped_once_and_every_database_is_online_on_both_membe
     monkeypatch.setattr(drill, "_Stage", Troubled)
     late = {"create_hsm": drill.SLOW_CREATION_SECONDS}
     request = drill.DrillRequest(tmp_path / "evidence", protects=True, settings=late)
-    recovery = drill.hold(request, drill.Watching(say=lambda _: None, follow=follow))
+    recovery = drill.run_drill(request, drill.DrillDisplay(say=lambda _: None, follow=follow))
     assert (result := recovery.follow_up) is not None, recovery.reasons
     assert (result.exit_code, result.problems) == (0, ())
     assert result.reseeded == ("contoso-fog",)
@@ -58,7 +58,7 @@ def test_after_a_region_failover_the_instances_that_were_written_off_are_missing
 ):
     monkeypatch.setattr(pdf, "why_no_pdf", lambda: "nobody reads this one")
     request = drill.DrillRequest(tmp_path / "out", runbook="mhsm-region-failover", protects=True)
-    recovery = drill.hold(request, drill.Watching(say=lambda _: None, follow=follow))
+    recovery = drill.run_drill(request, drill.DrillDisplay(say=lambda _: None, follow=follow))
     result = recovery.follow_up
     assert result is not None, recovery.reasons
     assert (result.exit_code, result.problems) == (0, ())

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from drengine.app.kit.identity import Identity, save_identity
-from drengine.app.kit.people import waiting
+from drengine.app.kit.people import pending_join_requests
 from drengine.app.kit.roles import gates_of, known_roles
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.drills.processes import Engine
@@ -70,7 +70,7 @@ class Estate:
             self.wipe()
         with self.kit.open() as kit:
             people = kit.content.people
-            for request in waiting(kit):
+            for request in pending_join_requests(kit):
                 people = admit(people, request, 0)
         self.kit.change(lambda content: replace(content, people=people))
         self.kit.write_config()

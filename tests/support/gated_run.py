@@ -28,12 +28,12 @@ from drengine.model.records import RecordType as R
 from drengine.model.records import Signal
 from drengine.model.runbook import RunClass
 from drengine.runbook.loader import load_runbook
-from drengine.trust.approval import Approval, Asked
-from drengine.trust.approvers import Approver, TrustedKey
+from drengine.trust.approval import ApprovalStatement, Asked
+from drengine.trust.approvers import Approver, TrustedPublicKey
 from drengine.trust.check_approval import judge
 from drengine.trust.keys import keyid_of, make_key, public_pem
-from drengine.trust.register import Register
-from drengine.trust.signatures import key_signer, signed
+from drengine.trust.register import ApproverRegister
+from drengine.trust.signatures import key_signer, sign_envelope
 from support.memory_store import MemoryDisk, MemoryStore
 
 NOW = 1_795_341_600_000
@@ -76,7 +76,7 @@ class Person:
     def __init__(self, name: str, *roles: str, simulated: bool = False, accounts=()) -> None:
         key = make_key()
         self.signer, public = key_signer(key), public_pem(key)
-        self.key = TrustedKey("p256", keyid_of(public), public)
+        self.key = TrustedPublicKey("p256", keyid_of(public), public)
         self.entry = Approver(name, roles, (self.key,), accounts, simulated)
         self.name = name
 
@@ -90,7 +90,7 @@ class Place:
         break_glass: bool = False,
         run_class=RunClass.INCIDENT,
         store=None,
-        register: Register | None = None,
+        register: ApproverRegister | None = None,
         now: int = NOW,
         role: str = "security-officer",
         unverified=None,
@@ -98,7 +98,7 @@ class Place:
     ) -> None:
         self.role = role
         self.people = people
-        self.register = register or Register(tuple(person.entry for person in people))
+        self.register = register or ApproverRegister(tuple(person.entry for person in people))
         self.clock = StillClock(now)
         self.store = store or MemoryStore(MemoryDisk())
         action = "securitydomain.exchange_key"
@@ -176,10 +176,10 @@ class Place:
             "expires_ms": self.clock.now + HOUR,
             "nonce": f"{self.chain.state.head.seq:032x}",
         }
-        said = Approval(asked=asked or self.asked(), **{**fields, **other})
-        return said, signed(said.to_bytes(), signer or person.signer).to_json()
+        said = ApprovalStatement(asked=asked or self.asked(), **{**fields, **other})
+        return said, sign_envelope(said.to_bytes(), signer or person.signer).to_json()
 
-    def send(self, person: Person, said: Approval, envelope, *, id_=None, actor=None):
+    def send(self, person: Person, said: ApprovalStatement, envelope, *, id_=None, actor=None):
         """Put a decision into the inbox, record_signals it, and return the last record."""
         body = {
             "step": "agree",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from drengine.journal.codec import damaged, records_of
+from drengine.journal.codec import raise_damaged, records_of
 from drengine.model.ids import RunId
 from drengine.model.records import Head
 
@@ -27,10 +27,10 @@ def verify_lines(
     for record in records_of(lines, run):
         head, run = Head(record.seq, record.sha256), record.run
         if wanted.pop(head.seq, head.sha256) != head.sha256:
-            damaged(run, head.seq, "is not the record that the anchor names")
+            raise_damaged(run, head.seq, "is not the record that the anchor names")
     if head is None:
-        damaged(run or "?", 0, "there is no record at all")
+        raise_damaged(run or "?", 0, "there is no record at all")
     if wanted:
         lost = f"the chain ends at record {head.seq}, but an anchor names a later record"
-        damaged(run or "?", min(wanted), lost)
+        raise_damaged(run or "?", min(wanted), lost)
     return head

@@ -8,14 +8,14 @@ from pathlib import Path
 
 from drengine.app.home import Home
 from drengine.app.kit.config_file import save_config
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.publish import countersign, create_kit, publish
 from drengine.app.sign_in import SignIn
 from drengine.kit.config import Config
 from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.kit.version import Content, People
-from drengine.trust.approvers import TrustedKey
+from drengine.trust.approvers import TrustedPublicKey
 from drengine.trust.keys import keyid_of, make_key, public_pem
 from drengine.trust.signatures import key_signer
 
@@ -38,7 +38,7 @@ def signer(name):
 
 def public_key(name):
     pem = public_pem(private_key(name))
-    return TrustedKey("p256", keyid_of(pem), pem)
+    return TrustedPublicKey("p256", keyid_of(pem), pem)
 
 
 def with_person(content, name, *roles):
@@ -80,7 +80,7 @@ class Site:
     def home(self, name="olga"):
         return Home(self.folder / "homes" / name, self.lab)
 
-    def open(self, name="olga", use=Use.CHANGE, **options):
+    def open(self, name="olga", use=KitUse.CHANGE, **options):
         return open_kit(self.home(name), KitOptions(address=self.address, **options), SIGN_IN, use)
 
     def change(self, change, by="olga", second=""):

@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 from drengine.lab.arm import rights, roles
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome
 from drengine.lab.store import Store
 
@@ -25,7 +25,7 @@ def add_identity(
     To run drengine as the identity, pass its id to `support.managed_identity.managed_identity`.
     """
     lab, object_id = LabHome(home), str(uuid.uuid4())
-    store = Store(lab.database, LabClock(lab.clock).now_ms)
+    store = Store(lab.database, LabHomeClock(lab.clock).now_ms)
     with closing(store), store.transaction() as tx:
         rights.limit_principal(tx, object_id)
         for name, actions in (custom_roles or {}).items():

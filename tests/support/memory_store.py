@@ -17,12 +17,12 @@ from drengine.journal.chain import (
     BEFORE_FIRST_RECORD,
     ArrivingChain,
     RunRow,
-    arriving,
     check_document_name,
     check_first_record,
     check_signal,
     extend,
     listing_order,
+    new_records,
     records_until,
 )
 from drengine.journal.locks import Owner
@@ -137,7 +137,7 @@ class MemoryStore:
         end, start = kept.row.head, BEFORE_FIRST_RECORD
         if after >= 0:
             if after >= len(kept.lines):
-                codec.damaged(run, after, f"is missing: the chain ends at record {end.seq}")
+                codec.raise_damaged(run, after, f"is missing: the chain ends at record {end.seq}")
             start = Head(after, sha256_hex(kept.lines[after]))
         return records_until(iter(kept.lines[start.seq + 1 :]), run, start, end)
 
@@ -150,7 +150,7 @@ class MemoryStore:
         kept = self._run(run)
         last = kept.lines[-1] if kept.lines else b""
         if Head(len(kept.lines) - 1, sha256_hex(last)) != kept.row.head:
-            codec.damaged(run, kept.row.head.seq, "is not the end of the chain")
+            codec.raise_damaged(run, kept.row.head.seq, "is not the end of the chain")
         return kept.row.head
 
     def runs(self, of: str = "") -> Sequence[RunRow]:
@@ -227,7 +227,7 @@ class MemoryStore:
             for claimed, holder in sorted(self.disk.claims):
                 is_other = root_of(holder) != root_of(run)
                 if claimed == target and is_other and self._is_alive(holder):
-                    raise errors.claimed(target, run, holder)
+                    raise errors.target_claimed(target, run, holder)
         self.disk.claims.update(((target, run), None) for target in wanted)
 
     def holders(self, run: RunId, targets: Sequence[str]) -> list[RunId]:
@@ -297,7 +297,7 @@ class MemoryStore:
 
     def _take_lock(self, run: RunId, owner: str) -> Owner:
         if run in self.disk.locks:
-            raise errors.locked(run, str(self.disk.locks[run]))
+            raise errors.run_locked(run, str(self.disk.locks[run]))
         lock = Owner(owner, "memory", 0, "", 0)
         self.disk.locks[run] = lock
         return lock
@@ -305,7 +305,7 @@ class MemoryStore:
     def _leased(self, lease: Lease) -> MemoryRun:
         kept = self._run(lease.run)
         if kept.token != lease.token:
-            raise errors.fenced(lease.run, lease.token, kept.token)
+            raise errors.lease_superseded(lease.run, lease.token, kept.token)
         if self._held.get(lease.run, (-1, None))[0] != lease.token:
             raise errors.not_leased(lease.run, lease.token)
         return kept
@@ -325,7 +325,7 @@ class MemoryStore:
             kept = MemoryRun(row, [])
         else:
             self.head(chain.run)
-        new = list(arriving(chain, iter(kept.lines)))
+        new = list(new_records(chain, iter(kept.lines)))
         after = replace(kept, lines=list(kept.lines), token=kept.token + 1)
         if new:
             last, _ = new[-1]

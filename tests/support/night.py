@@ -81,7 +81,7 @@ class Night:
 
     def with_recovery_as_child(self):
         """Return the options of `init` for a company's runbook that runs the rebuild as a child."""
-        specs = Library(catalogue()).shipped("mhsm-full-recovery").inputs
+        specs = Library(catalogue()).load_shipped("mhsm-full-recovery").inputs
         names = ["source_hsm", "target_hsm", "resource_group", "location", "sd_file", "inventory"]
         names += ["container_url", "storage_identity", "incident_at"]
         step = {"id": "main", "title": "Rebuild", "runbook": "mhsm-full-recovery"}

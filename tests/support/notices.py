@@ -19,7 +19,7 @@ class NoticesTo(Reporter):
 
     def notice(self, text: str) -> None:
         if text.startswith("✓"):
-            output.forget()
+            output.forget_reported()
         if not output.is_repeated_warning(text):
             self._take(text)
 

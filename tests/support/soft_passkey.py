@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from drengine.trust.approvers import Approver, TrustedKey
+from drengine.trust.approvers import Approver, TrustedPublicKey
 from drengine.trust.passkeys import Assertion, new_passkey
 from drengine.trust.register import key_id
 from drengine.trust.signatures import Signer
@@ -33,7 +33,7 @@ class SoftPasskey:
             Encoding.DER, PublicFormat.SubjectPublicKeyInfo
         )
         self.text = new_passkey(b"one credential", self.der).to_text()
-        self.trusted = TrustedKey("passkey", key_id("passkey", self.text), self.text)
+        self.trusted = TrustedPublicKey("passkey", key_id("passkey", self.text), self.text)
 
     def assertion(self, covered, *, page=None, host=None, flags=0x05, prefix=b"", **said):
         page = page or self.page

@@ -20,7 +20,7 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.engine.create_run import create_run
-from drengine.engine.driver import Outcome, drive
+from drengine.engine.driver import DriverOutcome, drive
 from drengine.engine.environment import Environment, Listener
 from drengine.errors import StoreFailed
 from drengine.journal.copies import JournalCopy
@@ -244,7 +244,7 @@ class Small:
             await asyncio.sleep(_LONG_SECONDS)
         return self.backup
 
-    def drive(self) -> Outcome:
+    def drive(self) -> DriverOutcome:
         world = self.world()
         part = world.plan.root
         runbook = self.load(part.runbook_text)
@@ -266,7 +266,7 @@ def no_exchanges():
     yield []
 
 
-def told(small: Small, kind: str, actor: str = "operator:x", **body: Any) -> Outcome:
+def told(small: Small, kind: str, actor: str = "operator:x", **body: Any) -> DriverOutcome:
     """Leave a message and let the run read it."""
     name = f"{kind}-{len(small.kinds())}"
     small.store.put_signal(Signal(name, RUN, kind, actor, {"step": "change", **body}, 0))

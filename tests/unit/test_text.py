@@ -6,7 +6,7 @@ import pytest
 
 from drengine.errors import InputFileError
 from drengine.files import read_text
-from drengine.text import UnknownEncoding, decode_text, plain_blanks, unquoted
+from drengine.text import UnknownEncoding, decode_text, plain_blanks, strip_quotes
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
@@ -51,4 +51,4 @@ def test_a_blank_that_belongs_to_a_text_never_becomes_a_sign_of_the_syntax(line)
     ["a b", ' "a b"\n', "'a b'", "\u00a0“a b”", "\ufeffa b\u200b", "\u200b \u200b'a b' \u200b"],
 )
 def test_quotes_and_blanks_around_a_value_are_not_a_part_of_it(pasted):
-    assert unquoted(pasted) == "a b"
+    assert strip_quotes(pasted) == "a b"

@@ -25,7 +25,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import UnverifiedOperator
 from drengine.model.runbook import RunClass
 from drengine.trust.approval import read_approval
-from drengine.trust.enroll import Entry, enrol, list_address
+from drengine.trust.enroll import KeyToEnrol, enrol, list_address
 from drengine.trust.passkeys import fingerprint, read_passkey
 from drengine.trust.register import read_trust
 
@@ -75,7 +75,9 @@ def new_place(home, tmp_path, served):
 
     def begin(*passkeys, without_role=(), **more):
         for name, text in passkeys:
-            enrol(trust, Entry(name, "passkey", text, () if name in without_role else (OFFICER,)))
+            enrol(
+                trust, KeyToEnrol(name, "passkey", text, () if name in without_role else (OFFICER,))
+            )
         register = read_trust(trust).register
         more = {"run_class": RunClass.DRILL, "store": SqliteStore(home), **more}
         more["now"] = time.time_ns() // 1_000_000

@@ -15,7 +15,7 @@ from web.conftest import faults_of, press
 
 from drengine.model.records import RecordType as R
 from drengine.model.run import WORK_LEFT
-from drengine.web.parts import Part, Parts
+from drengine.web.parts import PlayedPart, PlayedParts
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 MARKUP = "<img src=x onerror=document.title='hit'><b>bold</b>"
@@ -66,10 +66,10 @@ def test_what_people_type_stays_text(served, browser):
 
 
 def test_a_change_is_sent_to_an_open_page_and_keeps_what_is_typed(served, browser, told, home):
-    parts = Parts(home)
+    parts = PlayedParts(home)
     parts.open()
-    parts.add(Part("ada", "approver"))
-    parts.add(Part("ada", "incident-commander"))
+    parts.add(PlayedPart("ada", "approver"))
+    parts.add(PlayedPart("ada", "incident-commander"))
     told.asks("late", ask="Late?")
     served.sign_in(browser, "ada", "--may-note")
     browser.find_element(By.ID, "text").send_keys("half a note")

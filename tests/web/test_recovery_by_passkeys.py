@@ -19,7 +19,7 @@ from drengine.drills.people import Cast, PlayedPeople
 from drengine.drills.processes import Engine
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.evidence.report import pdf
-from drengine.trust.enroll import Entry, enrol, list_address
+from drengine.trust.enroll import KeyToEnrol, enrol, list_address
 from drengine.trust.keys import make_key, public_pem
 from drengine.trust.register import read_trust
 
@@ -49,10 +49,10 @@ class Call:
         environment, _log = self.began_with
         served = self.serve(environment)
         list_address(trust, served.address)
-        enrol(trust, Entry("engine", "p256", public_pem(sealing), sealer=True))
+        enrol(trust, KeyToEnrol("engine", "p256", public_pem(sealing), sealer=True))
         for role, name in ROLES.items():
             self.people[role] = Approver(name, self.new_browser(), served)
-            enrol(trust, Entry(name, "passkey", self.people[role].makes_a_passkey(), (role,)))
+            enrol(trust, KeyToEnrol(name, "passkey", self.people[role].makes_a_passkey(), (role,)))
         return Cast({}, sealing)
 
     def start_engine(self, *given):
@@ -144,8 +144,8 @@ def approvers(monkeypatch, new_browser, serve, tmp_path):
 def test_four_approvers_decide_a_recovery_with_passkeys_though_its_engine_is_killed(
     approvers, tmp_path
 ):
-    watching = drill.Watching(print, lambda *_: contextlib.nullcontext(lambda *_: None))
-    result = drill.hold(drill.DrillRequest(tmp_path / "out"), watching)
+    watching = drill.DrillDisplay(print, lambda *_: contextlib.nullcontext(lambda *_: None))
+    result = drill.run_drill(drill.DrillRequest(tmp_path / "out"), watching)
     assert (result.exit_code, result.problems) == (0, ()), result
     assert len(approvers) == len(ROLES)
 

@@ -16,7 +16,7 @@ from drengine.app.library import Library, catalogue, find_document
 from drengine.cli.serve import _lock_or_find_server
 from drengine.web import app, sign_in
 from drengine.web.app import create_app
-from drengine.web.parts import Parts
+from drengine.web.parts import PlayedParts
 from drengine.web.sign_in import SignIns
 from drengine.web.site import Site
 from drengine.web.stream import Feed
@@ -156,7 +156,7 @@ def test_a_sign_in_ends_a_day_after_its_run(client, monkeypatch):
     client.sign_in("ben", "")
     monkeypatch.setattr(sign_in, "_now_ms", lambda: now_ms + 25 * 3_600_000)
     with client.site.store() as store:
-        people.end_old(store)
+        people.remove_expired(store)
     assert [people.withdraw(name) for name in ("ada", "ben")] == [1, 0]
 
 
@@ -169,7 +169,7 @@ def test_a_run_that_begins_within_a_day_of_an_invitation_keeps_people_signed_in(
     client.sign_in("ada", "")
     monkeypatch.setattr(sign_in, "_now_ms", lambda: now_ms + 100 * 3_600_000)
     with client.site.store() as store:
-        client.site.people.end_old(store)
+        client.site.people.remove_expired(store)
     assert (client.site.people.signed_in(client.cookie) is not None) is stays
 
 
@@ -187,7 +187,7 @@ def test_no_link_is_made_to_pages_that_are_not_served_there(client, command):
         for other in (("--address", "https://recovery.contoso.com"), ("--port", "1")):
             assert "served already" in command("serve", *other).err
         links = [command("serve", *given).out.split()[-1] for given in ((), ("--invite", "ada"))]
-    people = [client.site.people.invited(link.rpartition("/")[2]) for link in links]
+    people = [client.site.people.find_invitation(link.rpartition("/")[2]) for link in links]
     assert [each.may_note for each in people] == [True, False]
 
 
@@ -280,11 +280,11 @@ def test_people_take_parts_only_in_a_drill_that_offers_it(client):
 @pytest.mark.parametrize("wrong", [{"decision": "Approve"}, {"seq": "x"}, {"role": ""}])
 def test_a_part_that_is_no_decision_is_refused(client, home, wrong):
     client.sign_in("ada")
-    Parts(home).open()
+    PlayedParts(home).open()
     form = {"role": "approver", "decision": "approve", "run": RUN, "step": "declare", "seq": "1"}
     assert client.ask(f"/runs/{RUN}/part", form=form | wrong).status == 400
     assert client.ask(f"/runs/{RUN}/part", form=form).status == 303
-    assert Parts(home).decision(RUN, "declare", 1).decision == "approve"
+    assert PlayedParts(home).decision(RUN, "declare", 1).decision == "approve"
 
 
 @pytest.mark.parametrize("name", ["", " ", "ada\nbruno", "ada\u202e", "a" * 101])

@@ -15,11 +15,11 @@ from web.test_refused import ADDRESS, RUN, Client
 from drengine.app.home import Home
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.status.command_prefix import VARIABLE, program
-from drengine.app.status.result import Ended
+from drengine.app.status.result import RunResult
 from drengine.model.incident import SEALED
 from drengine.model.known import SignedEstate
 from drengine.model.records import RecordType as R
-from drengine.model.records import excerpted
+from drengine.model.records import with_excerpts
 from drengine.model.run import WORK_LEFT
 from drengine.trust.register import NAME
 from drengine.web.sign_in import SignIns
@@ -102,8 +102,8 @@ def test_with_a_kit_the_pages_say_how_closures_reach_other_machines(story, home,
 
 
 def test_a_run_that_did_not_recover_does_not_look_finished(story, home, monkeypatch):
-    ended = Ended(10, "not recovered", reasons=("files-1 has no key",))
-    monkeypatch.setattr("drengine.app.status.result.exit_of_evidence", lambda *_: ended)
+    ended = RunResult(10, "not recovered", reasons=("files-1 has no key",))
+    monkeypatch.setattr("drengine.app.status.result.result_from_evidence", lambda *_: ended)
     begun = leaves(story(steps=("create-hsm",)).plans(), "owner of files-1: look")
     begun.tell((R.RUN_FINISHED, {}))
     page = words(ask(home, PAGE))
@@ -124,7 +124,7 @@ def test_a_cancelled_run_says_why_at_the_top(story, home, command):
 
 def test_an_approver_gets_all_of_a_long_list(story, home):
     begun, keys = story().plans(), [f"tde-key-{number:04}" for number in range(5000)]
-    begun.asks(facts=excerpted({"keys": {"missing": keys}}, begun.store.put_object))
+    begun.asks(facts=with_excerpts({"keys": {"missing": keys}}, begun.store.put_object))
     link = re.search(r'href="([^"]+)">Save all 5000', ask(home, DECIDE).text)[1]
     assert json.loads(ask(home, link).text) == {"rows": keys}
 

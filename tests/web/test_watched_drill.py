@@ -42,4 +42,4 @@ def test_the_link_of_a_drill_leads_to_its_run_where_a_person_decides(monkeypatch
 
     request = drill.DrillRequest(tmp_path / "out", runbook="mhsm-recover-deleted", serve=True)
     with pytest.raises(SeenEnough, match="on the page: looks fine"):
-        drill.hold(request, drill.Watching(say, lambda *_: contextlib.nullcontext(listen)))
+        drill.run_drill(request, drill.DrillDisplay(say, lambda *_: contextlib.nullcontext(listen)))

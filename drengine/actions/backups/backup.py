@@ -26,7 +26,7 @@ from drengine.actions.action import (
     StepContext,
     Undecidable,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
 from drengine.actions.hsm.grants import ROLE_SETTLE_MS
 from drengine.actions.lookup.inventory import inventory_if_any
@@ -38,7 +38,7 @@ from drengine.actions.lookup.storage import (
     folder_facts,
     only_hsm_reaches,
     storage_of,
-    writable,
+    with_writable_container,
 )
 from drengine.actions.lookup.target import our_target
 from drengine.errors import AzureError, DrError, GuardError, NotAuthorized
@@ -53,7 +53,7 @@ from drengine.model.backup_folders import (
 from drengine.model.canonical import JsonObject, digest
 from drengine.model.catalogue import ActionSpec, Irreversible, Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import HsmResource, Operation, OperationStatus
-from drengine.model.findings import Finding, block, counted, named, ok, warn
+from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.lineage import is_restorable, lineage_of
 from drengine.model.run import NOT_NEEDED
 from drengine.model.times import MINUTE_MS, utc_seconds
@@ -101,7 +101,7 @@ class BackUpHsm(OfOneHsm):
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Poll the recorded job; without one, look for a folder that is newer than the request."""
-        if probed := await known_operation(ctx, self):
+        if probed := await probe_recorded_operation(ctx, self):
             return probed
         if ctx.intent_at_ms is None:
             fresh = _find_fresh_backup(ctx) if ctx.values.get("only_if_old") else {}
@@ -121,7 +121,7 @@ class BackUpHsm(OfOneHsm):
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         hsm = await self.hsm(ctx)
         return await ctx.cloud.hsm(hsm.uri).start_backup(
-            await storage_of(writable(ctx), BACKUP_RIGHTS)
+            await storage_of(with_writable_container(ctx), BACKUP_RIGHTS)
         )
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
@@ -129,7 +129,7 @@ class BackUpHsm(OfOneHsm):
 
     async def verify(self, ctx: StepContext) -> Verified:
         folder = str(ctx.outputs[ctx.step].get("folder", ""))
-        contents = await folder_facts(writable(ctx), folder) if folder else {}
+        contents = await folder_facts(with_writable_container(ctx), folder) if folder else {}
         outputs = {"folder": folder, "taken_ms": _taken_ms(ctx.outputs[ctx.step]) or ctx.now_ms}
         if contents.get(UNLISTED):
             advice = "Only the HSM's backup job, which succeeded, shows that it was written."
@@ -137,7 +137,7 @@ class BackUpHsm(OfOneHsm):
         if not contents.get("blobs"):
             why = f"folder {folder!r} holds no blob"
             return Verified((block("target-backup", why, "Resume: a new backup is taken."),))
-        blobs = counted(contents["blobs"], "blob")
+        blobs = format_count(contents["blobs"], "blob")
         finding = ok("target-backup", f"{folder}: {blobs}, {contents['size']} bytes")
         # Evidence has had this count from the beginning, and its readers may rely on it.
         evidence = {"backups_of_target": len(await folders_since(ctx, 0))}
@@ -149,7 +149,7 @@ class BackUpHsm(OfOneHsm):
         return Kept(f"the backup {folder} is in the container, and does no harm")
 
     def manual(self, ctx: StepContext) -> str:
-        options = az_options(writable(ctx), BACKUP_RIGHTS)
+        options = az_options(with_writable_container(ctx), BACKUP_RIGHTS)
         return f"az keyvault backup start --hsm-name {ctx.target.name} {options}"
 
 
@@ -164,7 +164,7 @@ def _after_ms(folder: str) -> int:
 async def folders_since(ctx: StepContext, since_ms: int) -> list[str]:
     """Return the target's backup folders that began at `since_ms` or later, ordered by name."""
     name = ctx.target.name
-    storage = await storage_of(writable(ctx))
+    storage = await storage_of(with_writable_container(ctx))
     folders = await ctx.cloud.storage.list_folders(storage, folder_prefix(name))
     own_folders = [folder for folder in folders if is_folder_of(name, folder)]
     return [folder for folder in own_folders if (folder_time_ms(folder) or 0) >= since_ms]
@@ -175,7 +175,7 @@ async def folders_if_listed(ctx: StepContext, since_ms: int) -> list[str] | None
     try:
         return await folders_since(ctx, since_ms)
     except AzureError as error:
-        if await only_hsm_reaches(writable(ctx), error):
+        if await only_hsm_reaches(with_writable_container(ctx), error):
             return None
         raise
 
@@ -225,7 +225,7 @@ def _renewed_backup_ms(ctx: StepContext) -> int:
     return _taken_ms(ctx.outputs.get(str(ctx.values.get("renewed_by"))) or {})
 
 
-def grown_old(ctx: StepContext) -> Stale | None:
+def check_backup_age(ctx: StepContext) -> Stale | None:
     """Return `Stale` if the target's own backup is too old for the restore, and None otherwise."""
     taken_ms = _renewed_backup_ms(ctx)
     if not taken_ms:
@@ -273,9 +273,9 @@ class RestoreHsm(OfOneHsm):
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Poll the recorded job; without one, compare the target's keys with the inventory."""
-        if probed := await known_operation(ctx, self):
+        if probed := await probe_recorded_operation(ctx, self):
             return probed
-        stale = grown_old(ctx)
+        stale = check_backup_age(ctx)
         if stale is not None:
             return stale
         if ctx.intent_at_ms is None:
@@ -304,7 +304,7 @@ class RestoreHsm(OfOneHsm):
         if names == expected and ctx.before.get("names", digest(names)) != digest(names):
             return Present({}, "its keys were others before, and are those of the inventory now")
         return Undecidable(
-            f"the target holds {counted(len(names), 'key')}, it held {count_before} before the"
+            f"the target holds {format_count(len(names), 'key')}, it held {count_before} before the"
             f" request, and {recorded}: whether this run's restore made them is not known"
         )
 
@@ -358,7 +358,7 @@ class RestoreHsm(OfOneHsm):
         evidence: dict[str, Any] = {"found": len(names), "expected": len(expected)}
         if missing := sorted(expected - names):
             text = f"{len(missing)} of {len(expected)} keys of the inventory are not in the backup"
-            text += f": {named(missing)}"
+            text += f": {format_names(missing)}"
             if names.isdisjoint(expected):
                 return Verified((block("restored-keys", text),), evidence=evidence)
             advice = (
@@ -385,7 +385,7 @@ class RestoreTarget(OfOwnTarget, RestoreHsm):
 def _judge_without_inventory(keys: int) -> Finding:
     """Judge a restore only by its number of keys: an HSM without any key blocks."""
     if keys:
-        count = counted(keys, "key is", "keys are")
+        count = format_count(keys, "key is", "keys are")
         text = f"{count} listed; without an inventory, missing keys can't be detected"
         return ok("restored-keys", text)
     text = "the HSM holds no key after the restore: the backup seems to be of an empty HSM"
@@ -401,7 +401,7 @@ class CheckRestore(OfOneHsm):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        probed = await known_operation(ctx, self)
+        probed = await probe_recorded_operation(ctx, self)
         return probed or Absent("not checked yet")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:

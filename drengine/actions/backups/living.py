@@ -43,9 +43,9 @@ from drengine.actions.lookup.storage import (
     az_options,
     only_hsm_reaches,
     storage_of,
-    writable,
+    with_writable_container,
 )
-from drengine.actions.lookup.target import key_parts, living_tag, refuse_if_superseded, was_sent
+from drengine.actions.lookup.target import key_parts, refuse_if_superseded, run_holder_tag, was_sent
 from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
 from drengine.model.canonical import JsonObject, digest
@@ -70,7 +70,7 @@ def _with_target_as_source(ctx: StepContext) -> StepContext:
     return replace(ctx, inputs={**ctx.inputs, "source_hsm": ctx.target.name})
 
 
-async def living_hsm(ctx: StepContext) -> HsmResource:
+async def read_existing_hsm(ctx: StepContext) -> HsmResource:
     """Return the target HSM, which is looked up by its name alone.
 
     Raises:
@@ -321,8 +321,8 @@ class OfLivingHsm(OfOneHsm):
 
     async def hsm(self, ctx: StepContext) -> HsmResource:
         """Return the target HSM, unless another machine has continued the run since."""
-        hsm = await living_hsm(ctx)
-        refuse_if_superseded(hsm, ctx.holder, living_tag(ctx.root))
+        hsm = await read_existing_hsm(ctx)
+        refuse_if_superseded(hsm, ctx.holder, run_holder_tag(ctx.root))
         return hsm
 
 
@@ -393,7 +393,7 @@ class RestoreLiving(OfLivingHsm, RestoreHsm):
             "lost_keys": list(ctx.before.get("lost") or ()),
             "partly_lost_keys": list(ctx.before.get("partly_lost") or ()),
             "uri": hsm.uri,
-            "storage": az_options(writable(ctx), RESTORE_RIGHTS),
+            "storage": az_options(with_writable_container(ctx), RESTORE_RIGHTS),
         }
         if gaps := ctx.before.get("gaps"):
             outputs[WORK_LEFT] = [gap_task(gap) for gap in gaps]

@@ -12,7 +12,7 @@ from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.actions.lookup.storage import backup_account
 from drengine.model.backup_folders import rehydrate_advice
 from drengine.model.cloud import StorageAccount
-from drengine.model.findings import STOPS, Finding, Severity, counted, named, warn
+from drengine.model.findings import STOPS, Finding, Severity, format_count, format_names, warn
 from drengine.model.inventory import Inventory
 from drengine.model.storage_survival import (
     NEEDS_FAILOVER,
@@ -78,7 +78,7 @@ def _warn_of_own_key(
     ):
         text = (
             f"the storage account {name} has encryption scopes with a key of {hsm}"
-            f" ({named(scopes)}): backups in such a scope can't be read if the HSM is lost"
+            f" ({format_names(scopes)}): backups in such a scope can't be read if the HSM is lost"
         )
         yield warn(_RULE, text, "Back up to an account that uses no key of this HSM.")
 
@@ -98,6 +98,6 @@ def _warn_of_archived(inventory: Inventory) -> Iterator[Finding]:
         text = f"the newest backup, {folder}, is in the archive tier: the HSM can't restore it"
         yield warn(_RULE, text, advice, **{STOPS: True})
     else:
-        count = counted(len(archived), "older backup is", "older backups are")
+        count = format_count(len(archived), "older backup is", "older backups are")
         text = f"{count} in the archive tier and can't be restored at once; the newest is {folder}"
         yield replace(warn(_RULE, text, advice), severity=Severity.INFO)

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from drengine.actions.action import Action, StepContext
 from drengine.actions.consumers.find import (
+    describe_manual_switch,
     find_predecessor_gaps,
-    for_people,
     key_on,
     list_known_consumers,
     recorded_consumers,
@@ -18,7 +18,7 @@ from drengine.actions.consumers.find import (
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy
 from drengine.actions.consumers.repoint_consumer import LINK, REPOINT, REVALIDATE
-from drengine.actions.key_use.key_users import find_users, raise_if_passing
+from drengine.actions.key_use.key_users import find_users, raise_if_transient
 from drengine.actions.lookup.find_hsm import responds
 from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.lookup.target import instance_key_name
@@ -52,9 +52,9 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
         AzureError: transient; the network or throttling kept something from being read.
     """
     search = await find_users(ctx.cloud, ctx.where, ctx.source.name)
-    raise_if_passing(search)
+    raise_if_transient(search)
     known = await list_known_consumers(ctx, search)
-    raise_if_passing(known.search)
+    raise_if_transient(known.search)
     hsms = await ctx.cloud.hsms.all()
     regions = regions_of(find_named(hsms, ctx.target.name))
     reader = KeyStateReader.of_step(ctx, *lost_hsms(ctx), no_groups=search.principals)
@@ -69,7 +69,7 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
     for consumer in known.unseen:
         if only_names_hsm(consumer):
             continue
-        manual = for_people(ctx, consumer, ctx.target, regions)
+        manual = describe_manual_switch(ctx, consumer, ctx.target, regions)
         changes.append(
             Change(
                 consumer.id,
@@ -180,7 +180,7 @@ def _plan_switch(
     needs_region = is_left_behind(consumer, regions)
     gets_region = consumer.location == _added_region(ctx)
     if consumer.type not in SWITCHED or (needs_region and not gets_region):
-        task = for_people(ctx, consumer, ctx.target, regions)
+        task = describe_manual_switch(ctx, consumer, ctx.target, regions)
         why = f"{task['why']}; {task['source']}"
         return replace(manual, commands=(task["command"],), why=why)
     if not ctx.source.holds(manual.state.key_uri):

@@ -30,7 +30,7 @@ from drengine.model.consumers import (
     is_left_behind,
     kind_of,
 )
-from drengine.model.findings import counted, named, ok
+from drengine.model.findings import format_count, format_names, ok
 from drengine.model.follow_up import CONSUMERS, mark_tasks
 from drengine.model.gather import each
 from drengine.model.ids import region_key
@@ -84,7 +84,7 @@ async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
                 after_region.append(consumer)
         elif destination.needs_people(consumer):
             people.append(
-                for_people(
+                describe_manual_switch(
                     ctx, consumer, destination.target, destination.regions, destination.lost_region
                 )
             )
@@ -220,7 +220,7 @@ def _refuse_unknown_names(first: Sequence[str], names: Sequence[str]) -> None:
         raise InputError(
             f"first names {', '.join(sorted(unknown))}, and no consumer has that name; nothing was"
             " sent",
-            hint=f"There are: {named(sorted(names)) or 'none'}",
+            hint=f"There are: {format_names(sorted(names)) or 'none'}",
         )
 
 
@@ -253,7 +253,7 @@ def _order_switches(switched: Iterable[Consumer], first: Sequence[str]) -> list[
     return ordered
 
 
-def for_people(
+def describe_manual_switch(
     ctx: StepContext,
     consumer: Consumer,
     target: NamedHsm | None,
@@ -379,7 +379,7 @@ class ListManualSwitches(ReadAction):
         if not ctx.values.get("searched_again"):
             unread = ctx.plan["consumers"]["unread"]
             tasks += [f"look for consumers that were not found: {scope}" for scope in unread]
-        text = f"{counted(len(tasks), 'is', 'are')} left for people"
+        text = f"{format_count(len(tasks), 'is', 'are')} left for people"
         return Verified((ok("consumers", text),), {WORK_LEFT: tasks, **closable})
 
     def manual(self, ctx: StepContext) -> str:

@@ -25,14 +25,14 @@ from drengine.actions.key_use.stopped_instances import revalidate_instance_comma
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import known_lineage
 from drengine.actions.lookup.storage import try_read
-from drengine.actions.sql.databases import copies_in, lost_before
+from drengine.actions.sql.databases import find_secondaries, inaccessible_before_incident
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.addresses import NamedHsm, is_on_host
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import Consumer, FailoverGroup, Instance, Operation, find_named
 from drengine.model.consumers import MANAGED_INSTANCE, SQL_SERVER, as_consumer, kind_of
-from drengine.model.findings import Finding, block, counted, named, ok, warn
+from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.follow_up import CONSUMERS, PROTECTORS, mark_tasks
 from drengine.model.gather import each
 from drengine.model.ids import group_of, is_same_id
@@ -68,7 +68,7 @@ class _SearchResult:
     regions: Collection[str] = ()
 
 
-class _ConsumerSearch:
+class _LostHsmConsumers:
     """Finds the consumers of the lost HSM, and reads whether each has its key."""
 
     def __init__(self, ctx: StepContext) -> None:
@@ -199,11 +199,11 @@ class _ConsumerSearch:
         if not groups:
             return None
         try:
-            was_secondary = instance.id.lower() in await copies_in(self._ctx, groups)
+            was_secondary = instance.id.lower() in await find_secondaries(self._ctx, groups)
         except AzureError as error:
             self._gaps.append(gap_text(error))
             return lambda _: True  # the proof of databases has judged them already
-        lost_earlier = lost_before(self._ctx, groups[0])
+        lost_earlier = inaccessible_before_incident(self._ctx, groups[0])
         return lambda database: was_secondary or database.lower() in lost_earlier
 
     async def _failover_groups(self, instances: Sequence[Instance]) -> dict[str, FailoverGroup]:
@@ -265,7 +265,7 @@ async def _search_predecessors(ctx: StepContext) -> list[tuple[StepContext, _Sea
             continue
         values = {"hsm": name, "written_off": ctx.values.get("written_off")}
         earlier = replace(ctx, values=values, inputs={**ctx.inputs, "inventory": None})
-        result = await _ConsumerSearch(earlier).run_early(only_likely=False)
+        result = await _LostHsmConsumers(earlier).run_early(only_likely=False)
         stopped = result.search.protected_by_hsm().stopped
         instances = {
             instance_id: state
@@ -368,7 +368,7 @@ def _has_only_lost_keys(ctx: StepContext, seen: InstanceWithKeys) -> bool:
 
 def _instances_task(ctx: StepContext, late: Sequence[InstanceWithKeys]) -> str:
     """Return the task for the instances that need the target's key, and aren't in the plan."""
-    names = named([seen.instance.name for seen in late])
+    names = format_names([seen.instance.name for seen in late])
     if ctx.values.get("switches_late"):
         return (
             f"database owner: this run's plan doesn't include {names}. Don't start another run:"
@@ -408,11 +408,11 @@ def _failover_command(group: FailoverGroup) -> str:
 
 
 def _describe_search(result: _SearchResult) -> str:
-    return f"searched {counted(len(result.search.subscriptions), 'subscription')}"
+    return f"searched {format_count(len(result.search.subscriptions), 'subscription')}"
 
 
 def _gap_findings(result: _SearchResult) -> list[Finding]:
-    text = f"the search has {counted(len(result.gaps), 'gap')}: {named(result.gaps)}"
+    text = f"the search has {format_count(len(result.gaps), 'gap')}: {format_names(result.gaps)}"
     return [warn(_RULE, text)] if result.gaps else []
 
 
@@ -421,7 +421,7 @@ class SearchUsers(ReadAction):
 
     async def verify(self, ctx: StepContext) -> Verified:
         # This search shares Azure's read limit with the switch. The verdict reads every instance.
-        result = await _ConsumerSearch(ctx).run_early(only_likely=True)
+        result = await _LostHsmConsumers(ctx).run_early(only_likely=True)
         results = [(ctx, result), *await _search_predecessors(ctx)]
         tasks = [warn(_RULE, task) for pair in results for task in _manual_tasks(*pair)]
         nothing_new = ok(
@@ -448,7 +448,7 @@ class ProveUsers(SearchUsers):
         return {"since": ctx.now_ms}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        result = await _ConsumerSearch(ctx).run_for_verdict()
+        result = await _LostHsmConsumers(ctx).run_for_verdict()
         transient_errors = [error for error in result.errors if affects_everything(error)]
         since = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
         if transient_errors and ctx.now_ms - since < _PATIENCE_MS:
@@ -470,9 +470,9 @@ class ProveUsers(SearchUsers):
         summary = f"{_describe_search(result)}: {format_key_count(with_key, total)}"
         stopped = [row.name for row in rows.values() if row.state.cause is Cause.STOPPED]
         if stopped:
-            summary += f"; stopped, and not counted: {named(stopped)}"
+            summary += f"; stopped, and not counted: {format_names(stopped)}"
         if without_key:
-            names = named([f"{row.name} ({row.state.reason})" for row in without_key])
+            names = format_names([f"{row.name} ({row.state.reason})" for row in without_key])
             findings = [warn(_RULE, f"{summary}; still open: {names}")]
         else:
             findings = [ok(_RULE, summary)]

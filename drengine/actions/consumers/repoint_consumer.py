@@ -16,7 +16,7 @@ from drengine.actions.action import (
     ReadAction,
     StepContext,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
 from drengine.actions.consumers.find import key_on
 from drengine.actions.consumers.has_key import KeyStateReader
@@ -24,7 +24,7 @@ from drengine.actions.consumers.remedy import find_remedy, list_failed_switch, r
 from drengine.actions.hsm.grants import grant_command
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, key_parts, kid_on
 from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
-from drengine.actions.sql.protectors import no_longer_rotating
+from drengine.actions.sql.protectors import warn_of_stopped_rotation
 from drengine.errors import AzureError, GuardError
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
@@ -36,7 +36,7 @@ from drengine.model.consumers import (
     change_command,
     kind_of,
 )
-from drengine.model.findings import BRIEF, block, counted, ok, warn
+from drengine.model.findings import BRIEF, block, format_count, ok, warn
 from drengine.model.follow_up import CONSUMERS, mark_tasks
 from drengine.model.gather import gather
 from drengine.model.key_state import Cause, HasKey, KeyState
@@ -73,10 +73,10 @@ class LinkServerKeys(Action):
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Check whether any key is not linked yet."""
-        if known := await known_operation(ctx, self):
+        if known := await probe_recorded_operation(ctx, self):
             return known
         missing = await _find_unlinked_keys(ctx)
-        count = counted(len(missing), "key is", "keys are")
+        count = format_count(len(missing), "key is", "keys are")
         return Absent(f"{count} not linked") if missing else Present({}, "linked")
 
     async def before(self, ctx: StepContext) -> JsonObject:
@@ -107,7 +107,9 @@ class LinkServerKeys(Action):
         if sent and sent.lower() not in rows:
             return Verified((block("K07", f"{server.name} does not list {sent} yet"),))
         missing = await _find_unlinked_keys(ctx)
-        text = f"{server.name}: {counted(len(missing), 'key is', 'keys are')} still to be linked"
+        text = (
+            f"{server.name}: {format_count(len(missing), 'key is', 'keys are')} still to be linked"
+        )
         return Verified((ok("K07", text),), more=bool(missing))
 
     def manual(self, ctx: StepContext) -> str:
@@ -160,7 +162,7 @@ class RepointConsumer(Action):
     stays = "with the key of the lost HSM its data could not be read"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await known_operation(ctx, self):
+        if known := await probe_recorded_operation(ctx, self):
             return known
         current = await _read_consumer(ctx)
         if current is None:
@@ -221,7 +223,7 @@ class RepointConsumer(Action):
             return Verified((block("consumer", f"{text}, and is still being changed"),))
         findings = [ok("consumer", text)]
         if ctx.before.get("auto_rotation"):
-            findings.append(no_longer_rotating(current.id, "server"))
+            findings.append(warn_of_stopped_rotation(current.id, "server"))
         return Verified(tuple(findings))
 
     def manual(self, ctx: StepContext) -> str:
@@ -238,7 +240,7 @@ class Revalidate(Action):
     """Make a SQL Database server check its key again, if any of its databases is inaccessible."""
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await known_operation(ctx, self):
+        if known := await probe_recorded_operation(ctx, self):
             return known
         if await _is_on_another_hsm(ctx):
             return Present({}, "it was not switched, so there is no key to revalidate")
@@ -258,7 +260,7 @@ class Revalidate(Action):
         if await _is_on_another_hsm(ctx):
             return Verified((warn("databases", f"{server} was not switched, nor revalidated"),))
         if inaccessible := await _inaccessible_databases(ctx):
-            count = counted(len(inaccessible), "database is", "databases are")
+            count = format_count(len(inaccessible), "database is", "databases are")
             text = f"{server}: {count} inaccessible"
             return Verified((block("databases", text),), again_ms=30_000)
         return Verified((ok("databases", f"{server}: no database is inaccessible"),))

@@ -37,9 +37,9 @@ from drengine.actions.lookup.target import (
     CREATE_ACTION,
     HOLDER_TAG,
     RUN_TAG,
-    against_own,
     hsm_update_spec,
     our_target,
+    ownership_doubts,
     quick_spec,
     target_hsm,
 )
@@ -245,7 +245,7 @@ class TryUpdate(UpdateTarget):
         """
         hsm = await our_target(ctx)
         trial = _chosen_trial(ctx)
-        reasons = list(against_own(ctx, hsm))
+        reasons = list(ownership_doubts(ctx, hsm))
         if hsm.purge_protection:
             reasons.append("it has purge protection")
         if reasons:
@@ -298,7 +298,7 @@ class TryUpdate(UpdateTarget):
             verified = Verified((ok(_TRIAL_RULE, text),))
         settings: Any = ctx.before.get("settings") or {}
         others = {name: setting for name, setting in settings.items() if name not in trial.meant}
-        return self.compared(replace(ctx, before={"settings": others}), hsm, verified)
+        return self.report_side_effects(replace(ctx, before={"settings": others}), hsm, verified)
 
     def manual(self, ctx: StepContext) -> str:
         """Return the request; it replaces the tags or the rules, so it must repeat them."""

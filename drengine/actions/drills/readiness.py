@@ -21,7 +21,7 @@ from drengine.actions.action import (
     ReadAction,
     StepContext,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
 from drengine.actions.backups.backup import BACKUP, CHECK_RESTORE, BackupTarget
 from drengine.actions.backups.survival import survival_findings
@@ -33,7 +33,12 @@ from drengine.actions.inventory.take_inventory import inventory_bytes, take_inve
 from drengine.actions.lookup import storage
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.actions.lookup.lineage import earlier_inventory
-from drengine.actions.lookup.storage import BACKUP_RIGHTS, RIGHTS, sas_facts, writable
+from drengine.actions.lookup.storage import (
+    BACKUP_RIGHTS,
+    RIGHTS,
+    sas_facts,
+    with_writable_container,
+)
 from drengine.actions.lookup.storage import storage_of as place_of
 from drengine.actions.lookup.target import used_keys
 from drengine.actions.sql import switching
@@ -44,7 +49,16 @@ from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import Operation, OperationState, OperationStatus, find_named
 from drengine.model.consumers import kind_of
-from drengine.model.findings import STOPS, Finding, Findings, Severity, counted, named, ok, warn
+from drengine.model.findings import (
+    STOPS,
+    Finding,
+    Findings,
+    Severity,
+    format_count,
+    format_names,
+    ok,
+    warn,
+)
 from drengine.model.inventory import Inventory, KeyEntry
 from drengine.model.keep_known import (
     KEPT_RESOURCES,
@@ -61,7 +75,7 @@ from drengine.model.standby import standbys_for
 from drengine.model.stopped import is_stopped
 from drengine.model.times import DAY_MS, typed_ms, utc_seconds, utc_text
 from drengine.rules.catalogue import RULES
-from drengine.rules.consumers import after_loss
+from drengine.rules.consumers import switch_after_loss_warnings
 from drengine.rules.contract import Rule
 from drengine.shell import command
 
@@ -105,7 +119,7 @@ def _is_finding(ctx: StepContext, error: DrError) -> bool:
     return isinstance(error, AzureError) and not error.transient
 
 
-def ended(status: OperationStatus) -> OperationStatus:
+def treat_failure_as_ended(status: OperationStatus) -> OperationStatus:
     """Let a failed job count as ended, so that its step can report the failure and succeed."""
     if status.state is not OperationState.FAILED:
         return status
@@ -113,7 +127,7 @@ def ended(status: OperationStatus) -> OperationStatus:
     return replace(status, state=OperationState.SUCCEEDED, error_code=code, result="")
 
 
-def problem_of(status: OperationStatus) -> JsonObject:
+def problem_outputs(status: OperationStatus) -> JsonObject:
     """Return the outputs of a job that failed."""
     return {"problem": ": ".join(filter(None, (status.error_code, status.detail.rstrip("."))))}
 
@@ -127,7 +141,7 @@ class BackUpSource(BackupTarget):
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         try:
-            place = await place_of(writable(ctx), BACKUP_RIGHTS)
+            place = await place_of(with_writable_container(ctx), BACKUP_RIGHTS)
             return await ctx.cloud.hsm(ctx.source.uri).start_backup(place)
         except DrError as error:
             if not _is_finding(ctx, error):
@@ -136,11 +150,11 @@ class BackUpSource(BackupTarget):
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
         status = await super().poll(ctx, operation)
-        return status if ctx.values.get("required") else ended(status)
+        return status if ctx.values.get("required") else treat_failure_as_ended(status)
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
         """Return the folder's name from the job's response, or the problem if the job failed."""
-        return problem_of(status) if status.error_code else super().outputs_of(status)
+        return problem_outputs(status) if status.error_code else super().outputs_of(status)
 
     async def verify(self, ctx: StepContext) -> Verified:
         problem = ctx.outputs[ctx.step].get("problem")
@@ -167,7 +181,7 @@ class BackUpSource(BackupTarget):
 async def _describe_last_backup(ctx: StepContext) -> str:
     name = ctx.source.name
     folders = await ctx.cloud.storage.list_folders(
-        await place_of(writable(ctx)), folder_prefix(name)
+        await place_of(with_writable_container(ctx)), folder_prefix(name)
     )
     times = [folder_time_ms(folder) or 0 for folder in folders if is_folder_of(name, folder)]
     return f"the last backup is of {utc_seconds(max(times))}" if times else "there is no backup"
@@ -180,7 +194,7 @@ class CheckBackup(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        return await known_operation(ctx, self) or Absent("not checked yet")
+        return await probe_recorded_operation(ctx, self) or Absent("not checked yet")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """PUT the check, if there is a backup and the HSM's API version supports the check."""
@@ -196,11 +210,11 @@ class CheckBackup(Action):
             return {"problem": error.message}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        return ended(await super().poll(ctx, operation))
+        return treat_failure_as_ended(await super().poll(ctx, operation))
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
         """Return why the backup could not be restored; empty if the check passed."""
-        return problem_of(status) if status.error_code else {}
+        return problem_outputs(status) if status.error_code else {}
 
     async def verify(self, ctx: StepContext) -> Verified:
         folder = str(ctx.values["folder"])
@@ -247,7 +261,7 @@ class TakeInventory(Action):
         )
         own_folders = (folder for folder in new_folders if is_folder_of(hsm_name, folder))
         inventory = with_reported(inventory, container_url, own_folders)
-        sha256 = ctx.objects.put_object(inventory_bytes(self.completed(ctx, inventory)))
+        sha256 = ctx.objects.put_object(inventory_bytes(self.complete_inventory(ctx, inventory)))
         unread: dict[str, Any] = {}
         if notes:
             sorted_notes = sorted(notes)
@@ -265,7 +279,7 @@ class TakeInventory(Action):
         """Return the earlier inventory, whose values replace unreadable ones; it may be empty."""
         return earlier_inventory(ctx, given_object(ctx.inputs, "previous_inventory"))
 
-    def completed(self, ctx: StepContext, inventory: Inventory) -> Inventory:
+    def complete_inventory(self, ctx: StepContext, inventory: Inventory) -> Inventory:
         """Return the inventory to store. A subclass can add to it."""
         del ctx
         return inventory
@@ -278,7 +292,9 @@ class TakeInventory(Action):
             return Verified((summary,))
         notes = list(unread.get("notes") or [unread["first"]])  # earlier versions kept the first
         if unlisted_count := unread["count"] - len(notes):
-            text = f"{counted(unlisted_count, 'more item')} could not be read for the inventory"
+            text = (
+                f"{format_count(unlisted_count, 'more item')} could not be read for the inventory"
+            )
             if "checksum" in unread:
                 text += f" (checksum {unread['checksum']})"
             notes.append(text)
@@ -321,8 +337,8 @@ class CheckReadiness(ReadAction):
             *await permissions.restriction_findings(ctx, hsm.id if hsm else ""),
             *await permissions.operator_findings(ctx, hsm.id if hsm else ""),
             *_external_key_findings(ctx),
-            *undated(ctx),
-            *expiring(ctx),
+            *invalid_date_findings(ctx),
+            *expiry_findings(ctx),
             *_custodian_findings(ctx),
             *_after_loss_findings(ctx),
             *_gap_findings(ctx),
@@ -425,7 +441,7 @@ def _external_key_findings(ctx: StepContext) -> Iterator[Finding]:
     if names := sorted(
         {str(key["name"]) for key in inventory_of(ctx)["keys"] if key.get("external")}
     ):
-        text = f"the backup holds external keys: {named(names)}; it cannot be restored"
+        text = f"the backup holds external keys: {format_names(names)}; it cannot be restored"
         yield _stopping_warning(
             "H04", text, "Move them to another HSM, or ask Microsoft's support first."
         )
@@ -439,7 +455,7 @@ class _Expiry(NamedTuple):
     advice: str
 
 
-def expiring(ctx: StepContext) -> Iterator[Finding]:
+def expiry_findings(ctx: StepContext) -> Iterator[Finding]:
     """Warn about what has expired or expires soon: the SAS, the input `expires`, and keys."""
     soon_ms = ctx.now_ms + int(ctx.inputs["warn_before"])
     expiries = (*_sas_expiry(ctx), *_input_expiries(ctx), *_key_expiries(ctx))
@@ -449,7 +465,7 @@ def expiring(ctx: StepContext) -> Iterator[Finding]:
         yield warn("expiry", f"{name} {verb} on {utc_seconds(end_ms)[:10]}", advice)
     if overflow := due[_MOST_DATES:]:
         names = [expiry.name for expiry in overflow]
-        text = f"{len(overflow)} more have expired or expire soon: {named(names)}"
+        text = f"{len(overflow)} more have expired or expire soon: {format_names(names)}"
         yield warn("expiry", text, "The inventory of this check has the dates of all keys.")
 
 
@@ -499,7 +515,7 @@ def _input_expiries(ctx: StepContext) -> Iterator[_Expiry]:
             yield _Expiry(name, end_ms, "Renew it, then enter its new date in the input expires.")
 
 
-def undated(ctx: StepContext) -> Iterator[Finding]:
+def invalid_date_findings(ctx: StepContext) -> Iterator[Finding]:
     """Warn about each entry of the input `expires` that is not NAME=YYYY-MM-DD."""
     for entry in ctx.inputs["expires"]:
         _, end_ms = _parse_expiry(str(entry))
@@ -529,7 +545,7 @@ def _after_loss_findings(ctx: StepContext) -> Iterable[Finding]:
     for consumer in inventory_of(ctx).get("consumers") or ():
         kind = kind_of(str(consumer["type"])).title
         names_by_kind.setdefault(kind, []).append(str(consumer["name"]))
-    findings = after_loss("consumers", names_by_kind)
+    findings = switch_after_loss_warnings("consumers", names_by_kind)
     return [replace(finding, severity=Severity.INFO) for finding in findings]
 
 
@@ -583,7 +599,7 @@ def _stopped_instance_findings(ctx: StepContext) -> Iterator[Finding]:
 
 def _custodian_findings(ctx: StepContext) -> Iterator[Finding]:
     """Report whether a quorum can be reached, and each custodian who is not ready."""
-    from drengine.ceremony.register.readiness import judge  # noqa: PLC0415 - loads cryptography
+    from drengine.ceremony.register.readiness import judge_readiness  # noqa: PLC0415 - loads cryptography
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - as above
 
     rule = "custodians"
@@ -603,7 +619,9 @@ def _custodian_findings(ctx: StepContext) -> Iterator[Finding]:
         return
     days = int(ctx.inputs["practise_every"]) // DAY_MS
     custodians = [str(thumbprint) for thumbprint in domain["custodians"]]
-    quorum = judge(domain["required"], custodians, register, now_ms=ctx.now_ms, max_days=days)
+    quorum = judge_readiness(
+        domain["required"], custodians, register, now_ms=ctx.now_ms, max_days=days
+    )
     if not quorum.reached:
         text = f"no quorum can be reached: {quorum.ready} custodians are ready"
         advice = (

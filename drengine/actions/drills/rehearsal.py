@@ -26,7 +26,7 @@ from drengine.errors import AzureError
 from drengine.model.backup_folders import folder_time_ms
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import key_entry
-from drengine.model.findings import Finding, block, counted, named, ok, warn
+from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.gather import each
 from drengine.model.ids import group_id
 from drengine.model.run import PROVED_BY_USE
@@ -136,19 +136,21 @@ def _proof_findings(rows: Sequence[Mapping[str, Any]]) -> tuple[Finding, ...]:
         return [row for row in rows if row["outcome"] in outcomes]
 
     def names(key_rows: Sequence[Mapping[str, Any]]) -> str:
-        return named([f"{row['name']}/{row['version'][:8]}" for row in key_rows])
+        return format_names([f"{row['name']}/{row['version'][:8]}" for row in key_rows])
 
     if failed := rows_with("missing", "different", "failed"):
         why = str(failed[0].get("why") or failed[0]["outcome"])
-        subject = counted(len(failed), "key of the source does", "keys of the source do")
+        subject = format_count(len(failed), "key of the source does", "keys of the source do")
         text = f"{subject} not work on the copy: {names(failed)}: {why}"
         findings.append(block(rule, text, "A recovery from this backup would lack them."))
     if newer := rows_with("newer than the backup"):
-        subject = counted(len(newer), "key is", "keys are")
+        subject = format_count(len(newer), "key is", "keys are")
         text = f"{subject} newer than the backup, and not proved: {names(newer)}"
         findings.append(warn(rule, text, "The next rehearsal proves them."))
     if unprovable := rows_with("unprovable"):
-        text = f"{counted(len(unprovable), 'key')} cannot be proved by use: {names(unprovable)}"
+        text = (
+            f"{format_count(len(unprovable), 'key')} cannot be proved by use: {names(unprovable)}"
+        )
         findings.append(warn(rule, text, "Their public keys are equal, where they have one."))
     proved_count = len(rows_with(*PROVED_BY_USE))
     text = f"{proved_count} of {len(rows)} keys were used on the source and on the copy"

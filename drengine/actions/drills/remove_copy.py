@@ -25,7 +25,7 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.actions.cached_reads import later
+from drengine.actions.cached_reads import without_cached_responses
 from drengine.actions.hsm.create import CREATE, is_newer
 from drengine.actions.inventory.compare_endpoints import planned_endpoints
 from drengine.actions.key_use.key_users import users_of
@@ -36,9 +36,9 @@ from drengine.actions.lookup.target import (
     CREATE_ACTION,
     HOLDER_TAG,
     RUN_TAG,
-    SAME_MS,
-    against_own,
+    SAME_TIME_MS,
     is_same_time,
+    ownership_doubts,
     quick_spec,
     refuse_if_superseded,
     target_hsm,
@@ -98,7 +98,7 @@ def against_delete(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
     if not hsm.tags and hsm.created_at and was_sent(ctx.by_action.get(TRIAL_ACTION)):
         # The run's own trial update may have cleared the tags. Id and time of creation must match.
         hsm = replace(hsm, tags={RUN_TAG: ctx.root})
-    yield from against_own(ctx, hsm)
+    yield from ownership_doubts(ctx, hsm)
     if not was_sent(ctx.by_action.get(CREATE_ACTION)):
         return
     if hsm.purge_protection:
@@ -182,12 +182,12 @@ async def _copy_to_delete(ctx: StepContext) -> HsmResource:
         HandedOver: another host has continued the run.
         Waiting: the source is lost, so a person must decide.
     """
-    ctx = replace(ctx, cloud=later(ctx.cloud))
+    ctx = replace(ctx, cloud=without_cached_responses(ctx.cloud))
     uses = await _linked_consumers(ctx)
     await _read_and_prove_copy(ctx, uses)
     await stop_if_source_is_lost(ctx, remove=f"{_delete_command(ctx)} && {_purge_command(ctx)}")
     # Finding the source may take a while, and the proof must be the last read before the request.
-    return await _read_and_prove_copy(replace(ctx, cloud=later(ctx.cloud)), uses)
+    return await _read_and_prove_copy(replace(ctx, cloud=without_cached_responses(ctx.cloud)), uses)
 
 
 async def _read_and_prove_copy(ctx: StepContext, uses: list[str]) -> HsmResource:
@@ -222,7 +222,7 @@ async def _copy_to_purge(ctx: StepContext) -> DeletedHsm:
             to be this run's.
         Waiting: the source is lost, so a person must decide.
     """
-    ctx = replace(ctx, cloud=later(ctx.cloud))
+    ctx = replace(ctx, cloud=without_cached_responses(ctx.cloud))
     reasons = await _linked_consumers(ctx)
     if await target_hsm(ctx) is not None:
         reasons.append("an HSM of that name is alive")
@@ -327,7 +327,7 @@ async def _is_kept(ctx: StepContext, hsm: HsmResource) -> bool:
         return False
     if not _could_replace_source(ctx):
         return False
-    if any(against_own(ctx, hsm)):  # it may not be this run's copy
+    if any(ownership_doubts(ctx, hsm)):  # it may not be this run's copy
         return False
     return _was_kept(ctx) or bool(await _how_source_is_lost(ctx))
 
@@ -337,7 +337,7 @@ def _was_kept(ctx: StepContext) -> bool:
     return any(outputs.get(KEPT_COPY) for outputs in ctx.outputs.values())
 
 
-def kept(ctx: StepContext, rule: str) -> Verified:
+def report_kept_copy(ctx: StepContext, rule: str) -> Verified:
     """Return the result of a clean-up step that leaves the copy in place, with what to do next."""
     copy, source = ctx.target.name, ctx.source.name
     finding = warn(rule, f"{copy} is kept in place of {source}, and is still billed")
@@ -477,7 +477,7 @@ class DeleteCopy(Action):
         hsm = await _current_copy(ctx)
         if hsm is not None:
             if await _is_kept(ctx, hsm):
-                return kept(ctx, rule)
+                return report_kept_copy(ctx, rule)
             return Verified((block(rule, f"{name} is still there: {hsm.provisioning_state}"),))
         trace = await _trace_copy(ctx)
         if trace.why_unknown:
@@ -552,7 +552,7 @@ class PurgeCopy(Action):
         hsm = await _current_copy(ctx)
         if hsm is not None:
             if await _is_kept(ctx, hsm):
-                return kept(ctx, rule)
+                return report_kept_copy(ctx, rule)
             text = f"{name} is alive: it was brought back after this run had deleted it"
             remedy = f"{_delete_command(ctx)} && {_purge_command(ctx)}"
             return Verified((block(rule, text, f"If it has to go: {remedy}"),))
@@ -638,7 +638,7 @@ async def _list_copy_backups(ctx: StepContext) -> tuple[list[str], bool]:
     since_ms = created_ms or create_step.began_ms or ctx.now_ms
     delete_step = ctx.by_action.get(DELETE_ACTION)
     deleted_ms = instant_ms(delete_step.outputs.get("deleted_at")) if delete_step else None
-    until_ms = deleted_ms + SAME_MS if deleted_ms else math.inf
+    until_ms = deleted_ms + SAME_TIME_MS if deleted_ms else math.inf
 
     place = await storage_of(ctx)
     is_listed = True

@@ -13,7 +13,7 @@ from drengine.actions.lookup.target import used_keys
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
 from drengine.model.cloud import HsmResource
-from drengine.model.findings import STOPS, Finding, counted, named, warn
+from drengine.model.findings import STOPS, Finding, format_count, format_names, warn
 from drengine.model.gather import each
 from drengine.model.inventory import KeyEntry
 from drengine.model.key_users import gap_text
@@ -131,7 +131,10 @@ async def _check_standby(
         (unusable.lost, "deleted or disabled there"),
     ):
         if keys:
-            text = f"{hsm.name} lacks {counted(len(keys), 'key')} in use, {why}: {named(keys)}"
+            text = (
+                f"{hsm.name} lacks {format_count(len(keys), 'key')} in use, {why}:"
+                f" {format_names(keys)}"
+            )
             findings.append(warn("standby", text, _REFRESH_ADVICE, **{STOPS: True}))
     if not findings and refreshed_ms < ctx.now_ms - 2 * DAY_MS:
         text = f"the keys of {hsm.name} are of {standby.refreshed_at}"

@@ -1,6 +1,6 @@
 """Work out what a recovery has changed for the Terraform or Bicep code that describes an estate.
 
-`ROWS` describes each resource type of the azurerm provider. Nothing here reads Azure.
+`RESOURCE_TYPES` describes each resource type of the azurerm provider. Nothing here reads Azure.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from drengine.actions.inventory.compare_endpoints import connection_of
-from drengine.ceremony.documents.terraform import Managed, hcl
+from drengine.ceremony.documents.terraform import ManagedResource, hcl
 from drengine.model.cloud import FailoverGroup, HsmResource, Protector, RoleAssignment, hsm_entry
 from drengine.model.endpoints import Endpoint, connection_in
 from drengine.model.extensions import DiagnosticSetting, Lock
@@ -32,7 +32,7 @@ AZURE_ROLE: Final = "azurerm_role_assignment"
 
 
 @dataclass(frozen=True, slots=True)
-class Before:
+class LostHsmRecord:
     """The lost HSM, as it was before the loss.
 
     Attributes:
@@ -60,7 +60,7 @@ class Before:
 
 
 @dataclass(frozen=True, slots=True)
-class Now:
+class CurrentEstate:
     """The recovered HSM and the resources around it, as Azure shows them now.
 
     Attributes:
@@ -95,8 +95,8 @@ class Edit:
         ignored: the arguments to list in `ignore_changes`.
         is_kept: whether the resource gets `prevent_destroy`.
         actual: Azure's values of ignored arguments, for a module that has no `ignore_changes`.
-        grant: the principal and role of an Azure role assignment, as in `Managed`. They identify
-            an assignment that was created again, and so has another name.
+        grant: the principal and role of an Azure role assignment, as in `ManagedResource`. They
+            identify an assignment that was created again, and so has another name.
         address: the Terraform address; empty if no state has the resource.
         twin: another address at which the state already has `new_id`.
     """
@@ -154,7 +154,7 @@ def _hsm_arguments(hsm: HsmEntry) -> dict[str, object]:
     }
 
 
-def _hsm_edits(before: Before, current: Now) -> Iterator[Edit]:
+def _hsm_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     old = before.inventory.get("hsm") or {}
     hsm = current.hsm
     arguments = _changed_arguments(
@@ -189,7 +189,7 @@ def tag_argument(name: str) -> str:
     return f"tags[{hcl(name)}]"
 
 
-def _key_edits(before: Before, current: Now) -> Iterator[Edit]:
+def _key_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     for name in sorted(current.keys):
         edit = Edit(name, f"{before.uri}/keys/{name}", f"{current.uri}/keys/{name}", is_kept=True)
         if edit.has_moved and before.name.lower() in name.lower():
@@ -198,7 +198,7 @@ def _key_edits(before: Before, current: Now) -> Iterator[Edit]:
         yield edit
 
 
-def _local_role_edits(before: Before, current: Now) -> Iterator[Edit]:
+def _local_role_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     old_names = {
         (role["scope"], role["principal"], role["role"]): role.get("name")
         for role in before.inventory.get("roles") or ()
@@ -215,7 +215,7 @@ def _local_role_edits(before: Before, current: Now) -> Iterator[Edit]:
         yield edit
 
 
-def _protector_edits(before: Before, current: Now) -> Iterator[Edit]:
+def _protector_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     old_protectors = {
         str(instance["id"]).lower(): instance.get("protector") or {}
         for instance in before.inventory.get("instances") or ()
@@ -240,7 +240,7 @@ def _protector_edits(before: Before, current: Now) -> Iterator[Edit]:
         yield Edit(_last_segment(instance), protector_id, protector_id, arguments, note=note)
 
 
-def _endpoint_edits(before: Before, current: Now) -> Iterator[Edit]:
+def _endpoint_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     recorded = list(map(Endpoint.from_json, before.inventory.get("endpoints") or ()))
     for doc in current.documents.get(ENDPOINT, ()):
         properties = doc["properties"]
@@ -311,7 +311,7 @@ def _is_as_recorded(endpoint: Mapping[str, Any], recorded: Endpoint | None) -> b
     return (connection, is_manual) == (recorded.connection, recorded.is_manual)
 
 
-def _dns_record_edits(before: Before, current: Now) -> Iterator[Edit]:
+def _dns_record_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     for doc in current.documents.get(RECORD, ()):
         zone, _, name = str(doc["id"]).rpartition("/")
         edit = Edit(name, f"{zone}/{before.name.lower()}", doc["id"])
@@ -328,7 +328,7 @@ def _dns_record_edits(before: Before, current: Now) -> Iterator[Edit]:
 
 
 def _recorded_name(
-    before: Before, current: Now, kind: type[Lock | DiagnosticSetting], name: str
+    before: LostHsmRecord, current: CurrentEstate, kind: type[Lock | DiagnosticSetting], name: str
 ) -> str:
     """Return the name that a lock or diagnostic setting had on the lost HSM."""
     recorded_names = [
@@ -343,7 +343,7 @@ def _recorded_name(
     return name
 
 
-def _lock_edits(before: Before, current: Now) -> Iterator[Edit]:
+def _lock_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     path = f"/providers/{Lock.TYPE}/"
     for doc in current.documents.get(LOCK, ()):
         name = _last_segment(doc["id"])
@@ -356,7 +356,7 @@ def _lock_edits(before: Before, current: Now) -> Iterator[Edit]:
         yield edit
 
 
-def _diagnostic_edits(before: Before, current: Now) -> Iterator[Edit]:
+def _diagnostic_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     for doc in current.documents.get(DIAGNOSTICS, ()):
         name = _last_segment(doc["id"])
         old = _recorded_name(before, current, DiagnosticSetting, name)
@@ -364,7 +364,7 @@ def _diagnostic_edits(before: Before, current: Now) -> Iterator[Edit]:
         yield Edit(name, f"{before.id}|{old}", f"{current.hsm.id}|{name}", arguments)
 
 
-def _azure_role_edits(before: Before, current: Now) -> Iterator[Edit]:
+def _azure_role_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     for doc in current.documents.get(AZURE_ROLE, ()):
         properties = doc["properties"]
         name = _last_segment(doc["id"])
@@ -381,7 +381,7 @@ def _azure_role_edits(before: Before, current: Now) -> Iterator[Edit]:
         yield Edit(name, new_id if existed_before else "", new_id, grant=grant)
 
 
-def _group_edits(before: Before, current: Now) -> Iterator[Edit]:
+def _group_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     for old in before.inventory.get("failover_groups") or ():
         same_name = [
             group for group in current.groups if group.name.lower() == str(old["name"]).lower()
@@ -410,7 +410,7 @@ class ResourceType:
     """
 
     title: str
-    edits: Callable[[Before, Now], Iterator[Edit]] | None
+    edits: Callable[[LostHsmRecord, CurrentEstate], Iterator[Edit]] | None
     on_import: tuple[str, ...] = ()
     if_missing: str = "the next apply creates it"
 
@@ -418,7 +418,7 @@ class ResourceType:
 UNKNOWN: Final = "UNKNOWN"
 """Stands for a part of the lost HSM's id that neither an inventory nor a state has."""
 
-ROWS: Final[Mapping[str, ResourceType]] = {
+RESOURCE_TYPES: Final[Mapping[str, ResourceType]] = {
     HSM: ResourceType("HSM", _hsm_edits),
     KEY: ResourceType(
         "key", _key_edits, if_missing="an apply would create a NEW key that decrypts nothing"
@@ -444,10 +444,12 @@ ROWS: Final[Mapping[str, ResourceType]] = {
 }
 
 
-def edits_of(before: Before, current: Now, state: Sequence[Managed]) -> list[Edit]:
-    """Return each resource that has changed, in the order of `ROWS`, with its address if known."""
+def edits_of(
+    before: LostHsmRecord, current: CurrentEstate, state: Sequence[ManagedResource]
+) -> list[Edit]:
+    """Return each changed resource, in the order of `RESOURCE_TYPES`, with its address if known."""
     all_edits: list[Edit] = []
-    for kind, resource_type in ROWS.items():
+    for kind, resource_type in RESOURCE_TYPES.items():
         in_state = [resource for resource in state if resource.type == kind]
         in_azure: list[Edit] = []
         if resource_type.edits:
@@ -467,7 +469,7 @@ def edits_of(before: Before, current: Now, state: Sequence[Managed]) -> list[Edi
     all_edits += [
         _edit_from_state(before, current, resource)
         for resource in state
-        if resource.type not in ROWS and before.owns(resource.id)
+        if resource.type not in RESOURCE_TYPES and before.owns(resource.id)
     ]
     return [edit for edit in all_edits if edit.has_changed]
 
@@ -481,7 +483,9 @@ def _prepare_import(edit: Edit, resource_type: ResourceType) -> Edit:
     return replace(edit, ignored=ignored, actual={**actual, **edit.actual})
 
 
-def edits_of_all(lost: Sequence[Before], current: Now, state: Sequence[Managed]) -> list[Edit]:
+def edits_of_all(
+    lost: Sequence[LostHsmRecord], current: CurrentEstate, state: Sequence[ManagedResource]
+) -> list[Edit]:
     """Return each resource that has changed, for a state that may describe several lost HSMs.
 
     Each address gets the edit for the first of these HSMs that has one.
@@ -505,7 +509,7 @@ def edits_of_all(lost: Sequence[Before], current: Now, state: Sequence[Managed])
 
 
 def _add_addresses(
-    before: Before, edits: Sequence[Edit], state: Sequence[Managed]
+    before: LostHsmRecord, edits: Sequence[Edit], state: Sequence[ManagedResource]
 ) -> Iterator[Edit]:
     """Yield each edit, with the address of its resource if the state has that resource."""
     by_id = {_normalize_id(resource.id): resource for resource in state}
@@ -527,7 +531,7 @@ def _add_addresses(
             yield edit
 
 
-def _was_lost(before: Before, resource: Managed) -> bool:
+def _was_lost(before: LostHsmRecord, resource: ManagedResource) -> bool:
     """Whether a resource of the state belonged to the lost HSM, or led to it."""
     if resource.type == RECORD:
         return _last_segment(resource.id).lower() == before.name.lower()
@@ -537,9 +541,11 @@ def _was_lost(before: Before, resource: Managed) -> bool:
     )
 
 
-def _edit_from_state(before: Before, current: Now, resource: Managed) -> Edit:
+def _edit_from_state(
+    before: LostHsmRecord, current: CurrentEstate, resource: ManagedResource
+) -> Edit:
     """Return the edit for a resource of the state that was not found in Azure."""
-    resource_type = ROWS.get(resource.type)
+    resource_type = RESOURCE_TYPES.get(resource.type)
     is_missing = (
         resource_type is not None
         and resource_type.edits is not None
@@ -556,7 +562,7 @@ def _edit_from_state(before: Before, current: Now, resource: Managed) -> Edit:
     )
 
 
-def _id_on_new_hsm(before: Before, current: Now, resource: str) -> str:
+def _id_on_new_hsm(before: LostHsmRecord, current: CurrentEstate, resource: str) -> str:
     """Return the new id of a resource of any type. A lock or diagnostic setting may be renamed."""
     for kind, extension in ((LOCK, Lock), (DIAGNOSTICS, DiagnosticSetting)):
         for doc in current.documents.get(kind, ()):

@@ -19,7 +19,7 @@ from drengine.actions.estate.plan_reseed import (
     recorded_instances,
     with_swapped_roles,
 )
-from drengine.actions.estate.reseed import refusals
+from drengine.actions.estate.reseed import find_refusals
 from drengine.actions.key_use.instances import SECONDARY, is_among, is_stopped_now, short_name
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.lookup.inventory import inventory_if_any
@@ -29,9 +29,9 @@ from drengine.actions.sql.compare_settings import (
     PROTECTOR_PATH,
     TEAM,
     added_instances,
+    compare_each_instance,
     group_members,
-    of_each_instance,
-    recorded_groups,
+    recorded_group_views,
     set_protector_command,
 )
 from drengine.actions.sql.fail_over import is_in_sync
@@ -39,12 +39,12 @@ from drengine.actions.sql.lost_copies import (
     INACCESSIBLE,
     ONLINE,
     Pair,
-    Seen,
+    PairState,
     create_command,
+    find_obstacles,
     is_seeding,
     link_command,
     list_command,
-    obstacles,
     read_pair,
     reseed_commands,
 )
@@ -59,7 +59,7 @@ from drengine.rules.dropping import format_reasons
 from drengine.shell import command
 
 
-async def serving_key_changes(ctx: StepContext) -> list[Change]:
+async def instance_key_changes(ctx: StepContext) -> list[Change]:
     """Check that each instance that used a lost or the production HSM has its key from the latter.
 
     Raises:
@@ -67,7 +67,7 @@ async def serving_key_changes(ctx: StepContext) -> list[Change]:
     """
     reader = KeyStateReader.of_step(ctx, *lost_hsms(ctx))
     compare = partial(_compare_protector, reader)
-    changes = await of_each_instance(ctx, "TDE protector", compare, await added_instances(ctx))
+    changes = await compare_each_instance(ctx, "TDE protector", compare, await added_instances(ctx))
     reader.raise_if_passing()
     return changes
 
@@ -87,7 +87,9 @@ async def _compare_protector(
         # failover groups lists the instance itself, with its remedy.
         lost = KeyState(Cause.ON_LOST_HSM, "the recovery wrote the instance off")
         return [ConsumerChange(instance + PROTECTOR_PATH, title, TEAM, Next.NOTHING, state=lost)]
-    groups = [group for group in recorded_groups(ctx, instance) if group.get("role") != SECONDARY]
+    groups = [
+        group for group in recorded_group_views(ctx, instance) if group.get("role") != SECONDARY
+    ]
     was_secondary = any(is_same_id(str(group.get("secondary")), instance) for group in groups)
     state = await reader.read_instance_by_id(instance, lambda _database: was_secondary)
 
@@ -185,7 +187,7 @@ async def _group_change(ctx: StepContext, pair: Pair) -> Change:
 
 
 async def _decide_group_change(
-    ctx: StepContext, pair: Pair, seen: Seen
+    ctx: StepContext, pair: Pair, seen: PairState
 ) -> tuple[Next, str, tuple[str, ...]]:
     """Return what a group needs, why, and the commands. Either instance may be its primary."""
     views = [group for group in seen.groups if pair.is_group(group)]
@@ -199,7 +201,7 @@ async def _decide_group_change(
     if not all(map(is_in_sync, views)):
         state = next(view.state for view in views if not is_in_sync(view)) or "unknown"
         return Next.PEOPLE, "; ".join(filter(None, (f"its state is {state}", pair.why))), show
-    if seen.has_turned:
+    if seen.has_failed_over:
         pair = with_swapped_roles(pair)
     elif absent := sorted(seen.originals.keys() - seen.replicas.keys()):
         commands = show if seen.replicas else reseed_commands(pair, seen, ())
@@ -212,10 +214,10 @@ async def _decide_group_change(
 
 
 async def _decide_broken_group_change(
-    ctx: StepContext, pair: Pair, seen: Seen, lost_copies: Sequence[str], *, exists: bool
+    ctx: StepContext, pair: Pair, seen: PairState, lost_copies: Sequence[str], *, exists: bool
 ) -> tuple[Next, str, tuple[str, ...]]:
     """Return what a group needs that is gone or has lost copies, why, and the commands."""
-    blockers = await obstacles(ctx, replace(pair, copies=lost_copies), seen)
+    blockers = await find_obstacles(ctx, replace(pair, copies=lost_copies), seen)
     if not blockers and any(due.name == pair.name for due in due_groups(ctx)):
         return Next.LATER, "", reseed_commands(pair, seen, blockers)  # this run reseeds it
 
@@ -226,7 +228,7 @@ async def _decide_broken_group_change(
         lists = list_command(pair.primary), list_command(pair.secondary)
         return Next.PEOPLE, f"{why}; {pair.why}", lists
     if not any(blocker.endangers for blocker in blockers):
-        blockers += await refusals(ctx, replace(pair, copies=lost_copies, replaces=exists))
+        blockers += await find_refusals(ctx, replace(pair, copies=lost_copies, replaces=exists))
         blockers += await endpoint_obstacles(ctx, pair)
     if reason := format_reasons(blockers) or pair.why:
         why += f", and drengine does not reseed it, because {reason}"

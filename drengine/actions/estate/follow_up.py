@@ -27,7 +27,7 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.errors import AzureError, InputError
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import HsmResource, find_named
-from drengine.model.findings import counted, named, ok, warn
+from drengine.model.findings import format_count, format_names, ok, warn
 from drengine.model.follow_up import (
     ACCEPTED_FACT,
     CHANGES_FACT,
@@ -40,7 +40,7 @@ from drengine.model.follow_up import (
 from drengine.model.gather import each
 from drengine.model.key_state import Cause, count_with_key
 from drengine.model.known_inputs import KnownValues, as_names, given_object
-from drengine.model.resources import Change, ConsumerChange, Next, one_line
+from drengine.model.resources import Change, ConsumerChange, Next, join_commands
 from drengine.model.run import WORK_LEFT, StepStatus
 from drengine.runbook.suggest import did_you_mean
 from drengine.shell import command
@@ -174,7 +174,7 @@ def _find_accepted_items(
             item_id(kind, change) for kind, change in compared if change.next is not Next.NOTHING
         ]
         raise InputError(
-            f"accept_missing: no item has the id {named(unknown)}"
+            f"accept_missing: no item has the id {format_names(unknown)}"
             f"{did_you_mean(unknown[0], missing)}; nothing was sent",
             hint="Copy the id from the gate approve-changes. A plan of mhsm-protect-again without"
             " accept_missing lists the ids, too.",
@@ -254,7 +254,7 @@ class ProveProtection(ReadAction):
 
         lacking = [*await _missing_backup_and_inventory(ctx, recovery["backup"]), *lacking]
         if len(lacking) > _MAX_LISTED:
-            title = counted(len(lacking) - _MAX_LISTED, "further item")
+            title = format_count(len(lacking) - _MAX_LISTED, "further item")
             lacking[_MAX_LISTED:] = [("more", _manual_task(title, "the next run lists them"))]
         missing = [_missing_item(kind, change, acceptable_ids) for kind, change in lacking]
         tasks = [_format_task(change) for _, change in lacking]
@@ -275,9 +275,9 @@ class ProveProtection(ReadAction):
         if not missing:
             text = f"{ctx.target.name} is protected as before"
             if accepted:
-                text += f", except for {counted(len(accepted), 'accepted item')}"
+                text += f", except for {format_count(len(accepted), 'accepted item')}"
             return Verified((ok(_RULE, text),), outputs)
-        text = f"not protected; missing: {named([change.title for _, change in lacking])}"
+        text = f"not protected; missing: {format_names([change.title for _, change in lacking])}"
         return Verified((warn(_RULE, text, "The manual tasks have the commands."),), outputs)
 
     def manual(self, ctx: StepContext) -> str:
@@ -342,7 +342,7 @@ def _describe_missing(change: Change) -> str:
 
 
 def _format_task(change: Change) -> str:
-    parts = (change.team, f"restore {_describe_missing(change)}", one_line([change]))
+    parts = (change.team, f"restore {_describe_missing(change)}", join_commands([change]))
     return ": ".join(filter(None, parts))
 
 
@@ -417,7 +417,7 @@ def _missing_item(kind: str, change: Change, acceptable: Collection[str]) -> dic
     return {
         "kind": kind,
         "what": _describe_missing(change),
-        "command": one_line([change]),
+        "command": join_commands([change]),
         "id": missing_id if missing_id in acceptable else "",
     }
 

@@ -25,18 +25,18 @@ from drengine.actions.estate.code_changes import (
     LOCK,
     PROTECTOR,
     RECORD,
-    ROWS,
+    RESOURCE_TYPES,
     UNKNOWN,
-    Before,
+    CurrentEstate,
     Edit,
-    Now,
+    LostHsmRecord,
     edits_of_all,
     tag_argument,
 )
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import earlier_inventory, earlier_losses
 from drengine.actions.lookup.target import target_hsm
-from drengine.ceremony.documents.terraform import Managed, hcl, managed_resources
+from drengine.ceremony.documents.terraform import ManagedResource, hcl, managed_resources
 from drengine.errors import AzureError, GuardError, InputFileError
 from drengine.files import read_file
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
@@ -134,7 +134,9 @@ class HandBack(ReadAction):
         if hsm is None:
             raise GuardError(f"{ctx.target.name} doesn't exist", hint="Keep the pipelines paused.")
         addresses: Any = ctx.values.get("addresses")
-        state = None if addresses is None else [Managed(**resource) for resource in addresses]
+        state = (
+            None if addresses is None else [ManagedResource(**resource) for resource in addresses]
+        )
         inventory = inventory_if_any(ctx)
         current = await _EstateReader(ctx, hsm, inventory).read(state or ())
         first, *later = _lost_hsms(ctx, hsm, state or ())
@@ -142,7 +144,11 @@ class HandBack(ReadAction):
         path = ctx.objects.object_path(sha256)
         findings = [ok(_RULE, f"the instructions for Terraform and Bicep are in {path}")]
         findings += [
-            warn(_RULE, f"the instructions may lack a {ROWS[kind].title}: {why}", **{BRIEF: ""})
+            warn(
+                _RULE,
+                f"the instructions may lack a {RESOURCE_TYPES[kind].title}: {why}",
+                **{BRIEF: ""},
+            )
             for kind, why in current.unread.items()
         ]
         task = (
@@ -165,7 +171,7 @@ class _EstateReader:
     inventory: Inventory
     unread: dict[str, str] = field(default_factory=dict)
 
-    async def read(self, state: Sequence[Managed]) -> Now:
+    async def read(self, state: Sequence[ManagedResource]) -> CurrentEstate:
         data = self.ctx.cloud.hsm(self.hsm.uri)
         versions = await self._read_or_default(KEY, data.keys(), ())
         oldest_first = sorted(versions, key=lambda key: key.created or 0)
@@ -177,7 +183,7 @@ class _EstateReader:
             self._documents(state),
         )
         unread = dict(sorted(self.unread.items()))
-        return Now(self.hsm, keys, roles, protectors, groups, documents, unread)
+        return CurrentEstate(self.hsm, keys, roles, protectors, groups, documents, unread)
 
     async def _read_or_default(self, kind: str, read: Awaitable[T], default: T) -> T:
         try:
@@ -186,7 +192,7 @@ class _EstateReader:
             self.unread[kind] = error.message
             return default
 
-    async def _protectors(self, state: Sequence[Managed]) -> dict[str, Protector]:
+    async def _protectors(self, state: Sequence[ManagedResource]) -> dict[str, Protector]:
         sql = self.ctx.cloud.sql
 
         async def read(instance: str) -> dict[str, Protector]:
@@ -212,7 +218,7 @@ class _EstateReader:
         instances = [instance for instance in await each(self.ctx.cloud.sql.get, ids) if instance]
         return await self.ctx.cloud.sql.failover_groups(instances) if instances else ()
 
-    async def _documents(self, state: Sequence[Managed]) -> dict[str, list[dict[str, Any]]]:
+    async def _documents(self, state: Sequence[ManagedResource]) -> dict[str, list[dict[str, Any]]]:
         recorded = map(Endpoint.from_json, self.inventory.get("endpoints") or ())
         zones = [zone for endpoint in recorded for zone in endpoint.records]
         zones += [resource.id.rsplit("/", 2)[0] for resource in state if resource.type == RECORD]
@@ -240,13 +246,17 @@ class _EstateReader:
         return [doc for doc in listed if str(doc["id"]).lower().startswith(path.lower())]
 
 
-def _lost_hsms(ctx: StepContext, hsm: HsmResource, state: Sequence[Managed]) -> list[Before]:
+def _lost_hsms(
+    ctx: StepContext, hsm: HsmResource, state: Sequence[ManagedResource]
+) -> list[LostHsmRecord]:
     """Return each HSM that the code may still describe, in the order of their losses."""
 
-    def describe(name: str, inventory: Inventory) -> Before:
+    def describe(name: str, inventory: Inventory) -> LostHsmRecord:
         uri = f"https://{name.lower()}.{ctx.where.hsm_suffix}"
         recorded = (inventory.get("hsm") or {}).get("id")
-        return Before(name, str(recorded or _find_lost_hsm_id(name, hsm, state)), uri, inventory)
+        return LostHsmRecord(
+            name, str(recorded or _find_lost_hsm_id(name, hsm, state)), uri, inventory
+        )
 
     last_lost = describe(ctx.source.name, inventory_if_any(ctx))
     by_id = {last_lost.id.lower(): last_lost}
@@ -257,7 +267,7 @@ def _lost_hsms(ctx: StepContext, hsm: HsmResource, state: Sequence[Managed]) -> 
     return [*reversed(by_id.values())]
 
 
-def _find_lost_hsm_id(name: str, hsm: HsmResource, state: Sequence[Managed]) -> str:
+def _find_lost_hsm_id(name: str, hsm: HsmResource, state: Sequence[ManagedResource]) -> str:
     """Return the id of a lost HSM that no inventory records; with placeholders if it is unknown."""
     suffix = f"/providers/Microsoft.KeyVault/managedHSMs/{name}"
     for resource_id in (*(resource.id for resource in state), hsm.id):
@@ -267,7 +277,10 @@ def _find_lost_hsm_id(name: str, hsm: HsmResource, state: Sequence[Managed]) -> 
 
 
 def instructions(
-    before: Before, current: Now, state: Sequence[Managed] | None, later: Sequence[Before] = ()
+    before: LostHsmRecord,
+    current: CurrentEstate,
+    state: Sequence[ManagedResource] | None,
+    later: Sequence[LostHsmRecord] = (),
 ) -> str:
     """Return the instructions as Markdown. Without a state, they have example addresses.
 
@@ -303,7 +316,7 @@ def instructions(
 
 
 def _terraform_section(
-    lost: Sequence[Before], current: Now, edits: Sequence[Edit], *, has_state: bool
+    lost: Sequence[LostHsmRecord], current: CurrentEstate, edits: Sequence[Edit], *, has_state: bool
 ) -> Iterator[str]:
     """Yield the numbered steps for Terraform. A step that has nothing to do is left out."""
     if not has_state:
@@ -339,7 +352,7 @@ def _example_address(edit: Edit, number: int) -> str:
     return f"{edit.type}.EXAMPLE_{number}_{re.sub(r'[^A-Za-z0-9]', '_', edit.name)}"
 
 
-def _save_step(lost: Sequence[Before]) -> Iterator[str]:
+def _save_step(lost: Sequence[LostHsmRecord]) -> Iterator[str]:
     yield (
         "If Terraform activated the HSM, the state may have the only copy of its security domain,"
         " which the recovered HSM still needs. `state rm` discards it. These files are secret: keep"
@@ -377,7 +390,7 @@ def _import_step(edits: Iterable[Edit]) -> Iterator[str]:
 
 
 def _change_code_step(
-    lost: Sequence[Before], current: Now, in_state: Sequence[Edit]
+    lost: Sequence[LostHsmRecord], current: CurrentEstate, in_state: Sequence[Edit]
 ) -> Iterator[str]:
     snippets: dict[tuple[str, str], list[str]] = {}
     for edit in in_state:
@@ -480,11 +493,11 @@ def _install_override_command(module: str) -> str:
     return f'folder=$({find_folder}) && {copy} "$folder/drengine_override.tf"'
 
 
-def _missing_step(current: Now, missing: Sequence[Edit]) -> Iterator[str]:
+def _missing_step(current: CurrentEstate, missing: Sequence[Edit]) -> Iterator[str]:
     def effect(edit: Edit) -> str:
-        if edit.type in current.unread or edit.type not in ROWS:
+        if edit.type in current.unread or edit.type not in RESOURCE_TYPES:
             return "its new id is not known: if it exists, import it"
-        return ROWS[edit.type].if_missing
+        return RESOURCE_TYPES[edit.type].if_missing
 
     if missing:
         yield _join_lines(f"- `{edit.address}`: {effect(edit)}." for edit in missing)
@@ -499,7 +512,9 @@ def _other_states_step(edits: Sequence[Edit]) -> Iterator[str]:
         yield _markdown_table(("resource", "id"), rows)
 
 
-def _changed_hsm_ids(lost: Sequence[Before], current: Now) -> Iterator[tuple[str, str, str]]:
+def _changed_hsm_ids(
+    lost: Sequence[LostHsmRecord], current: CurrentEstate
+) -> Iterator[tuple[str, str, str]]:
     """Yield a title, the old and the new value for each HSM id and URI that has changed."""
     for before in lost:
         if before.id.lower() != current.hsm.id.lower():
@@ -508,7 +523,9 @@ def _changed_hsm_ids(lost: Sequence[Before], current: Now) -> Iterator[tuple[str
             yield "HSM URI", before.uri, current.uri
 
 
-def _bicep_section(lost: Sequence[Before], current: Now, edits: Sequence[Edit]) -> Iterator[str]:
+def _bicep_section(
+    lost: Sequence[LostHsmRecord], current: CurrentEstate, edits: Sequence[Edit]
+) -> Iterator[str]:
     rows = [*_changed_hsm_ids(lost, current)]
     for edit in edits:
         title = f"{_type_title(edit.type)} {edit.name}"
@@ -540,7 +557,7 @@ def _arm_id(resource: str) -> str:
 
 
 def _type_title(kind: str) -> str:
-    return ROWS[kind].title if kind in ROWS else kind
+    return RESOURCE_TYPES[kind].title if kind in RESOURCE_TYPES else kind
 
 
 def _join_lines(lines: Iterable[str]) -> str:

@@ -10,11 +10,11 @@ from drengine.actions.hsm.create import CREATE, retention_in
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import subscription_of_identity
-from drengine.model.azure_actions import lacking
+from drengine.model.azure_actions import find_missing_actions
 from drengine.model.catalogue import Parameter
 from drengine.model.extensions import DiagnosticSetting
 from drengine.model.gather import each
-from drengine.model.resources import one_line
+from drengine.model.resources import join_commands
 
 
 async def discover_like_source(ctx: StepContext) -> dict[str, Any]:
@@ -58,7 +58,7 @@ async def _identity_obstacle(ctx: StepContext, identity: str) -> str:
     allowed, unread = await try_read(ctx.cloud.subscription.permissions(identity))
     if allowed is None:
         return f"your permissions on it can't be read: {unread}"
-    missing = lacking(allowed, CREATE.spec.permissions.identity)
+    missing = find_missing_actions(allowed, CREATE.spec.permissions.identity)
     return f"{missing[0]} is missing on it" if missing else ""
 
 
@@ -66,7 +66,7 @@ async def observe_diagnostics(ctx: StepContext) -> dict[str, Any]:
     """Which recorded diagnostic settings are missing, and can this principal create them?"""
     missing = (await survey(ctx, "diagnostics")).missing
     settings = [
-        {"title": change.title, "why": change.why, "commands": one_line([change])}
+        {"title": change.title, "why": change.why, "commands": join_commands([change])}
         for change in missing
     ]
     return {"missing": settings, **ctx.signed.mark(missing)}

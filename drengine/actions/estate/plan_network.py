@@ -45,7 +45,7 @@ from drengine.model.ids import group_id, group_of, region_key
 from drengine.model.inventory import HsmEntry, InstanceEntry, Inventory
 from drengine.model.keep_known import is_kept
 from drengine.model.known_inputs import as_names
-from drengine.model.resources import Next, one_line
+from drengine.model.resources import Next, join_commands
 
 _GROUP_NOT_FOUND: Final = "ResourceGroupNotFound"
 _TIMEOUT_SECONDS: Final = 20.0
@@ -422,7 +422,7 @@ async def observe_endpoints(ctx: StepContext) -> dict[str, Any]:
             "replaces": change.next is Next.DELETE,
             "deletes": change.deletes,
             "why": change.why,
-            "commands": one_line([change]),
+            "commands": join_commands([change]),
         }
         for change in endpoints.missing
     ]

@@ -9,7 +9,7 @@ from itertools import chain
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, PastRun, StepContext
-from drengine.actions.estate.reseed import refusals
+from drengine.actions.estate.reseed import find_refusals
 from drengine.actions.key_use.instances import SECONDARY, is_among, short_name
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.lookup.lineage import earlier_inventory
@@ -19,10 +19,10 @@ from drengine.actions.sql.lost_copies import (
     INACCESSIBLE,
     ONLINE,
     Pair,
-    Seen,
+    PairState,
     failovers_since_inventory,
+    find_obstacles,
     has_discard_tag,
-    obstacles,
     read_pair,
 )
 from drengine.actions.sql.reseed_checks import missing_endpoints
@@ -392,14 +392,14 @@ def _advise_new_partner(pair: Pair, lost: str) -> str:
     )
 
 
-def _was_failed_back(pair: Pair, seen: Seen) -> bool:
+def _was_failed_back(pair: Pair, seen: PairState) -> bool:
     """Whether the group was failed back after the recovery had read its roles.
 
     A group that is gone shows no roles, but a late heal, which removes it, works only on a primary.
     """
     if not pair.failed_over:
         return False
-    if seen.groups and not seen.has_turned:
+    if seen.groups and not seen.has_failed_over:
         return False  # the group still has the roles that the recovery read
     is_primary_down = all(database.status == INACCESSIBLE for database in seen.originals.values())
     statuses_on_secondary = {database.status for database in seen.replicas.values()}
@@ -445,14 +445,14 @@ async def _plan_group(
         if lost_copies:
             pair = replace(pair, discards_writes=await has_discard_tag(ctx, pair))
         due = replace(pair, copies=lost_copies, replaces=bool(seen.groups))
-        with_policy = [group for group in seen.here if pair.is_group(group) and group.policy]
+        with_policy = [group for group in seen.at_primary if pair.is_group(group) and group.policy]
         if with_policy:
             # The present policy replaces the recorded one: people may have changed it on purpose.
             due = replace(due, policy=with_policy[0].policy)
 
-        blockers = await obstacles(ctx, due, seen)
+        blockers = await find_obstacles(ctx, due, seen)
         if not blockers:
-            blockers = await refusals(ctx, due)
+            blockers = await find_refusals(ctx, due)
         if lost_copies:
             blockers += await endpoint_obstacles(ctx, due, _planned_endpoints(ctx))
         if blockers:

@@ -20,21 +20,21 @@ from drengine.actions.action import (
     ProbeResult,
     StepContext,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
 from drengine.actions.consumers.compare_consumers import (
     consumer_changes,
     rotation_changes,
     send_rotation,
 )
-from drengine.actions.drills.readiness import ended, problem_of
-from drengine.actions.estate.compare_instances import group_changes, serving_key_changes
+from drengine.actions.drills.readiness import problem_outputs, treat_failure_as_ended
+from drengine.actions.estate.compare_instances import group_changes, instance_key_changes
 from drengine.actions.hsm.network import firewall_changes
 from drengine.actions.inventory.compare_endpoints import (
     GIVEN_UP,
+    abandoned_resources,
     endpoint_changes,
     first_endpoint_changes,
-    given_up,
     left_out_changes,
     planned_network,
 )
@@ -68,12 +68,12 @@ from drengine.model.azure_actions import DENY_ASSIGNMENT
 from drengine.model.canonical import JsonObject, decode, encode
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import Operation, OperationStatus, find_named
-from drengine.model.findings import block, counted, named, ok, warn
+from drengine.model.findings import block, format_count, format_names, ok, warn
 from drengine.model.follow_up import CONSUMERS, FAILOVER_GROUPS
 from drengine.model.gather import each
 from drengine.model.inventory import OptionalMember
 from drengine.model.key_state import Cause
-from drengine.model.resources import Change, ConsumerChange, Next, one_line
+from drengine.model.resources import Change, ConsumerChange, Next, join_commands
 
 _RULE: Final = "put-back"
 _PROBLEM: Final = "problem"
@@ -158,7 +158,7 @@ KINDS: Final[Mapping[str, ResourceKind]] = {
         "failover groups and databases", group_changes, has_own_gate=True
     ),
     # Settings of databases and instances
-    "protectors": ResourceKind("TDE protectors", serving_key_changes),
+    "protectors": ResourceKind("TDE protectors", instance_key_changes),
     "retention": ResourceKind(
         "the backup retention of every database",
         retention_changes,
@@ -247,7 +247,7 @@ async def survey_planned(ctx: StepContext, name: str) -> Survey:
     """Compare the resources of a kind as `survey` does, without those that the plan left out."""
     kind = _find_kind(name)
     changes = await kind.compare(ctx)
-    changes = _leave_to_people(changes, given_up(ctx))
+    changes = _leave_to_people(changes, abandoned_resources(ctx))
     if not kind.has_own_gate:
         changes = await _leave_unapproved_to_people(ctx, kind, changes)
     possible = [change for change in changes if change.next not in (Next.NOTHING, Next.PEOPLE)]
@@ -256,7 +256,7 @@ async def survey_planned(ctx: StepContext, name: str) -> Survey:
     refusals, locks = await _find_refusals(ctx, possible)
     changes = [around_locks(change, locks) for change in changes]
     if not kind.is_all_or_nothing:
-        reasons = {change_id: named(why) for change_id, why in refusals.items()}
+        reasons = {change_id: format_names(why) for change_id, why in refusals.items()}
         return Survey(_leave_to_people(changes, reasons))
     differing = [
         f"{change.title}: {change.why}" for change in changes if change.next is Next.PEOPLE
@@ -379,7 +379,7 @@ class PutBack(Action):
     """Create the recorded resources of a kind that are missing, one request after the other."""
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await known_operation(ctx, self):
+        if known := await probe_recorded_operation(ctx, self):
             return known
         resources = await _survey_for_step(ctx)
         if busy := [change for change in resources.changes if change.next is Next.WAIT]:
@@ -400,7 +400,7 @@ class PutBack(Action):
         requests = [_build_request(change) for change in due]
         if len(requests) > 1:
             return {"batch": ctx.objects.put_object(encode(requests)), "count": len(requests)}
-        return {"requests": requests, "commands": one_line(due)}
+        return {"requests": requests, "commands": join_commands(due)}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         kind = _find_kind(str(ctx.values["kind"]))
@@ -419,20 +419,20 @@ class PutBack(Action):
         operations = await each(send, requests, at_once=_AT_ONCE)
         if len(operations) == 1 and operations[0] is not None:
             return operations[0]
-        return {GIVEN_UP: _limit_reasons({**given_up(ctx), **refused})}
+        return {GIVEN_UP: _limit_reasons({**abandoned_resources(ctx), **refused})}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
         """Follow the operation. Unless Azure was busy, the step continues after a failure."""
         status = await super().poll(ctx, operation)
-        return status if status.error_code in _BUSY_CODES else ended(status)
+        return status if status.error_code in _BUSY_CODES else treat_failure_as_ended(status)
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
-        return problem_of(status) if status.error_code else {}
+        return problem_outputs(status) if status.error_code else {}
 
     async def verify(self, ctx: StepContext) -> Verified:
         sent = {(str(request["id"]), str(request["next"])) for request in _recorded_requests(ctx)}
         problem = (ctx.outputs.get(ctx.step) or {}).get(_PROBLEM)
-        failed = dict(given_up(ctx))
+        failed = dict(abandoned_resources(ctx))
         if problem:
             failed |= {resource_id: str(problem) for resource_id, _ in sent}
         with_failures = replace(ctx, outputs={**ctx.outputs, ctx.step: {GIVEN_UP: failed}})
@@ -448,27 +448,29 @@ class PutBack(Action):
         }
         outputs: JsonObject = {GIVEN_UP: _limit_reasons({**failed, **manual}), _PROBLEM: ""}
         done = [change for change in resources.changes if change.next is Next.NOTHING]
-        text = f"{len(done)} of {counted(len(resources.changes), 'resource')} in place"
+        text = f"{len(done)} of {format_count(len(resources.changes), 'resource')} in place"
         if ctx.values.get("only_delete"):  # the step that creates them reports what is in the way
-            text = f"{counted(len(resources.changes) + len(failed), 'unusable resource')} left"
+            text = f"{format_count(len(resources.changes) + len(failed), 'unusable resource')} left"
             return Verified((ok(_RULE, text),), outputs, more=bool(resources.due))
         if resources.due:
             return Verified((ok(_RULE, text),), outputs, more=True)
         evidence = {"resources": [change.id for change in done[:_MANY]]}
         if not resources.missing:
-            finding = ok(_RULE, f"{text}: {named([change.title for change in done])}")
+            finding = ok(_RULE, f"{text}: {format_names([change.title for change in done])}")
         else:
             missing = await _with_remedies(with_failures, resources.missing)
             why = [*resources.obstacles] or [
                 f"{change.title}: {change.why}" for change in missing if change.why
             ]
-            finding = warn(_RULE, f"not created: {named(why)}; {text}", one_line(missing[:10]))
+            finding = warn(
+                _RULE, f"not created: {format_names(why)}; {text}", join_commands(missing[:10])
+            )
         return Verified((finding,), outputs, evidence)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
         """Refuse to remove the resources, because something may already use them."""
         ids = [change.id for change in await _find_kind(str(ctx.values["kind"])).compare(ctx)]
-        return Kept(f"something may already use these: {named(ids)}")
+        return Kept(f"something may already use these: {format_names(ids)}")
 
     def manual(self, ctx: StepContext) -> str:
         return str(ctx.before.get("commands") or "# the plan lists the commands")

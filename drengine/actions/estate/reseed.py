@@ -27,7 +27,7 @@ from drengine.actions.action import (
     StepContext,
     Undecidable,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.key_use.stopped_instances import revalidate_instance_command
@@ -40,21 +40,21 @@ from drengine.actions.sql.lost_copies import (
     MANUAL_PROCEDURE,
     ONLINE,
     Pair,
-    Seen,
-    caution,
+    PairState,
     create_command,
     delete_command,
     drop_command,
+    find_obstacles,
+    format_caution,
+    format_relock_advice,
     is_same_time,
     is_seeding,
     lacks_only_group,
     link_command,
     list_command,
     needs_owners_decision,
-    obstacles,
     read_pair,
-    relocking,
-    remedies,
+    remedy_command,
 )
 from drengine.actions.sql.lost_settings import lost_listener
 from drengine.actions.sql.reseed_checks import (
@@ -73,7 +73,7 @@ from drengine.model.azure_actions import DENY_ASSIGNMENT, lock_commands
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Irreversible, Parameter, Permissions, Repeat
 from drengine.model.cloud import Operation, OperationState, OperationStatus
-from drengine.model.findings import Finding, block, counted, named, ok, warn
+from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.ids import group_of
 from drengine.model.listeners import DELETED_LISTENERS, listener_outputs
 from drengine.model.run import LOST_LISTENERS, WORK_LEFT
@@ -119,7 +119,7 @@ def _pair(ctx: StepContext) -> Pair:
     return Pair.from_json(ctx.values["pair"])
 
 
-def _existing_copies(pair: Pair, seen: Seen) -> list[str]:
+def _existing_copies(pair: Pair, seen: PairState) -> list[str]:
     """Return the approved copies that still exist."""
     existing = []
     for name in pair.copies:
@@ -132,7 +132,7 @@ def _existing_copies(pair: Pair, seen: Seen) -> list[str]:
     return existing
 
 
-def _copies_still_lost(pair: Pair, seen: Seen) -> list[str]:
+def _copies_still_lost(pair: Pair, seen: PairState) -> list[str]:
     """Return the approved copies that were neither dropped nor have healed."""
     return [
         name
@@ -141,7 +141,7 @@ def _copies_still_lost(pair: Pair, seen: Seen) -> list[str]:
     ]
 
 
-def _has_healed_without_group(pair: Pair, seen: Seen) -> bool:
+def _has_healed_without_group(pair: Pair, seen: PairState) -> bool:
     """Whether the copies are online again but the group is gone, as after a late auto-heal."""
     return (
         bool(_existing_copies(pair, seen))
@@ -150,24 +150,28 @@ def _has_healed_without_group(pair: Pair, seen: Seen) -> bool:
     )
 
 
-def _refuse_reseeding(ctx: StepContext, seen: Seen, blockers: Sequence[Obstacle]) -> Undecidable:
+def _refuse_reseeding(
+    ctx: StepContext, seen: PairState, blockers: Sequence[Obstacle]
+) -> Undecidable:
     """Return the result that stops a step because of obstacles, with what a person can do next."""
     pair = _pair(ctx)
     then = command("Then: drengine resume {}", ctx.root)
-    if remedies(blockers):
-        advice = f"Run: {remedies(blockers)}   {then}{relocking(blockers)}"
+    if remedy_command(blockers):
+        advice = f"Run: {remedy_command(blockers)}   {then}{format_relock_advice(blockers)}"
     elif needs_owners_decision(blockers):
         # Resuming doesn't help: the decision counts only in a plan whose gate has warned of it.
         cancel = command("drengine cancel {} --reason TEXT", ctx.root)
         advice = (
-            f"{caution(blockers)} The database owner decides that in a new run of"
+            f"{format_caution(blockers)} The database owner decides that in a new run of"
             f" mhsm-protect-again. First end this one: {cancel}"
         )
     elif lacks_only_group(seen, blockers):
         advice = f"Create the group manually: {create_command(pair)}   {then}"
     else:
         lists = f"{list_command(pair.primary)} && {list_command(pair.secondary)}"
-        advice = f"{caution(blockers)} Check the databases: {lists}   {then}   {MANUAL_PROCEDURE}"
+        advice = (
+            f"{format_caution(blockers)} Check the databases: {lists}   {then}   {MANUAL_PROCEDURE}"
+        )
     return Undecidable(f"{pair.group} is not reseeded, because {format_reasons(blockers)}", advice)
 
 
@@ -185,7 +189,7 @@ def _raise_unless_absent(probe_result: ProbeResult) -> None:
         raise AzureError(f"{probe_result.why}; nothing was sent", hint=hint, transient=True)
 
 
-async def refusals(ctx: StepContext, pair: Pair) -> list[Obstacle]:
+async def find_refusals(ctx: StepContext, pair: Pair) -> list[Obstacle]:
     """Return why Azure would refuse a request of the reseeding, as far as that can be read.
 
     This covers missing permissions, locks, deny assignments and the requirements of a new group.
@@ -244,7 +248,7 @@ class _Examination:
     """The decision about a pair's copies, with what is needed to act on it."""
 
     decision: DropDecision
-    seen: Seen
+    seen: PairState
     obstacles: Sequence[Obstacle] = ()
     untested_keys: Sequence[str] = ()
 
@@ -256,7 +260,7 @@ class _HealFirstAction(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await known_operation(ctx, self):
+        if known := await probe_recorded_operation(ctx, self):
             return known
         return (await self._check(ctx))[0]
 
@@ -343,7 +347,7 @@ class _HealFirstAction(Action):
         if not lost_names or not self.is_needed(seen):
             return _Examination(decide_drop(DropFacts(now_ms=ctx.now_ms, copies=())), seen)
         proof = await read_key_proof(ctx, pair)
-        blockers = await obstacles(ctx, pair, seen)
+        blockers = await find_obstacles(ctx, pair, seen)
         if not ctx.cloud.sql.tries_keys():
             blockers.append(_CANNOT_TEST)
         elif proof.first_ms is None and not proof.untested:
@@ -381,7 +385,7 @@ class _HealFirstAction(Action):
         if self.is_finished(decision):
             return Present({}, decision.why, by_anyone=True), examined
         if busy:
-            return Busy(f"{short_name(secondary)} is working on {named(busy)}"), examined
+            return Busy(f"{short_name(secondary)} is working on {format_names(busy)}"), examined
         if decision.move is Move.BLOCKED:
             return _refuse_reseeding(ctx, examined.seen, examined.obstacles), examined
         if decision.move is Move.WAIT_FOR_ENDPOINTS:
@@ -390,7 +394,7 @@ class _HealFirstAction(Action):
             return Busy(decision.why, _HEALING_POLL_MS), examined
         return Absent(decision.why), examined
 
-    def is_needed(self, seen: Seen) -> bool:
+    def is_needed(self, seen: PairState) -> bool:
         """Whether the step has anything to do while lost copies are left."""
         del seen
         return True
@@ -399,12 +403,12 @@ class _HealFirstAction(Action):
         """Whether the step has nothing more to send."""
         return decision.move is Move.DONE
 
-    async def deletion_obstacles(self, ctx: StepContext, seen: Seen) -> list[Obstacle]:
+    async def deletion_obstacles(self, ctx: StepContext, seen: PairState) -> list[Obstacle]:
         """Return what forbids the step's deletion after it is clear that the copies won't heal."""
         del ctx, seen
         return []
 
-    def deletion(self, pair: Pair, seen: Seen) -> JsonObject:
+    def deletion(self, pair: Pair, seen: PairState) -> JsonObject:
         """Return the `id` that the step deletes next."""
         del pair, seen
         return {}
@@ -524,7 +528,9 @@ class RevalidateCopies(_HealFirstAction):
 
     async def verify_result(self, ctx: StepContext) -> Verified:
         secondary = _pair(ctx).secondary
-        lost = counted(len(await ctx.cloud.sql.inaccessible(secondary)), "inaccessible database")
+        lost = format_count(
+            len(await ctx.cloud.sql.inaccessible(secondary)), "inaccessible database"
+        )
         return Verified((ok(_RULE, f"{short_name(secondary)} has {lost}"),), {_FINISHED: True})
 
     def own_command(self, ctx: StepContext) -> str:
@@ -556,15 +562,15 @@ class DropCopies(_HealFirstAction):
 
     stays = "a dropped copy is replaced by seeding"
 
-    async def deletion_obstacles(self, ctx: StepContext, seen: Seen) -> list[Obstacle]:
+    async def deletion_obstacles(self, ctx: StepContext, seen: PairState) -> list[Obstacle]:
         pair = _pair(ctx)
         if seen.groups:
             return [Obstacle("the group still exists, and could fail over during the drop")]
         if len(_copies_still_lost(pair, seen)) < len(pair.copies):
             return []  # this was checked before the first drop
-        return await refusals(ctx, replace(pair, replaces=False))
+        return await find_refusals(ctx, replace(pair, replaces=False))
 
-    def deletion(self, pair: Pair, seen: Seen) -> JsonObject:
+    def deletion(self, pair: Pair, seen: PairState) -> JsonObject:
         name = _copies_still_lost(pair, seen)[0]
         return {"database": name, "id": pair.copy_id(name)}
 
@@ -577,7 +583,10 @@ class DropCopies(_HealFirstAction):
         if sent in still_lost:
             return Verified((block(_RULE, f"{pair.copy_id(str(sent))} still exists"),))
         dropped = [pair.copy_id(name) for name in pair.copies if name not in existing]
-        text = f"{len(dropped)} of {counted(len(pair.copies), 'lost copy', 'lost copies')} dropped"
+        text = (
+            f"{len(dropped)} of {format_count(len(pair.copies), 'lost copy', 'lost copies')}"
+            " dropped"
+        )
         return Verified(
             (ok(_RULE, text),), evidence={"dropped_copies": dropped}, more=bool(still_lost)
         )
@@ -595,16 +604,16 @@ class DeleteGroup(_HealFirstAction):
 
     stays = "a new plan creates the group again"
 
-    def is_needed(self, seen: Seen) -> bool:
+    def is_needed(self, seen: PairState) -> bool:
         return bool(seen.groups)
 
-    async def deletion_obstacles(self, ctx: StepContext, seen: Seen) -> list[Obstacle]:
+    async def deletion_obstacles(self, ctx: StepContext, seen: PairState) -> list[Obstacle]:
         pair = _pair(ctx)
-        return await refusals(
+        return await find_refusals(
             ctx, replace(pair, copies=_copies_still_lost(pair, seen), replaces=True)
         )
 
-    def deletion(self, pair: Pair, seen: Seen) -> JsonObject:
+    def deletion(self, pair: Pair, seen: PairState) -> JsonObject:
         del seen
         return {"id": pair.id}
 
@@ -648,7 +657,7 @@ class CreateGroup(Action):
     stays = "applications may already use its listener"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        return await known_operation(ctx, self) or await self._check(ctx)
+        return await probe_recorded_operation(ctx, self) or await self._check(ctx)
 
     async def _check(self, ctx: StepContext) -> ProbeResult:
         pair = _pair(ctx)
@@ -660,7 +669,7 @@ class CreateGroup(Action):
         if not ctx.sends and not _has_reported_listener(ctx):
             # A step that fails has no outputs, so the task is recorded before the request.
             return Present({}, f"the listener of {pair.group} is down", by_anyone=True)
-        blockers = await obstacles(ctx, pair, seen)
+        blockers = await find_obstacles(ctx, pair, seen)
         if seen.replicas:
             blockers.append(Obstacle(f"{short_name(pair.secondary)} is not empty"))
         if not blockers:
@@ -726,13 +735,14 @@ class ProveSeeded(ReadAction):
         ]
         if views and all(map(is_in_sync, views)) and not waiting:
             text = (
-                f"{pair.group} is in sync: {counted(len(names), 'database')} online on both members"
+                f"{pair.group} is in sync: {format_count(len(names), 'database')} online on both"
+                " members"
             )
             return Verified((ok(_RULE, text),), evidence={"seeded": names})
-        state = named(sorted({view.state for view in views})) if views else "gone"
+        state = format_names(sorted({view.state for view in views})) if views else "gone"
         text = f"{pair.group} is {state}"
         if waiting:
-            text += f"; not online yet: {named(waiting)}"
+            text += f"; not online yet: {format_names(waiting)}"
         is_copying = any(copy.status == "Creating" for copy in seen.replicas.values())
         settle_ms = _SEEDING_MS if is_copying or any(map(is_seeding, views)) else None
         finding = block(_RULE, text, list_command(pair.secondary))

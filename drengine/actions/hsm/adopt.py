@@ -29,10 +29,10 @@ from drengine.actions.lookup.hsm_update import UpdateTarget
 from drengine.actions.lookup.target import (
     HOLDER_TAG,
     RUN_TAG,
-    against_own,
     has_old_name,
     hsm_update_spec,
     is_same_time,
+    ownership_doubts,
     refuse_if_superseded,
     target_hsm,
     was_sent,
@@ -47,7 +47,7 @@ from drengine.model.ids import region_key
 from drengine.model.known_inputs import domain_digest
 from drengine.model.run import StepStatus
 from drengine.model.times import utc_seconds
-from drengine.rules.target import INSTEAD
+from drengine.rules.target import INSTEAD_OF_ADOPTING
 from drengine.shell import command
 
 _INPUTS: Final = ("source_hsm", "target_hsm", "resource_group", "location", "storage_identity")
@@ -70,16 +70,19 @@ async def discover_abandoned(ctx: StepContext) -> dict[str, Any]:
         place = f"{past_inputs.get('target_hsm')} in {past_inputs.get('resource_group')}"
         why = f"{ctx.inputs['resource_group']} has no HSM of that name"
         raise _adoption_error(
-            ctx, past, why, f"That run's target was {place}. If it is gone: {INSTEAD}"
+            ctx, past, why, f"That run's target was {place}. If it is gone: {INSTEAD_OF_ADOPTING}"
         )
     abandoned = _abandoned_hsm_record(past, hsm)
     if abandoned["domain"] and not _has_domain(ctx, abandoned["domain"]):
         why = f"it has the security domain of another file, SHA-256 {abandoned['domain']}"
         raise _adoption_error(
-            ctx, past, why, f"Give that file as sd_file. If it is another HSM's: {INSTEAD}"
+            ctx,
+            past,
+            why,
+            f"Give that file as sd_file. If it is another HSM's: {INSTEAD_OF_ADOPTING}",
         )
     if problems := [*_origin_problems(ctx, past, hsm), *await _hsm_problems(ctx, abandoned, hsm)]:
-        raise _adoption_error(ctx, past, "; ".join(problems), INSTEAD)
+        raise _adoption_error(ctx, past, "; ".join(problems), INSTEAD_OF_ADOPTING)
     return abandoned
 
 
@@ -109,18 +112,24 @@ def _run_problems(ctx: StepContext, past: PastRun) -> Iterator[tuple[str, str]]:
         yield f"that run is {state.status}, and can still use it", f"Resume it, or end it: {end}"
     if state.run_class is not ctx.run_class:
         why = f"that run was a run of class {state.run_class}, this one is of class {ctx.run_class}"
-        yield why, INSTEAD
+        yield why, INSTEAD_OF_ADOPTING
     if has_old_name(ctx):
-        yield "only the run that created an HSM under the lost one's name may use it", INSTEAD
+        yield (
+            "only the run that created an HSM under the lost one's name may use it",
+            INSTEAD_OF_ADOPTING,
+        )
     restore = past.by_action.get("hsm.restore")
     if was_sent(restore) and restore.status is StepStatus.SUCCEEDED:
         hint = "Point the instances at it: drengine explain sqlmi-repoint"
         yield "that run has restored the backup, so that it holds the keys already", hint
     elif was_sent(restore):
-        yield "that run sent a restore, and what came of it is not known", INSTEAD
+        yield "that run sent a restore, and what came of it is not known", INSTEAD_OF_ADOPTING
     upload = past.by_action.get("securitydomain.upload")
     if was_sent(upload) and upload.status is not StepStatus.SUCCEEDED:
-        yield "that run sent a security domain, and what came of it is not known", INSTEAD
+        yield (
+            "that run sent a security domain, and what came of it is not known",
+            INSTEAD_OF_ADOPTING,
+        )
 
 
 def _abandoned_hsm_record(past: PastRun, hsm: HsmResource) -> dict[str, Any]:
@@ -150,7 +159,9 @@ def _abandoned_hsm_record(past: PastRun, hsm: HsmResource) -> dict[str, Any]:
 def _origin_problems(ctx: StepContext, past: PastRun, hsm: HsmResource) -> Iterator[str]:
     """Yield each reason to doubt that the run left this HSM, and that no other host controls it."""
     if not past.plan.get("abandoned"):
-        yield from against_own(replace(ctx, root=past.state.run, by_action=past.by_action), hsm)
+        yield from ownership_doubts(
+            replace(ctx, root=past.state.run, by_action=past.by_action), hsm
+        )
     elif hsm.tags.get(RUN_TAG) != past.state.run:  # the rest is compared with what was proved then
         yield f"it carries the run tag {hsm.tags.get(RUN_TAG)!r}"
     try:
@@ -227,7 +238,7 @@ class AdoptHsm(UpdateTarget):
     """
 
     found_as: ClassVar[str] = "abandoned"
-    instead: ClassVar[str] = INSTEAD
+    instead: ClassVar[str] = INSTEAD_OF_ADOPTING
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         hsm = await target_hsm(ctx)
@@ -262,7 +273,7 @@ class AdoptHsm(UpdateTarget):
         tag = hsm.tags.get(RUN_TAG) if hsm else None
         if hsm is not None and tag == ctx.root:
             finding = ok("hsm-adopted", f"{ctx.target.name} has this run's tag")
-            return self.compared(ctx, hsm, Verified((finding,)))
+            return self.report_side_effects(ctx, hsm, Verified((finding,)))
         return Verified((block("hsm-adopted", f"{ctx.target.name} has the run tag {tag!r}"),))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:

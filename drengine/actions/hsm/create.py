@@ -16,7 +16,7 @@ from drengine.actions.action import (
     StepContext,
     Undecidable,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
 from drengine.actions.key_use.key_users import instances_path, users_of
 from drengine.actions.lookup.find_hsm import find_recorded_hsm
@@ -26,10 +26,10 @@ from drengine.actions.lookup.target import (
     CREATE_ACTION,
     HOLDER_TAG,
     RUN_TAG,
-    SAME_MS,
-    against_own,
+    SAME_TIME_MS,
     has_old_name,
     our_target,
+    ownership_doubts,
     refuse_if_superseded,
     target_hsm,
 )
@@ -182,7 +182,9 @@ class CreateHsm(Action):
                 " target name.",
             )
         if state not in READY_STATES:
-            return await known_operation(ctx, self) or Busy(f"it is {hsm.provisioning_state}")
+            return await probe_recorded_operation(ctx, self) or Busy(
+                f"it is {hsm.provisioning_state}"
+            )
         return Present(hsm_outputs(hsm), "it exists with this run's tag")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
@@ -335,7 +337,7 @@ def is_newer(hsm: HsmResource, created_at: object) -> bool:
     the same HSM.
     """
     own_ms, existing_ms = instant_ms(created_at), instant_ms(hsm.created_at)
-    return own_ms is not None and existing_ms is not None and existing_ms > own_ms + SAME_MS
+    return own_ms is not None and existing_ms is not None and existing_ms > own_ms + SAME_TIME_MS
 
 
 def hsm_outputs(hsm: HsmResource) -> dict[str, Any]:
@@ -363,7 +365,7 @@ async def observe_old_name(ctx: StepContext) -> dict[str, Any]:
     trace = await find_recorded_hsm(ctx, ctx.target.name)
     if trace.live is None:
         return {"made": False, "refused": await _why_name_is_unavailable(ctx, trace)}
-    if why := "; ".join(against_own(ctx, trace.live)):
+    if why := "; ".join(ownership_doubts(ctx, trace.live)):
         return {"made": False, "refused": f"it is taken: {why}"}
     return {"made": True, "refused": ""}
 

@@ -25,7 +25,7 @@ from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import HsmResource, KeyVersion, find_named
-from drengine.model.findings import named, ok, warn
+from drengine.model.findings import format_names, ok, warn
 from drengine.model.follow_up import protect_command
 from drengine.model.gather import each, gather
 from drengine.model.ids import region_key
@@ -255,15 +255,18 @@ class CheckLeft(ReadAction):
         )
         backups = "no database backup is left from the time when it was used"
         if users:
-            finding = warn(rule, f"{hsm.name} is still used by {named(users)}")
-            task = f"do not delete {hsm.name}: it is still used by {named(users)}"
+            finding = warn(rule, f"{hsm.name} is still used by {format_names(users)}")
+            task = f"do not delete {hsm.name}: it is still used by {format_names(users)}"
         elif await _has_standby_tags(ctx, hsm.name):
             finding = ok(rule, f"no user of {hsm.name} was found; it can be a standby again")
             protect_again = protect_command(ctx.root, ctx.run_class)
             task = f"make {hsm.name} the standby of {ctx.target.name} again: {protect_again}"
         elif gaps:
-            finding = warn(rule, f"{hsm.name} may still be in use: {named(gaps)}")
-            task = f"keep {hsm.name} until {backups}, and its audit log shows no use: {named(gaps)}"
+            finding = warn(rule, f"{hsm.name} may still be in use: {format_names(gaps)}")
+            task = (
+                f"keep {hsm.name} until {backups}, and its audit log shows no use:"
+                f" {format_names(gaps)}"
+            )
         else:
             finding = ok(rule, f"nothing uses {hsm.name} any more")
             task = (

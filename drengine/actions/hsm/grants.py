@@ -37,7 +37,7 @@ from drengine.errors import AzureError, GuardError, NotAuthorized, UnknownOutcom
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter, Permissions
 from drengine.model.cloud import Operation, OperationState, OperationStatus, RoleAssignment
-from drengine.model.findings import block, counted, ok
+from drengine.model.findings import block, format_count, ok
 from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO_USER
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import RoleEntry
@@ -123,7 +123,7 @@ class GrantIdentities(Action):
         if missing and ctx.before.get("validate"):
             return _record_validation(ctx, missing)
         if not missing:
-            identities = counted(len(_member_principals(ctx)), "identity", "identities")
+            identities = format_count(len(_member_principals(ctx)), "identity", "identities")
             return Verified((ok("I03", f"{identities} may wrap and unwrap"),))
         # A listing may show a new assignment, and lack one that the previous listing had.
         granted = _recorded_grants(ctx, "made")
@@ -216,7 +216,7 @@ class GrantSelf(Action):
         except NotAuthorized as error:
             return Verified((block("may-list-keys", error.message),), again_ms=5_000)
         return Verified(
-            (ok("may-list-keys", f"the target's {counted(len(names), 'key')} can be listed"),)
+            (ok("may-list-keys", f"the target's {format_count(len(names), 'key')} can be listed"),)
         )
 
     def manual(self, ctx: StepContext) -> str:

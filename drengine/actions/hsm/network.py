@@ -78,7 +78,9 @@ class ConfigureNetwork(UpdateTarget):
             finding = _warn_about_other_rules(ctx, hsm, final_rules)
         else:
             finding = _report_rules_in_force(wanted, _unrecorded_settings(ctx))
-        return self.compared(ctx, hsm, Verified((finding, *_missing_region_findings(ctx, hsm))))
+        return self.report_side_effects(
+            ctx, hsm, Verified((finding, *_missing_region_findings(ctx, hsm)))
+        )
 
     def manual(self, ctx: StepContext) -> str:
         """Return the az commands. They restrict the firewall only if no endpoint is needed."""

@@ -39,7 +39,7 @@ _FROM_INPUTS: Final = {
 _TIMEOUT_SECONDS: Final = 20.0
 
 
-async def requiring(cloud: Cloud, new: NewHsm, changed: NewHsm) -> list[str]:
+async def policies_requiring(cloud: Cloud, new: NewHsm, changed: NewHsm) -> list[str]:
     """Return the policy assignments that deny `new` and allow `changed`.
 
     The result is empty if the policy service fails or is slow: an incident doesn't wait for it.
@@ -58,7 +58,7 @@ async def discover_policies(ctx: StepContext) -> dict[str, Any]:
     required: list[str] = []
     with suppress(GuardError):  # the rule `new-hsm` reports a wrong address
         new = requested_hsm(replace(ctx, inputs=inputs))
-        required = await requiring(ctx.cloud, new, replace(new, purge_protection=True))
+        required = await policies_requiring(ctx.cloud, new, replace(new, purge_protection=True))
     return {"purge_protection": bool(required), "required_by": required}
 
 
@@ -82,7 +82,9 @@ async def observe_policies(ctx: StepContext) -> dict[str, Any]:
     denying, unread = await try_read(ctx.cloud.subscription.policies_against(new))
     for_protection: list[str] = []
     if denying and not new.purge_protection:
-        for_protection = await requiring(ctx.cloud, new, replace(new, purge_protection=True))
+        for_protection = await policies_requiring(
+            ctx.cloud, new, replace(new, purge_protection=True)
+        )
     details = {
         "unread": unread,
         "for_purge_protection": for_protection,

@@ -14,15 +14,15 @@ from drengine.actions.action import FactSpec, ReadAction, StepContext, Verified
 from drengine.actions.inventory.canaries import (
     make_canary,
     outcome_of_refusal,
-    place_of,
+    parse_key_version,
     use_canary,
     used_versions,
 )
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.inventory import (
-    given_inventory,
     inventory_if_any,
     inventory_of,
+    inventory_reference,
     is_older_than_backup,
     keys_with_roles,
     public_digest,
@@ -33,14 +33,14 @@ from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import KeyVersion, key_entry, role_entry
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
-from drengine.model.findings import Finding, block, counted, named, ok, warn
+from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.gather import each
 from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import InstanceEntry, Inventory, KeyEntry, RoleEntry
 from drengine.model.known_inputs import as_names
 from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE, WORK_LEFT
-from drengine.rules.roles import SHOWN, caution, removal, role_name
+from drengine.rules.roles import MAX_ROLES_SHOWN, removal_caution, removal_command, role_name
 from drengine.shell import command
 
 _AT_ONCE: Final = 16
@@ -105,7 +105,7 @@ class ProveKeys(ReadAction):
         taken_at = inventory.get("taken_at", "")
         evidence: dict[str, Any] = {
             "keys": rows,
-            "inventory": {"sha256": given_inventory(ctx)["sha256"], "taken_at": taken_at},
+            "inventory": {"sha256": inventory_reference(ctx)["sha256"], "taken_at": taken_at},
         }
         if is_older_than_backup(ctx):
             rows = [row for row in rows if row["status"] != "missing"]
@@ -141,7 +141,7 @@ async def _prove_without_inventory(ctx: StepContext, data: HsmData) -> Verified:
         return {**row, "public_key_equal": None, "canary": outcome, "why": why}
 
     rows = await each(prove, sorted(used), at_once=_AT_ONCE)
-    key_count = counted(len(keys), "key version is", "key versions are")
+    key_count = format_count(len(keys), "key version is", "key versions are")
     text = f"{key_count} there; without an inventory, missing keys can't be detected"
     findings = (warn("K06", text, "Take one now: drengine inventory"), *_use_findings(rows))
     evidence = {"keys": [_without_empty_fields(row) for row in rows], "without_inventory": True}
@@ -207,14 +207,14 @@ def _changed_attributes(key: KeyVersion, expected: KeyEntry) -> list[str]:
 
 
 def _format_versions(rows: Sequence[Mapping[str, Any]]) -> str:
-    return named([f"{row['name']}/{row['version'][:8]}" for row in rows])
+    return format_names([f"{row['name']}/{row['version'][:8]}" for row in rows])
 
 
 def _describe_missing_keys(ctx: StepContext, missing: Sequence[Mapping[str, Any]]) -> str:
-    subject = counted(
+    subject = format_count(
         len(missing), "key version of the inventory is", "key versions of the inventory are"
     )
-    return f"{subject} not {looked_in(ctx)}: {_format_versions(missing)}"
+    return f"{subject} not {_searched_place(ctx)}: {_format_versions(missing)}"
 
 
 def _missing_key_findings(
@@ -224,7 +224,7 @@ def _missing_key_findings(
     if not missing:
         return
     text = _describe_missing_keys(ctx, missing)
-    why = why_gone(ctx, "deleted", "made")
+    why = _why_missing(ctx, "deleted", "made")
     if len(missing) < recorded_count:
         # A database that needs one of these keys stops later, at its switch.
         yield warn("K06", text, why)
@@ -242,10 +242,11 @@ def _missing_key_tasks(
     yield f"key owner: check that no one needs them: {_describe_missing_keys(ctx, missing)}"
     missing_ids = {(str(row["name"]).lower(), str(row["version"])) for row in missing}
     for consumer in inventory.get("consumers") or ():
-        name, version = place_of(str(consumer.get("used_uri") or consumer.get("key_uri")))
+        name, version = parse_key_version(str(consumer.get("used_uri") or consumer.get("key_uri")))
         if (name.lower(), version.lower()) in missing_ids:
             yield (
-                f"key owner: {consumer['name']} uses the key {name}, which is not {looked_in(ctx)}"
+                f"key owner: {consumer['name']} uses the key {name}, which is not"
+                f" {_searched_place(ctx)}"
             )
 
 
@@ -261,18 +262,18 @@ def _wrong_inventory_advice(ctx: StepContext) -> str:
 def _extra_key_findings(extra: Sequence[tuple[str, str]], taken_at: str) -> Iterator[Finding]:
     """Warn about the key versions that the HSM has and the inventory doesn't."""
     if extra:
-        names = named([f"{name}/{version[:8]}" for name, version in extra])
-        subject = counted(len(extra), "key version is", "key versions are")
+        names = format_names([f"{name}/{version[:8]}" for name, version in extra])
+        subject = format_count(len(extra), "key version is", "key versions are")
         text = f"{subject} not in the inventory of {taken_at}: {names}"
         yield warn("K06", text, "They were created after the inventory, so they can't be compared.")
 
 
-def looked_in(ctx: StepContext) -> str:
+def _searched_place(ctx: StepContext) -> str:
     """Return where keys and roles came from, for a message. An undeleted HSM has no backup."""
     return "in the backup" if ctx.plan.get("backup") else "on the HSM"
 
 
-def why_gone(ctx: StepContext, removed: str, added: str) -> str:
+def _why_missing(ctx: StepContext, removed: str, added: str) -> str:
     """Explain why keys or roles of the inventory are missing.
 
     `removed` and `added` are the verbs for the sentence, such as "deleted" and "made".
@@ -291,13 +292,13 @@ def _key_findings(rows: list[dict[str, Any]]) -> tuple[Finding, ...]:
     rows = [row for row in rows if row["status"] != "missing"]
     present = [row for row in rows if row["status"] == "present"]
     if different := [row for row in rows if row["status"] == "different"]:
-        subject = counted(len(different), "key version has", "key versions have")
+        subject = format_count(len(different), "key version has", "key versions have")
         text = f"{subject} another public key: {_format_versions(different)}"
         advice = "It is another HSM's backup: plan again with the right one."
         findings.append(block("K06", text, advice))
     if changed := [row for row in rows if row.get("changed")]:
         attributes = sorted({text for row in changed for text in row["changed"]})
-        subject = counted(len(changed), "key version differs", "key versions differ")
+        subject = format_count(len(changed), "key version differs", "key versions differ")
         text = f"{subject} from the inventory in {', '.join(attributes)}"
         advice = "They were changed between backup and inventory: set them again where it matters."
         findings.append(warn("attributes", f"{text}: {_format_versions(changed)}", advice))
@@ -317,13 +318,13 @@ def _key_findings(rows: list[dict[str, Any]]) -> tuple[Finding, ...]:
 def _use_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
     """Report the keys whose canary failed, and those that can't be proved by using them."""
     if failed := [row for row in rows if row["canary"] == "failed"]:
-        subject = counted(len(failed), "canary", "canaries")
+        subject = format_count(len(failed), "canary", "canaries")
         text = f"{subject} failed: {_format_versions(failed)}: {failed[0].get('why', '')}"
         advice = "They are not recovered: resume to try again, or plan with another backup."
         yield block("canaries", text, advice)
     unprovable = [row for row in rows if row["canary"] == "unprovable"]
     if unprovable:
-        subject = counted(len(unprovable), "key version")
+        subject = format_count(len(unprovable), "key version")
         text = f"{subject} cannot be proved by use: {_format_versions(unprovable)}"
         yield warn("canaries", text, "Their public keys, if any, were compared.")
 
@@ -361,13 +362,15 @@ class ProveRoles(ReadAction):
             evidence |= {"expected": len(expected) - len(missing), "missing": [], "gone": missing}
         findings = []
         if missing:
-            text = f"{len(missing)} of {len(expected)} role assignments are not {looked_in(ctx)}"
+            text = (
+                f"{len(missing)} of {len(expected)} role assignments are not {_searched_place(ctx)}"
+            )
             text += f": {_format_roles(missing)}"
-            findings.append(warn("roles", text, why_gone(ctx, "taken away", "given")))
+            findings.append(warn("roles", text, _why_missing(ctx, "taken away", "given")))
         unknown_roles = _roles_of_unknown_principals(ctx, extra)
         owners = await _find_owners(ctx, inventory) if unknown_roles else {}
         if extra:
-            subject = counted(len(extra), "role assignment is", "role assignments are")
+            subject = format_count(len(extra), "role assignment is", "role assignments are")
             extra_with_owners = [
                 [scope, role, owners.get(principal.lower(), principal)]
                 for scope, role, principal in extra
@@ -380,17 +383,17 @@ class ProveRoles(ReadAction):
             if not inventory.get("key_roles_known"):
                 text += "; it records none of single keys, and these are not compared"
             elif unread := len(keys_with_roles(inventory)) - len(keys):
-                text += f"; {counted(unread, 'key was', 'keys were')} not asked for new ones"
+                text += f"; {format_count(unread, 'key was', 'keys were')} not asked for new ones"
             findings.append(ok("roles", text))
         if uncompared := len(recorded) - len(expected):
             verb = "is" if uncompared == 1 else "are"
-            subject = counted(uncompared, "role assignment")
+            subject = format_count(uncompared, "role assignment")
             text = f"{subject} of single keys {verb} not compared: {why_skipped}"
             list_command = command(
                 "az keyvault role assignment list --hsm-name {} --scope /keys/KEY", ctx.target.name
             )
             findings.append(warn("roles", text, f"Compare them later: {list_command}"))
-        tasks = [*_unknown_role_tasks(ctx, unknown_roles, owners)][:SHOWN]
+        tasks = [*_unknown_role_tasks(ctx, unknown_roles, owners)][:MAX_ROLES_SHOWN]
         return Verified(tuple(findings), {WORK_LEFT: tasks} if tasks else {}, evidence)
 
     def manual(self, ctx: StepContext) -> str:
@@ -433,8 +436,11 @@ def _unknown_role_tasks(
             f" {role_name(role)} at {scope}, which the inventory does not know."
         )
         if owner is None:
-            delete = removal(ctx.target.name, scope, role, principal)
-            yield f"{task} {caution(principal)}. If the role is not intended, remove it: {delete}"
+            delete = removal_command(ctx.target.name, scope, role, principal)
+            yield (
+                f"{task} {removal_caution(principal)}. If the role is not intended, remove it:"
+                f" {delete}"
+            )
         elif role.lower() != CRYPTO_SERVICE_USER:
             yield f"{task} Check whether it needs that role; it must stay able to use its key"
 
@@ -525,7 +531,7 @@ def _roles_of_unknown_principals(ctx: StepContext, roles: Sequence[list[str]]) -
 
 
 def _format_roles(roles: Sequence[Sequence[str]]) -> str:
-    return named(
+    return format_names(
         [f"{principal} ({role_name(role)} at {scope})" for scope, role, principal in roles]
     )
 

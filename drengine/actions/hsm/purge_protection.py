@@ -46,7 +46,7 @@ class ProtectHsm(UpdateTarget):
         hsm = await our_target(ctx)
         if hsm.purge_protection:
             finding = ok("purge-protection", f"{hsm.name} has purge protection")
-            return self.compared(ctx, hsm, Verified((finding,)))
+            return self.report_side_effects(ctx, hsm, Verified((finding,)))
         return Verified((block("purge-protection", f"{hsm.name} has no purge protection yet"),))
 
     def manual(self, ctx: StepContext) -> str:

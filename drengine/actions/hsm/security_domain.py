@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from drengine.actions.action import (
     Absent,
     Action,
-    Attached,
+    AttachmentResult,
     Busy,
     DiscoverySpec,
     FactSpec,
@@ -42,13 +42,13 @@ from drengine.model.cloud import (
     OperationState,
     OperationStatus,
 )
-from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
-from drengine.model.resources import Next, one_line
+from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
+from drengine.model.resources import Next, join_commands
 from drengine.model.runbook import RunClass
 from drengine.shell import command, subscription_option
 
 if TYPE_CHECKING:
-    from drengine.ceremony.session.verify import Proven
+    from drengine.ceremony.session.verify import VerifiedTranscript
 
 
 _BLOCKED_STATUSES: Final = (0, 403)
@@ -82,7 +82,7 @@ async def _wait_for_endpoint(ctx: StepContext, error: AzureError, hsm: HsmResour
     ]
     # While Azure creates an endpoint, the network team must not be asked to create it, too.
     is_under_way = any(change.next is Next.WAIT for change in missing)
-    commands = "" if is_under_way else one_line(missing)
+    commands = "" if is_under_way else join_commands(missing)
     error.transient = True
     error.patience_seconds = _ENDPOINT_SECONDS
     error.retry_after_seconds = _ENDPOINT_POLL_SECONDS
@@ -101,7 +101,7 @@ async def _wait_for_endpoint(ctx: StepContext, error: AzureError, hsm: HsmResour
         " machine, and then continues by itself."
     )
     if causes := [f"{change.title}: {change.why}" for change in missing if change.why]:
-        error.hint += f" The run can't create {named(causes)}."
+        error.hint += f" The run can't create {format_names(causes)}."
     elif missing and planned_network(ctx).get("later_endpoints"):
         error.hint += " The run creates the remaining endpoints, unless it reports that it can't."
     if hsm.public_access.lower() != "disabled":
@@ -450,7 +450,7 @@ _RULE = "ceremony"
 
 # Attestations arrive one by one and show how many custodians have contributed. The transcript
 # comes at the end and shows how the blob was made.
-def check_attestation(data: bytes, expects: JsonObject, run_class: RunClass) -> Attached:
+def check_attestation(data: bytes, expects: JsonObject, run_class: RunClass) -> AttachmentResult:
     """Return what a custodian's attestation says, and whether it is for this delivery.
 
     The signature must verify under the key that the attestation itself names. The transcript later
@@ -462,16 +462,16 @@ def check_attestation(data: bytes, expects: JsonObject, run_class: RunClass) -> 
         attestation = parse_attestation(data)
         check_signature(attestation, b"")
     except DrError as error:
-        return Attached((block(_RULE, error.message, error.hint),))
+        return AttachmentResult((block(_RULE, error.message, error.hint),))
     statement = attestation.statement
     made_for = {"exchange": statement.exchange_x5t_256}
     mismatch = _find_mismatch(statement.run_class, made_for, expects, run_class)
     if mismatch is not None:
-        return Attached((mismatch,))
+        return AttachmentResult((mismatch,))
     if not attestation.is_signed:
         advice = "It counts when the transcript is attached."
         message = f"the attestation of {statement.custodian} is not signed"
-        return Attached((block(_RULE, message, advice),))
+        return AttachmentResult((block(_RULE, message, advice),))
     facts = {
         "request": statement.request,
         "ceremony": statement.ceremony,
@@ -481,23 +481,23 @@ def check_attestation(data: bytes, expects: JsonObject, run_class: RunClass) -> 
         "required": statement.required,
     }
     text = f"{statement.custodian} contributed to ceremony {statement.ceremony}, signed"
-    return Attached((ok(_RULE, text),), facts)
+    return AttachmentResult((ok(_RULE, text),), facts)
 
 
-def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> Attached:
+def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> AttachmentResult:
     """Return what a ceremony's transcript proves, and whether it is for this delivery."""
     from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - loads cryptography
 
     try:
         proven = prove(data)
     except DrError as error:
-        return Attached((block(_RULE, error.message, error.hint),))
+        return AttachmentResult((block(_RULE, error.message, error.hint),))
     made_for = {"exchange": proven.exchange_x5t_256, "domain": proven.domain_sha256}
     if proven.request is not None:
         made_for["target"] = proven.request.target
     mismatch = _find_mismatch(proven.run_class, made_for, expects, run_class)
     if mismatch is not None:
-        return Attached((mismatch,))
+        return AttachmentResult((mismatch,))
     findings: list[Finding] = [
         ok(_RULE, f"the transcript holds: {proven.outcome}, {len(proven.attestations)} contributed")
     ]
@@ -509,7 +509,7 @@ def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> A
         findings.append(warn(_RULE, f"not signed: {', '.join(proven.unsigned)}"))
     if proven.remarks:
         findings.append(
-            warn(_RULE, f"{counted(len(proven.remarks), 'deviation')}: {proven.remarks[0]}")
+            warn(_RULE, f"{format_count(len(proven.remarks), 'deviation')}: {proven.remarks[0]}")
         )
     facts = {
         "form": proven.form,
@@ -522,10 +522,10 @@ def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> A
         "deviations": list(proven.remarks),
         **_participants(proven),
     }
-    return Attached(tuple(findings), facts)
+    return AttachmentResult(tuple(findings), facts)
 
 
-def _participants(proven: Proven) -> dict[str, Any]:
+def _participants(proven: VerifiedTranscript) -> dict[str, Any]:
     """Return who took part in a ceremony, and whether each custodian used a separate machine."""
     request = proven.request
     if request is None:

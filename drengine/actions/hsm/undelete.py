@@ -21,7 +21,7 @@ from drengine.actions.action import (
     StepContext,
     Undecidable,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
 from drengine.actions.hsm.create import READY_STATES, hsm_outputs, sku_of_source
 from drengine.actions.inventory.compare_endpoints import planned_endpoints
@@ -143,7 +143,7 @@ class RecoverDeleted(Action):
         live, deleted = trace.live, trace.deleted
         if live is not None and live.provisioning_state.lower() in READY_STATES:
             return Present(hsm_outputs(live), "it is alive")
-        operation_result = await known_operation(ctx, self)
+        operation_result = await probe_recorded_operation(ctx, self)
         if isinstance(operation_result, InProgress):
             return operation_result
         if live is not None:

@@ -73,7 +73,7 @@ def used_versions(
     spellings = {name.lower(): name for name in names}
     for instance in instances:
         for link in (instance.get("protector") or {}, *(instance.get("keys") or ())):
-            name, version = place_of(str(link.get("uri") or ""))
+            name, version = parse_key_version(str(link.get("uri") or ""))
             if version:
                 used.add((spellings.get(name.lower(), name), version.lower()))
     return used
@@ -95,7 +95,7 @@ def needs_signing(inventory: Inventory) -> bool:
     return any(can_only_sign(key) for key in keys if (key["name"], key["version"]) in used)
 
 
-def place_of(kid: str) -> KeyVersionId:
+def parse_key_version(kid: str) -> KeyVersionId:
     """Return name and version of a key identifier; both empty if `kid` is not one."""
     try:
         return key_parts(kid)

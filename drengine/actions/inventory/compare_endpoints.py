@@ -66,7 +66,7 @@ def planned_network(ctx: StepContext) -> Mapping[str, Any]:
     return network if isinstance(network, Mapping) and "endpoints" in network else {}
 
 
-def endpoints_before(ctx: StepContext) -> int:
+def count_recorded_endpoints(ctx: StepContext) -> int:
     """Return how many approved endpoints the inventory shows."""
     return len((inventory_if_any(ctx).get("hsm") or {}).get("private_endpoints") or ())
 
@@ -79,7 +79,7 @@ async def lets_instances_in(ctx: StepContext, hsm: HsmResource) -> bool:
     )
     trusts_services = str(hsm.network.get("bypass", "")).lower() == "azureservices"
     # Trusted services only count if the inventory shows no private endpoints.
-    admits_as_trusted = trusts_services and not endpoints_before(ctx)
+    admits_as_trusted = trusts_services and not count_recorded_endpoints(ctx)
     return not is_private or admits_as_trusted or bool(hsm.private_endpoints)
 
 
@@ -103,7 +103,7 @@ def planned_endpoints(ctx: StepContext) -> WantedEndpoints:
 
 async def endpoint_changes(ctx: StepContext) -> list[Change]:
     """Return the planned endpoints, each followed by its zone group, and then the A records."""
-    wanted = replace(planned_endpoints(ctx), given_up=given_up(ctx))
+    wanted = replace(planned_endpoints(ctx), given_up=abandoned_resources(ctx))
     return await compare_endpoints(ctx.cloud, wanted)
 
 
@@ -150,7 +150,7 @@ async def left_out_changes(ctx: StepContext) -> list[Change]:
     return changes
 
 
-def given_up(ctx: StepContext) -> Mapping[str, str]:
+def abandoned_resources(ctx: StepContext) -> Mapping[str, str]:
     """Return id -> reason for each resource that this step has failed to restore."""
     reasons: Any = (ctx.outputs.get(ctx.step) or {}).get(GIVEN_UP) or {}
     return dict(reasons)

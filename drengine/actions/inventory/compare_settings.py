@@ -23,7 +23,7 @@ from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import HsmResource, find_named
 from drengine.model.extensions import REGIONAL_DESTINATIONS, AzureRole, DiagnosticSetting, Lock
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.ids import group_id, group_of, name_for_hsm, region_key
 from drengine.model.resources import Change, Next
 from drengine.model.tags import choose_tags
@@ -411,7 +411,7 @@ def _compare_identities(hsm: HsmResource, recorded: list[str]) -> Iterator[Chang
 
 def _manual_change(hsm: HsmResource, kind: str, names: list[str], remedy: str) -> Change:
     title = f"the {kind} of {hsm.name}"
-    why = f"it lacks {named(names)}"
+    why = f"it lacks {format_names(names)}"
     return Change(
         f"{hsm.id}/{kind}", title, _HSM_ADMINISTRATOR, Next.PEOPLE, commands=(remedy,), why=why
     )

@@ -16,7 +16,7 @@ from drengine.model.backup_folders import account_of
 from drengine.model.canonical import encode
 from drengine.model.cloud import Database, Instance
 from drengine.model.extensions import AzureRole, DiagnosticSetting, Lock
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.gather import each
 from drengine.model.inventory import BackupAccountEntry, ExtensionEntry, Inventory, RetentionEntry
 from drengine.model.keep_known import path_of
@@ -162,6 +162,9 @@ async def read_retention(
 
     policies = await each(read, databases, at_once=_RETENTION_READS_AT_ONCE)
     if errors:
-        text = f"the backup retention of {named(sorted(unread))} on {instance.name} is not recorded"
+        text = (
+            f"the backup retention of {format_names(sorted(unread))} on {instance.name} is not"
+            " recorded"
+        )
         note_failure(notes, text, path_of(instance.id, "retention", *sorted(unread)), errors[0])
     return policies

@@ -16,7 +16,7 @@ from drengine.actions.inventory.compare_endpoints import GIVEN_UP, explain_full_
 from drengine.actions.lookup.storage import try_read
 from drengine.model.azure_actions import lock_commands
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.follow_up import item_id, protect_command
 from drengine.model.ids import part_of_id
 from drengine.model.known_inputs import given_object
@@ -100,7 +100,7 @@ async def _explain_lock(ctx: StepContext, change: Change) -> Change:
     locks = await find_target_locks(ctx, [change])
     if not locks:
         return change  # Azure's response names the locked scope
-    names = named([f"'{lock['name']}' on {lock['scope']}" for lock in locks])
+    names = format_names([f"'{lock['name']}' on {lock['scope']}" for lock in locks])
     why = f"Azure refused to delete the old endpoint, because its HSM is under the lock {names}"
     return replace(around_locks(change, locks), why=why)
 

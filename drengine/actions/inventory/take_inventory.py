@@ -56,7 +56,7 @@ from drengine.model.cloud import (
     key_entry,
     role_entry,
 )
-from drengine.model.consumers import SWITCHED, as_consumer, recorded
+from drengine.model.consumers import SWITCHED, as_consumer, consumer_entry
 from drengine.model.endpoints import GONE, Endpoint, endpoint_entry
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, part_of_id, region_key
@@ -470,7 +470,7 @@ async def _read_consumers(
     members: Inventory = {
         "instances": sorted(instances, key=lambda doc: str(doc["id"])),
         "failover_groups": groups,
-        "consumers": [recorded(consumer) for consumer in search.consumers],
+        "consumers": [consumer_entry(consumer) for consumer in search.consumers],
         "subscriptions": list(search.subscriptions),
         "gaps": gaps,
     }

@@ -51,7 +51,7 @@ def as_instance(member: Mapping[str, Any]) -> Instance:
     )
 
 
-async def roles_now(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
+async def read_roles(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
     """Return role -> instance id, as Azure reports it now.
 
     Each region reports the roles of both members. If the first region can't be reached or doesn't
@@ -103,7 +103,7 @@ async def roles_for_writes(ctx: StepContext, group: Mapping[str, Any]) -> dict[s
         GuardError: the group is gone, and this run never read its roles.
     """
     try:
-        return await roles_now(ctx, group)
+        return await read_roles(ctx, group)
     except GuardError:
         first_read = ctx.first_outputs(READ_ROLES)
         roles = {role: str(first_read.get(role.lower()) or "") for role in (PRIMARY, SECONDARY)}
@@ -140,7 +140,7 @@ async def is_stopped_now(cloud: Cloud, instance_id: str) -> bool:
     return instance is not None and instance.is_stopped
 
 
-async def keys_if_there(cloud: Cloud, instance: str) -> Sequence[InstanceKey] | None:
+async def read_keys_if_exists(cloud: Cloud, instance: str) -> Sequence[InstanceKey] | None:
     """Return the key rows of a listed instance; None if Azure says that it doesn't exist.
 
     An instance that is being created or deleted is listed, but can't be read. It uses no key.

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, cast
 
 from drengine.actions.action import StepContext
-from drengine.actions.key_use.instances import as_instance, is_among, keys_if_there
+from drengine.actions.key_use.instances import as_instance, is_among, read_keys_if_exists
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.azure.ports import Cloud, HsmData
 from drengine.errors import AzureError
@@ -156,7 +156,7 @@ async def users_of(
     users = await find_users(ctx.cloud, ctx.where, hsm.name, inventory=inventory_if_any(ctx))
     if roles:
         users = await with_roles_of(ctx, hsm, users.with_named(ctx.signed.consumers), keys)
-    raise_if_passing(users)
+    raise_if_transient(users)
     return users.with_stopped_as_gaps()
 
 
@@ -185,7 +185,7 @@ async def without_key_use(data: HsmData, roles: Iterable[RoleAssignment]) -> lis
     )
 
 
-def raise_if_passing(users: KeyUsers) -> None:
+def raise_if_transient(users: KeyUsers) -> None:
     """Raise the first error of a search that a retry is likely to avoid.
 
     Raises:
@@ -303,7 +303,7 @@ class _ConsumerSearch:
             return None
 
     async def _read_keys(self, instance: Instance) -> InstanceWithKeys | None:
-        rows = await keys_if_there(self._cloud, instance.id) or ()
+        rows = await read_keys_if_exists(self._cloud, instance.id) or ()
         if not any(self._hsm.holds(row.uri) for row in rows):
             return None
         protector = await self._cloud.sql.protector(instance.id)

@@ -16,8 +16,13 @@ from functools import partial
 from typing import Any
 
 from drengine.actions.action import StepContext
-from drengine.actions.key_use.instances import keys_if_there
-from drengine.actions.key_use.key_users import find_users, raise_if_passing, users_of, with_roles_of
+from drengine.actions.key_use.instances import read_keys_if_exists
+from drengine.actions.key_use.key_users import (
+    find_users,
+    raise_if_transient,
+    users_of,
+    with_roles_of,
+)
 from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import hsm_of_key, tagged_lineage
@@ -35,7 +40,7 @@ from drengine.model.stopped import is_stopped, start_command
 
 
 @dataclass(frozen=True, slots=True)
-class Retiring:
+class RetiringVersions:
     """The versions of one key that an HSM is about to lose.
 
     Attributes:
@@ -50,7 +55,7 @@ class Retiring:
     newest: str
 
     @classmethod
-    def of(cls, ctx: StepContext, plan: Mapping[str, Any]) -> Retiring:
+    def of(cls, ctx: StepContext, plan: Mapping[str, Any]) -> RetiringVersions:
         """Return the versions that the discovery `key.retiring` has put into the plan."""
         versions = [str(key["version"]) for key in plan["versions"]]
         name = ctx.target.name if "target_hsm" in ctx.inputs else plan["hsm"]
@@ -88,7 +93,7 @@ class Retiring:
         return name.lower() == self.key.lower() and self.newest in self.versions
 
 
-def consumers_of(retiring: Retiring, users: KeyUsers) -> list[str]:
+def consumers_of(retiring: RetiringVersions, users: KeyUsers) -> list[str]:
     """Return kind and name of each consumer of the versions, except for managed instances."""
     using = users.of_key(retiring.key, None if retiring.whole else retiring.versions).consumers
     # A consumer that follows the newest version may still report an older one.
@@ -104,7 +109,9 @@ def consumers_of(retiring: Retiring, users: KeyUsers) -> list[str]:
     return sorted(others.names) + applications
 
 
-async def instances_needing(ctx: StepContext, retiring: Retiring, users: KeyUsers) -> list[str]:
+async def instances_needing(
+    ctx: StepContext, retiring: RetiringVersions, users: KeyUsers
+) -> list[str]:
     """Return the managed instances that need the versions, as their protector or a partner's.
 
     A stopped consumer may need any version: only a fresh read of its keys could show otherwise.
@@ -126,7 +133,7 @@ async def instances_needing(ctx: StepContext, retiring: Retiring, users: KeyUser
             partner_ids |= pair - ids
     readable_ids = partner_ids - users.errors.keys()
     partners = [instance for instance in users.listed if instance.id.lower() in readable_ids]
-    partners_with_keys = await each(partial(with_keys, ctx), partners)
+    partners_with_keys = await each(partial(read_instance_keys, ctx), partners)
     return sorted([*stopped, *_describe_needs(retiring, [*instances, *partners_with_keys], groups)])
 
 
@@ -150,15 +157,17 @@ async def find_hidden_partners(ctx: StepContext, users: KeyUsers, key: str) -> l
     return sorted(gaps)
 
 
-async def with_keys(ctx: StepContext, instance: Instance) -> InstanceWithKeys:
+async def read_instance_keys(ctx: StepContext, instance: Instance) -> InstanceWithKeys:
     """Return an instance with its keys, whichever HSM they are on."""
-    rows = await keys_if_there(ctx.cloud, instance.id) or ()
+    rows = await read_keys_if_exists(ctx.cloud, instance.id) or ()
     protector = await ctx.cloud.sql.protector(instance.id)
     return InstanceWithKeys(instance, rows, protector.with_row(rows))
 
 
 def _describe_needs(
-    retiring: Retiring, instances: Sequence[InstanceWithKeys], groups: Sequence[FailoverGroup]
+    retiring: RetiringVersions,
+    instances: Sequence[InstanceWithKeys],
+    groups: Sequence[FailoverGroup],
 ) -> Iterator[str]:
     """Yield the name of each instance that needs a lost version, for itself or for its partner."""
     by_id = {user.instance.id.lower(): user for user in instances}
@@ -217,8 +226,8 @@ async def users_of_lost(
         # Never the whole key: a restore can add other versions, whose consumers wait for it.
         # If no version remains, a link without a version is lost, too. "" stands for such a link.
         lost_links = lost_of_key | {""} if len(lost_of_key) == len(versions) else lost_of_key
-        retiring = Retiring(
-            hsm, name, whole=False, versions=lost_links, newest=Retiring.newest_of(versions)
+        retiring = RetiringVersions(
+            hsm, name, whole=False, versions=lost_links, newest=RetiringVersions.newest_of(versions)
         )
         instances = await instances_needing(ctx, retiring, search)
         users += [f"SQL managed instance {instance} ({name})" for instance in instances]
@@ -309,7 +318,7 @@ async def find_on_lost_predecessors(
     consumers: list[Consumer] = []
     for name in await _list_lost_predecessors(ctx, hsm, users, versions, planned):
         search = await find_users(ctx.cloud, ctx.where, name, inventory=inventory_if_any(ctx))
-        raise_if_passing(search)
+        raise_if_transient(search)
         consumers += await list_stranded(ctx.cloud, search)
     stranded = KeyUsers(tuple(consumers), ())
     if all("/keys/" in consumer.key_uri for consumer in consumers):

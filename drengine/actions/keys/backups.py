@@ -26,17 +26,17 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.actions.key_use.instances import short_name
-from drengine.actions.key_use.key_users import raise_if_passing
-from drengine.actions.key_use.losing import Retiring, with_keys
+from drengine.actions.key_use.key_users import raise_if_transient
+from drengine.actions.key_use.losing import RetiringVersions, read_instance_keys
 from drengine.actions.keys.retiring import planned_users
 from drengine.actions.lookup.target import quick_spec
 from drengine.errors import AzureError
-from drengine.model.azure_actions import lacking
+from drengine.model.azure_actions import find_missing_actions
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Permissions
 from drengine.model.cloud import SQL_KEY_BITS, Instance, KeptBackup, KeyVersion, Operation
 from drengine.model.consumers import SQL_SERVER
-from drengine.model.findings import block, named, ok
+from drengine.model.findings import block, format_names, ok
 from drengine.model.gather import each
 from drengine.model.ids import part_of_id, region_key
 from drengine.model.key_users import KeyUsers, gap_text
@@ -204,7 +204,7 @@ class UseRecord:
         }
 
 
-async def _read_retiring_versions(ctx: StepContext, retiring: Retiring) -> list[KeyVersion]:
+async def _read_retiring_versions(ctx: StepContext, retiring: RetiringVersions) -> list[KeyVersion]:
     """Return the versions that are retired, with their tags and public parts."""
     data = ctx.cloud.hsm(retiring.hsm.uri)
     keys = await each(
@@ -234,7 +234,7 @@ class _ProtectorChange:
 
 async def _read_change(ctx: StepContext, instance: Instance) -> _ProtectorChange:
     """Read when an instance got its present protector."""
-    seen = await with_keys(ctx, instance)
+    seen = await read_instance_keys(ctx, instance)
     protector = seen.protector.key_name.lower()
     rows = [row for row in seen.rows if row.name.lower() == protector]
     linked_ms = max((instant_ms(row.created) or 0 for row in rows), default=0)
@@ -353,10 +353,10 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
     Raises:
         AzureError: a read failed, and may succeed later.
     """
-    retiring = Retiring.of(ctx, ctx.plan["retiring"])
+    retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     keys = await _read_retiring_versions(ctx, retiring)
     users = await planned_users(ctx)
-    raise_if_passing(users)
+    raise_if_transient(users)
     unread = _missing_instances(ctx, keys, users)
 
     async def read(instance: Instance) -> _InstanceBackups | None:
@@ -453,7 +453,7 @@ async def _find_deleted_instances(
         for name, backups in by_instance.items()
         if name not in existing and _may_need(backups, keys, ctx.now_ms)
     ]
-    if lacking(allowed, [_LIST_BACKUPS]):
+    if find_missing_actions(allowed, [_LIST_BACKUPS]):
         why = (
             f"Azure may have left long-term backups out of its list: {_LIST_BACKUPS} is missing on"
             f" the subscription {subscription}"
@@ -476,7 +476,7 @@ def _unread_owner(owner: str, why: str) -> dict[str, str]:
 
 async def _find_outdated_records(ctx: StepContext) -> list[tuple[KeyVersion, UseRecord]]:
     """Return each linked version whose tags are missing or outdated, with its new record."""
-    retiring = Retiring.of(ctx, ctx.plan["retiring"])
+    retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     users = await planned_users(ctx)
     linked_ids = {str(row["instance"]).lower() for row in ctx.plan["retiring"]["rows"]}
     instances = [instance for instance in users.listed if instance.id.lower() in linked_ids]
@@ -552,7 +552,7 @@ class RecordUse(Action):
         return {"tags": {key.version: use.tags for key, use in await _find_outdated_records(ctx)}}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         wanted = _tags_to_write(ctx)
         for key in await _read_retiring_versions(ctx, retiring):
             if key.version in wanted:
@@ -561,7 +561,7 @@ class RecordUse(Action):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        keys = await _read_retiring_versions(ctx, Retiring.of(ctx, ctx.plan["retiring"]))
+        keys = await _read_retiring_versions(ctx, RetiringVersions.of(ctx, ctx.plan["retiring"]))
         rule = "key-record"
         untagged = [
             key.version
@@ -569,7 +569,7 @@ class RecordUse(Action):
             if not _tags_to_write(ctx).get(key.version, {}).items() <= key.tags.items()
         ]
         if untagged:
-            return Verified((block(rule, f"not tagged yet: {named(untagged)}"),))
+            return Verified((block(rule, f"not tagged yet: {format_names(untagged)}"),))
         records = filter(None, map(UseRecord.of, keys))
         until = max((record.needed_until for record in records), default="")
         need = f"backups need it until {until}" if until else "no backup needs it"

@@ -12,15 +12,15 @@ from drengine.actions.action import (
     ProbeResult,
     StepContext,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
-from drengine.actions.backups.living import living_hsm
+from drengine.actions.backups.living import read_existing_hsm
 from drengine.actions.key_use.instances import PRIMARY, SECONDARY, roles_for_writes, short_name
-from drengine.actions.key_use.losing import Retiring
+from drengine.actions.key_use.losing import RetiringVersions
 from drengine.actions.keys.retiring import observe_use
 from drengine.actions.lookup.target import instance_key_name
 from drengine.actions.lookup.target_keys import why_unusable
-from drengine.actions.sql.protectors import GROUP_INPUT, no_longer_rotating
+from drengine.actions.sql.protectors import GROUP_INPUT, warn_of_stopped_rotation
 from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
@@ -33,7 +33,7 @@ from drengine.shell import command, new_version_command
 _STAYS: Final = "databases may be encrypted with the new version already"
 
 
-async def _find_new_version(ctx: StepContext, retiring: Retiring) -> KeyVersion | None:
+async def _find_new_version(ctx: StepContext, retiring: RetiringVersions) -> KeyVersion | None:
     """Return the newest usable version; None if there is none, or if it is being retired."""
     versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
     usable = [key for key in versions if not why_unusable(key, ctx.now_ms)]
@@ -45,7 +45,7 @@ async def _find_new_version(ctx: StepContext, retiring: Retiring) -> KeyVersion 
 
 async def _until_replicated_ms(ctx: StepContext, key: KeyVersion) -> int:
     """Return how long a second region may still lack a version; 0 if the HSM has one region."""
-    hsm = await living_hsm(ctx)
+    hsm = await read_existing_hsm(ctx)
     left_ms = 1000 * (key.created or 0) + REPLICATED_MS - ctx.now_ms
     return max(left_ms, 0) if hsm.regions else 0
 
@@ -60,7 +60,7 @@ class NewVersion(Action):
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Check whether a new version exists, whoever created it, or whether none is needed."""
-        if new := await _find_new_version(ctx, Retiring.of(ctx, ctx.plan["retiring"])):
+        if new := await _find_new_version(ctx, RetiringVersions.of(ctx, ctx.plan["retiring"])):
             return Present({}, f"there is the version {new.version}")
         use = await observe_use(ctx)
         if not (use["protects"] or use["consumers"]):
@@ -73,7 +73,7 @@ class NewVersion(Action):
         Raises:
             GuardError: the key is gone.
         """
-        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         data = ctx.cloud.hsm(retiring.hsm.uri)
         newest = await data.newest(retiring.key)
         if newest is None:
@@ -92,7 +92,7 @@ class NewVersion(Action):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Read the new version, and wait until each region of the HSM has it."""
-        if new := await _find_new_version(ctx, Retiring.of(ctx, ctx.plan["retiring"])):
+        if new := await _find_new_version(ctx, RetiringVersions.of(ctx, ctx.plan["retiring"])):
             text = f"the new version is {new.version}"
             if new.exp is not None:
                 text += f", which expires at {utc_seconds(1000 * new.exp)}"
@@ -127,7 +127,7 @@ class ReplaceProtector(Action):
         Raises:
             GuardError: the key has no new version.
         """
-        retiring = Retiring.of(ctx, ctx.values["retiring"])
+        retiring = RetiringVersions.of(ctx, ctx.values["retiring"])
         roles = await roles_for_writes(ctx, ctx.values["group"])
         members = [roles[role] for role in (SECONDARY, PRIMARY) if roles.get(role)]
         protectors = await each(ctx.cloud.sql.protector, members)
@@ -156,7 +156,7 @@ class ReplaceProtector(Action):
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Check whether a request is left, and whether its instance is busy."""
-        if known := await known_operation(ctx, self):
+        if known := await probe_recorded_operation(ctx, self):
             return known
         request = await self._next_request(ctx)
         if not request:
@@ -186,7 +186,7 @@ class ReplaceProtector(Action):
         text = f"{name}: {'more is to be done' if request else 'no member needs what goes'}"
         findings = [ok("new-protector", text)]
         if ctx.before.get("rotates"):
-            findings.append(no_longer_rotating(ctx.before["instance"]))
+            findings.append(warn_of_stopped_rotation(ctx.before["instance"]))
         return Verified(tuple(findings), more=bool(request))
 
     def manual(self, ctx: StepContext) -> str:

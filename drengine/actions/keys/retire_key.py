@@ -24,11 +24,11 @@ from drengine.actions.action import (
     ReadAction,
     StepContext,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
-from drengine.actions.key_use.instances import keys_if_there, short_name
+from drengine.actions.key_use.instances import read_keys_if_exists, short_name
 from drengine.actions.key_use.key_users import find_users, gap_task
-from drengine.actions.key_use.losing import Retiring, consumers_of, instances_needing
+from drengine.actions.key_use.losing import RetiringVersions, consumers_of, instances_needing
 from drengine.actions.keys.retiring import find_lost, observe_gaps
 from drengine.actions.lookup.target import quick_spec
 from drengine.actions.sql.protectors import link_spec
@@ -37,7 +37,7 @@ from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Irreversible, Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import Operation
-from drengine.model.findings import Findings, block, counted, named, ok, warn
+from drengine.model.findings import Findings, block, format_count, format_names, ok, warn
 from drengine.model.gather import AT_ONCE, each, send_each
 from drengine.model.run import WORK_LEFT
 from drengine.rules.dropping import LOG_DELAY_MS
@@ -62,7 +62,7 @@ async def _find_rows(
     The rows of an instance that no longer exists are in neither result.
     """
     instances = sorted({str(row["instance"]) for row in planned})
-    listings = await each(partial(keys_if_there, ctx.cloud), instances)
+    listings = await each(partial(read_keys_if_exists, ctx.cloud), instances)
     linked_names = {}
     for instance, listing in zip(instances, listings, strict=True):
         if listing is not None:
@@ -128,7 +128,7 @@ class ChangeLinks(Action):
         return await _find_rows(ctx, self._planned_rows(ctx), linked=not self.links)
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await known_operation(ctx, self):
+        if known := await probe_recorded_operation(ctx, self):
             return known
         pending = await self._pending_rows(ctx)
         return Absent(f"{len(pending)} are left") if pending else Present({}, "all are done")
@@ -150,10 +150,12 @@ class ChangeLinks(Action):
         if unchanged := [
             pending[index] for index in ctx.before.get("rows") or () if index in pending
         ]:
-            where = named([f"{row['name']} at {short_name(row['instance'])}" for row in unchanged])
+            where = format_names(
+                [f"{row['name']} at {short_name(row['instance'])}" for row in unchanged]
+            )
             return Verified((block("key-links", f"not {state} yet: {where}"),))
         rows = self._planned_rows(ctx)
-        instances = named(sorted({short_name(row["instance"]) for row in rows}))
+        instances = format_names(sorted({short_name(row["instance"]) for row in rows}))
         if pending:
             text = f"{len(rows) - len(pending)} of {len(rows)} rows are {state}"
         elif rows:
@@ -175,7 +177,7 @@ class ChangeLinks(Action):
 
     async def verify_undone(self, ctx: StepContext) -> Findings:
         if pending := await _find_rows(ctx, self._planned_rows(ctx), linked=False):
-            text = f"{counted(len(pending), 'row is', 'rows are')} not linked again yet"
+            text = f"{format_count(len(pending), 'row is', 'rows are')} not linked again yet"
             return (block("key-links", text),)
         return (ok("key-links", "every row is linked again"),)
 
@@ -210,7 +212,7 @@ class SetEnabled(Action):
 
     async def _pending_versions(self, ctx: StepContext) -> list[str]:
         """Return the planned versions that this action has yet to enable or disable."""
-        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         planned = ctx.plan["retiring"]["versions"]
         were_enabled = {str(version["version"]) for version in planned if version["enabled"]}
         return [
@@ -224,7 +226,7 @@ class SetEnabled(Action):
         return Absent(f"{len(pending)} are left") if pending else Present({}, "all are done")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         data = ctx.cloud.hsm(retiring.hsm.uri)
         for version in await self._pending_versions(ctx):
             await data.enable_key(retiring.key, version, enabled=self.enables)
@@ -234,7 +236,7 @@ class SetEnabled(Action):
         pending = await self._pending_versions(ctx)
         state = "enabled" if self.enables else "disabled"
         if pending:
-            return Verified((block("key-state", f"not {state} yet: {named(pending)}"),))
+            return Verified((block("key-state", f"not {state} yet: {format_names(pending)}"),))
         return Verified((ok("key-state", f"every version is {state}"),))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
@@ -243,7 +245,7 @@ class SetEnabled(Action):
             return Kept("it was enabled before this run, too")
         if ctx.inputs.get("compromised"):
             return Kept(f"{_COMPROMISED}. To enable it again: {self._command(ctx, 'true')}")
-        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         key_versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
         return None if key_versions else Kept("the key is deleted")
 
@@ -252,7 +254,9 @@ class SetEnabled(Action):
 
     async def verify_undone(self, ctx: StepContext) -> Findings:
         if pending := await ENABLE._pending_versions(ctx):  # noqa: SLF001 - the same class
-            text = f"{counted(len(pending), 'version is', 'versions are')} not enabled again yet"
+            text = (
+                f"{format_count(len(pending), 'version is', 'versions are')} not enabled again yet"
+            )
             return (block("key-state", text),)
         return (ok("key-state", "every version is enabled again"),)
 
@@ -281,8 +285,8 @@ class WatchConsumers(Action):
         """Check whether a database or a consumer lacks its key. The output `lost` names them."""
         losses = await find_lost(ctx)
         if lost := losses.lost:
-            finding = ok("watch", f"lost without the key: {named(lost)}")
-            return Verified((finding,), {"lost": named(lost)})
+            finding = ok("watch", f"lost without the key: {format_names(lost)}")
+            return Verified((finding,), {"lost": format_names(lost)})
         since = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
         left_ms = since + _watch_ms(ctx) - ctx.now_ms
         if left_ms > 0:
@@ -291,7 +295,7 @@ class WatchConsumers(Action):
             return Verified((block("watch", text),), again_ms=again_ms, watches=True)
         if losses.unread:
             text = "no database that could be read missed the key; not checked: "
-            return Verified((warn("watch", text + named(losses.unread)),), {"lost": ""})
+            return Verified((warn("watch", text + format_names(losses.unread)),), {"lost": ""})
         return Verified((ok("watch", "no database missed the key"),), {"lost": ""})
 
     def manual(self, ctx: StepContext) -> str:
@@ -318,7 +322,7 @@ class CheckRetired(ReadAction):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Block if a consumer lost its key, or if a version is still enabled or linked."""
-        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         key_versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
         enabled = [
             key.version for key in key_versions if key.version in retiring.versions and key.enabled
@@ -327,8 +331,8 @@ class CheckRetired(ReadAction):
         if lost := str(ctx.values["lost"] or ""):
             text = (
                 f"NOT RETIRED: {lost} lost its key meanwhile;"
-                f" {counted(len(enabled), 'version is', 'versions are')} enabled"
-                f" again, {counted(len(linked), 'row')} linked"
+                f" {format_count(len(enabled), 'version is', 'versions are')} enabled"
+                f" again, {format_count(len(linked), 'row')} linked"
             )
             advice = (
                 "These databases auto-heal within an hour. If one does not: drengine plan"
@@ -337,11 +341,11 @@ class CheckRetired(ReadAction):
             advice += command("drengine cancel {} --reason TEXT", ctx.root)
             return Verified((block("retired", text, advice),))
         if enabled or linked:
-            text = f"{counted(len(enabled), 'version is', 'versions are')} enabled,"
-            text += f" {counted(len(linked), 'row is', 'rows are')} linked"
+            text = f"{format_count(len(enabled), 'version is', 'versions are')} enabled,"
+            text += f" {format_count(len(linked), 'row is', 'rows are')} linked"
             advice = "Someone changed that meanwhile: find out who needs the key."
             return Verified((block("retired", text, advice),))
-        versions = named(sorted(retiring.versions))
+        versions = format_names(sorted(retiring.versions))
         text = f"these versions of {retiring.key} are disabled on {retiring.hsm.name}, and unlinked"
         tasks = await _find_standby_tasks(ctx)
         if standby_rows := await _find_rows(ctx, _standby_rows(ctx), linked=True):
@@ -366,7 +370,7 @@ class DeleteKey(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         key_versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
         return (
             Absent(f"{retiring.key} is there")
@@ -375,11 +379,11 @@ class DeleteKey(Action):
         )
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         return {"until": await ctx.cloud.hsm(retiring.hsm.uri).delete_key(retiring.key)}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         if await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key):
             return Verified((block("key-deleted", f"{retiring.key} is still there"),))
         until = ctx.outputs.get(ctx.step, {}).get("until") or "the HSM's retention ends"
@@ -412,9 +416,9 @@ def _standbys_to_change(ctx: StepContext) -> list[Mapping[str, Any]]:
     return [standby for standby in _planned_standbys(ctx) if standby["versions"]]
 
 
-def _retiring_on(ctx: StepContext, standby: Mapping[str, Any]) -> Retiring:
+def _retiring_on(ctx: StepContext, standby: Mapping[str, Any]) -> RetiringVersions:
     """Return the versions that the plan retires on a standby."""
-    return Retiring(
+    return RetiringVersions(
         hsm=NamedHsm(standby["name"], ctx.where.hsm_suffix),
         key=ctx.plan["retiring"]["key"],
         whole=False,
@@ -539,7 +543,7 @@ class DisableOnStandbys(Action):
             if enabled is None:
                 findings.append(warn(rule, f"{name} can't be read: the key may be enabled there"))
             elif enabled:
-                findings.append(block(rule, f"not disabled on {name} yet: {named(enabled)}"))
+                findings.append(block(rule, f"not disabled on {name} yet: {format_names(enabled)}"))
             else:
                 findings.append(ok(rule, f"the versions are disabled on {name}"))
         if not findings:

@@ -12,7 +12,7 @@ from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.key_use.key_users import find_users, instances_path, users_of, with_roles_of
 from drengine.actions.key_use.losing import (
-    Retiring,
+    RetiringVersions,
     consumers_of,
     describe_stranded,
     find_hidden_partners,
@@ -86,8 +86,8 @@ async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
         )
 
     versions = frozenset(version.version for version in chosen)
-    newest = Retiring.newest_of(existing)
-    retiring = Retiring(hsm, chosen[0].name, whole, versions, newest)
+    newest = RetiringVersions.newest_of(existing)
+    retiring = RetiringVersions(hsm, chosen[0].name, whole, versions, newest)
     users = await users_of(ctx, hsm, roles=False)
     rows = _linked_rows(retiring, users)
     standbys, unknown_standbys = await _find_standbys(ctx, retiring, users)
@@ -142,7 +142,7 @@ def _choose_versions(
     )
 
 
-def _linked_rows(retiring: Retiring, users: KeyUsers) -> list[dict[str, str]]:
+def _linked_rows(retiring: RetiringVersions, users: KeyUsers) -> list[dict[str, str]]:
     """Return the key rows through which instances have the retiring versions linked."""
     return [
         {
@@ -158,7 +158,7 @@ def _linked_rows(retiring: Retiring, users: KeyUsers) -> list[dict[str, str]]:
 
 
 async def _find_standbys(
-    ctx: StepContext, retiring: Retiring, users: KeyUsers
+    ctx: StepContext, retiring: RetiringVersions, users: KeyUsers
 ) -> tuple[Sequence[HsmResource], dict[str, str]]:
     """Return the HSM's standbys, and name -> error for unreadable HSMs that may be standbys.
 
@@ -187,7 +187,7 @@ async def _find_standbys(
 
 
 async def _discover_standbys(
-    ctx: StepContext, retiring: Retiring, standbys: Sequence[HsmResource]
+    ctx: StepContext, retiring: RetiringVersions, standbys: Sequence[HsmResource]
 ) -> list[dict[str, Any]]:
     """Describe each standby and, for a compromised key, what is retired on it."""
 
@@ -204,7 +204,9 @@ async def _discover_standbys(
     return await each(of_standby, standbys)
 
 
-async def _find_same_material(ctx: StepContext, retiring: Retiring, standby: NamedHsm) -> Retiring:
+async def _find_same_material(
+    ctx: StepContext, retiring: RetiringVersions, standby: NamedHsm
+) -> RetiringVersions:
     """Return the versions on a standby that have the key material of the retired ones.
 
     A restore keeps version ids, so these count even if the standby can't be read.
@@ -226,7 +228,7 @@ async def _find_same_material(ctx: StepContext, retiring: Retiring, standby: Nam
     if other_digests:
         retired = set((await digests(retiring.hsm, retiring.versions)).values()) - {""}
     same_material = {version for version, digest in other_digests.items() if digest in retired}
-    newest = Retiring.newest_of(on_standby)
+    newest = RetiringVersions.newest_of(on_standby)
     return replace(retiring, hsm=standby, versions=retiring.versions | same_material, newest=newest)
 
 
@@ -237,7 +239,7 @@ async def planned_users(ctx: StepContext) -> KeyUsers:
         AzureError: an instance of the plan can't be read. No one may accept that as an unchecked
             scope: the instance's protector and backups must be checked.
     """
-    users = await users_of(ctx, Retiring.of(ctx, ctx.plan["retiring"]).hsm, roles=False)
+    users = await users_of(ctx, RetiringVersions.of(ctx, ctx.plan["retiring"]).hsm, roles=False)
     for instance in ctx.plan["retiring"]["instances"]:
         listing_path = instances_path(part_of_id(str(instance), "subscriptions"))
         error = users.errors.get(str(instance).lower()) or users.errors.get(listing_path)
@@ -271,14 +273,14 @@ async def find_lost(ctx: StepContext) -> ConsumerLosses:
     The instances of the plan are read first: they must not wait for a search of the tenant. A scope
     that this search can't read doesn't end the watch.
     """
-    retiring = Retiring.of(ctx, ctx.plan["retiring"])
+    retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     planned = ctx.plan["retiring"]["instances"]
     if lost := await find_inaccessible(ctx, planned):
         return ConsumerLosses(lost, [])
     existing = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
     users = await find_users(ctx.cloud, ctx.where, retiring.hsm.name)
     if not retiring.whole:  # a compromised key has a new version by now
-        retiring = replace(retiring, newest=Retiring.newest_of(existing))
+        retiring = replace(retiring, newest=RetiringVersions.newest_of(existing))
     unplanned = [seen.instance.id for seen in users.instances if seen.instance.id not in planned]
     with_known_key = [consumer for consumer in users.consumers if "/keys/" in consumer.key_uri]
     # A consumer whose key is unknown was cleared by its roles, before the key was disabled.
@@ -343,7 +345,7 @@ async def observe_gaps(ctx: StepContext) -> dict[str, Any]:
 
 async def observe_state(ctx: StepContext) -> dict[str, Any]:
     """Which of the versions are enabled, and would SQL refuse the size of a needed new version?"""
-    retiring = Retiring.of(ctx, ctx.plan["retiring"])
+    retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     data = ctx.cloud.hsm(retiring.hsm.uri)
     existing, newest = await gather(data.versions(retiring.key), data.newest(retiring.key))
     unfit_bits = 0
@@ -358,11 +360,11 @@ async def observe_state(ctx: StepContext) -> dict[str, Any]:
 
 async def observe_use(ctx: StepContext) -> dict[str, Any]:
     """Which instances have the versions linked, and which instances and consumers need them?"""
-    retiring = Retiring.of(ctx, ctx.plan["retiring"])
+    retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     existing, users = await gather(
         ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key), planned_users(ctx)
     )
-    retiring = replace(retiring, newest=Retiring.newest_of(existing) or retiring.newest)
+    retiring = replace(retiring, newest=RetiringVersions.newest_of(existing) or retiring.newest)
     users = users.with_named(ctx.signed.consumers)
     if users.named or any("/keys/" not in consumer.key_uri for consumer in users.consumers):
         # Only its roles can show that a consumer with an unknown key doesn't use this one.

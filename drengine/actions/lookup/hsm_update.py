@@ -82,15 +82,17 @@ class UpdateHsm(Action):
     meant: ClassVar[tuple[str, ...]] = ()
 
     @abstractmethod
-    async def updated(self, ctx: StepContext) -> HsmResource | None:
+    async def hsm_to_update(self, ctx: StepContext) -> HsmResource | None:
         """Return the HSM that the action updates."""
 
     async def before(self, ctx: StepContext) -> JsonObject:
         """Record the HSM's settings."""
-        hsm = await self.updated(ctx)
+        hsm = await self.hsm_to_update(ctx)
         return {"settings": settings_of(hsm)} if hsm else {}
 
-    def compared(self, ctx: StepContext, hsm: HsmResource, verified: Verified) -> Verified:
+    def report_side_effects(
+        self, ctx: StepContext, hsm: HsmResource, verified: Verified
+    ) -> Verified:
         """Add a warning and a manual task if other settings changed, too.
 
         The run continues: stopping would repair nothing, and databases may be waiting for a key.
@@ -114,6 +116,6 @@ class UpdateHsm(Action):
 class UpdateTarget(UpdateHsm):
     """An action that updates the run's target HSM."""
 
-    async def updated(self, ctx: StepContext) -> HsmResource | None:
+    async def hsm_to_update(self, ctx: StepContext) -> HsmResource | None:
         """Return the target."""
         return await target_hsm(ctx)

@@ -36,7 +36,7 @@ def public_digest(key: KeyVersion) -> str:
     return sha256_hex(encode(present)) if present else ""
 
 
-def given_inventory(ctx: StepContext) -> JsonObject:
+def inventory_reference(ctx: StepContext) -> JsonObject:
     """Return `sha256` and `path` of the run's inventory; empty if it has none.
 
     The input `inventory` comes first. Otherwise it is the inventory that the run itself has taken.
@@ -57,7 +57,7 @@ def inventory_of(ctx: StepContext) -> Inventory:
         InputFileError: the document is not an inventory.
         JournalDamaged: the document is missing from the run's object store.
     """
-    reference = given_inventory(ctx) or ctx.inputs["inventory"]
+    reference = inventory_reference(ctx) or ctx.inputs["inventory"]
     if not reference:
         raise InputError(
             f"step {ctx.step} compares with an inventory, and the run has none; nothing was sent",
@@ -68,7 +68,7 @@ def inventory_of(ctx: StepContext) -> Inventory:
 
 def inventory_if_any(ctx: StepContext) -> Inventory:
     """Return the inventory as `inventory_of` does, or an empty one if the run has none."""
-    return inventory_of(ctx) if given_inventory(ctx) else {}
+    return inventory_of(ctx) if inventory_reference(ctx) else {}
 
 
 async def source_region(ctx: StepContext) -> str:

@@ -156,7 +156,7 @@ def may_be_first(hsm: str, folder: str, folders: Iterable[str], lineage: Lineage
     return is_early and is_folder_of(hsm, folder) and not lineage.knows_origin(hsm)
 
 
-async def doubt_about(
+async def why_may_be_empty(
     cloud: Cloud, place: StorageTarget, folder: str, relatives: Sequence[Relative]
 ) -> dict[str, str]:
     """Return why a folder may be an empty restore point, for `doubt_text`; empty if it is not.

@@ -154,12 +154,12 @@ def _resource_problem(facts: dict[str, Any]) -> str:
     return f"it is for {description} (sr={resource[:8]}), and not for the container (sr=c)"
 
 
-def is_minted(ctx: StepContext) -> bool:
+def uses_delegated_sas(ctx: StepContext) -> bool:
     """Whether the SAS is generated with the operator's own sign-in, each time it is needed."""
     return ctx.inputs.get("storage_sas") == USER_DELEGATION
 
 
-def writable(ctx: StepContext) -> StepContext:
+def with_writable_container(ctx: StepContext) -> StepContext:
     """Return a context whose `container_url` is the container that the run writes backups to.
 
     That is `ctx` itself, unless `target_container_url` names another container. A given SAS is only
@@ -184,7 +184,7 @@ def az_options(ctx: StepContext, rights: str) -> str:
     container_option = f"--storage-resource-uri {quote(url)}"
     if not ctx.inputs.get("storage_sas"):
         return f"{container_option} --use-managed-identity true"
-    sas = _generate_sas_command(ctx, url, rights) if is_minted(ctx) else "$SAS"
+    sas = _generate_sas_command(ctx, url, rights) if uses_delegated_sas(ctx) else "$SAS"
     return f"{container_option} -t {sas}"
 
 
@@ -211,9 +211,9 @@ async def storage_of(ctx: StepContext, rights: str = LIST_RIGHT) -> StorageTarge
     """
     url = str(ctx.inputs["container_url"]).rstrip("/")
     reference = ctx.inputs.get("storage_sas")
-    if is_minted(ctx) and ctx.run_class is RunClass.TABLETOP:
+    if uses_delegated_sas(ctx) and ctx.run_class is RunClass.TABLETOP:
         return StorageTarget(url)  # a tabletop generates no SAS, and lists with the sign-in itself
-    if is_minted(ctx):
+    if uses_delegated_sas(ctx):
         return StorageTarget(url, await ctx.cloud.storage.delegated_sas(url, rights, ctx.now_ms))
     sas = ctx.secret(str(reference)) if reference else None
     expires = sas_facts(sas)["expires_ms"] if sas and ctx.step else None
@@ -334,7 +334,7 @@ async def observe_storage_access(ctx: StepContext) -> dict[str, Any]:
     process generates another, and its rights are the most that any use gets.
     """
     target = await storage_of(ctx)
-    if is_minted(ctx):
+    if uses_delegated_sas(ctx):
         problems = [] if target.sas is None else await _try_sas(ctx, target, target.sas)
         return {"by": "delegation", "rights": "".join(sorted(RIGHTS)), "problems": problems}
     if target.sas is None:
@@ -360,14 +360,14 @@ async def _try_sas(ctx: StepContext, target: StorageTarget, sas: Secret) -> list
     limit_ms = account.sas_lasts_ms if account else None
     lasts_ms = (facts["expires_ms"] or 0) - (facts["starts_ms"] or ctx.now_ms)
     is_too_long = limit_ms is not None and lasts_ms > limit_ms
-    any_counts = is_minted(ctx) or is_too_long
+    any_counts = uses_delegated_sas(ctx) or is_too_long
     refusal = await ctx.cloud.storage.refusal_of_sas(target, any_counts=any_counts)
     if not refusal:
         return []
     if limit_ms is not None and is_too_long:
         hours = f"{limit_ms / HOUR_MS:g} hours, and this one is for {lasts_ms / HOUR_MS:g}"
         return [f"the storage account takes no SAS for more than {hours}: {refusal}"]
-    subject = "a SAS that your sign-in makes" if is_minted(ctx) else "its signature"
+    subject = "a SAS that your sign-in makes" if uses_delegated_sas(ctx) else "its signature"
     return [f"the storage does not take {subject}: {refusal}"]
 
 
@@ -380,7 +380,7 @@ async def backup_account(ctx: StepContext) -> StorageAccount | None:
 
 async def observe_container(ctx: StepContext) -> dict[str, Any]:
     """Return what would keep a backup from being written to the container."""
-    ctx = writable(ctx)
+    ctx = with_writable_container(ctx)
     url = str(ctx.inputs["container_url"]).rstrip("/")
     account = await backup_account(ctx)
     try:
@@ -407,7 +407,7 @@ async def observe_storage_role(ctx: StepContext) -> dict[str, Any]:
     `writes` is None if that is not known, or if no identity is used.
     """
     identity = str(ctx.inputs.get("storage_identity") or "")
-    write_ctx = writable(ctx)
+    write_ctx = with_writable_container(ctx)
     account = await backup_account(write_ctx)
     if write_ctx is not ctx:  # the HSM must also reach the account that it restores from
         source_account = await backup_account(ctx)

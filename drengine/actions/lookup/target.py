@@ -31,7 +31,7 @@ Its value is `<number of moves between hosts>.<the record with which that host b
 """
 
 
-def living_tag(run: RunId) -> str:
+def run_holder_tag(run: RunId) -> str:
     """Return the name of the holder tag on an HSM that the run didn't create.
 
     The name includes the run, because other runs may have their own tags on that HSM.
@@ -41,7 +41,7 @@ def living_tag(run: RunId) -> str:
 
 CREATE_ACTION: Final = "hsm.create"
 
-SAME_MS: Final = 30_000
+SAME_TIME_MS: Final = 30_000
 """How far two readings of the same time may differ. Another HSM of the same name is minutes
 younger, because the first had to be deleted and purged before it."""
 
@@ -180,14 +180,14 @@ def was_sent(step: StepState | None) -> TypeGuard[StepState]:
 
 
 def is_same_time(first: object, second: object) -> bool:
-    """Whether two times are both known, and differ by no more than `SAME_MS`."""
+    """Whether two times are both known, and differ by no more than `SAME_TIME_MS`."""
     first_ms, second_ms = instant_ms(first), instant_ms(second)
     if first_ms is None or second_ms is None:
         return False
-    return abs(first_ms - second_ms) <= SAME_MS
+    return abs(first_ms - second_ms) <= SAME_TIME_MS
 
 
-def against_own(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
+def ownership_doubts(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
     """Yield each reason to doubt that this run has created an HSM; none if that is proved.
 
     A tag proves nothing by itself: anyone can copy it.
@@ -210,7 +210,7 @@ def against_own(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
 
 def is_successor(ctx: StepContext, hsm: HsmResource) -> bool:
     """Whether an HSM has the name of the lost one, and was created by this run."""
-    return has_old_name(ctx) and not any(against_own(ctx, hsm))
+    return has_old_name(ctx) and not any(ownership_doubts(ctx, hsm))
 
 
 def _creation_time_doubts(create_step: StepState, hsm: HsmResource) -> Iterator[str]:
@@ -287,7 +287,7 @@ def refuse_unless_ours(ctx: StepContext, hsm: HsmResource) -> None:
         )
     # With own_target, the parent run has the proof in its journal, and has checked it.
     needs_proof = not ctx.inputs.get("own_target") and has_old_name(ctx)
-    doubts = list(against_own(ctx, hsm)) if needs_proof else []
+    doubts = list(ownership_doubts(ctx, hsm)) if needs_proof else []
     if doubts:
         raise GuardError(
             f"target HSM {hsm.name} has the name of the source, and it is not proved that this run"

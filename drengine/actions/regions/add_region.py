@@ -24,9 +24,9 @@ from drengine.actions.action import (
     StepContext,
     Undecidable,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
-from drengine.actions.backups.living import living_hsm
+from drengine.actions.backups.living import read_existing_hsm
 from drengine.actions.drills.rehearsal import prove_key
 from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
 from drengine.actions.hsm.prove_restore import KEYS
@@ -38,7 +38,7 @@ from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import REPLICATED_MS, HsmResource, Operation, find_named
-from drengine.model.findings import Finding, Severity, block, named, ok, warn
+from drengine.model.findings import Finding, Severity, block, format_names, ok, warn
 from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.model.known_inputs import KnownValues
@@ -88,9 +88,9 @@ class AddRegion(UpdateHsm):
 
     meant = (REGIONS,)
 
-    async def updated(self, ctx: StepContext) -> HsmResource:
+    async def hsm_to_update(self, ctx: StepContext) -> HsmResource:
         """Return the HSM by its name: the runbook has no input for its resource group."""
-        return await living_hsm(ctx)
+        return await read_existing_hsm(ctx)
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
@@ -99,7 +99,7 @@ class AddRegion(UpdateHsm):
             return Absent(f"{ctx.target.name} is in no subscription that you can read")
         if region == region_key(hsm.location):  # Azure lists this region too; the guard refuses it
             return Absent(f"{region} is the region of {hsm.name}, and no second one")
-        probed = await known_operation(ctx, self)
+        probed = await probe_recorded_operation(ctx, self)
         if isinstance(probed, InProgress):
             return probed
         state = (await ctx.cloud.hsms.regions(hsm.resource_group, hsm.name)).get(region, "")
@@ -116,7 +116,7 @@ class AddRegion(UpdateHsm):
         return Absent(f"{hsm.name} is not extended to {region}")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        hsm = await living_hsm(ctx)
+        hsm = await read_existing_hsm(ctx)
         # The request replaces the list of regions, and a region that is removed is purged at once.
         if other_regions := [region for region in hsm.regions if region != _second_region(ctx)]:
             text = f"{hsm.name} is already extended to {other_regions[0]}; nothing was sent"
@@ -125,7 +125,7 @@ class AddRegion(UpdateHsm):
         return await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        hsm = await living_hsm(ctx)
+        hsm = await read_existing_hsm(ctx)
         region = _second_region(ctx)
         state = (await ctx.cloud.hsms.regions(hsm.resource_group, hsm.name)).get(region, "absent")
         if state.lower() not in READY_STATES or hsm.provisioning_state.lower() not in READY_STATES:
@@ -133,7 +133,7 @@ class AddRegion(UpdateHsm):
             return Verified((block("regions", text),))
         outputs = {"id": hsm.id, "ready_ms": ctx.now_ms, "endpoints": len(hsm.private_endpoints)}
         finding = ok("regions", f"{hsm.name} is extended to {region}")
-        return self.compared(ctx, hsm, Verified((finding,), outputs))
+        return self.report_side_effects(ctx, hsm, Verified((finding,), outputs))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
         """Keep the region: its databases may already use it."""
@@ -167,7 +167,7 @@ class ProveRegion(ReadAction):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Wrap with each key at the HSM's common address, and unwrap at the second region's."""
-        hsm = await living_hsm(ctx)
+        hsm = await read_existing_hsm(ctx)
         host = f"{_second_region(ctx)}.{host_of(hsm.uri)}"
         try:
             await ctx.cloud.hsm(f"https://{host}/").ask()
@@ -225,7 +225,7 @@ def _find_failed_keys(rows: Sequence[JsonObject], host: str) -> Finding | None:
     failed = [str(row["name"]) for row in rows if row["outcome"] not in acceptable]
     if not failed:
         return None
-    text = f"{len(failed)} of {len(rows)} keys do not work at {host} yet: {named(failed)}"
+    text = f"{len(failed)} of {len(rows)} keys do not work at {host} yet: {format_names(failed)}"
     return block(_REPLICATED, text)
 
 
@@ -250,7 +250,7 @@ async def _choose_second_region(ctx: StepContext, lost: Collection[str]) -> tupl
     Returns:
         That region, or an empty string, and the reasons against the regions that were passed over.
     """
-    own_region = region_key((await living_hsm(ctx)).location)
+    own_region = region_key((await read_existing_hsm(ctx)).location)
     reasons = []
     for region in _recorded_regions(ctx):
         if region == own_region:
@@ -276,7 +276,7 @@ async def region_changes(ctx: StepContext) -> list[Change]:
     recorded = _recorded_regions(ctx)
     if not recorded:
         return []
-    hsm = await living_hsm(ctx)
+    hsm = await read_existing_hsm(ctx)
     change = Change(f"{hsm.id}/regions", f"a second region of {hsm.name}", _TEAM, Next.PEOPLE)
     states = await ctx.cloud.hsms.regions(hsm.resource_group, hsm.name)
     for region, state in states.items():

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
-from drengine.actions.sql.fail_over import group_in, is_in_sync, is_primary
+from drengine.actions.sql.fail_over import is_in_sync, is_primary, read_group_in_region
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import Needs, Parameter
@@ -52,7 +52,7 @@ async def discover_lost_region(ctx: StepContext) -> dict[str, Any]:
         else:
             lost_alone += lost
 
-    views = await each(lambda split: group_in(ctx, *split), split_groups)
+    views = await each(lambda split: read_group_in_region(ctx, *split), split_groups)
     failovers = []
     lost_secondary = []
     for (group, other_region), view in zip(split_groups, views, strict=True):
@@ -103,15 +103,15 @@ async def observe_lost_region(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-async def observe_answer(ctx: StepContext) -> dict[str, Any]:
+async def observe_hsm_response(ctx: StepContext) -> dict[str, Any]:
     """Check whether the HSM responds from any region.
 
     No approval is bound to this fact, because it may change at any time.
     """
-    return await answer_of(ctx, ctx.source)
+    return await check_hsm_responds(ctx, ctx.source)
 
 
-async def answer_of(ctx: StepContext, hsm: NamedHsm) -> dict[str, Any]:
+async def check_hsm_responds(ctx: StepContext, hsm: NamedHsm) -> dict[str, Any]:
     """Return whether an HSM responds, and the error message if there is one.
 
     A refusal counts as a response. A transient error doesn't: it may come from something between
@@ -145,7 +145,7 @@ async def observe_failovers(ctx: StepContext) -> list[dict[str, Any]]:
 FACTS: Final = (
     FactSpec("failovers", observe_failovers, needs=Needs(("region.lost",))),
     FactSpec("lost-region", observe_lost_region, needs=Needs(("source_hsm", "region.lost"))),
-    FactSpec("hsm-answer", observe_answer, needs=Needs(("source_hsm",))),
+    FactSpec("hsm-answer", observe_hsm_response, needs=Needs(("source_hsm",))),
 )
 
 DISCOVERIES: Final = (

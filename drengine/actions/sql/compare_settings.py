@@ -20,7 +20,7 @@ from typing import Any, Final, cast
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import PRIMARY, is_stopped_now, short_name
-from drengine.actions.key_use.key_users import affects_everything, find_users, raise_if_passing
+from drengine.actions.key_use.key_users import affects_everything, find_users, raise_if_transient
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.lookup.target import key_parts
@@ -42,7 +42,7 @@ from drengine.model.resources import Change, ConsumerChange, Next
 from drengine.model.retention import (
     DEFAULT,
     EVERY,
-    lengthened,
+    lengthen_retention,
     long_term,
     recorded_retention,
     unknown_periods,
@@ -75,7 +75,7 @@ async def added_instances(ctx: StepContext) -> list[InstanceEntry]:
     added: dict[str, InstanceEntry] = {}
     for hsm_name in sorted({hsm.name.lower() for hsm in (*lost_hsms(ctx), ctx.target)}):
         users = await find_users(ctx.cloud, ctx.where, hsm_name, skipped=recorded_ids)
-        raise_if_passing(users)
+        raise_if_transient(users)
         for unread in users.expected & users.errors.keys():
             added.setdefault(unread, {"id": unread})
         for running in users.instances:
@@ -87,7 +87,7 @@ async def added_instances(ctx: StepContext) -> list[InstanceEntry]:
     return [added[key] for key in sorted(added)]
 
 
-def recorded_groups(ctx: StepContext, instance: str) -> list[FailoverGroupEntry]:
+def recorded_group_views(ctx: StepContext, instance: str) -> list[FailoverGroupEntry]:
     """Return an instance's failover group as each region showed it when the inventory was taken."""
     return [
         group
@@ -104,7 +104,7 @@ def _recorded_databases(instance: InstanceEntry) -> Iterator[tuple[str, Database
             yield name, database
 
 
-async def of_each_instance(
+async def compare_each_instance(
     ctx: StepContext,
     setting: str,
     compare: Callable[[StepContext, InstanceEntry], Awaitable[Sequence[Change]]],
@@ -141,12 +141,12 @@ async def of_each_instance(
 
 def _is_expected(ctx: StepContext, instance: str, name: str, present: Mapping[str, Any]) -> bool:
     """Whether a database exists, or is on an instance of a group that was emptied for reseeding."""
-    return name.lower() in present or (not present and bool(recorded_groups(ctx, instance)))
+    return name.lower() in present or (not present and bool(recorded_group_views(ctx, instance)))
 
 
 async def retention_changes(ctx: StepContext) -> list[Change]:
     """Compare the recorded policies that keep backups for longer than a new database does."""
-    return await of_each_instance(ctx, "backup retention", retention_changes_of)
+    return await compare_each_instance(ctx, "backup retention", retention_changes_of)
 
 
 async def retention_changes_of(
@@ -161,7 +161,7 @@ async def retention_changes_of(
     retention_before: dict[str, RetentionEntry] = {}
     for name, entry in _recorded_databases(recorded):
         before = recorded_retention(entry.get("retention"))
-        if before and lengthened(DEFAULT, before) != DEFAULT:
+        if before and lengthen_retention(DEFAULT, before) != DEFAULT:
             retention_before[name] = before
     if not retention_before:
         return []
@@ -190,7 +190,7 @@ def _compare_policies(
     instance: str, name: str, current: RetentionEntry, before: RetentionEntry
 ) -> list[Change]:
     """Return a change for each recorded policy of a database: long-term first, then short-term."""
-    wanted = lengthened(current, before)
+    wanted = lengthen_retention(current, before)
 
     def build_change(policy: str, title: str, verb: str, options: Sequence[object]) -> Change:
         body = _policy_body(policy, wanted)
@@ -254,7 +254,7 @@ async def send_retention(ctx: StepContext, request: Mapping[str, Any]) -> Operat
         "week_of_year": properties.get("weekOfYear"),
     }
     current = await ctx.cloud.sql.retention(instance, name)
-    body = _policy_body(policy, lengthened(current, recorded_retention(requested) or {}))
+    body = _policy_body(policy, lengthen_retention(current, recorded_retention(requested) or {}))
     if body == _policy_body(policy, current):
         return None
     return await ctx.cloud.resources.put_resource(request["id"], body)
@@ -262,7 +262,7 @@ async def send_retention(ctx: StepContext, request: Mapping[str, Any]) -> Operat
 
 async def tag_changes(ctx: StepContext) -> list[Change]:
     """Compare the tags of each instance and database that had tags in the inventory."""
-    return await of_each_instance(ctx, "tags", _compare_tags)
+    return await compare_each_instance(ctx, "tags", _compare_tags)
 
 
 async def _compare_tags(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
@@ -363,7 +363,7 @@ async def protector_changes(ctx: StepContext) -> list[Change]:
 
     The change of a primary is `LATER` until its secondary rotates again.
     """
-    return await of_each_instance(ctx, "automatic rotation", _compare_rotation)
+    return await compare_each_instance(ctx, "automatic rotation", _compare_rotation)
 
 
 def _had_auto_rotation(ctx: StepContext, recorded: InstanceEntry) -> bool:
@@ -423,7 +423,7 @@ async def _compare_rotation(ctx: StepContext, recorded: InstanceEntry) -> list[C
 
 def group_members(ctx: StepContext, instance: str) -> list[str]:
     """Return the recorded partner of an instance, if it has one, and then the instance."""
-    groups = recorded_groups(ctx, instance)
+    groups = recorded_group_views(ctx, instance)
     members = {
         str(group.get(role)).lower() for group in groups for role in ("primary", "secondary")
     }
@@ -457,7 +457,7 @@ async def _find_rotation_obstacle(
     groups = await sql.failover_groups([live]) if live else ()
     group = _find_group_with(groups, instance)
     if group is None:
-        if recorded_groups(ctx, instance):
+        if recorded_group_views(ctx, instance):
             return Next.LATER, "once its failover group exists again"
         return None
     if group.state.upper() == "SEEDING":

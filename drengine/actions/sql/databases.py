@@ -19,14 +19,14 @@ from drengine.actions.action import (
     ProbeResult,
     StepContext,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
 from drengine.actions.hsm.grants import grant_command, had_group_role, lacking_roles
 from drengine.actions.key_use.instances import (
     SECONDARY,
     as_instance,
     is_stopped_now,
-    roles_now,
+    read_roles,
     short_name,
 )
 from drengine.actions.lookup.inventory import inventory_if_any
@@ -35,13 +35,18 @@ from drengine.actions.lookup.target import key_parts, keys_of
 from drengine.actions.lookup.target_keys import NOT_THERE, TargetKeys
 from drengine.actions.sql.group_history import fail_back_hint, former_roles
 from drengine.actions.sql.lost_settings import lost_listener
-from drengine.actions.sql.protectors import GROUP_INPUT, REVALIDATE, TRIES_NOTHING, look_again
+from drengine.actions.sql.protectors import (
+    GROUP_INPUT,
+    OLD_API_REASON,
+    REVALIDATE_IN_PORTAL,
+    start_revalidation,
+)
 from drengine.errors import AzureError, GuardError, Waiting
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Permissions, Repeat
 from drengine.model.cloud import KeyLoss, Operation, OperationState, OperationStatus
-from drengine.model.findings import Finding, block, counted, named, ok, warn
+from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.follow_up import ALL_KNOWN, FAILOVER_GROUPS, mark_tasks, protect_command
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of
@@ -60,7 +65,7 @@ _LOST_WHEN_LATE: Final = (
 )
 
 
-async def copies_in(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> frozenset[str]:
+async def find_secondaries(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> frozenset[str]:
     """Return the ids of the secondary instances of the plan's groups, in lower case.
 
     A failover group may be gone by now: Azure removes it when the key is lost, or when the key is
@@ -75,7 +80,7 @@ async def _find_secondaries_of(ctx: StepContext, group: Mapping[str, Any]) -> Se
     members = [str(member["id"]) for member in group["members"]]
     if group.get("failover_group"):
         try:
-            return [(await roles_now(ctx, group)).get(SECONDARY, "")]
+            return [(await read_roles(ctx, group)).get(SECONDARY, "")]
         except GuardError:  # the failover group is gone
             _, secondary = await former_roles(ctx, group)
             return [secondary]
@@ -94,7 +99,7 @@ async def _find_secondaries_of(ctx: StepContext, group: Mapping[str, Any]) -> Se
     return [member for member in members if member.lower() in recorded_secondaries]
 
 
-def lost_before(ctx: StepContext, group: Mapping[str, Any]) -> frozenset[str]:
+def inaccessible_before_incident(ctx: StepContext, group: Mapping[str, Any]) -> frozenset[str]:
     """Return a standalone instance's databases that were inaccessible before this incident.
 
     An earlier incident leaves such databases on a former secondary. The names are in lower case.
@@ -126,23 +131,27 @@ def lost_before(ctx: StepContext, group: Mapping[str, Any]) -> frozenset[str]:
     )
 
 
-def still_lost(ctx: StepContext, databases: Sequence[str]) -> Finding:
+def warn_of_earlier_loss(ctx: StepContext, databases: Sequence[str]) -> Finding:
     """Return the manual task for databases that were inaccessible before this loss."""
     text = (
         f"database owner: already inaccessible in the inventory, before this loss:"
-        f" {named(databases)}. Restore them from a backup; or, if they are the copies of a former"
+        f" {format_names(databases)}. Restore them from a backup; or, if they are the copies of a"
+        " former"
         " secondary, run mhsm-protect-again and wait for the seeding"
     )
     return warn("seeding", text, protect_command(ctx.root, ctx.run_class))
 
 
-def to_be_seeded(ctx: StepContext, group: Mapping[str, Any], databases: Sequence[str]) -> Finding:
+def warn_of_reseeding(
+    ctx: StepContext, group: Mapping[str, Any], databases: Sequence[str]
+) -> Finding:
     """Return the manual task for the databases of a secondary that aren't online yet."""
     failover_group = group.get("failover_group") or {}
     name = str(failover_group.get("name") or "the failover group")
     text = (
-        f"{counted(len(databases), 'database')} of the secondary may need reseeding:"
-        f" {named(databases)}. Run mhsm-protect-again, which checks that they are only copies."
+        f"{format_count(len(databases), 'database')} of the secondary may need reseeding:"
+        f" {format_names(databases)}. Run mhsm-protect-again, which checks that they are only"
+        " copies."
         f" Unless they heal, it drops them and creates {name} again, and waits for the seeding"
     )
     return warn(
@@ -162,12 +171,12 @@ class Reevaluate(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if probed := await known_operation(ctx, self):
+        if probed := await probe_recorded_operation(ctx, self):
             return probed
         affected = await _members_with_inaccessible_databases(ctx)
         if not affected:
             return Present({}, "none is")
-        holders = counted(len(affected), "instance holds", "instances hold")
+        holders = format_count(len(affected), "instance holds", "instances hold")
         return Absent(f"{holders} some")
 
     async def before(self, ctx: StepContext) -> JsonObject:
@@ -183,13 +192,15 @@ class Reevaluate(Action):
         needed = [short_name(member) for member in affected if member.lower() not in may_stay_lost]
         if needed and not ctx.cloud.sql.tries_keys():
             raise Waiting(
-                f"the databases of {', '.join(needed)} must revalidate their key: {TRIES_NOTHING}",
-                hint=f"{REVALIDATE}, then: " + command("drengine resume {}", ctx.root),
+                f"the databases of {', '.join(needed)} must revalidate their key: {OLD_API_REASON}",
+                hint=f"{REVALIDATE_IN_PORTAL}, then: " + command("drengine resume {}", ctx.root),
             )
         untried = [member for member in affected if member not in _revalidated_earlier(ctx)]
         instance = untried[0] if untried else affected[ctx.sends % len(affected)]
         # The request may fail for the databases that were lost before; `verify` checks the others.
-        may_fail = instance.lower() in may_stay_lost or bool(lost_before(ctx, ctx.values["group"]))
+        may_fail = instance.lower() in may_stay_lost or bool(
+            inaccessible_before_incident(ctx, ctx.values["group"])
+        )
         return {"instance": instance, "copies": may_fail}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
@@ -197,7 +208,7 @@ class Reevaluate(Action):
         if not instance:
             return {}
         try:
-            return await look_again(ctx, instance, copies=bool(ctx.before.get("copies")))
+            return await start_revalidation(ctx, instance, copies=bool(ctx.before.get("copies")))
         except AzureError as error:
             if not error.transient:
                 _, hint = await _explain_failure(ctx, error.service_code)
@@ -228,7 +239,7 @@ class Reevaluate(Action):
         may_stay_lost = await _members_that_may_stay_lost(ctx)
         if any(member.lower() not in may_stay_lost for member in affected):
             return Verified((block("T02", text),), again_ms=30_000)
-        if lost_before(ctx, group):
+        if inaccessible_before_incident(ctx, group):
             why = "they were lost before this incident"
         else:
             why = "copies, which mhsm-protect-again reseeds"
@@ -243,7 +254,7 @@ class Reevaluate(Action):
         members = [str(member["id"]) for member in group["members"]] if group else []
         if not members or not all(await each(partial(is_stopped_now, ctx.cloud), members)):
             return ""
-        names = named([short_name(member) for member in members])
+        names = format_names([short_name(member) for member in members])
         return f"{names} is stopped, so this run leaves it as it is"
 
     def manual(self, ctx: StepContext) -> str:
@@ -298,12 +309,12 @@ async def _members_that_may_stay_lost(ctx: StepContext) -> frozenset[str]:
     These are the secondaries, and an instance that has only those that were inaccessible before.
     """
     group = ctx.values["group"]
-    if earlier := lost_before(ctx, group):
+    if earlier := inaccessible_before_incident(ctx, group):
         instance = str(group["members"][0]["id"])
         inaccessible = await ctx.cloud.sql.inaccessible(instance)
         if {database.name.lower() for database in inaccessible} <= earlier:
             return frozenset({instance.lower()})
-    return await copies_in(ctx, [group])
+    return await find_secondaries(ctx, [group])
 
 
 def _revalidated_earlier(ctx: StepContext) -> Sequence[str]:
@@ -350,7 +361,7 @@ async def _primaries_healed_late(ctx: StepContext) -> list[str]:
     Secondaries have no restore history to lose.
     """
     revalidated = {*_revalidated_earlier(ctx), _chosen_instance(ctx)} - {""}
-    secondaries = await copies_in(ctx, [ctx.values["group"]])
+    secondaries = await find_secondaries(ctx, [ctx.values["group"]])
     return sorted(short_name(member) for member in revalidated if member.lower() not in secondaries)
 
 
@@ -358,7 +369,7 @@ async def _lost_listeners(ctx: StepContext) -> list[LostListener]:
     """Return the listener of the step's failover group, if the group is gone."""
     group = ctx.values["group"]
     try:
-        await roles_now(ctx, group)
+        await read_roles(ctx, group)
     except GuardError:
         primary, _ = await former_roles(ctx, group)
         return [await lost_listener(ctx, group["failover_group"]["name"], primary)]

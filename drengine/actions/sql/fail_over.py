@@ -39,7 +39,9 @@ _ALREADY_PRIMARY_CODES: Final = frozenset(
 """Error codes with which Azure says that the region already has the primary."""
 
 
-async def group_in(ctx: StepContext, group: Mapping[str, Any], region: str) -> FailoverGroup:
+async def read_group_in_region(
+    ctx: StepContext, group: Mapping[str, Any], region: str
+) -> FailoverGroup:
     """Return a failover group as one region sees it now.
 
     Raises:
@@ -82,7 +84,7 @@ def is_in_sync(group: FailoverGroup) -> bool:
 
 
 async def _read_group_at_destination(ctx: StepContext) -> FailoverGroup:
-    return await group_in(ctx, ctx.values["group"], str(ctx.values["to"]))
+    return await read_group_in_region(ctx, ctx.values["group"], str(ctx.values["to"]))
 
 
 async def observe_failover(ctx: StepContext) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from drengine.actions.key_use.instances import (
     PRIMARY,
     SECONDARY,
     is_among,
-    keys_if_there,
+    read_keys_if_exists,
     short_name,
 )
 from drengine.actions.key_use.key_users import find_users, instances_path
@@ -27,7 +27,7 @@ from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import canonical
 from drengine.model.catalogue import ActionSpec, Parameter, Repeat
 from drengine.model.cloud import FailoverGroup, Instance
-from drengine.model.findings import named, ok, warn
+from drengine.model.findings import format_names, ok, warn
 from drengine.model.gather import each
 from drengine.model.ids import group_of, region_key
 from drengine.model.inventory import InstanceEntry
@@ -320,7 +320,7 @@ async def _read_partner(
     """Read a group's other member, whichever HSM it uses; None if it is gone or unreachable."""
     try:
         instance = instance or await ctx.cloud.sql.get(partner)
-        keys = await keys_if_there(ctx.cloud, instance.id) if instance else None
+        keys = await read_keys_if_exists(ctx.cloud, instance.id) if instance else None
         if instance is None or keys is None:
             return None
         return await _read_member(
@@ -443,7 +443,7 @@ class FindLateGroups(ReadAction):
         groups = _fit_record([group for group in candidates if _can_switch(group, planned)])
         if not groups:
             return Verified((ok(_RULE, "found no further instance to switch"),), {"groups": []})
-        names = named([member["name"] for group in groups for member in group["members"]])
+        names = format_names([member["name"] for group in groups for member in group["members"]])
         return Verified((warn(_RULE, f"found {names}, which the plan lacks"),), {"groups": groups})
 
     def manual(self, ctx: StepContext) -> str:

@@ -24,9 +24,9 @@ from drengine.errors import AzureError, NotAuthorized
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import READ_ACCESS, ActionSpec, Needs, Permissions, Repeat
 from drengine.model.cloud import HsmResource, RoleAssignment
-from drengine.model.findings import counted, ok
+from drengine.model.findings import format_count, ok
 from drengine.model.gather import each, gather
-from drengine.model.records import excerpted
+from drengine.model.records import with_excerpts
 from drengine.rules.key_access import DELETED, GONE, MISSING, causes_of
 
 _AT_ONCE: Final = 16
@@ -239,14 +239,14 @@ class ReadAccess(ReadAction):
         facts, rows = await read_access(ctx)
         count = sum(len(row["inaccessible"]) for row in rows)
         causes = [cause.text for cause in causes_of(facts)] if rows else []
-        databases = counted(count, "database")
+        databases = format_count(count, "database")
         verb = "is" if count == 1 else "are"
-        text = f"{databases} of {counted(len(rows), 'instance')} {verb} inaccessible"
+        text = f"{databases} of {format_count(len(rows), 'instance')} {verb} inaccessible"
         if causes:
             text = f"{text}: {'; '.join(causes[:3])}"
         evidence = {"access": facts, "instances": rows}
         tags = [[path, path_tags] for row in rows for path, path_tags in row["tags"].items()]
-        outputs = {"access": facts, "tags": excerpted(tags, ctx.objects.put_object)}
+        outputs = {"access": facts, "tags": with_excerpts(tags, ctx.objects.put_object)}
         # Without an inventory, only this tells the follow-up run where the HSM is.
         live = (await find_hsm(ctx, ctx.target.name)).live
         outputs["hsm_id"] = live.id if live else ""

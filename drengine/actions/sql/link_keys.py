@@ -16,9 +16,9 @@ from drengine.actions.action import (
     ReadAction,
     StepContext,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
-from drengine.actions.key_use.instances import instance_of, keys_if_there, short_name
+from drengine.actions.key_use.instances import instance_of, read_keys_if_exists, short_name
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.step_instance import az_instance, key_on_target, member_of
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_on
@@ -60,7 +60,9 @@ async def _plan_links(ctx: StepContext, instance: str) -> tuple[list[_Link], Tar
         str(member["id"]).lower(): str(member["id"]) for member in ctx.values["group"]["members"]
     }
     members[instance.lower()] = instance
-    key_lists = await gather(*(keys_if_there(ctx.cloud, member) for member in members.values()))
+    key_lists = await gather(
+        *(read_keys_if_exists(ctx.cloud, member) for member in members.values())
+    )
     rows_by_member = dict(zip(members, key_lists, strict=True))
     existing = [members[key] for key, rows in rows_by_member.items() if rows is not None]
     protectors = await gather(*(ctx.cloud.sql.protector(member) for member in existing))
@@ -102,7 +104,7 @@ class LinkKeys(Action):
         instance = await instance_of(ctx)
         if instance is None:
             return Present({}, "the group has no such role")
-        if probed := await known_operation(ctx, self):
+        if probed := await probe_recorded_operation(ctx, self):
             return probed
         links, _ = await _plan_links(ctx, instance)
         if missing := [link for link in links if link.row is None]:

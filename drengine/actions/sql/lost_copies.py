@@ -26,7 +26,7 @@ from drengine.actions.sql.group_history import (
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Database, FailoverGroup
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, is_same_id
 from drengine.model.times import instant_ms, utc_seconds
@@ -144,7 +144,7 @@ def members_of(group: FailoverGroup) -> set[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class PairState:
     """What Azure shows of a pair now. Databases are listed by their names in lower case.
 
     Attributes:
@@ -155,18 +155,18 @@ class Seen:
 
     originals: Mapping[str, Database]
     replicas: Mapping[str, Database]
-    here: Sequence[FailoverGroup]
-    there: Sequence[FailoverGroup]
+    at_primary: Sequence[FailoverGroup]
+    at_secondary: Sequence[FailoverGroup]
 
     @property
     def groups(self) -> list[FailoverGroup]:
         """The views of both regions."""
-        return [*self.here, *self.there]
+        return [*self.at_primary, *self.at_secondary]
 
     @property
-    def has_turned(self) -> bool:
+    def has_failed_over(self) -> bool:
         """Whether either region reports another role than the recorded one."""
-        return not all(map(is_primary, self.here)) or any(map(is_primary, self.there))
+        return not all(map(is_primary, self.at_primary)) or any(map(is_primary, self.at_secondary))
 
 
 def is_seeding(group: FailoverGroup) -> bool:
@@ -174,7 +174,7 @@ def is_seeding(group: FailoverGroup) -> bool:
     return group.state.upper() in ("PENDING", "SEEDING")
 
 
-async def read_pair(ctx: StepContext, pair: Pair) -> Seen:
+async def read_pair(ctx: StepContext, pair: Pair) -> PairState:
     """Read the databases of both instances, and the groups in both regions."""
     members = {pair.primary.lower(), pair.secondary.lower()}
 
@@ -193,35 +193,35 @@ async def read_pair(ctx: StepContext, pair: Pair) -> Seen:
             read_groups(pair.secondary, pair.partner_location),
         ),
     )
-    return Seen(originals, replicas, at_primary, at_secondary)
+    return PairState(originals, replicas, at_primary, at_secondary)
 
 
-async def obstacles(ctx: StepContext, pair: Pair, state: Seen) -> list[Obstacle]:
+async def find_obstacles(ctx: StepContext, pair: Pair, state: PairState) -> list[Obstacle]:
     """Return why the pair must not be reseeded now, the most serious reason first.
 
     Raises:
         AzureError: transient; the activity log can't be read just now.
     """
     unmet = [*_group_obstacles(pair, state), *_database_obstacles(pair, state)]
-    if state.replicas and not state.has_turned:
+    if state.replicas and not state.has_failed_over:
         unmet += await _failover_obstacles(ctx, pair, state)
     return sorted(unmet, key=lambda obstacle: not obstacle.endangers)
 
 
-def _group_obstacles(pair: Pair, state: Seen) -> Iterator[Obstacle]:
+def _group_obstacles(pair: Pair, state: PairState) -> Iterator[Obstacle]:
     """Yield why the group itself forbids reseeding: another group, a failover or no policy."""
     if other_groups := sorted({view.name for view in state.groups if not pair.is_group(view)}):
         yield Obstacle(
-            f"one of its instances is now in the group {named(other_groups)}", endangers=True
+            f"one of its instances is now in the group {format_names(other_groups)}", endangers=True
         )
-    elif state.has_turned:
+    elif state.has_failed_over:
         text = f"it has failed over: {short_name(pair.secondary)} is no longer the secondary"
         yield Obstacle(f"{text}, and either instance may hold the last writes", endangers=True)
     if not pair.policy:
         yield Obstacle("no inventory has recorded its failover policy")
 
 
-def _database_obstacles(pair: Pair, state: Seen) -> Iterator[Obstacle]:
+def _database_obstacles(pair: Pair, state: PairState) -> Iterator[Obstacle]:
     """Yield an obstacle for each inaccessible original, and for each copy that must be kept."""
     for original in state.originals.values():
         if original.status == INACCESSIBLE:
@@ -270,7 +270,7 @@ def is_same_time(first: str, second: str) -> bool:
     return first_ms == instant_ms(second)
 
 
-async def _failover_obstacles(ctx: StepContext, pair: Pair, state: Seen) -> list[Obstacle]:
+async def _failover_obstacles(ctx: StepContext, pair: Pair, state: PairState) -> list[Obstacle]:
     """Return an obstacle if a failover may have left writes that only the secondary has.
 
     Raises:
@@ -311,7 +311,7 @@ def _were_before_recovery_ended(pair: Pair, failovers: Failovers) -> bool:
 
 
 async def _were_copies_lost_first(
-    ctx: StepContext, pair: Pair, state: Seen, failovers: Failovers
+    ctx: StepContext, pair: Pair, state: PairState, failovers: Failovers
 ) -> bool:
     """Whether the log proves that each copy has been inaccessible since before the first failover.
 
@@ -417,18 +417,18 @@ def create_command(pair: Pair) -> str:
     return command("az rest --method put --url {} --body {}", url, body)
 
 
-def reseed_commands(pair: Pair, state: Seen, unmet: Sequence[Obstacle]) -> tuple[str, ...]:
+def reseed_commands(pair: Pair, state: PairState, unmet: Sequence[Obstacle]) -> tuple[str, ...]:
     """Return the commands for a pair that people must handle. None of them deletes anything.
 
     Only a run tests the key, revalidates and waits, so only a run knows that the copies are lost.
     """
-    if remedy := remedies(unmet):
-        return (f"{remedy}   # then plan mhsm-protect-again again.{relocking(unmet)}",)
+    if remedy := remedy_command(unmet):
+        return (f"{remedy}   # then plan mhsm-protect-again again.{format_relock_advice(unmet)}",)
     if needs_owners_decision(unmet):
         return (f"{_discard_command(pair)}   # {_describe_decision(pair)}",)
     if lacks_only_group(state, unmet):
         return (create_command(pair),)
-    advice = f"{caution(unmet)} Then plan mhsm-protect-again again. {MANUAL_PROCEDURE}"
+    advice = f"{format_caution(unmet)} Then plan mhsm-protect-again again. {MANUAL_PROCEDURE}"
     return list_command(pair.primary), f"{list_command(pair.secondary)}   # {advice}"
 
 
@@ -448,7 +448,7 @@ def _describe_decision(pair: Pair) -> str:
     )
 
 
-def lacks_only_group(state: Seen, unmet: Sequence[Obstacle]) -> bool:
+def lacks_only_group(state: PairState, unmet: Sequence[Obstacle]) -> bool:
     """Whether people can create the group without deleting anything first."""
     return not state.groups and not state.replicas and not _is_data_at_risk(unmet)
 
@@ -457,7 +457,7 @@ def _is_data_at_risk(unmet: Sequence[Obstacle]) -> bool:
     return any(obstacle.endangers for obstacle in unmet)
 
 
-def caution(unmet: Sequence[Obstacle]) -> str:
+def format_caution(unmet: Sequence[Obstacle]) -> str:
     """Return the warning not to delete anything yet, followed by the obstacles' advice."""
     if _is_data_at_risk(unmet):
         warning = "Delete nothing until you know which instance has the current data."
@@ -467,7 +467,7 @@ def caution(unmet: Sequence[Obstacle]) -> str:
     return " ".join((warning, *advice))
 
 
-def remedies(unmet: Sequence[Obstacle]) -> str:
+def remedy_command(unmet: Sequence[Obstacle]) -> str:
     """Return the command line that removes the obstacles that have a remedy.
 
     It is empty while data is at risk, because that must be settled first.
@@ -477,8 +477,8 @@ def remedies(unmet: Sequence[Obstacle]) -> str:
     return " && ".join(obstacle.remedy for obstacle in unmet if obstacle.remedy)
 
 
-def relocking(unmet: Sequence[Obstacle]) -> str:
-    """Return the sentence on creating a lock again that `remedies` removes; empty if none is."""
+def format_relock_advice(unmet: Sequence[Obstacle]) -> str:
+    """Return the sentence on creating a lock again, if `remedy_command` removes one; else empty."""
     commands = " && ".join(obstacle.relock for obstacle in unmet if obstacle.relock)
     if not commands:
         return ""

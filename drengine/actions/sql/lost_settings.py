@@ -16,14 +16,14 @@ from drengine.actions.key_use.instances import (
     SECONDARY,
     as_instance,
     is_stopped_now,
-    roles_now,
+    read_roles,
     short_name,
 )
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.sql.compare_settings import (
     Tags,
     missing_tags,
-    recorded_groups,
+    recorded_group_views,
     recorded_instances,
     retention_changes_of,
     tag_command,
@@ -34,15 +34,15 @@ from drengine.actions.sql.group_history import recorded_groups as groups_of_inve
 from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.catalogue import READ_ACCESS, ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import DEFAULT_VALIDITY_SECONDS, Database, expiry_text, group_policy
-from drengine.model.findings import BRIEF, Finding, named, ok, warn
+from drengine.model.findings import BRIEF, Finding, format_names, ok, warn
 from drengine.model.follow_up import FAILOVER_GROUPS, mark_tasks, protect_command
 from drengine.model.gather import each, gather
 from drengine.model.ids import is_same_id, part_of_id
 from drengine.model.inventory import InstanceEntry, objects_in
 from drengine.model.listeners import LostListener, listener_outputs
 from drengine.model.outcome import LOSSES, Loss
-from drengine.model.records import whole
-from drengine.model.resources import Change, Next, one_line
+from drengine.model.records import expand_excerpts
+from drengine.model.resources import Change, Next, join_commands
 from drengine.model.retention import long_term
 from drengine.model.run import WORK_LEFT
 from drengine.model.times import instant_ms, utc_seconds
@@ -94,7 +94,7 @@ class LostSettings(ReadAction):
                 stopped.append(short_name(member["id"]))
             else:
                 losses += member_losses
-        unchecked = f"the settings of stopped instances are not checked: {named(stopped)}"
+        unchecked = f"the settings of stopped instances are not checked: {format_names(stopped)}"
         notes = (warn("settings", unchecked),) if stopped else ()
 
         tasks = [loss.task for loss in losses if loss.task]
@@ -151,7 +151,7 @@ async def _members_with_current_roles(
     if not group.get("failover_group"):
         return list(group["members"])
     try:
-        primary = (await roles_now(ctx, group))[PRIMARY]
+        primary = (await read_roles(ctx, group))[PRIMARY]
     except GuardError:
         primary, _ = await former_roles(ctx, group)
     return [
@@ -186,7 +186,7 @@ async def lost_listener(ctx: StepContext, group: str, primary: str) -> LostListe
 async def _find_lost_group(ctx: StepContext, group: Mapping[str, Any]) -> list[_LostSetting]:
     """Return the loss of a planned failover group; empty if the group still exists."""
     try:
-        await roles_now(ctx, group)
+        await read_roles(ctx, group)
     except GuardError:
         members = {str(member["id"]): member for member in group["members"]}
         primary, secondary = await former_roles(ctx, group)
@@ -233,7 +233,9 @@ async def _describe_lost_group(
     if await ctx.cloud.sql.inaccessible(str(secondary["id"])):
         return _LostSetting(Loss.FAILOVER_GROUP, [name], "", listener)
     task = f"database owner: create the failover group {name} again; its secondary must be"
-    policies = (group_policy(view.get("policy")) for view in recorded_groups(ctx, primary["id"]))
+    policies = (
+        group_policy(view.get("policy")) for view in recorded_group_views(ctx, primary["id"])
+    )
     task += f" empty{_format_group_creation(name, primary, secondary, next(policies, {}))}"
     return _LostSetting(Loss.FAILOVER_GROUP, [name], task, listener)
 
@@ -390,7 +392,8 @@ def _describe_lost_history(
         databases = [database.name for database in without_history]
         since = max(database.restorable_since for database in without_history)
         task = (
-            f"database owner: note that {named(databases)} of {member['name']} can be restored only"
+            f"database owner: note that {format_names(databases)} of {member['name']} can be"
+            " restored only"
             f" to a time after {utc_seconds(_instant_ms_or_zero(since))}; nothing brings the"
             " earlier history back"
         )
@@ -418,7 +421,7 @@ async def _find_shortened_retention(
             Loss.RETENTION,
             [f"{short_name(recorded['id'])}/{name}"],
             f"database owner: restore {' and '.join(change.title for change in changes)}, with the"
-            f" runbook mhsm-protect-again or: {one_line(changes)}",
+            f" runbook mhsm-protect-again or: {join_commands(changes)}",
         )
         for name, changes in by_database.items()
     ]
@@ -430,7 +433,8 @@ def _describe_lost_retention(
     """Yield the loss of some databases' long-term retention policy, if there are any."""
     if databases:
         task = (
-            f"database owner: set the long-term retention of {named(databases)} again, which have"
+            f"database owner: set the long-term retention of {format_names(databases)} again, which"
+            " have"
             " such backups and no policy left:"
             + command(
                 " az sql midb ltr-policy set -g {} --mi {} -n {}",
@@ -458,7 +462,9 @@ def _tags_before(ctx: StepContext) -> Tags:
             recorded[f"{instance['id']}/databases/{database['name']}"] = database.get("tags") or {}
     first_read = ctx.by_action.get(READ_ACCESS)
     read_by_run = (
-        whole(first_read.outputs.get("tags") or [], ctx.objects.get_object) if first_read else []
+        expand_excerpts(first_read.outputs.get("tags") or [], ctx.objects.get_object)
+        if first_read
+        else []
     )
     return recorded | dict(read_by_run)
 

@@ -19,13 +19,13 @@ from drengine.actions.action import (
     ProbeResult,
     StepContext,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
 from drengine.actions.key_use.instances import (
     PRIMARY,
     SECONDARY,
     instance_of,
-    roles_now,
+    read_roles,
     short_name,
 )
 from drengine.actions.lookup.step_instance import az_instance, key_on_target, member_of
@@ -61,14 +61,14 @@ _MAX_REFUSED_SENDS: Final = 9
 """After this many requests, a switch that is refused each time isn't sent again."""
 
 
-TRIES_NOTHING: Final = "this cloud offers an older API version of SQL, which cannot ask for it"
-REVALIDATE: Final = (
+OLD_API_REASON: Final = "this cloud offers an older API version of SQL, which cannot ask for it"
+REVALIDATE_IN_PORTAL: Final = (
     "In the Azure portal, open the instance, then Transparent data encryption, and choose"
     " 'Revalidate key'"
 )
 
 
-async def look_again(
+async def start_revalidation(
     ctx: StepContext, instance: str, *, copies: bool
 ) -> Operation | dict[str, Any]:
     """Ask an instance to revalidate the key of its inaccessible databases.
@@ -92,7 +92,7 @@ class ReadRoles(Action):
     """Read which instance of the group is the primary, and which is the secondary."""
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        roles = await roles_now(ctx, ctx.values["group"])
+        roles = await read_roles(ctx, ctx.values["group"])
         return {"primary": roles[PRIMARY], "secondary": roles.get(SECONDARY, "")}
 
     async def verify(self, ctx: StepContext) -> Verified:
@@ -178,7 +178,7 @@ class Validate(Action):
             )
         if not ctx.cloud.sql.tries_keys():
             text = f"whether {short_name(instance)} can use the key on the target is not known"
-            return Verified((warn("I05", f"{text}: {TRIES_NOTHING}", "The switch will tell."),))
+            return Verified((warn("I05", f"{text}: {OLD_API_REASON}", "The switch will tell."),))
         return Verified((ok("I05", "the instance can use the key on the target"),))
 
     def manual(self, ctx: StepContext) -> str:
@@ -200,7 +200,7 @@ class SetProtector(Action):
         instance = await instance_of(ctx)
         if instance is None:
             return Present({}, "the group has no such role")
-        if probed := await known_operation(ctx, self):
+        if probed := await probe_recorded_operation(ctx, self):
             return probed
         protector = await ctx.cloud.sql.protector(instance)
         if ctx.target.holds(protector.uri):
@@ -232,7 +232,7 @@ class SetProtector(Action):
         instance, protector, newest = switch
         name = short_name(instance)
         if ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE and ctx.sends >= _MAX_REFUSED_SENDS:
-            in_portal = "" if ctx.cloud.sql.tries_keys() else f"{REVALIDATE}.   "
+            in_portal = "" if ctx.cloud.sql.tries_keys() else f"{REVALIDATE_IN_PORTAL}.   "
             advice = command(
                 "See why: az sql midb list -g RG --mi {}   Restore or drop them, then:"
                 " drengine resume {}",
@@ -272,7 +272,7 @@ class SetProtector(Action):
             return await ctx.cloud.sql.put_key(instance, instance_key_name(link), link)
         was_refused = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE
         if was_refused and ctx.cloud.sql.tries_keys():
-            return await look_again(ctx, instance, copies=_is_for_secondary(ctx))
+            return await start_revalidation(ctx, instance, copies=_is_for_secondary(ctx))
         return await ctx.cloud.sql.put_protector(instance, instance_key_name(newest))
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
@@ -297,7 +297,7 @@ class SetProtector(Action):
             rows = await ctx.cloud.sql.keys(instance)
             findings = [ok("protector-on-target", current)]
             if ctx.before.get("auto_rotation") and not protector.auto_rotation:
-                findings.append(no_longer_rotating(instance))
+                findings.append(warn_of_stopped_rotation(instance))
             return Verified(
                 tuple(findings),
                 {"key_name": protector.key_name},
@@ -341,7 +341,7 @@ def _describe_unchanged_protector(instance: str, protector: Protector) -> str:
     return f"{short_name(instance)}: {current}, no key of the lost HSM, and is left as it is"
 
 
-def no_longer_rotating(instance: str, kind: str = "mi") -> Finding:
+def warn_of_stopped_rotation(instance: str, kind: str = "mi") -> Finding:
     """Return the warning that a switch has turned off the automatic rotation of a protector.
 
     Parameters:

@@ -22,17 +22,31 @@ from drengine.actions.key_use.stopped_instances import (
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.step_instance import az_instance
 from drengine.actions.lookup.target import is_elsewhere, kid_on, was_lost
-from drengine.actions.sql.databases import copies_in, lost_before, still_lost, to_be_seeded
+from drengine.actions.sql.databases import (
+    find_secondaries,
+    inaccessible_before_incident,
+    warn_of_earlier_loss,
+    warn_of_reseeding,
+)
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import Database, Operation, Protector
-from drengine.model.findings import BRIEF, Finding, Findings, block, counted, named, ok, warn
+from drengine.model.findings import (
+    BRIEF,
+    Finding,
+    Findings,
+    block,
+    format_count,
+    format_names,
+    ok,
+    warn,
+)
 from drengine.model.follow_up import FAILOVER_GROUPS, mark_tasks
 from drengine.model.gather import each, gather
 from drengine.model.inventory import DatabaseEntry, InstanceEntry, Inventory
 from drengine.model.known_inputs import as_names
-from drengine.model.outcome import NONE_EXPECTED, NOT_IN_PLAN, to_reseed
+from drengine.model.outcome import NONE_EXPECTED, NOT_IN_PLAN, format_reseed_suffix
 from drengine.model.run import LEFT_OUT, WORK_LEFT
 from drengine.model.stopped import is_stopped
 from drengine.shell import command
@@ -168,7 +182,9 @@ class ProveDatabases(Action):
             # of all groups asks people about the dropped databases.
             rows = [row for row in rows if row not in dropped]
             dropped = []
-            notes += (warn("databases", f"gone before the plan was made: {named(dropped_names)}"),)
+            notes += (
+                warn("databases", f"gone before the plan was made: {format_names(dropped_names)}"),
+            )
 
         # Warn of everything that the proof doesn't cover.
         if rows:
@@ -350,21 +366,21 @@ async def _set_aside_lost_copies(
     if all(row["status"] == "Online" for row in rows):
         return rows, [], ()
     groups = _all_groups(ctx)
-    secondary_ids = await copies_in(ctx, groups)
+    secondary_ids = await find_secondaries(ctx, groups)
     secondaries = {member.name for member in members if member.id.lower() in secondary_ids}
     lost = [row for row in rows if row["instance"] in secondaries and row["status"] != "Online"]
     notes = []
     for group in groups:
         in_group = {str(member["id"]).rsplit("/", 1)[-1] for member in group["members"]}
         if copies := [_full_name(row) for row in lost if row["instance"] in in_group]:
-            notes.append(to_be_seeded(ctx, group, copies))
-        elif earlier := lost_before(ctx, group):
+            notes.append(warn_of_reseeding(ctx, group, copies))
+        elif earlier := inaccessible_before_incident(ctx, group):
             lost_earlier = [
                 row for row in rows if row["instance"] in in_group and _stays_lost(row, earlier)
             ]
             lost += lost_earlier
             if lost_earlier:
-                notes.append(still_lost(ctx, [_full_name(row) for row in lost_earlier]))
+                notes.append(warn_of_earlier_loss(ctx, [_full_name(row) for row in lost_earlier]))
     lost_copies = [{"instance": row["instance"], "name": row["name"]} for row in lost]
     return [row for row in rows if row not in lost], lost_copies, tuple(notes)
 
@@ -448,12 +464,12 @@ def _report_not_recovered(
     """Return the finding that blocks the step. It names the first failed database's problem."""
     first = failed[0]
     text = f"{len(failed)} of {total} databases are not recovered: "
-    text += f"{first['instance']}/{first['name']}: {first['problem']}{to_reseed(copies)}"
+    text += f"{first['instance']}/{first['name']}: {first['problem']}{format_reseed_suffix(copies)}"
     unlisted = [_full_name(row) for row in failed if row["status"] == "not listed"]
     if not unlisted:
         return block("databases", text)
     if len(failed) > 1:
-        text += f"; not listed by their instances: {named(unlisted)}"
+        text += f"; not listed by their instances: {format_names(unlisted)}"
     advice = (
         "The plan or the inventory lists them. You can restore a dropped database to"
         " a point in time; if it was dropped on purpose, two people each run this command with the"
@@ -466,16 +482,19 @@ def _report_not_recovered(
 def _report_watching(online: int, total: int, copies: int, left_ms: int) -> Finding:
     """Return the finding that keeps the step waiting until `watch_ms` has passed."""
     if copies:
-        count = f"{online} of {counted(total, 'database is', 'databases are')}"
+        count = f"{online} of {format_count(total, 'database is', 'databases are')}"
     else:
-        count = counted(online, "database is", "databases are")
-    text = f"{count} Online{to_reseed(copies)}; confirming for {ceil(left_ms / 60_000)} more min"
+        count = format_count(online, "database is", "databases are")
+    text = (
+        f"{count} Online{format_reseed_suffix(copies)}; confirming for {ceil(left_ms / 60_000)}"
+        " more min"
+    )
     return block("soak", text)
 
 
 def _report_recovered(rows: Sequence[Mapping[str, Any]], copies: int) -> Finding:
     with_known_row = sum(row["canary"] == "equal" for row in rows)
-    text = counted(len(rows) + copies, "database is", "databases are")
+    text = format_count(len(rows) + copies, "database is", "databases are")
     if copies:
         text = f"{len(rows)} of {text}"
     text += " Online on the target's key"
@@ -483,7 +502,7 @@ def _report_recovered(rows: Sequence[Mapping[str, Any]], copies: int) -> Finding
         text += " and return their known rows"
     else:
         text += f"; {with_known_row} of them return a row known from before"
-    return ok("databases", text + to_reseed(copies))
+    return ok("databases", text + format_reseed_suffix(copies))
 
 
 def _report_nothing_to_prove(members: Sequence[_Member], *, is_expected: bool) -> Finding:
@@ -491,15 +510,15 @@ def _report_nothing_to_prove(members: Sequence[_Member], *, is_expected: bool) -
     if not members:
         report = ok if is_expected else warn
         return report("databases", f"{text}, and no instance is to be proved")
-    names = named(sorted(member.name for member in members))
+    names = format_names(sorted(member.name for member in members))
     return warn("databases", f"{text}, and none is listed by {names}")
 
 
 def _warn_of_empty_instances(names: Sequence[str]) -> Findings:
     if not names:
         return ()
-    listed = named(sorted(names))
-    count = counted(len(names), "instance has", "instances have")
+    listed = format_names(sorted(names))
+    count = format_count(len(names), "instance has", "instances have")
     text = f"{count} no databases, nothing to prove of them: {listed}"
     return (warn("databases", text),)
 
@@ -589,12 +608,12 @@ def _warn_of_unplanned(
     written_off, unaccounted = _find_unplanned(ctx, inventory, members)
     findings = []
     if written_off:
-        count = counted(len(written_off), "instance is", "instances are")
+        count = format_count(len(written_off), "instance is", "instances are")
         text = f"{count} written off, including all databases:"
         text += f" {_format_names(written_off)}. Reason: {ctx.inputs.get('write_off_reason')}"
         findings.append(warn("databases", text, "Restore them to another instance where possible."))
     if unaccounted:
-        count = counted(len(unaccounted), "instance")
+        count = format_count(len(unaccounted), "instance")
         text = f"{count} of the inventory used no key of the source when the plan was"
         text += f" made, or were gone; their databases are not proved: {_format_names(unaccounted)}"
         findings.append(warn("databases", text, "Find out what became of them."))
@@ -627,7 +646,7 @@ def _warn_of_written_off_partners(groups: Sequence[Mapping[str, Any]]) -> Findin
 
 
 def _format_names(instances: Sequence[str]) -> str:
-    return named([short_name(instance) for instance in instances])
+    return format_names([short_name(instance) for instance in instances])
 
 
 def _watch_left_ms(ctx: StepContext) -> int:

@@ -18,11 +18,11 @@ from drengine.errors import GuardError, Waiting
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter, Permissions
 from drengine.model.cloud import Operation, RoleAssignment
-from drengine.model.findings import block, counted, named, ok
+from drengine.model.findings import block, format_count, format_names, ok
 from drengine.model.gather import AT_ONCE, send_each
 from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
 from drengine.model.known_inputs import given_object
-from drengine.rules.key_access import Cause, Fix, causes_of
+from drengine.rules.key_access import AccessCause, Fix, causes_of
 from drengine.shell import command
 
 _EXTENSION_SECONDS: Final = 90 * 86_400
@@ -103,10 +103,10 @@ class RestoreAccess(Action):
         causes = await _read_causes(ctx)
         sent = ctx.before.get("causes") or {}
         if pending := [cause.id for cause in causes if cause.id in sent]:
-            text = f"not gone yet: {named(pending)}"
+            text = f"not gone yet: {format_names(pending)}"
             return Verified((block("key-access", text),), again_ms=5_000)
         if causes:
-            text = f"{counted(len(causes), 'cause is', 'causes are')} left"
+            text = f"{format_count(len(causes), 'cause is', 'causes are')} left"
             return Verified((ok("key-access", text),), more=True)
         return Verified((ok("key-access", _describe_nothing_left(ctx)),))
 
@@ -120,7 +120,7 @@ class RestoreAccess(Action):
         return "\n".join(_format_az_command(name, request) for request in requests)
 
 
-async def _read_causes(ctx: StepContext) -> Sequence[Cause]:
+async def _read_causes(ctx: StepContext) -> Sequence[AccessCause]:
     """Return the causes that must be removed before the next step.
 
     Network causes are left out, because SQL's report of them may be out of date. A cause that
@@ -139,12 +139,12 @@ def _describe_nothing_left(ctx: StepContext) -> str:
     return "nothing is left that keeps all instances from their key, or that the run can remove"
 
 
-def _approved_causes(ctx: StepContext) -> Sequence[Cause]:
+def _approved_causes(ctx: StepContext) -> Sequence[AccessCause]:
     facts = ctx.values["approved"]
     return causes_of(facts) if facts else ()  # in a tabletop it is empty
 
 
-def _is_approved(approved_ids: Collection[str], cause: Cause) -> bool:
+def _is_approved(approved_ids: Collection[str], cause: AccessCause) -> bool:
     """Whether people approved a cause, or one that it follows from.
 
     A missing role follows from a missing identity, because the new identity has no role yet.

@@ -17,7 +17,7 @@ from drengine.installation import template_folder
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import find_named
-from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
+from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.shell import command
 from drengine.text import decode_output
@@ -88,7 +88,7 @@ class Repoint(Action):
             "client_id": str(ctx.values["client_id"]),
             "since": utc_seconds(max(since_ms - _CLOCK_SKEW_MS, 0)).removesuffix("Z"),
         }
-        scripts = scripts_of(instance, step=ctx.step, **parameters)
+        scripts = render_scripts(instance, step=ctx.step, **parameters)
         names = {"instance": instance["instance"], "credentials": instance["credentials"]}
         return {
             "scripts": {
@@ -151,7 +151,7 @@ async def observe_sqlservers(ctx: StepContext) -> dict[str, Any]:
     return {**facts, "missing_keys": sorted(wanted - names)}
 
 
-def scripts_of(
+def render_scripts(
     instance: Mapping[str, Any], *, run: str, step: str, identity: str, client_id: str, since: str
 ) -> dict[str, str]:
     """Return the script that changes an instance and the script that checks it, by file name.
@@ -321,15 +321,15 @@ def _judge_rows(rows: Sequence[list[str]], expects: JsonObject, errors: str) -> 
     yield ok(
         RULE,
         f"{expects['instance']} was restarted at {started}Z with {expects['identity']};"
-        f" {counted(len(online), 'encrypted database is', 'encrypted databases are')} ONLINE",
+        f" {format_count(len(online), 'encrypted database is', 'encrypted databases are')} ONLINE",
     )
     if not online:
         why = "no database of it is encrypted by a key of the provider: nothing shows its use"
         yield warn(RULE, why, "Use the key once, for instance with an encrypted backup.")
     if not_online := [f"{name} ({state})" for state, _, name in databases if state != "ONLINE"]:
-        yield warn(RULE, f"not ONLINE, so not checked: {named(not_online)}")
+        yield warn(RULE, f"not ONLINE, so not checked: {format_names(not_online)}")
     if others := [row[-1] for row in rows if row[:2] == ["credential", "0"]]:
-        why = f"other credentials of the provider were left as they are: {named(others)}"
+        why = f"other credentials of the provider were left as they are: {format_names(others)}"
         yield warn(RULE, why, "Where they name the lost HSM, add them to the list and plan again.")
     yield NEVER_RUN
 
@@ -366,12 +366,12 @@ def _check_databases(databases: Sequence[tuple[str, str, str]]) -> Iterator[Find
     if down := [f"{name} ({state})" for state, _, name in databases if state in _DOWN_STATES]:
         yield block(
             RULE,
-            f"databases did not come back: {named(down)}",
+            f"databases did not come back: {format_names(down)}",
             "Look for the provider's error in SQL Server's log and in the Windows application log,"
             " see drengine explain sqlserver-ekm-repoint; then run the check script again.",
         )
     if unhealthy := [name for _, health, name in databases if health not in ("-", "HEALTHY")]:
-        why = f"not yet in step with their availability group: {named(unhealthy)}"
+        why = f"not yet in step with their availability group: {format_names(unhealthy)}"
         yield block(RULE, why, "Wait until they are, then run the check script again.")
 
 

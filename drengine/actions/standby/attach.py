@@ -23,7 +23,7 @@ from drengine.actions.action import (
 )
 from drengine.actions.hsm.create import READY_STATES
 from drengine.actions.hsm.failback import key_versions
-from drengine.actions.key_use.key_users import find_users, raise_if_passing, with_roles_of
+from drengine.actions.key_use.key_users import find_users, raise_if_transient, with_roles_of
 from drengine.actions.lookup.hsm_update import UpdateTarget
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import hsm_update_spec, target_hsm
@@ -79,11 +79,11 @@ async def _unchecked_scopes(ctx: StepContext, users: KeyUsers) -> tuple[str, ...
         known_principals = (await find_users(ctx.cloud, ctx.where, ctx.source.name)).principals
     else:
         production_users = await with_roles_of(ctx, ctx.source, KeyUsers((), ()))
-        raise_if_passing(production_users)
+        raise_if_transient(production_users)
         known_principals = frozenset(
             assignment.principal.lower() for assignment in production_users.roles or ()
         )
-    raise_if_passing(users)
+    raise_if_transient(users)
     return replace(users, principals=users.principals | known_principals).gaps
 
 
@@ -147,7 +147,7 @@ class AttachStandby(UpdateTarget):
         if hsm is None or not is_attached(hsm, ctx.source.name):
             return Verified((block(_RULE, f"{ctx.target.name} is not {standby} yet"),))
         verified = Verified((ok(_RULE, f"{hsm.name} is {standby}"),), {"attached": True})
-        return self.compared(ctx, hsm, verified)
+        return self.report_side_effects(ctx, hsm, verified)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
         """Keep the tags: the next refresh completes the work."""

@@ -17,7 +17,7 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import target_hsm, used_keys
 from drengine.model.backup_folders import folder_time_ms
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Finding, block, counted, named, ok, warn
+from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.standby import Standby, standby_of
 from drengine.model.times import instant_ms, utc_seconds
 
@@ -67,7 +67,7 @@ def _format_version_ids(version_ids: VersionIds) -> list[str]:
     return sorted("/".join(version_id) for version_id in version_ids)
 
 
-def needed_versions(ctx: StepContext, standby_keys: VersionIds) -> list[str]:
+def versions_in_use(ctx: StepContext, standby_keys: VersionIds) -> list[str]:
     """Return the standby's key versions that the inventory shows the lost HSM's consumers using."""
     inventory = inventory_if_any(ctx)
     uris = [
@@ -88,7 +88,7 @@ def needed_versions(ctx: StepContext, standby_keys: VersionIds) -> list[str]:
     )
 
 
-def caught_up(
+def catch_up_findings(
     ctx: StepContext, standby_keys: VersionIds, lacking: Sequence[str]
 ) -> Iterator[Finding]:
     """Report whether the standby still has the key versions in use after a catch-up restore.
@@ -103,18 +103,21 @@ def caught_up(
         yield block(_RULE, f"{name} has no key: the backup is of an empty HSM", advice)
         return
     if gone := sorted({*before.get("needed", ())} - {*_format_version_ids(standby_keys)}):
-        text = f"the backup lacks key versions that are in use, and that {name} had: {named(gone)}"
+        text = (
+            f"the backup lacks key versions that are in use, and that {name} had:"
+            f" {format_names(gone)}"
+        )
         yield block(_RULE, text, advice)
         return
     if lacking:
-        text = f"the backup lacks {counted(len(lacking), 'key version')} of the inventory"
-        yield warn(_RULE, f"{text}: {named(lacking)}", "Check that nothing needs them.")
+        text = f"the backup lacks {format_count(len(lacking), 'key version')} of the inventory"
+        yield warn(_RULE, f"{text}: {format_names(lacking)}", "Check that nothing needs them.")
     elif len(standby_keys) < before.get("count", 0):
         text = f"{name} has fewer key versions than before; the others are in the restore point"
         yield warn(_RULE, text, "Check before the takeover that nothing needs them.")
     count_before = f" ({before['count']} before)" if "count" in before else ""
     taken = utc_seconds(folder_time_ms(str(ctx.values["folder"])) or 0)
-    text = f"{name} has {counted(len(standby_keys), 'key version')}{count_before}"
+    text = f"{name} has {format_count(len(standby_keys), 'key version')}{count_before}"
     yield ok(_RULE, f"{text}: those of the backup of {ctx.source.name} at {taken}")
 
 

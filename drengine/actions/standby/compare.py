@@ -19,7 +19,7 @@ from drengine.actions.standby.mark import tag_command
 from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import HsmResource, find_named
-from drengine.model.findings import named, ok
+from drengine.model.findings import format_names, ok
 from drengine.model.follow_up import protect_command
 from drengine.model.gather import each
 from drengine.model.ids import group_of, region_key
@@ -388,7 +388,7 @@ async def _left_over_task(ctx: StepContext, hsm: HsmResource) -> str:
         if why := why_not_attachable(comparison):
             return f"do not delete {hsm.name}: {why}. {cost}"
         if comparison["gaps"]:
-            conditions.append(f"its audit log shows no use ({named(comparison['gaps'])})")
+            conditions.append(f"its audit log shows no use ({format_names(comparison['gaps'])})")
     until = " and ".join(conditions)
     delete = command("az keyvault delete --hsm-name {} -g {}", hsm.name, hsm.resource_group)
     return f"{hsm.name} is left over. {cost}. Keep it until {until}; then delete it: {delete}"
@@ -410,7 +410,7 @@ class NameLeftOver(ReadAction):
         tasks = [f"{_TEAM}: {await _left_over_task(ctx, hsm)}" for hsm in left_over]
         text = "no HSM that you can read is left over"
         if left_over:
-            text = f"left over: {named([hsm.name for hsm in left_over])}"
+            text = f"left over: {format_names([hsm.name for hsm in left_over])}"
         return Verified((ok("left-over", text),), {WORK_LEFT: tasks})
 
     def manual(self, ctx: StepContext) -> str:

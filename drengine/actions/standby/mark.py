@@ -28,7 +28,7 @@ from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.hsm_update import UpdateTarget
 from drengine.actions.lookup.inventory import inventory_if_any, source_region
 from drengine.actions.lookup.target import hsm_update_spec, target_hsm
-from drengine.actions.regions.region_lost import answer_of
+from drengine.actions.regions.region_lost import check_hsm_responds
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.backup_folders import folder_time_ms
 from drengine.model.canonical import JsonObject
@@ -173,7 +173,7 @@ async def observe_standby(ctx: StepContext) -> dict[str, Any]:
 
 async def observe_standby_answer(ctx: StepContext) -> dict[str, Any]:
     """Check whether the standby responds. It doesn't while a refresh restores into it."""
-    return {"standby": ctx.target.name, **await answer_of(ctx, ctx.target)}
+    return {"standby": ctx.target.name, **await check_hsm_responds(ctx, ctx.target)}
 
 
 async def observe_place(ctx: StepContext) -> dict[str, Any]:
@@ -323,7 +323,7 @@ class MarkStandby(UpdateTarget):
             verified = self._report_unmarked(
                 ctx, f"{text}: {why or 'Azure does not show the new tags'}"
             )
-        return self.compared(ctx, hsm, verified)
+        return self.report_side_effects(ctx, hsm, verified)
 
     def _report_unmarked(self, ctx: StepContext, text: str) -> Verified:
         if ctx.values.get("attempt") == _FIRST:

@@ -23,22 +23,28 @@ from drengine.actions.action import (
     StepContext,
     Undecidable,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
-from drengine.actions.backups.backup import BACKUP, RESTORE, CheckRestore, RestoreHsm, grown_old
+from drengine.actions.backups.backup import (
+    BACKUP,
+    RESTORE,
+    CheckRestore,
+    RestoreHsm,
+    check_backup_age,
+)
 from drengine.actions.backups.living import BACK_UP_LIVING, CHECK_LIVING, BackUpLiving, OfLivingHsm
 from drengine.actions.hsm.failback import key_versions, observe_key_difference
-from drengine.actions.key_use.key_users import find_users, raise_if_passing
+from drengine.actions.key_use.key_users import find_users, raise_if_transient
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.storage import writable
+from drengine.actions.lookup.storage import with_writable_container
 from drengine.actions.lookup.target import (
-    living_tag,
     refuse_if_superseded,
+    run_holder_tag,
     target_hsm,
     was_sent,
 )
-from drengine.actions.regions.region_lost import observe_answer
-from drengine.actions.standby.catch_up import PROVE_KEYS, caught_up, needed_versions
+from drengine.actions.regions.region_lost import observe_hsm_response
+from drengine.actions.standby.catch_up import PROVE_KEYS, catch_up_findings, versions_in_use
 from drengine.actions.standby.mark import is_catch_up
 from drengine.errors import AzureError, GuardError
 from drengine.model.backup_folders import folder_time_ms
@@ -46,7 +52,7 @@ from drengine.model.canonical import JsonObject, digest
 from drengine.model.catalogue import Irreversible, Needs, Parameter
 from drengine.model.cloud import HsmResource, KeyVersion, Operation, OperationStatus, find_named
 from drengine.model.consumers import SWITCHED, as_consumer
-from drengine.model.findings import block, counted, named, ok
+from drengine.model.findings import block, format_count, format_names, ok
 from drengine.model.gather import each, gather
 from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_OFFICER, POLICY_ADMINISTRATOR
 from drengine.model.ids import is_same_id
@@ -102,7 +108,7 @@ async def observe_refresh(ctx: StepContext) -> dict[str, Any]:
     since, until = utc_text(end_ms - HOUR_MS), utc_text(end_ms)
     return {
         **facts,
-        **await observe_answer(ctx),
+        **await observe_hsm_response(ctx),
         "outages": list(await ctx.cloud.subscription.outages(source.id, since, until)),
         **await observe_standby_users(ctx),
     }
@@ -133,7 +139,7 @@ async def standby_users(ctx: StepContext) -> KeyUsers:
     inventory: Inventory = {**recorded, "consumers": readable}
     users = await find_users(ctx.cloud, ctx.where, ctx.target.name, inventory=inventory)
     if not is_catch_up(ctx):  # in an incident a region may stay silent, and the gate shows that
-        raise_if_passing(users)
+        raise_if_transient(users)
     # A recorded protector doesn't show what a stopped instance uses now.
     unknown = [
         f"the protector of {stopped.instance.name}, which is stopped"
@@ -245,7 +251,7 @@ class _StandbyAction(OfLivingHsm):
             GuardError: it is the standby of another HSM, or a takeover has begun.
         """
         hsm = await _read_standby(ctx)
-        refuse_if_superseded(hsm, ctx.holder, living_tag(ctx.root))
+        refuse_if_superseded(hsm, ctx.holder, run_holder_tag(ctx.root))
         standby = standby_of(hsm)
         if standby is None or standby.source.lower() != ctx.source.name.lower():
             why = f"{hsm.name} is not the standby of {ctx.source.name}"
@@ -333,14 +339,14 @@ class RefreshStandby(RestoreStandby):
         standby_keys = await key_versions(ctx.cloud.hsm(ctx.target.uri))
         state: dict[str, Any] = {"versions": _digest_of(standby_keys), "count": len(standby_keys)}
         if is_catch_up(ctx):
-            state["needed"] = needed_versions(ctx, standby_keys)
+            state["needed"] = versions_in_use(ctx, standby_keys)
         return state
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Poll the recorded job; without one, check whether the standby has the backup's keys."""
-        if operation_result := await known_operation(ctx, self):
+        if operation_result := await probe_recorded_operation(ctx, self):
             return operation_result
-        stale = grown_old(ctx)
+        stale = check_backup_age(ctx)
         if stale is not None:
             return stale
         if not _may_have_restored(ctx):
@@ -382,15 +388,18 @@ class RefreshStandby(RestoreStandby):
         standby_keys = await key_versions(ctx.cloud.hsm(ctx.target.uri))
         lacking = await self._missing_versions(ctx, standby_keys)
         if is_catch_up(ctx):
-            return Verified(tuple(caught_up(ctx, standby_keys, lacking)))
+            return Verified(tuple(catch_up_findings(ctx, standby_keys, lacking)))
         if lacking:
             text = (
-                f"{ctx.target.name} lacks {counted(len(lacking), 'key version')}: {named(lacking)}"
+                f"{ctx.target.name} lacks {format_count(len(lacking), 'key version')}:"
+                f" {format_names(lacking)}"
             )
             return Verified((block("refreshed-keys", text),))
         count_before = f" ({ctx.before['count']} before)" if "count" in ctx.before else ""
         taken = utc_seconds(folder_time_ms(str(ctx.values["folder"])) or 0)
-        text = f"{ctx.target.name} has {counted(len(standby_keys), 'key version')}{count_before}:"
+        text = (
+            f"{ctx.target.name} has {format_count(len(standby_keys), 'key version')}{count_before}:"
+        )
         text += f" all that {ctx.source.name} had at {taken}"
         return Verified((ok("refreshed-keys", text),))
 
@@ -421,7 +430,7 @@ class GoBack(RestoreStandby):
             return ""  # the new keys may have been replaced already
         if is_catch_up(ctx):
             return f"{ctx.source.name} is lost, and these are its newest keys"
-        if not (await observe_answer(ctx))["answers"]:
+        if not (await observe_hsm_response(ctx))["answers"]:
             return f"{ctx.source.name} does not answer, and these are its new keys"
         return ""
 
@@ -433,7 +442,7 @@ class GoBack(RestoreStandby):
         """Read the journal, then compare the standby's key versions with those from before."""
         if why := self._why_not_needed(ctx):
             return Present({NOT_NEEDED: why}, why, by_anyone=True)
-        if operation_result := await known_operation(ctx, self):
+        if operation_result := await probe_recorded_operation(ctx, self):
             return operation_result
         hsm = await _read_standby(ctx)
         if why := _change_since_plan(ctx, hsm) or await self._why_keep_new_keys(ctx):
@@ -449,7 +458,8 @@ class GoBack(RestoreStandby):
         if not _may_have_restored(ctx):
             users = (await observe_standby_users(ctx))["users"]
             if users:
-                why = f"it is in use by {named(users)}"  # a takeover may have failed to mark it
+                # A takeover may have failed to mark it.
+                why = f"it is in use by {format_names(users)}"
                 return Present({"kept": why}, why, by_anyone=True)
         if ctx.intent_at_ms is None:
             return Absent("it has other key versions than before the refresh")
@@ -460,7 +470,7 @@ class GoBack(RestoreStandby):
         return {"kept": ""}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        return await super().start(writable(ctx))
+        return await super().start(with_writable_container(ctx))
 
     def folder(self, ctx: StepContext) -> str:
         """Return the backup that this run took of the standby."""
@@ -469,7 +479,7 @@ class GoBack(RestoreStandby):
 
     def manual(self, ctx: StepContext) -> str:
         values = {"folder": self.folder(ctx) or "FOLDER"}
-        return super().manual(replace(writable(ctx), values=values))
+        return super().manual(replace(with_writable_container(ctx), values=values))
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Compare the key versions with those from before, unless the standby keeps what it has."""

@@ -24,8 +24,8 @@ from drengine.actions.vaults.vault_pair import (
     OLDER,
     SECOND,
     keys_to_copy,
-    pair_of,
     protector_key,
+    read_vault_pair,
     state_in_second,
     validity_of,
 )
@@ -33,7 +33,7 @@ from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import Operation, Vault, expiry_after, expiry_text
-from drengine.model.findings import block, counted, ok
+from drengine.model.findings import block, format_count, ok
 from drengine.model.times import utc_seconds
 from drengine.shell import command, expires_option
 
@@ -59,7 +59,7 @@ class CreateKey(PairAction):
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Check whether the key exists, and whether its tag names this run."""
-        first, _ = await pair_of(ctx)
+        first, _ = await read_vault_pair(ctx)
         key = protector_key(ctx)
         versions = await ctx.cloud.vaults.versions(first, key)
         if not versions:
@@ -73,7 +73,7 @@ class CreateKey(PairAction):
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """Create the key, with the same validity period as the one that it replaces."""
-        first, second = await pair_of(ctx)
+        first, second = await read_vault_pair(ctx)
         kind = str(ctx.values["kind"])
         size = int(ctx.values["size"])
         tags = {RUN_TAG: str(ctx.root)}
@@ -85,7 +85,7 @@ class CreateKey(PairAction):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        first, _ = await pair_of(ctx)
+        first, _ = await read_vault_pair(ctx)
         key = protector_key(ctx)
         versions = await ctx.cloud.vaults.versions(first, key)
         if not versions:
@@ -137,7 +137,7 @@ class CopyKeys(PairAction):
         key = str(ctx.before.get("key") or "")
         if not key:
             return {}
-        pair = await pair_of(ctx)
+        pair = await read_vault_pair(ctx)
         try:
             await ctx.cloud.vaults.put_copy(*pair, key)
         except AzureError as error:
@@ -164,7 +164,7 @@ class CopyKeys(PairAction):
 
     async def _read_states(self, ctx: StepContext) -> tuple[tuple[Vault, Vault], dict[str, str]]:
         """Return the vaults, and the state of each key in the second vault."""
-        pair = await pair_of(ctx)
+        pair = await read_vault_pair(ctx)
         keys = keys_to_copy(ctx)
         return pair, {key: await state_in_second(ctx.cloud, pair, key) for key in keys}
 
@@ -222,7 +222,7 @@ class GrantKeys(PairAction):
         if not grant:
             return {}
         vault_name, principal = grant
-        for vault in await pair_of(ctx):
+        for vault in await read_vault_pair(ctx):
             if vault.name == vault_name:
                 await ctx.cloud.vaults.put_access(vault, str(principal))
         return {}
@@ -237,13 +237,16 @@ class GrantKeys(PairAction):
             vault_name, principal = sent_grant
             text = f"the right of {principal} at {vault_name} is not listed yet"
             return Verified((block("I04", text),), again_ms=5_000)
-        text = f"{counted(len(remaining), 'permission is', 'permissions are')} still to be granted"
+        text = (
+            f"{format_count(len(remaining), 'permission is', 'permissions are')} still to be"
+            " granted"
+        )
         return Verified((ok("I04", text),), more=True)
 
     async def _find_missing_grants(self, ctx: StepContext) -> list[tuple[Vault, str]]:
         return [
             (vault, principal)
-            for vault in await pair_of(ctx)
+            for vault in await read_vault_pair(ctx)
             for principal in _principals(ctx)
             if not await ctx.cloud.vaults.may_use_keys(vault, principal)
         ]

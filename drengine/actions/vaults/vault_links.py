@@ -18,7 +18,7 @@ from drengine.actions.action import (
     StepContext,
     Undecidable,
     Verified,
-    known_operation,
+    probe_recorded_operation,
 )
 from drengine.actions.key_use.instances import instance_of, short_name
 from drengine.actions.lookup.step_instance import az_instance, member_of
@@ -29,15 +29,15 @@ from drengine.actions.vaults.vault_pair import (
     FIRST,
     SECOND,
     keys_to_copy,
-    pair_of,
     protector_key,
+    read_vault_pair,
     vault_in,
 )
 from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import Operation, Protector, Vault
-from drengine.model.findings import block, counted, ok
+from drengine.model.findings import block, format_count, ok
 from drengine.model.gather import each, gather
 from drengine.shell import command
 
@@ -50,7 +50,7 @@ class LinkVaultKeys(PairAction):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if probed := await known_operation(ctx, self):
+        if probed := await probe_recorded_operation(ctx, self):
             return probed
         missing, count = await self._find_missing_keys(ctx)
         if missing:
@@ -81,7 +81,7 @@ class LinkVaultKeys(PairAction):
     async def _find_missing_keys(self, ctx: StepContext) -> tuple[list[str], int]:
         """Return the ids of the keys that the instance lacks, and how many it needs in all."""
         instance = await _instance_with_role(ctx)
-        pair = await pair_of(ctx)
+        pair = await read_vault_pair(ctx)
         members = [str(member["id"]) for member in ctx.values["group"]["members"]]
         rows_by_member = await each(ctx.cloud.sql.keys, members)
         hosts = {host_of(vault.uri) for vault in pair}
@@ -156,7 +156,7 @@ class SetVaultProtector(PairAction):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if probed := await known_operation(ctx, self):
+        if probed := await probe_recorded_operation(ctx, self):
             return probed
         instance, kid = await self._instance_and_key(ctx)
         protector = await ctx.cloud.sql.protector(instance)
@@ -167,7 +167,8 @@ class SetVaultProtector(PairAction):
         inaccessible = await ctx.cloud.sql.inaccessible(instance)
         if inaccessible:
             return Undecidable(
-                f"{short_name(instance)} has {counted(len(inaccessible), 'inaccessible database')},"
+                f"{short_name(instance)} has"
+                f" {format_count(len(inaccessible), 'inaccessible database')},"
                 " and SQL accepts no new protector then",
                 "Let them reach their present key again first.",
             )
@@ -236,7 +237,7 @@ async def _regional_key_id(ctx: StepContext, instance: str) -> str:
     Raises:
         GuardError: there is no vault in its region, or the vault lacks the key.
     """
-    pair = await pair_of(ctx)
+    pair = await read_vault_pair(ctx)
     members = {str(member["id"]).lower(): member for member in ctx.values["group"]["members"]}
     vault = vault_in(pair, str(members[instance.lower()]["location"]))
     versions = await ctx.cloud.vaults.versions(vault, protector_key(ctx)) if vault else ()
@@ -270,7 +271,7 @@ class ProvePair(PairAction):
             return Verified((finding,), evidence=evidence, again_ms=30_000)
         since_ms = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
         watch_left_ms = since_ms + int(ctx.values.get("watch_ms") or 0) - ctx.now_ms
-        count = counted(len(rows), "database is", "databases are")
+        count = format_count(len(rows), "database is", "databases are")
         text = f"{count} Online on the key of their region's vault"
         if watch_left_ms > 0:
             watching = block(

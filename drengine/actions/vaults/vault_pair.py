@@ -52,7 +52,7 @@ def holds(vault: Vault, uri: str) -> bool:
     return host_of(uri) == host_of(vault.uri)
 
 
-async def pair_of(ctx: StepContext) -> tuple[Vault, Vault]:
+async def read_vault_pair(ctx: StepContext) -> tuple[Vault, Vault]:
     """Return the current state of the plan's two vaults.
 
     Raises:
@@ -279,7 +279,7 @@ async def _read_member(ctx: StepContext, role: str, instance: Instance) -> dict[
 
 async def observe_pair(ctx: StepContext) -> dict[str, Any]:
     """Read where the vaults are, how they are protected, and which of the keys they have."""
-    pair, geographies = await gather(pair_of(ctx), ctx.cloud.subscription.geographies())
+    pair, geographies = await gather(read_vault_pair(ctx), ctx.cloud.subscription.geographies())
     planned: Mapping[str, Any] = ctx.plan["pair"]
     is_readable = all(_is_in_own_tenant(ctx, vault) for vault in pair)
     vaults = [

@@ -9,21 +9,21 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from drengine.app.ceremony.mailbox import Mailbox, Message, Need
-from drengine.app.kit.messages import Reply, open_calls
+from drengine.app.ceremony.mailbox import CeremonyMessage, Mailbox, NeededCeremony
+from drengine.app.kit.messages import ReplyKind, open_calls
 from drengine.app.kit.unpack import register_folder
 from drengine.app.this_host import host_name
 from drengine.ceremony.crypto.sealed_shares import check_contribution
 from drengine.ceremony.documents.contribution import parse_contribution
 from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.documents.fields import comparable, require_text
-from drengine.ceremony.documents.register import Register
+from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.documents.request import CeremonyRequest, parse_request
 from drengine.ceremony.documents.result import CeremonyResult
 from drengine.ceremony.documents.spoken import blob_words
 from drengine.ceremony.register.store import read_register
-from drengine.ceremony.session.session import Occasion, Session, make_request
-from drengine.ceremony.session.socket import BLOB_NAME, TRANSCRIPT_NAME, take_folder
+from drengine.ceremony.session.session import CeremonySession, Occasion, make_request
+from drengine.ceremony.session.socket import BLOB_NAME, TRANSCRIPT_NAME, prepare_folder
 from drengine.ceremony.session.verify import prove
 from drengine.ceremony.workers.keeper import KeyProcess
 from drengine.errors import CeremonyError, DrError
@@ -38,7 +38,7 @@ from drengine.model.times import HOUR_MS
 _VALID_MS: Final = 8 * HOUR_MS
 
 
-def purpose_of(need: Need, channel: str) -> str:
+def purpose_of(need: NeededCeremony, channel: str) -> str:
     """Return the `purpose` text of a ceremony request.
 
     It names the channel, so the code that the combiner reads aloud also confirms the channel.
@@ -63,14 +63,14 @@ def check_witness(mailbox: Mailbox, combiner: str, witness: str) -> None:
 
 def open_session(
     mailbox: Mailbox,
-    need: Need,
+    need: NeededCeremony,
     key_process: KeyProcess,
     domain: bytes,
     *,
     name: str,
     witness: str,
     swap_accepted: bool,
-) -> Session:
+) -> CeremonySession:
     """Open a session for the exchange certificate, after the combiner has typed its words."""
     kit = mailbox.kit
     certificate = need.certificate.encode()
@@ -91,7 +91,7 @@ def open_session(
         occasion,
         domain=domain,
         exchange_certificate=certificate,
-        register=read_register(register) if register else Register(),
+        register=read_register(register) if register else CustodianRegister(),
         combiner_key=key_process.public_key,
         combiner_signs=key_process.signs,
         host=host_name(),
@@ -104,8 +104,8 @@ def open_session(
             kit.reporter.notice(f"⚠ {text.removeprefix('drengine: ')}")
 
     folder = _sessions_folder(mailbox, need) / f"{request.opened_ms}-{secrets.token_hex(2)}"
-    take_folder(folder)
-    return Session(
+    prepare_folder(folder)
+    return CeremonySession(
         folder,
         request,
         key_process,
@@ -119,7 +119,7 @@ def open_session(
     )
 
 
-def finished_result(mailbox: Mailbox, need: Need) -> CeremonyResult | None:
+def finished_result(mailbox: Mailbox, need: NeededCeremony) -> CeremonyResult | None:
     """Return the newest result that this machine has created for exactly this ceremony.
 
     The result is None if there is none, or if the run has rejected its blob.
@@ -152,7 +152,7 @@ def _read_results(
             yield CeremonyResult(blob, transcript), prove(transcript, blob=blob).request
 
 
-def _sessions_folder(mailbox: Mailbox, need: Need) -> Path:
+def _sessions_folder(mailbox: Mailbox, need: NeededCeremony) -> Path:
     """Return the folder that has this machine's sessions for one ceremony."""
     identity = f"{need.run} {need.target} {need.domain} {need.exchange}"
     return mailbox.folder / "sessions" / sha256_hex(identity.encode())[:12]
@@ -170,7 +170,7 @@ class Collector:
     """
 
     box: Mailbox
-    session: Session
+    session: CeremonySession
     accepts_unenrolled: Callable[[str], bool]
     is_sent: bool = False
     is_outdated: bool = False
@@ -188,9 +188,9 @@ class Collector:
                 {"do": "cancel", "by": request.combiner, "reason": "the exchange key changed"}
             )
             return
-        self.is_sent = self.is_sent or mailbox.send(Reply.CEREMONY_REQUEST, request.to_bytes())
+        self.is_sent = self.is_sent or mailbox.send(ReplyKind.CEREMONY_REQUEST, request.to_bytes())
         self._warn_of_other_combiners()
-        for message in mailbox.receive(Reply.SHARE, from_kit=mailbox.channel == CONNECTED):
+        for message in mailbox.receive(ReplyKind.SHARE, from_kit=mailbox.channel == CONNECTED):
             try:
                 self._add_share(message)
             except DrError as error:
@@ -209,7 +209,7 @@ class Collector:
         This is no error, because anyone who can write to the kit can add a request.
         """
         own = self.session.request
-        for message in self.box.receive(Reply.CEREMONY_REQUEST):
+        for message in self.box.receive(ReplyKind.CEREMONY_REQUEST):
             with suppress(DrError):
                 other = parse_request(message.data)
                 is_same_call = other.exchange_x5t_256 == own.exchange_x5t_256
@@ -219,7 +219,7 @@ class Collector:
                         " Agree on one combiner: all custodians must type that person's words."
                     )
 
-    def _add_share(self, message: Message) -> None:
+    def _add_share(self, message: CeremonyMessage) -> None:
         # Checked here first: the session records each refusal, so junk could fill its transcript.
         share = parse_contribution(message.data)
         request = self.session.request

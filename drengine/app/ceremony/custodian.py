@@ -8,7 +8,7 @@ from typing import Any
 from drengine.app.ceremony.combiner import purpose_of
 from drengine.app.ceremony.mailbox import Mailbox
 from drengine.app.ceremony.own_files import own_files
-from drengine.app.kit.messages import Reply
+from drengine.app.kit.messages import ReplyKind
 from drengine.app.this_host import host_name
 from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.register import Enrolment
@@ -35,7 +35,7 @@ def is_custodian(mailbox: Mailbox, name: str) -> bool:
     if enrolment_of(mailbox, name):
         return True
     # This machine's copy of the kit may be older than the person's admission.
-    may_be_new = mailbox.kit.problem or not mailbox.kit.content.people.named(name)
+    may_be_new = mailbox.kit.problem or not mailbox.kit.content.people.find_person(name)
     if not may_be_new:
         return False
     return bool(files.custodian_key or files.module)
@@ -62,7 +62,7 @@ class Requests:
         need = mailbox.refresh()
         now_ms = mailbox.kit.home.clock().now_ms()
         expected = (need.exchange, need.target) if need else None
-        for message in mailbox.receive(Reply.CEREMONY_REQUEST):
+        for message in mailbox.receive(ReplyKind.CEREMONY_REQUEST):
             try:
                 request = check_request_and_domain(message.data, self.domain, now_ms=now_ms)
             except DrError as error:
@@ -118,7 +118,7 @@ def send_share(
     )
     return {
         "file": str(file),
-        "sent": is_connected and mailbox.send(Reply.SHARE, data),
+        "sent": is_connected and mailbox.send(ReplyKind.SHARE, data),
         "memory_locked": outcome.memory_locked,
         "swap_active": outcome.swap_active,
         "gaps": outcome.contribution.statement.gaps,

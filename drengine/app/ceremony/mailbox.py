@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.messages import (
-    Reply,
+    ReplyKind,
     new_replies,
     newest_call,
     open_calls,
@@ -32,12 +32,12 @@ from drengine.model.times import HOUR_MS
 from drengine.system import CARRIED_MODE, FOLDER_MODE, O_NONBLOCK
 from drengine.text import utf8_bytes
 
-_KINDS: Final = {REQUEST_TYPE: Reply.CEREMONY_REQUEST, SHARE_TYPE: Reply.SHARE}
+_KINDS: Final = {REQUEST_TYPE: ReplyKind.CEREMONY_REQUEST, SHARE_TYPE: ReplyKind.SHARE}
 _OUTDATED_MS: Final = 24 * HOUR_MS
 _POLLS_PER_RETRY: Final = 10
 
 
-class Need(NamedTuple):
+class NeededCeremony(NamedTuple):
     """A ceremony that a run waits for: a `CeremonyCall`, with facts about its root run."""
 
     root: str
@@ -58,7 +58,7 @@ class Need(NamedTuple):
         return thumbprint_of(load_exchange_certificate(pem)) if pem else ""
 
 
-class Message(NamedTuple):
+class CeremonyMessage(NamedTuple):
     """An unverified request or share."""
 
     name: str
@@ -71,8 +71,8 @@ class Mailbox:
     """One person's messages for one ceremony; `need` is None until the ceremony is known."""
 
     kit: Kit
-    need: Need | None = None
-    _carried: dict[Reply, list[Message]] = field(default_factory=dict)
+    need: NeededCeremony | None = None
+    _carried: dict[ReplyKind, list[CeremonyMessage]] = field(default_factory=dict)
     _carried_run: str = ""
     _seen: set[str] = field(default_factory=set)
     _retry: Thread | None = None
@@ -107,7 +107,7 @@ class Mailbox:
         """The SHA-256 of the security domain."""
         return self.need.domain if self.need else str(self.kit.content.domain["sha256"])
 
-    def needs(self) -> list[Need]:
+    def needs(self) -> list[NeededCeremony]:
         """Return the ceremonies that runs wait for, the newest first.
 
         Once a run is chosen, by `refresh` or a transferred file, only its ceremonies are returned.
@@ -119,7 +119,7 @@ class Mailbox:
         if not chosen_run and self.need:
             chosen_run = self.need.root
         calls = [newest_call(kit, chosen_run)] if chosen_run else open_calls(kit)
-        needs: list[Need] = []
+        needs: list[NeededCeremony] = []
         for call in calls:
             if not call:
                 continue
@@ -127,7 +127,7 @@ class Mailbox:
             if kit.problem is not None and call.at_ms <= since_ms and not chosen_run:
                 continue
             needs += (
-                Need(
+                NeededCeremony(
                     call.run,
                     call.run_class,
                     call.operator,
@@ -143,7 +143,7 @@ class Mailbox:
             )
         return needs
 
-    def refresh(self) -> Need | None:
+    def refresh(self) -> NeededCeremony | None:
         """Read the new files in the inbox, and return the ceremony that is needed now, if any.
 
         Raises:
@@ -151,7 +151,7 @@ class Mailbox:
         """
         self._retry_kit()
         for path in self._new_files():
-            self.carry(path)
+            self.read_transferred_file(path)
         previous = self.need
         needs = self.needs()
         # Stay with the same ceremony, unless a transferred file has chosen another run.
@@ -178,7 +178,7 @@ class Mailbox:
             self._retry = Thread(target=self.kit.is_reachable, daemon=True)
             self._retry.start()
 
-    def carry(self, path: Path) -> None:
+    def read_transferred_file(self, path: Path) -> None:
         """Read a transferred file: an operator's request, a ceremony request or a share.
 
         Any other file is reported and skipped.
@@ -186,7 +186,9 @@ class Mailbox:
         try:
             data = utf8_bytes(read_file(path, "the file", max_bytes=MAX_CALL_FILE_BYTES)).strip()
             if kind := _KINDS.get(type_of(data)):
-                self._carried.setdefault(kind, []).append(Message(str(path), data, is_carried=True))
+                self._carried.setdefault(kind, []).append(
+                    CeremonyMessage(str(path), data, is_carried=True)
+                )
                 return
             call = read_call_file(self.kit, path)
             if call.ceremonies:
@@ -202,14 +204,14 @@ class Mailbox:
         except DrError as error:
             self.skip(str(path), error.message.replace(str(path), "it"))
 
-    def receive(self, kind: Reply, *, from_kit: bool = True) -> Iterator[Message]:
+    def receive(self, kind: ReplyKind, *, from_kit: bool = True) -> Iterator[CeremonyMessage]:
         """Yield each new message of a kind, once."""
         yield from self._carried.pop(kind, ())
         if from_kit and self.need:
             for name, data in new_replies(self.kit, self.need.root, kind, self._seen):
-                yield Message(f"{name} in the kit", data, is_carried=False)
+                yield CeremonyMessage(f"{name} in the kit", data, is_carried=False)
 
-    def send(self, kind: Reply, data: bytes) -> bool:
+    def send(self, kind: ReplyKind, data: bytes) -> bool:
         """Write a message to the kit; return False if it needs an offline transfer instead."""
         if self.kit.problem or self.need is None:
             return False

@@ -12,7 +12,7 @@ from typing import Final
 from drengine.app.home import Home
 from drengine.app.kit.identity import own_folder
 from drengine.ceremony.domain_file import read_domain_file
-from drengine.ceremony.session.contribute import with_digest
+from drengine.ceremony.session.contribute import reformat_to_digest
 from drengine.ceremony.workers.messages import KeySource, TokenSource
 from drengine.errors import DomainError, InputFileError
 from drengine.files import read_text, replace_file
@@ -49,7 +49,7 @@ def own_files(home: Home) -> OwnFiles:
         return OwnFiles()
 
 
-def remember(home: Home, **changed: Path | str | None) -> None:
+def remember_own_files(home: Home, **changed: Path | str | None) -> None:
     """Change some of the remembered values."""
     texts = {}
     for name, setting in changed.items():
@@ -61,13 +61,13 @@ def remember(home: Home, **changed: Path | str | None) -> None:
     replace_file(own_folder(home) / _NAME, canonical(asdict(files)), "your files' paths")
 
 
-def checked_domain(path: Path, sha256: str) -> bytes:
+def read_expected_domain(path: Path, sha256: str) -> bytes:
     """Return the security domain in a file.
 
     Raises:
         DomainError: the file doesn't have the digest `sha256`.
     """
-    data = with_digest(read_domain_file(path, sha256=sha256), sha256)
+    data = reformat_to_digest(read_domain_file(path, sha256=sha256), sha256)
     if sha256_hex(data) != sha256:
         raise DomainError(
             f"{path} is not the security domain file of this recovery (SHA-256 {sha256[:12]}…)",

@@ -11,19 +11,24 @@ from dataclasses import dataclass, field, replace
 
 from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.check import findings
-from drengine.app.check.run import Job
+from drengine.app.check.run import CheckJob
 from drengine.app.estate_tenant import follow_hsm
 from drengine.app.incident.index import open_index
-from drengine.app.incident.summary import IncidentSummary, all_tasks, current, summarize_incidents
+from drengine.app.incident.summary import (
+    IncidentSummary,
+    all_tasks,
+    current_incidents,
+    summarize_incidents,
+)
 from drengine.app.kit.closures import queue_missing_closures
 from drengine.app.kit.config_file import ConfigFile, load_config
-from drengine.app.kit.history import History
+from drengine.app.kit.history import HsmHistory
 from drengine.app.kit.identity import job_signer
 from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.people import advice
+from drengine.app.kit.people import safety_advice
 from drengine.app.kit.results import serving
 from drengine.app.kit.storage import is_container
 from drengine.app.kit.unpack import absolute_reference
@@ -43,10 +48,15 @@ from drengine.app.whatif.daily import (
 )
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import DrError, KitRefused, KitUnavailable
-from drengine.evidence.report.readiness import Check, HsmReadiness, Todo, compared
+from drengine.evidence.report.readiness import (
+    HsmReadiness,
+    ReadinessCheck,
+    Todo,
+    compare_with_previous,
+)
 from drengine.journal.store import JournalStore
 from drengine.kit.config import without_secrets
-from drengine.kit.succession import Serving
+from drengine.kit.succession import ProductionHsm
 from drengine.model.canonical import parse_strict
 from drengine.model.findings import Severity
 from drengine.model.first_record import as_first_record
@@ -59,7 +69,7 @@ from drengine.trust.signatures import Signer
 
 
 def check_estate(
-    job: Job, options: KitOptions, job_key_ref: str = "", heartbeat: str = ""
+    job: CheckJob, options: KitOptions, job_key_ref: str = "", heartbeat: str = ""
 ) -> tuple[HsmReadiness, list[IncidentSummary]]:
     """Check the production HSM; return its readiness and the current incidents.
 
@@ -76,7 +86,7 @@ def check_estate(
         # 1. Open the kit. Without it, `drengine.yaml` is still enough for a backup.
         try:
             kit = stack.enter_context(
-                open_kit(job.home, options, job.sign_in, Use.UNATTENDED, job.reporter)
+                open_kit(job.home, options, job.sign_in, KitUse.UNATTENDED, job.reporter)
             )
         except (KitRefused, KitUnavailable) as error:
             if options.config_path is None:
@@ -86,7 +96,7 @@ def check_estate(
         job = _in_tenant_of(job, kit.config.hsm)
         notice_take_overs(kit)
         production = serving(kit)
-        history = History.read(kit, production.hsm)
+        history = HsmHistory.read(kit, production.hsm)
 
         # 2. Run the runbook that backs up the HSM, takes its inventory and checks it.
         check = _back_up_and_check(job, kit, production)
@@ -123,16 +133,20 @@ def check_estate(
                 put_inventory(kit, production.hsm, store.get_object(check.inventory), signer)
 
         # 5. Plan each loss in advance, and check the signed recovery plan.
-        planning = Ahead(kit)
+        planning = AdvancePlanning(kit)
         if signer and check.inventory:
-            planning.look(history, job.sign_in, signer)
+            planning.plan_losses(history, job.sign_in, signer)
         if planning.forecast:
             check = replace(check, exceptions=planning.forecast.exceptions)
-        remarks += [*planning.remarks, *advice(kit.content), *findings.unchanged_gates(kit)]
+        remarks += [
+            *planning.remarks,
+            *safety_advice(kit.content),
+            *findings.unchanged_gate_remarks(kit),
+        ]
 
         # 6. Store the recovery plan and the result in the kit. Each write may add a finding
         # about the kit, so the findings are collected again after it.
-        def history_so_far() -> History:
+        def history_so_far() -> HsmHistory:
             todo = (*check.todo, *estate_findings, *planning.findings, *findings.kit_findings(kit))
             return history.with_check(replace(check, todo=todo, known=(*check.known, *remarks)))
 
@@ -151,12 +165,12 @@ def check_estate(
         return readiness, _current_incidents(job, kit)
 
 
-def _in_tenant_of(job: Job, hsm: str) -> Job:
+def _in_tenant_of(job: CheckJob, hsm: str) -> CheckJob:
     """Return the job with a sign-in for the tenant of an HSM."""
     return replace(job, sign_in=follow_hsm(job.sign_in, hsm, job.reporter))
 
 
-def _back_up_without_kit(job: Job, file: ConfigFile, kit_error: DrError) -> HsmReadiness:
+def _back_up_without_kit(job: CheckJob, file: ConfigFile, kit_error: DrError) -> HsmReadiness:
     """Take only the backup, with the settings in `drengine.yaml`, and notify people.
 
     The secrets that the file names aren't used, because only the kit shows that it is signed.
@@ -177,13 +191,13 @@ def _back_up_without_kit(job: Job, file: ConfigFile, kit_error: DrError) -> HsmR
         advice = "An owner runs 'drengine init', and commits drengine.lock with that file."
         file_findings.append(Todo("unsigned", text, advice))
     check = job.back_up(inputs, kit_error)
-    check = compared(replace(check, todo=(*check.todo, *file_findings)), None)
+    check = compare_with_previous(replace(check, todo=(*check.todo, *file_findings)), None)
     readiness = HsmReadiness(check.hsm, (check,), check.todo)
     notify_without_kit(job.home, replace(file, config=config), readiness, job.reporter)
     return readiness
 
 
-def _back_up_and_check(job: Job, kit: Kit, production: Serving) -> Check:
+def _back_up_and_check(job: CheckJob, kit: Kit, production: ProductionHsm) -> ReadinessCheck:
     """Run the check's runbook, and check that the kit would survive the loss of the HSM.
 
     Nothing is run while a recovery of the HSM that began in the last day is open.
@@ -196,7 +210,7 @@ def _back_up_and_check(job: Job, kit: Kit, production: Serving) -> Check:
         return job.not_run(production.hsm, why, "Check again after the recovery.")
     job.reporter.notice(f"Backing up and checking {production.hsm}; this takes a few minutes.")
     check = job.check(kit, production)
-    todo = [findings.in_kit_terms(kit, finding) for finding in check.todo]
+    todo = [findings.with_kit_remedy(kit, finding) for finding in check.todo]
     remarks = list(check.known)
     if check.protected and is_container(kit.address):
         for finding in run_in_loop(findings.survival_findings(kit, production, job.sign_in)):
@@ -207,7 +221,7 @@ def _back_up_and_check(job: Job, kit: Kit, production: Serving) -> Check:
     return replace(check, todo=tuple(todo), known=tuple(remarks))
 
 
-def _point_to_open_tasks(kit: Kit, check: Check) -> Check:
+def _point_to_open_tasks(kit: Kit, check: ReadinessCheck) -> ReadinessCheck:
     """Return a check in which each consumer that a run couldn't switch points to its task."""
     if any(todo.rule == CONSUMER_KEY for todo in check.todo):
         with suppress(DrError, OSError), open_index(kit.home, kit) as index:
@@ -227,7 +241,7 @@ def _other_kit_findings(kit: Kit, options: KitOptions) -> list[Todo]:
     return [Todo("other-kit", text, advice)]
 
 
-def _administrator_remarks(store: JournalStore, check: Check) -> list[str]:
+def _administrator_remarks(store: JournalStore, check: ReadinessCheck) -> list[str]:
     """Return a remark if the check's inventory shows that it ran as an administrator."""
     if not check.inventory:
         return []
@@ -236,7 +250,7 @@ def _administrator_remarks(store: JournalStore, check: Check) -> list[str]:
     return list(findings.administrator_remarks(inventory, first_record["cloud"]["principal"]))
 
 
-def _notify_monitor(job: Job, heartbeat: str, readiness: HsmReadiness) -> None:
+def _notify_monitor(job: CheckJob, heartbeat: str, readiness: HsmReadiness) -> None:
     """Send the heartbeat, if one is configured and no finding would block a recovery."""
     if not heartbeat:
         return
@@ -249,17 +263,17 @@ def _notify_monitor(job: Job, heartbeat: str, readiness: HsmReadiness) -> None:
         job.reporter.warning(f"⚠ The heartbeat failed: {failure}")
 
 
-def _current_incidents(job: Job, kit: Kit) -> list[IncidentSummary]:
+def _current_incidents(job: CheckJob, kit: Kit) -> list[IncidentSummary]:
     """Return the current incidents; none if their index can't be read."""
     with suppress(DrError, OSError), open_index(job.home, kit) as index:
         for line in index.copies.describe_unreadable():
             job.reporter.warning(f"⚠ {line}")
-        return current(summarize_incidents(index), job.home.clock().now_ms())
+        return current_incidents(summarize_incidents(index), job.home.clock().now_ms())
     return []
 
 
 @dataclass(slots=True)
-class Ahead:
+class AdvancePlanning:
     """The results of planning each loss in advance, and of checking the recovery plan.
 
     An error in this work becomes a finding, so it never fails the check.
@@ -271,7 +285,7 @@ class Ahead:
     forecast: Forecast | None = None
     plan: RecoveryPlan | None = None
 
-    def look(self, history: History, sign_in: SignIn, signer: Signer) -> None:
+    def plan_losses(self, history: HsmHistory, sign_in: SignIn, signer: Signer) -> None:
         """Plan each loss, and compare the signed recovery plan with today's."""
         self.kit.flush()  # the inventory is safe even if the job is killed from here on
         self.kit.reporter.notice("Planning each loss in advance; this only reads.")

@@ -9,9 +9,9 @@ from typing import Final
 from drengine.app.home import Home
 from drengine.app.incident.index import KitCopies, read_copies
 from drengine.app.kit.find import candidate_kits
-from drengine.app.kit.history import CHECK_EVERY_MS, History
+from drengine.app.kit.history import CHECK_EVERY_MS, HsmHistory
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import KitReading, Use, read_kit
+from drengine.app.kit.open import KitReading, KitUse, read_kit
 from drengine.app.kit.open_work import IMPORT, OpenWork
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import serving_hsm
@@ -20,7 +20,7 @@ from drengine.app.notify.outbox import send_due
 from drengine.app.reporter import SILENT
 from drengine.app.schedule.notify import queue_overdue
 from drengine.errors import DrError, KitRefused
-from drengine.evidence.report.readiness import Check, HsmReadiness
+from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck
 from drengine.evidence.text import minute
 from drengine.model.ids import RunId
 from drengine.shell import command
@@ -73,7 +73,7 @@ def estate_status(home: Home, options: KitOptions, *, only_queues: bool = False)
 
 
 def _status_of_kit(home: Home, options: KitOptions, *, only_queues: bool) -> EstateStatus:
-    with read_kit(home, replace(options, ask_words=None), use=Use.UNATTENDED) as reading:
+    with read_kit(home, replace(options, ask_words=None), use=KitUse.UNATTENDED) as reading:
         error = reading.error
         try:
             if reading.kit:
@@ -93,7 +93,7 @@ def _read_status(reading: KitReading, kit: Kit, *, only_queues: bool) -> EstateS
     # On a slow link, the incidents matter more than the daily check.
     copies = KitCopies() if only_queues else read_copies(kit)
     hsm = serving_hsm(kit)
-    history = History.read(kit, hsm)
+    history = HsmHistory.read(kit, hsm)
     last = history.last
     elsewhere = _recoveries_elsewhere(kit, hsm, history.work)
     without_copy = [text for text, runs in elsewhere.items() if not runs <= copies.files.keys()]
@@ -116,7 +116,7 @@ def _describe_result(readiness: HsmReadiness) -> list[str]:
     return [readiness.headline, *blocking[:1]]
 
 
-def _describe_overdue(kit: Kit, last: Check | None) -> list[str]:
+def _describe_overdue(kit: Kit, last: ReadinessCheck | None) -> list[str]:
     """Return a sentence if the daily check is overdue; before the first, count from version 1."""
     if kit.home.clock().now_ms() - (last or kit.chain[0]).at_ms <= CHECK_EVERY_MS:
         return []
@@ -134,7 +134,7 @@ def _recoveries_elsewhere(kit: Kit, hsm: str, work: OpenWork) -> dict[str, set[s
     Runs that this state directory has are left out, and so are warnings without any other run.
     """
     warnings: dict[str, set[str]] = {}
-    for outcome in work.unprotected(hsm):
+    for outcome in work.unprotected_recoveries(hsm):
         state = "not protected" if outcome.unprotected else "not known to be protected"
         text = (
             f"{hsm} is {state} since the recovery {outcome.recovery}. To follow it up here:"

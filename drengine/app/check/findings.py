@@ -12,34 +12,34 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from drengine.app.check.run import Job
+from drengine.app.check.run import CheckJob
 from drengine.app.command_needs import missing_programs
 from drengine.app.connect import signed_in
 from drengine.app.home import Home
-from drengine.app.kit.history import YEAR_MS, History
+from drengine.app.kit.history import YEAR_MS, HsmHistory
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.local_copy import version_name
 from drengine.app.kit.lock import REWRITE_LOCK
 from drengine.app.kit.roles import gates_of, unfilled_roles
-from drengine.app.kit.runbooks import InUse, Runbooks
+from drengine.app.kit.runbooks import RunbookInUse, Runbooks
 from drengine.app.kit.storage import REHYDRATE, describe_archived
 from drengine.app.kit.survival import why_lost_with_hsm
 from drengine.app.kit.unpack import custody_proofs, has_unsigned_changes
-from drengine.app.library import shipped
+from drengine.app.library import shipped_runbook_names
 from drengine.app.sign_in import SignIn
 from drengine.app.status.checklist import Task
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import DrError
-from drengine.evidence.report.readiness import Check, Todo
+from drengine.evidence.report.readiness import ReadinessCheck, Todo
 from drengine.evidence.text import utc
-from drengine.kit.chain import SIGN_IT, why_words_outdated, with_words
+from drengine.kit.chain import SIGN_IT, find_by_words, why_words_outdated
 from drengine.kit.config import names_secret
-from drengine.kit.succession import Serving
+from drengine.kit.succession import ProductionHsm
 from drengine.model.addresses import is_loopback
 from drengine.model.catalogue import COMMANDS
 from drengine.model.cloud import find_named
 from drengine.model.consumers import POSTGRES_SERVER
-from drengine.model.findings import Finding, counted, named, warn
+from drengine.model.findings import Finding, format_count, format_names, warn
 from drengine.model.hsm_roles import ADMINISTRATOR
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import Inventory
@@ -63,7 +63,7 @@ _MOVE_DATABASE: Final = (
 )
 
 
-def in_kit_terms(kit: Kit, todo: Todo) -> Todo:
+def with_kit_remedy(kit: Kit, todo: Todo) -> Todo:
     """Return a finding of the runbook with a remedy for an estate that has a kit.
 
     The runbook knows only its inputs, so its own remedies don't mention the kit.
@@ -81,7 +81,7 @@ def in_kit_terms(kit: Kit, todo: Todo) -> Todo:
     return replace(todo, advice=advice)
 
 
-def point_to_tasks(check: Check, tasks: Sequence[Task]) -> Check:
+def point_to_tasks(check: ReadinessCheck, tasks: Sequence[Task]) -> ReadinessCheck:
     """Return a check in which a consumer's finding refers to the consumer's open manual task.
 
     The check would otherwise advise a switch that has already failed. Only the task has Azure's
@@ -159,16 +159,19 @@ def kit_findings(kit: Kit) -> Iterator[Todo]:
     if kit.problem:
         yield Todo("kit", f"nothing is stored in the kit: {kit.problem.message}", kit.problem.hint)
     if kit.skipped:
-        text = f"{counted(len(kit.skipped), 'file')} of the kit can't be used"
+        text = f"{format_count(len(kit.skipped), 'file')} of the kit can't be used"
         advice = "Find out who changed the kit; then restore or remove each file."
-        yield Todo("kit-files", f"{text}: {named(sorted(kit.skipped))}", advice)
+        yield Todo("kit-files", f"{text}: {format_names(sorted(kit.skipped))}", advice)
     if kit.half_signed:
         yield Todo("kit-release", f"the kit's {kit.half_signed.describe()}", SIGN_IT, stops=True)
-    if archived := kit.storage.archived():
+    if archived := kit.storage.archived_names():
         yield Todo("kit-archived", describe_archived(archived), REHYDRATE)
     if kit.deleted:
         numbers = [str(version.number) for version in kit.deleted]
-        text = f"{counted(len(numbers), 'version')} had been deleted from the kit: {named(numbers)}"
+        text = (
+            f"{format_count(len(numbers), 'version')} had been deleted from the kit:"
+            f" {format_names(numbers)}"
+        )
         advice = "The next write to the kit puts them back."
         if any(version_name(version) in kit.skipped for version in kit.deleted):
             advice = "Remove the files that have their names; the next write then puts them back."
@@ -212,7 +215,7 @@ def _secrets_without_lock(kit: Kit) -> list[str]:
         return []
     config = kit.file.config
     locked = (version for version in kit.chain if version in kit.lock.versions.values())
-    if with_words(locked, config.fingerprint):
+    if find_by_words(locked, config.fingerprint):
         return []
     # The heartbeat isn't among them: a job without its kit sends none.
     return [key for key in ("notify", "storage_sas") if names_secret(getattr(config, key))]
@@ -232,7 +235,7 @@ def _why_checkout_outdated(kit: Kit, fingerprint: str) -> str:
     return why_words_outdated(kit.chain, locked[-1].words) if locked else ""
 
 
-def standby_findings(kit: Kit, history: History) -> Iterator[Todo]:
+def standby_findings(kit: Kit, history: HsmHistory) -> Iterator[Todo]:
     """Yield a finding if a complete check didn't find the configured standby.
 
     A standby that was seen before and is now missing already has the finding of a lost resource,
@@ -256,7 +259,7 @@ def standby_findings(kit: Kit, history: History) -> Iterator[Todo]:
         yield Todo("no-standby", f"the configured standby {name} was not found", advice)
 
 
-async def survival_findings(kit: Kit, production: Serving, sign_in: SignIn) -> list[Finding]:
+async def survival_findings(kit: Kit, production: ProductionHsm, sign_in: SignIn) -> list[Finding]:
     """Return the reasons why the kit would be lost together with the production HSM."""
     container = production.storage.get("container_url", kit.config.container_url)
     try:
@@ -284,13 +287,13 @@ def runbook_findings(kit: Kit) -> Iterator[Todo]:
             yield Todo("runbook", text, f"{error.hint or 'Correct it.'} {_THEN_SIGN}")
     if not runbooks.signed:
         return
-    for name in shipped():
+    for name in shipped_runbook_names():
         for text in runbooks.usable(name).left_out:
             advice = f"Use 'extends', and give each of your own inputs a default. {_THEN_SIGN}"
             yield Todo("runbook-child", text, advice)
 
 
-def unchanged_gates(kit: Kit) -> Iterator[str]:
+def unchanged_gate_remarks(kit: Kit) -> Iterator[str]:
     """Yield a remark for each change to a gate that other shipped runbooks don't get.
 
     A company's runbook can rename a role or require more approvals, but only for itself.
@@ -308,7 +311,7 @@ def unchanged_gates(kit: Kit) -> Iterator[str]:
             continue
         gates = [
             (other, step.id, step.gate)
-            for other in shipped()
+            for other in shipped_runbook_names()
             for step in runbooks.usable(other).steps()
             if step.gate
         ]
@@ -324,7 +327,7 @@ def unchanged_gates(kit: Kit) -> Iterator[str]:
             yield from remark(f"{file} requires {approvals} approvals at {raised_step}", names)
 
 
-def _missing_inputs_and_programs(runbook: InUse, file: str, kit: Kit) -> Iterator[Todo]:
+def _missing_inputs_and_programs(runbook: RunbookInUse, file: str, kit: Kit) -> Iterator[Todo]:
     """Yield each input of a runbook that has no value, and each program that is missing here."""
     for spec in runbook.own_inputs:
         if not (spec.optional or spec.has_default or spec.name in kit.config.check):
@@ -341,7 +344,9 @@ def _missing_inputs_and_programs(runbook: InUse, file: str, kit: Kit) -> Iterato
             yield Todo("runbook-program", text, "Install it here, and wherever you recover.")
 
 
-def with_fleet_database(job: Job, configured: str, check: Check, protected: Protected) -> Check:
+def with_fleet_database(
+    job: CheckJob, configured: str, check: ReadinessCheck, protected: Protected
+) -> ReadinessCheck:
     """Add a finding if the fleet's database uses the HSM's keys, and a remark about its region.
 
     Parameters:
@@ -397,7 +402,7 @@ def _database_hosts(home: Home) -> list[str]:
     ]
 
 
-async def _region_advice(job: Job, server: str, hsm_name: str) -> list[str]:
+async def _region_advice(job: CheckJob, server: str, hsm_name: str) -> list[str]:
     """Return a remark if a server is in the HSM's region, or if its region can't be read."""
     subject = f"the fleet's database {server}"
     try:

@@ -7,7 +7,7 @@ from drengine.app.home import Home
 from drengine.app.kit.options import KitOptions
 from drengine.app.notify.outbox import make_due, send_due
 from drengine.app.reporter import Reporter
-from drengine.app.status.unreached import Unreached, unreached
+from drengine.app.status.unreached import Unreached, unreached_notifications
 
 
 def send_pending(home: Home, options: KitOptions, reporter: Reporter) -> int:
@@ -21,9 +21,9 @@ def send_pending(home: Home, options: KitOptions, reporter: Reporter) -> int:
         return send_due(home, store, reporter)
 
 
-def pending(home: Home) -> list[Unreached]:
+def list_pending(home: Home) -> list[Unreached]:
     """Return the messages that have not been delivered."""
     if not home.has_runs():
         return []
     with home.open(only_reads=True) as store:
-        return unreached(store, with_new=True)
+        return unreached_notifications(store, with_new=True)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.app.decisions.control import cancel_run
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.runbooks import USE_SHIPPED
@@ -20,9 +20,9 @@ from drengine.app.runs.options import Outputs, Start
 from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
 from drengine.errors import DrError, InputError
-from drengine.evidence.report.readiness import Check, read_check, stopped_check
+from drengine.evidence.report.readiness import ReadinessCheck, read_check, stopped_check
 from drengine.journal.store import JournalStore
-from drengine.kit.succession import Serving
+from drengine.kit.succession import ProductionHsm
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
 from drengine.model.incident import DAILY_CHECK
@@ -54,14 +54,14 @@ steps:
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class CheckJob:
     """Runs the runbook of the daily check in a state directory, with one sign-in."""
 
     home: Home
     sign_in: SignIn
     reporter: Reporter
 
-    def check(self, kit: Kit, production: Serving) -> Check:
+    def check(self, kit: Kit, production: ProductionHsm) -> ReadinessCheck:
         """Run the whole check; if its runbook or inputs are invalid, at least take the backup."""
         request = PlanRequest(
             _RUNBOOK, RunClass.ROUTINE, {"source_hsm": production.hsm, **production.storage}
@@ -76,7 +76,7 @@ class Job:
         except DrError as error:
             return self.not_run(production.hsm, error.message, error.hint)
 
-    def back_up(self, inputs: JsonObject, why: DrError) -> Check:
+    def back_up(self, inputs: JsonObject, why: DrError) -> ReadinessCheck:
         """Take only the backup, which needs nothing from the kit.
 
         The result's first finding reports `why`, the error that prevented the whole check.
@@ -91,12 +91,12 @@ class Job:
         todo = stopped_check(f"{why.message.rstrip('.')}{taken}", why.hint or _CHECK_AGAIN)
         return replace(check, todo=tuple(dict.fromkeys((todo, *check.todo))), gaps=None)
 
-    def not_run(self, hsm: str, why: str, advice: str) -> Check:
+    def not_run(self, hsm: str, why: str, advice: str) -> ReadinessCheck:
         """Return the result of a check that didn't run, with the reason as its only finding."""
         todo = (stopped_check(why, advice or _CHECK_AGAIN),)
-        return Check("", hsm, self.home.lab is not None, self.home.clock().now_ms(), todo)
+        return ReadinessCheck("", hsm, self.home.lab is not None, self.home.clock().now_ms(), todo)
 
-    def _plan_and_drive(self, request: PlanRequest) -> Check:
+    def _plan_and_drive(self, request: PlanRequest) -> ReadinessCheck:
         """Plan and drive a run, and return its findings. A run that doesn't finish is cancelled."""
         home, reporter = self.home, self.reporter
         plan = make_plan(home, request, self.sign_in, reporter).plan
@@ -128,4 +128,4 @@ class Job:
                 is_check = view.root.first_record["initiator"].startswith(f"{DAILY_CHECK}:")
                 if is_check and view.owner is None:
                     why = "the check stopped; the next one starts from the beginning"
-                    cancel_run(self.home, store, row.run, Person(self.home.user), why)
+                    cancel_run(self.home, store, row.run, ActingPerson(self.home.user), why)

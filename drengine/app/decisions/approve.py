@@ -15,12 +15,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from drengine.app.decisions.question import Question
+from drengine.app.decisions.question import StepQuestion
 from drengine.app.decisions.submit import (
-    Person,
+    ActingPerson,
     Sent,
+    ignored_signal_error,
     new_signal,
-    refusal,
     require_accepted,
     submit,
     why_ignored,
@@ -34,15 +34,15 @@ from drengine.model.records import Signal
 from drengine.model.run import RunState
 from drengine.model.times import HOUR_MS
 from drengine.shell import command
-from drengine.trust.approval import Approval, Asked
-from drengine.trust.signatures import Signer, signed
+from drengine.trust.approval import ApprovalStatement, Asked
+from drengine.trust.signatures import Signer, sign_envelope
 
 VALID_MS: Final = 8 * HOUR_MS
 """How long a signed decision can be used, by default."""
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class GateAnswer:
     """What an approver decides.
 
     Attributes:
@@ -51,7 +51,7 @@ class Answer:
     """
 
     kind: str
-    person: Person
+    person: ActingPerson
     reason: str = ""
     break_glass: bool = False
 
@@ -59,8 +59,8 @@ class Answer:
 def decide(
     home: Home,
     store: JournalStore,
-    question: Question,
-    answer: Answer,
+    question: StepQuestion,
+    answer: GateAnswer,
     signer: Signer | None = None,
     valid_ms: int = VALID_MS,
 ) -> Sent:
@@ -81,7 +81,7 @@ def decide(
     # 2. Sign it. The statement covers the request's facts, the role, the reason and an expiry.
     require_signer(question.state, has_signer=signer is not None)
     if signer is not None:
-        signal = signed_decision(signal, question.asked(), signer, valid_ms)
+        signal = sign_decision(signal, question.approval_request(), signer, valid_ms)
 
     # 3. Read the run again, apply the engine's checks, and put the signal into the run's inbox.
     # The process that drives the run checks it once more, and records it.
@@ -89,7 +89,7 @@ def decide(
 
 
 def check_answer(
-    home: Home, store: JournalStore, question: Question, answer: Answer, *, has_signer: bool
+    home: Home, store: JournalStore, question: StepQuestion, answer: GateAnswer, *, has_signer: bool
 ) -> Sent | None:
     """Check an answer before the approver confirms it or types a passphrase.
 
@@ -107,10 +107,10 @@ def check_answer(
         return None
     if ignored.reason is Reason.NO_CHANGE:
         return Sent(signal, question.view, ignored)
-    raise refusal(signal, ignored)
+    raise ignored_signal_error(signal, ignored)
 
 
-def decision_signal(home: Home, question: Question, answer: Answer) -> Signal:
+def decision_signal(home: Home, question: StepQuestion, answer: GateAnswer) -> Signal:
     """Return the unsigned signal for an answer.
 
     Raises:
@@ -129,21 +129,21 @@ def decision_signal(home: Home, question: Question, answer: Answer) -> Signal:
     return new_signal(home, question.run, answer.kind, answer.person.actor("approver"), body)
 
 
-def signed_decision(signal: Signal, asked: Asked, signer: Signer, valid_ms: int) -> Signal:
+def sign_decision(signal: Signal, asked: Asked, signer: Signer, valid_ms: int) -> Signal:
     """Return a decision's signal with a signature; the signed nonce becomes the signal's id.
 
     Parameters:
         valid_ms: how long the decision can be used.
     """
-    approval = statement_of(signal, asked, valid_ms)
-    envelope = signed(approval.to_bytes(), signer).to_json()
+    approval = build_statement(signal, asked, valid_ms)
+    envelope = sign_envelope(approval.to_bytes(), signer).to_json()
     return replace(signal, id=approval.nonce, body={**signal.body, "envelope": envelope})
 
 
-def statement_of(signal: Signal, asked: Asked, valid_ms: int) -> Approval:
+def build_statement(signal: Signal, asked: Asked, valid_ms: int) -> ApprovalStatement:
     """Return the statement that is signed for a decision."""
     body = signal.body
-    return Approval(
+    return ApprovalStatement(
         asked=asked,
         decision=signal.kind,
         by=signal.actor.partition("approver:")[2],
@@ -173,8 +173,8 @@ def require_signer(state: RunState, *, has_signer: bool) -> None:
 def withdraw(
     home: Home,
     store: JournalStore,
-    question: Question,
-    by: Person,
+    question: StepQuestion,
+    by: ActingPerson,
     reason: str,
     open_signer: Callable[[], Signer | None],
 ) -> Sent:
@@ -200,5 +200,5 @@ def withdraw(
     signer = open_signer()
     require_signer(question.state, has_signer=signer is not None)
     if signer is not None:
-        signal = signed_decision(signal, question.asked(), signer, VALID_MS)
+        signal = sign_decision(signal, question.approval_request(), signer, VALID_MS)
     return submit(home, store, signal)

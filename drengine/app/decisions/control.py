@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from drengine.app.append_notes import append_note, locked_run
 from drengine.app.approvers import judge_at_cancel
 from drengine.app.copy_folder import refuse_if_copy_is_ahead, update_copy
-from drengine.app.decisions.submit import Person, Sent, new_signal, submit
+from drengine.app.decisions.submit import ActingPerson, Sent, new_signal, submit
 from drengine.app.home import Home
 from drengine.app.notify.notifier import notify_of_end
 from drengine.app.reporter import SILENT, Reporter
-from drengine.app.status.notices import Left, left_by
+from drengine.app.status.notices import RemainingChange, remaining_changes
 from drengine.app.status.view import RunView, read_run
 from drengine.app.telemetry.sending import sending_telemetry
 from drengine.engine.cancel import cancel
@@ -24,21 +24,23 @@ from drengine.model.records import Signal
 from drengine.shell import command
 
 
-def pause_run(home: Home, store: JournalStore, run: RunId, by: Person, reason: str) -> Sent:
+def pause_run(home: Home, store: JournalStore, run: RunId, by: ActingPerson, reason: str) -> Sent:
     """Pause a run: it sends no new requests."""
     return _submit_as_operator(home, store, run, "pause", by, reason)
 
 
-def continue_run(home: Home, store: JournalStore, run: RunId, by: Person, reason: str) -> Sent:
+def continue_run(
+    home: Home, store: JournalStore, run: RunId, by: ActingPerson, reason: str
+) -> Sent:
     """End the pause of a run."""
     return _submit_as_operator(home, store, run, "continue", by, reason)
 
 
 def roll_back(
-    home: Home, store: JournalStore, run: RunId, by: Person, reason: str
-) -> tuple[Sent, list[Left]]:
+    home: Home, store: JournalStore, run: RunId, by: ActingPerson, reason: str
+) -> tuple[Sent, list[RemainingChange]]:
     """Ask a run to undo its changes; return the result, and the changes in the order of undoing."""
-    changes = left_by(read_run(store, run, home.clock()), run)
+    changes = remaining_changes(read_run(store, run, home.clock()), run)
     return _submit_as_operator(home, store, run, "rollback", by, reason), changes[::-1]
 
 
@@ -54,7 +56,7 @@ class Cancellation:
     """
 
     view: RunView
-    left: Sequence[Left]
+    left: Sequence[RemainingChange]
     sent: Sent | None = None
     unread: Sequence[Signal] = ()
 
@@ -63,7 +65,7 @@ def cancel_run(
     home: Home,
     store: JournalStore,
     run: RunId,
-    by: Person,
+    by: ActingPerson,
     reason: str,
     reporter: Reporter = SILENT,
 ) -> Cancellation:
@@ -76,7 +78,7 @@ def cancel_run(
         InputError: the run is already over.
     """
     view = read_run(store, run, home.clock())
-    changes = left_by(view, run)
+    changes = remaining_changes(view, run)
     is_driven = view.owner is not None
     is_child = "/" in run
     if is_driven or is_child or view.root.must_clean_up:
@@ -119,7 +121,7 @@ def take_over(
     home: Home,
     store: JournalStore,
     run: RunId,
-    by: Person,
+    by: ActingPerson,
     reason: str,
     reporter: Reporter = SILENT,
 ) -> TakeOver:
@@ -156,7 +158,7 @@ def take_over(
 
 
 def _submit_as_operator(
-    home: Home, store: JournalStore, run: RunId, kind: str, by: Person, reason: str
+    home: Home, store: JournalStore, run: RunId, kind: str, by: ActingPerson, reason: str
 ) -> Sent:
     signal = new_signal(home, run, kind, by.actor("operator"), {"reason": reason})
     return submit(home, store, signal)

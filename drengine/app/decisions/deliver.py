@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.decisions.submit import Person, new_signal, require_accepted, submit
+from drengine.app.decisions.submit import ActingPerson, new_signal, require_accepted, submit
 from drengine.app.home import Home
-from drengine.app.status.next_commands import after_signal, attaching, has_transcript
+from drengine.app.status.next_commands import after_signal, attach_command, has_transcript
 from drengine.app.status.view import RunView, read_run
 from drengine.ceremony.documents.result import RESULT_TYPE, parse_result, type_of
 from drengine.engine.core.signals import TRANSCRIPT
@@ -36,7 +36,7 @@ def submit_delivery(
     run: RunId,
     step: str,
     source: Path | str | bytes,
-    person: Person,
+    person: ActingPerson,
     *,
     ceremony: str = "",
     people: Mapping[str, list[str]] | None = None,
@@ -92,7 +92,7 @@ def submit_delivery(
     if is_real_blob and not ceremony and not has_transcript(view, run, step):
         warnings.append(
             "no transcript is attached, so the evidence can't show how the blob was made. Attach it"
-            f" before the next gate is approved: {attaching(run, step)}"
+            f" before the next gate is approved: {attach_command(run, step)}"
         )
     return {
         "run": str(run),
@@ -157,7 +157,7 @@ def submit_ceremony_result(
         return {"run": str(run), "step": step, "signal": "", "warnings": [], **facts}
     if delivered:
         raise CeremonyError("the run already has a different restore blob", hint=manually)
-    return {**submit_delivery(home, store, run, step, data, Person(combiner)), **facts}
+    return {**submit_delivery(home, store, run, step, data, ActingPerson(combiner)), **facts}
 
 
 def unpack_result(
@@ -225,7 +225,7 @@ def check_file(view: RunView, run: RunId, step: str, data: bytes, file: Path) ->
         CeremonyError: it is not the expected file.
     """
     from drengine.actions.registry import REGISTRY  # noqa: PLC0415 - only to check a file
-    from drengine.actions.tabletop import talked_through  # noqa: PLC0415 - as above
+    from drengine.actions.tabletop import tabletop_registry  # noqa: PLC0415 - as above
 
     request = view.requests[run, step]
     kind = str(request["kind"])
@@ -234,7 +234,7 @@ def check_file(view: RunView, run: RunId, step: str, data: bytes, file: Path) ->
             f"step {step} waits for a file of kind {kind!r}, which this version does not know"
         )
     is_tabletop = view.root.run_class is RunClass.TABLETOP
-    registry = talked_through(REGISTRY) if is_tabletop else REGISTRY
+    registry = tabletop_registry(REGISTRY) if is_tabletop else REGISTRY
     findings = registry.deliveries[kind](data, request["expects"])
     failed = [finding for finding in findings if not finding.holds]
     if failed:
@@ -256,7 +256,7 @@ def share_holders(home: Home, store: JournalStore, run: RunId, folder: Path) -> 
     names = []
     for domain in _planned_domains(store, run):
         for x5t_256 in domain.get("custodians", ()):
-            enrolment = register.of(str(x5t_256), now_ms)
+            enrolment = register.current_enrolment(str(x5t_256), now_ms)
             if enrolment is not None:
                 names.append(enrolment.name)
     if not names:

@@ -12,9 +12,9 @@ from dataclasses import replace
 from typing import Final
 
 from drengine.app.append_notes import append_notes
-from drengine.app.decisions.submit import Person, Sent, new_signal, submit
+from drengine.app.decisions.submit import ActingPerson, Sent, new_signal, submit
 from drengine.app.home import Home
-from drengine.app.plans.incident import typed_incident
+from drengine.app.plans.incident import parse_incident_time
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.status.view import RunView, read_run
 from drengine.engine.inbox import check_person_note
@@ -36,7 +36,7 @@ def add_note(
     home: Home,
     store: JournalStore,
     run: RunId,
-    by: Person,
+    by: ActingPerson,
     text: str,
     file: tuple[str, bytes] | None = None,
     reporter: Reporter = SILENT,
@@ -132,7 +132,7 @@ def record_incident_times(
     store: JournalStore,
     run: RunId,
     typed: Mapping[str, str],
-    by: Person,
+    by: ActingPerson,
     reason: str,
     reporter: Reporter = SILENT,
 ) -> tuple[Sent, dict[str, str]]:
@@ -146,7 +146,7 @@ def record_incident_times(
             contradicts the plan.
     """
     now_ms = home.clock().now_ms()
-    times = {name: typed_incident(text, now_ms) for name, text in typed.items()}
+    times = {name: parse_incident_time(text, now_ms) for name, text in typed.items()}
     view = read_run(store, run, home.clock())
     if SEALED in store.documents(run):
         raise _incident_time_error(run, "it is sealed")

@@ -13,10 +13,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.decisions.approve import Answer, decision_signal, signed_decision
+from drengine.app.decisions.approve import GateAnswer, decision_signal, sign_decision
 from drengine.app.decisions.prose import Prose, describe_request
-from drengine.app.decisions.question import Question, request_lines
-from drengine.app.decisions.submit import Person, require_accepted
+from drengine.app.decisions.question import StepQuestion, request_lines
+from drengine.app.decisions.submit import ActingPerson, require_accepted
 from drengine.app.home import Home
 from drengine.engine.core.signals import check_role_and_reason
 from drengine.errors import GuardError, InputFileError, JournalError
@@ -33,7 +33,7 @@ from drengine.model.canonical import (
     sha256_hex,
 )
 from drengine.model.ids import RunId
-from drengine.model.records import Signal, documents_of, whole
+from drengine.model.records import Signal, documents_of, expand_excerpts
 from drengine.model.run import SECOND_PERSON
 from drengine.model.times import utc_text
 from drengine.shell import command
@@ -43,7 +43,7 @@ from drengine.trust.approval import (
     DELIVER,
     NOTE,
     REQUEST_SCHEMA,
-    Approval,
+    ApprovalStatement,
     Asked,
     Standing,
     is_standing,
@@ -82,11 +82,13 @@ class RequestFile:
         lists = {sha256_hex(text.encode()): text.encode() for text in self.lists}
         facts = self.asked.facts
         if set(documents_of(facts)) <= lists.keys():
-            facts = whole(facts, lists.__getitem__)
+            facts = expand_excerpts(facts, lists.__getitem__)
         return describe_request(self.shown, replace(self.asked, facts=facts))
 
 
-def export_request(home: Home, store: JournalStore, question: Question, out: Path) -> RequestFile:
+def export_request(
+    home: Home, store: JournalStore, question: StepQuestion, out: Path
+) -> RequestFile:
     """Write the request of a gate to a new file.
 
     Raises:
@@ -95,30 +97,30 @@ def export_request(home: Home, store: JournalStore, question: Question, out: Pat
     """
     # Whoever has the role may reject, so a rejection shows whether the gate takes decisions now.
     gate = question.gate
-    anyone = Person("", gate.roles[0] if gate and gate.roles else "")
-    probe = decision_signal(home, question, Answer("reject", anyone))
+    anyone = ActingPerson("", gate.roles[0] if gate and gate.roles else "")
+    probe = decision_signal(home, question, GateAnswer("reject", anyone))
     what = f"{question.run} does not ask for {question.step} now"
     require_accepted(home, store, question.view, probe, what, program="drengine approval request")
     text = json.dumps(
         request_document(question, store), indent=2, sort_keys=True, ensure_ascii=False
     )
     write_new(out, f"{text}\n".encode(), "the approval request", make_folder=True)
-    return RequestFile(question.asked(), question.digested)
+    return RequestFile(question.approval_request(), question.digested)
 
 
-def request_document(question: Question, store: JournalStore) -> dict[str, Any]:
+def request_document(question: StepQuestion, store: JournalStore) -> dict[str, Any]:
     """Return the request of a gate as the document that is sent in a file or through the kit."""
     document: dict[str, Any] = {
         "schema": REQUEST_SCHEMA,
         "shown": plain(question.digested),
-        "asked": question.asked().to_json(),
+        "asked": question.approval_request().to_json(),
     }
     if lists := long_lists(question, store):
         document["lists"] = lists
     return document
 
 
-def long_lists(question: Question, store: JournalStore) -> list[str]:
+def long_lists(question: StepQuestion, store: JournalStore) -> list[str]:
     """Return the whole lists of which a request has only excerpts, so that each row can be shown.
 
     The result is empty if a list can't be read, or if they are too large together.
@@ -167,7 +169,7 @@ def parse_request(doc: Any, path: Path | str) -> RequestFile:
     return request
 
 
-def check_offline_answer(request: RequestFile, answer: Answer) -> None:
+def check_offline_answer(request: RequestFile, answer: GateAnswer) -> None:
     """Check the role and reason of an answer, before anyone types a passphrase.
 
     Raises:
@@ -185,7 +187,13 @@ def check_offline_answer(request: RequestFile, answer: Answer) -> None:
 
 
 def sign_request(
-    request: RequestFile, answer: Answer, signer: Signer, out: Path, *, at_ms: int, valid_ms: int
+    request: RequestFile,
+    answer: GateAnswer,
+    signer: Signer,
+    out: Path,
+    *,
+    at_ms: int,
+    valid_ms: int,
 ) -> None:
     """Sign an answer to a request, and write it to a new file.
 
@@ -195,23 +203,23 @@ def sign_request(
     Raises:
         InputFileError: the file can't be written.
     """
-    data = signed_answer(request, answer, signer, at_ms=at_ms, valid_ms=valid_ms)
+    data = sign_answer(request, answer, signer, at_ms=at_ms, valid_ms=valid_ms)
     write_new(out, data, "the signed decision", mode=CARRIED_MODE, make_folder=True)
 
 
-def signed_answer(
-    request: RequestFile, answer: Answer, signer: Signer, *, at_ms: int, valid_ms: int
+def sign_answer(
+    request: RequestFile, answer: GateAnswer, signer: Signer, *, at_ms: int, valid_ms: int
 ) -> bytes:
     """Return the content of a signed decision file."""
     run = RunId(request.asked.run)
     actor = answer.person.actor("approver")
     signal = Signal("", run, answer.kind, actor, _answer_body(answer), at_ms)
-    signal = signed_decision(signal, request.asked, signer, valid_ms)
+    signal = sign_decision(signal, request.asked, signer, valid_ms)
     text = json.dumps(signal.body["envelope"], indent=2)
     return f"{text}\n".encode()
 
 
-def read_signed(path: Path) -> tuple[Envelope, Approval]:
+def read_signed(path: Path) -> tuple[Envelope, ApprovalStatement]:
     """Read a signed decision. Its signature is checked when it is submitted.
 
     Raises:
@@ -224,7 +232,7 @@ def read_signed(path: Path) -> tuple[Envelope, Approval]:
         raise InputFileError(f"reading {path}: it {error}") from None
 
 
-def _answer_body(answer: Answer) -> JsonObject:
+def _answer_body(answer: GateAnswer) -> JsonObject:
     return {"role": answer.person.role, "reason": answer.reason, "break_glass": answer.break_glass}
 
 
@@ -262,7 +270,7 @@ def _wrong_file_hint(path: Path, schema: object) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class ShownDecision:
     """A decision, with the request that it answers.
 
     Attributes:
@@ -270,7 +278,7 @@ class Shown:
         envelope: None before it is signed.
     """
 
-    approval: Approval
+    approval: ApprovalStatement
     request: Mapping[str, Any]
     envelope: Envelope | None = None
 
@@ -291,7 +299,7 @@ class Shown:
             yield from filter(None, request_lines(shown))
         else:
             prose = describe_request(self.request, asked)
-            yield from filter(None, (*prose.marked(), prose.question))
+            yield from filter(None, (*prose.lines_with_symbols(), prose.question))
         glass = " (BREAK-GLASS)" if approval.break_glass else ""
         yield f"Decision  {approval.decision.upper()}{glass}"
         role = f" as {approval.role}" if approval.role else ""
@@ -309,7 +317,7 @@ class Shown:
         return f"{json.dumps(doc, indent=2, sort_keys=True, ensure_ascii=False)}\n"
 
 
-def read_decision(path: Path) -> Shown | tuple[Envelope, Standing]:
+def read_decision(path: Path) -> ShownDecision | tuple[Envelope, Standing]:
     """Read a file with a decision, signed or not yet, or with a standing approval.
 
     A standing approval is returned together with its envelope.
@@ -324,18 +332,18 @@ def read_decision(path: Path) -> Shown | tuple[Envelope, Standing]:
         raise InputFileError(f"reading {path}: it {error}") from None
 
 
-def _parse_decision(doc: Any) -> Shown:
+def _parse_decision(doc: Any) -> ShownDecision:
     if isinstance(doc, dict) and doc.get("schema") == REQUEST_SCHEMA:
         raise ValueError("is a request: no one has decided yet. 'drengine approval sign' does")
     if not isinstance(doc, dict) or doc.get("schema") != TO_SIGN:
         envelope, approval = read_approval(doc)
-        return Shown(approval, {}, envelope)
+        return ShownDecision(approval, {}, envelope)
     if doc.keys() != {"schema", "shown", "statement"} or not isinstance(doc["shown"], dict):
         raise ValueError("lacks a part of what is to be signed, or has others")
     shown = doc["shown"]
     approval = read_statement(canonical(doc["statement"]))
     if approval.decision == NOTE:  # a note answers no request
-        return Shown(approval, {})
+        return ShownDecision(approval, {})
     asked = approval.asked
     facts = plain(asked.facts)
     if approval.decision == DELIVER:
@@ -345,7 +353,7 @@ def _parse_decision(doc: Any) -> Shown:
         has_same_facts = shown.get("facts") == facts
     if digest(shown) != asked.digest or not has_same_facts:
         raise ValueError("shows something else than what is to be signed")
-    return Shown(approval, shown)
+    return ShownDecision(approval, shown)
 
 
 def describe_signer(

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from drengine.app.decisions.steps import step_of
-from drengine.app.decisions.submit import Person, Sent, new_signal, submit
+from drengine.app.decisions.submit import ActingPerson, Sent, new_signal, submit
 from drengine.app.home import Home
 from drengine.app.status.planned import dependent_steps, runbook_of
 from drengine.app.status.view import RunView, read_run
@@ -47,7 +47,7 @@ class SkipImpact:
 
 
 def skip(
-    home: Home, store: JournalStore, run: RunId, step: str, by: Person, reason: str
+    home: Home, store: JournalStore, run: RunId, step: str, by: ActingPerson, reason: str
 ) -> tuple[Sent, SkipImpact | None]:
     """Skip a step. The impact is None if this version can't read the run's runbook.
 
@@ -106,7 +106,7 @@ def mark_done(
     run: RunId,
     step: str,
     evidence: EvidenceFile,
-    by: Person,
+    by: ActingPerson,
     reason: str,
 ) -> Sent:
     """Report that a step was done manually, and store the evidence with the journal.
@@ -152,17 +152,17 @@ class Resolution:
     """What a person found out about a request whose outcome is unknown.
 
     Attributes:
-        found: the request took effect.
+        took_effect: the request took effect.
         outputs: the outputs of the step that later steps need.
     """
 
-    found: bool
+    took_effect: bool
     reason: str
     outputs: Mapping[str, str] = field(default_factory=dict)
 
 
 def resolve(
-    home: Home, store: JournalStore, run: RunId, step: str, resolution: Resolution, by: Person
+    home: Home, store: JournalStore, run: RunId, step: str, resolution: Resolution, by: ActingPerson
 ) -> tuple[Sent, StepState]:
     """Report whether the last request of a step took effect; return the result and the step.
 
@@ -173,7 +173,7 @@ def resolve(
     step_state = step_of(read_run(store, run, home.clock()), run, step)
     body: JsonObject = {
         "step": step,
-        "found": resolution.found,
+        "found": resolution.took_effect,
         "reason": resolution.reason,
         "outputs": dict(resolution.outputs),
         # The answer is about this request, not about one that is sent later.

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from drengine.app.approvers import current_approvers
-from drengine.app.decisions.approve import VALID_MS, Answer, decision_signal, statement_of
+from drengine.app.decisions.approve import VALID_MS, GateAnswer, build_statement, decision_signal
 from drengine.app.decisions.deliver import (
     RESTORE_BLOB,
     check_file,
@@ -18,12 +18,12 @@ from drengine.app.decisions.deliver import (
     unpack_result,
 )
 from drengine.app.decisions.note import new_note
-from drengine.app.decisions.offline import Shown
+from drengine.app.decisions.offline import ShownDecision
 from drengine.app.decisions.prose.wording import BLOB
-from drengine.app.decisions.question import Question, read_question
-from drengine.app.decisions.signed import Imported, submit_signed
+from drengine.app.decisions.question import StepQuestion, read_question
+from drengine.app.decisions.signed import ImportedDecision, submit_signed
 from drengine.app.decisions.steps import locate_step
-from drengine.app.decisions.submit import Person, new_signal, require_accepted
+from drengine.app.decisions.submit import ActingPerson, new_signal, require_accepted
 from drengine.app.home import Home
 from drengine.app.kit.run_link import kit_link
 from drengine.app.reporter import SILENT, Reporter
@@ -45,7 +45,7 @@ from drengine.trust.approvers import Approver
 from drengine.trust.check_approval import signer_in
 from drengine.trust.dsse import IN_TOTO, Envelope, Signature, pae
 from drengine.trust.passkeys import KIND, Assertion, challenge_of, read_passkey, why_not_at
-from drengine.trust.register import Register
+from drengine.trust.register import ApproverRegister
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class Pending:
         is_result: whether the file is a ceremony's result; the statement then covers its blob.
     """
 
-    shown: Shown
+    shown: ShownDecision
     keys: Mapping[str, str]
     file: bytes = b""
     unsigned: JsonObject = field(default_factory=dict)
@@ -71,7 +71,7 @@ class Pending:
         return challenge_of(pae(IN_TOTO, self.shown.approval.to_bytes()))
 
 
-def open_question(home: Home, store: JournalStore, run: str, step: str) -> Question:
+def open_question(home: Home, store: JournalStore, run: str, step: str) -> StepQuestion:
     """Return the gate or delivery that is waiting at a step.
 
     Raises:
@@ -101,7 +101,7 @@ def passkey_holders(store: JournalStore, root: RunId) -> list[Approver]:
     return [person for person in people if any(key.kind == KIND for key in person.keys)]
 
 
-def who_can_answer(store: JournalStore, question: Question) -> list[Approver]:
+def who_can_answer(store: JournalStore, question: StepQuestion) -> list[Approver]:
     """Return the people who have a passkey, and a role in which they may answer."""
     request = question.request
     is_open_to_all = request.get("break_glass") is True or takes_any_role(question)
@@ -112,15 +112,15 @@ def who_can_answer(store: JournalStore, question: Question) -> list[Approver]:
     return [person for person in holders if required_roles & set(person.roles)]
 
 
-def takes_any_role(question: Question) -> bool:
+def takes_any_role(question: StepQuestion) -> bool:
     """Return whether the next approval can be that of a second person, who needs no role."""
     return question.gate is not None and question.gate.takes_any_role
 
 
-def subject_of(store: JournalStore, question: Question, file: bytes = b"") -> Asked:
+def subject_of(store: JournalStore, question: StepQuestion, file: bytes = b"") -> Asked:
     """Return what a signature is bound to: the request, and for a delivery also the file."""
     if question.gate is not None:
-        return question.asked()
+        return question.approval_request()
     run, state = question.run, question.state
     request_record = next(iter(store.read(run, state.steps[question.step].request_seq - 1)))
     delivered: JsonObject = {"sha256": sha256_hex(file), "size": len(file)}
@@ -128,7 +128,7 @@ def subject_of(store: JournalStore, question: Question, file: bytes = b"") -> As
     return asked_to_deliver(str(run), state.first_record, request_record.body, position, delivered)
 
 
-def blob_to_confirm(store: JournalStore, question: Question) -> str:
+def blob_to_confirm(store: JournalStore, question: StepQuestion) -> str:
     """Return the SHA-256 of the blob whose words an approver must type; empty if there is none.
 
     Only a blob that custodians signed can have come through a kit.
@@ -141,7 +141,7 @@ def blob_to_confirm(store: JournalStore, question: Question) -> str:
 
 
 def prepare_decision(
-    home: Home, store: JournalStore, question: Question, answer: Answer, words: str = ""
+    home: Home, store: JournalStore, question: StepQuestion, answer: GateAnswer, words: str = ""
 ) -> Pending:
     """Prepare an approval or rejection for signing. The person's role comes from the register.
 
@@ -181,7 +181,7 @@ def _require_blob_words(typed: str, blob: str) -> None:
 def prepare_delivery(
     home: Home,
     store: JournalStore,
-    question: Question,
+    question: StepQuestion,
     name: str,
     reason: str,
     file: bytes,
@@ -224,9 +224,9 @@ def prepare_note(
     actor = _find_passkey_holder(register, name, ()).actor("approver")
     note = new_note(home, store, run, actor, text, file)
     asked = note_request_of(store, note)
-    approval = statement_of(replace(note, body={"role": "", "reason": ""}), asked, VALID_MS)
+    approval = build_statement(replace(note, body={"role": "", "reason": ""}), asked, VALID_MS)
     content = file[1] if file else b""
-    return Pending(Shown(approval, {}), _passkeys_of(register, name), content)
+    return Pending(ShownDecision(approval, {}), _passkeys_of(register, name), content)
 
 
 def submit_assertion(
@@ -236,7 +236,7 @@ def submit_assertion(
     credential: str,
     assertion: Assertion,
     reporter: Reporter = SILENT,
-) -> tuple[Imported, Envelope]:
+) -> tuple[ImportedDecision, Envelope]:
     """Submit a statement with the signature of a passkey; also return the signed envelope.
 
     Raises:
@@ -254,7 +254,7 @@ def submit_assertion(
         file = pending.file
         if pending.is_result:
             view = read_run(store, run, home.clock())
-            actor = Person(approval.by).actor("custodian")
+            actor = ActingPerson(approval.by).actor("custodian")
             file = unpack_result(home, store, view, run, approval.asked.step, file, actor)
         store.put_object(file)
     unsigned = {"served_by": _describe_server(), **pending.unsigned}
@@ -262,12 +262,12 @@ def submit_assertion(
 
 
 def _prepare_statement(
-    home: Home, store: JournalStore, question: Question, signal: Signal, file: bytes = b""
-) -> Shown:
+    home: Home, store: JournalStore, question: StepQuestion, signal: Signal, file: bytes = b""
+) -> ShownDecision:
     """Return the statement for a signal, after checking that the run would accept the signal."""
     require_accepted(home, store, question.view, signal)
-    approval = statement_of(signal, subject_of(store, question, file), VALID_MS)
-    return Shown(approval, question.digested)
+    approval = build_statement(signal, subject_of(store, question, file), VALID_MS)
+    return ShownDecision(approval, question.digested)
 
 
 def _describe_server() -> str:
@@ -276,7 +276,7 @@ def _describe_server() -> str:
     return f"{name} (machine id {machine_id})"
 
 
-def _passkeys_of(register: Register, name: str) -> dict[str, str]:
+def _passkeys_of(register: ApproverRegister, name: str) -> dict[str, str]:
     """Return the passkeys of a person: credential id -> key id."""
     return {
         read_passkey(key.public).credential: key.keyid
@@ -287,8 +287,8 @@ def _passkeys_of(register: Register, name: str) -> dict[str, str]:
 
 
 def _find_passkey_holder(
-    register: Register, name: str, roles: Sequence[str], *, is_role_optional: bool = False
-) -> Person:
+    register: ApproverRegister, name: str, roles: Sequence[str], *, is_role_optional: bool = False
+) -> ActingPerson:
     """Return who decides, in the role that the gate asks for.
 
     Raises:
@@ -304,4 +304,4 @@ def _find_passkey_holder(
     held_roles = [role for role in roles if role in approver.roles]
     if roles and not held_roles and not is_role_optional:
         raise InputError(f"{name} does not hold the role {' or '.join(roles)}; nothing was sent")
-    return Person(name, held_roles[0] if held_roles else "", approver.simulated)
+    return ActingPerson(name, held_roles[0] if held_roles else "", approver.simulated)

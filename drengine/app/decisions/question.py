@@ -14,7 +14,7 @@ from drengine.engine.core.rollback import rejection_rolls_back
 from drengine.engine.inbox import approval_request_of
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
-from drengine.model.records import readable
+from drengine.model.records import format_excerpts
 from drengine.model.run import GateState, RunState
 from drengine.text import one_line
 from drengine.trust.approval import Asked
@@ -26,7 +26,7 @@ _SENTENCE_WORDS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class StepQuestion:
     """A step of a run, as a person saw it before deciding.
 
     A decision is bound to the request in `view`. It does not count if the gate has asked again.
@@ -63,7 +63,7 @@ class Question:
         """Whether a rejection ends the run and deletes the HSM that it has created."""
         return rejection_rolls_back(self.state)
 
-    def asked(self) -> Asked:
+    def approval_request(self) -> Asked:
         """Return what a signed decision on the gate is bound to.
 
         Raises:
@@ -72,9 +72,9 @@ class Question:
         return approval_request_of(self.state, self.step)
 
 
-def read_question(home: Home, store: JournalStore, run: RunId, step: str) -> Question:
+def read_question(home: Home, store: JournalStore, run: RunId, step: str) -> StepQuestion:
     """Read the current state of a step, to show it and to decide on it."""
-    return Question(read_run(store, run, home.clock()), run, step)
+    return StepQuestion(read_run(store, run, home.clock()), run, step)
 
 
 def request_lines(
@@ -89,7 +89,7 @@ def request_lines(
     context = [("context", request["context"])] if "context" in request else []
     for name, facts in (*request.get("facts", {}).items(), *context):
         yield f"  {one_line(name)}:"
-        for line in _fact_lines(readable(facts, where)):
+        for line in _fact_lines(format_excerpts(facts, where)):
             yield f"    {line}"
     for finding in request.get("findings", ()):
         symbol = {"ok": "✓", "info": "·", "warn": "⚠"}.get(finding["severity"], "✗")

@@ -14,7 +14,7 @@ from typing import Any, Final
 from drengine.app.decisions.deliver import RESTORE_BLOB
 from drengine.app.decisions.submit import new_signal, require_accepted
 from drengine.app.home import Home
-from drengine.app.status.next_commands import delivering
+from drengine.app.status.next_commands import command_to_deliver
 from drengine.app.status.view import RunView, read_run
 from drengine.errors import InputFileError
 from drengine.files import replace_file
@@ -83,7 +83,7 @@ def write_request(
     if request["kind"] != RESTORE_BLOB:
         path = out / "request.txt"
         expects = "".join(f"{name}: {value}\n" for name, value in request["expects"].items())
-        deliver_command = delivering(run, step, str(request["kind"])).text
+        deliver_command = command_to_deliver(run, step, str(request["kind"])).text
         text = f"{request['ask'] or request['kind']}\n{expects}{deliver_command}\n"
         replace_file(path, text.encode(), "the request")
         files.append(str(path))

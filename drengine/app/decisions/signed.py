@@ -7,7 +7,7 @@ from typing import Any
 
 from drengine.app.approvers import current_approvers
 from drengine.app.decisions.note import refuse_if_sealed, wait_until_recorded
-from drengine.app.decisions.submit import new_signal, refusal, why_ignored
+from drengine.app.decisions.submit import ignored_signal_error, new_signal, why_ignored
 from drengine.app.home import Home
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.status.view import read_run
@@ -17,12 +17,12 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
 from drengine.model.records import Signal
-from drengine.trust.approval import DELIVER, NOTE, Approval
+from drengine.trust.approval import DELIVER, NOTE, ApprovalStatement
 from drengine.trust.dsse import Envelope
 
 
 @dataclass(frozen=True, slots=True)
-class Imported:
+class ImportedDecision:
     """The result of submitting a signed decision.
 
     Attributes:
@@ -39,10 +39,10 @@ def submit_signed(
     home: Home,
     store: JournalStore,
     envelope: Envelope,
-    signed: Approval,
+    signed: ApprovalStatement,
     reporter: Reporter = SILENT,
     unsigned: JsonObject | None = None,
-) -> Imported:
+) -> ImportedDecision:
     """Submit a signed decision, even one that will not count: the journal records every attempt.
 
     Parameters:
@@ -73,7 +73,9 @@ def submit_signed(
     return _put_in_inbox(home, store, signal, reporter)
 
 
-def _put_in_inbox(home: Home, store: JournalStore, signal: Signal, reporter: Reporter) -> Imported:
+def _put_in_inbox(
+    home: Home, store: JournalStore, signal: Signal, reporter: Reporter
+) -> ImportedDecision:
     """Put a signal into the inbox even if the run will ignore it, so that it is recorded.
 
     Raises:
@@ -82,17 +84,17 @@ def _put_in_inbox(home: Home, store: JournalStore, signal: Signal, reporter: Rep
     view = read_run(store, signal.run, home.clock())
     ignored = why_ignored(home, store, view, signal)
     if ignored and (view.states[signal.run].status.is_over or view.rolls_back):
-        raise refusal(signal, ignored)
+        raise ignored_signal_error(signal, ignored)
     in_inbox = {earlier.id for earlier in view.inbox}
     is_repeated = signal.id in in_inbox or signal.id in view.states[signal.run].signals
     store.put_signal(signal)
     if signal.kind == NOTE:  # a note is recorded without a resume
         wait_until_recorded(home, store, signal, reporter)
     why = "" if is_repeated or ignored is None else ignored.why
-    return Imported(signal.run, why, is_repeated)
+    return ImportedDecision(signal.run, why, is_repeated)
 
 
-def _signer_actor(store: JournalStore, run: RunId, keyid: str, signed: Approval) -> str:
+def _signer_actor(store: JournalStore, run: RunId, keyid: str, signed: ApprovalStatement) -> str:
     """Return the journal's name for the owner of a key, from the run's register.
 
     For an unknown key, this is the name in the statement; the engine refuses such a decision.

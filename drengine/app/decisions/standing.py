@@ -20,7 +20,7 @@ from drengine.model.runbook import Runbook, Step
 from drengine.model.times import DAY_MS, typed_ms, utc_seconds
 from drengine.runbook.irreversible import irreversible_actions
 from drengine.trust.approval import Standing
-from drengine.trust.signatures import Signer, signed
+from drengine.trust.signatures import Signer, sign_envelope
 
 REFRESH_RUNBOOK: Final = "mhsm-standby-refresh"
 _DAY: Final = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
@@ -98,7 +98,7 @@ def sign_standing(
         expires_ms=expires_ms,
         nonce=secrets.token_hex(16),
     )
-    text = json.dumps(signed(standing.to_bytes(), signer).to_json(), indent=2)
+    text = json.dumps(sign_envelope(standing.to_bytes(), signer).to_json(), indent=2)
     return standing, f"{text}\n".encode(), signer.keyid
 
 

@@ -11,21 +11,21 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from drengine.app.approvers import another_key, check_signed
+from drengine.app.approvers import check_signed, rejected_key_hint
 from drengine.app.home import Home
 from drengine.app.status.next_commands import after_signal
 from drengine.app.status.planned import runbook_of
 from drengine.app.status.view import RunView, read_run
 from drengine.engine.chain import refuse_if_handed_over
 from drengine.engine.core.signals import (
-    Accepted,
-    Checked,
-    Ignored,
+    AcceptedSignal,
+    IgnoredSignal,
     Judgement,
     Reason,
-    after,
+    SignalCheck,
     in_reading_order,
     judge,
+    state_after_signal,
 )
 from drengine.errors import DrError, GuardError, InputError
 from drengine.journal.store import JournalStore
@@ -46,7 +46,7 @@ _COMMANDS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Person:
+class ActingPerson:
     """The person who makes a decision, and the role in which they make it.
 
     Attributes:
@@ -75,7 +75,7 @@ class Sent:
 
     signal: Signal
     view: RunView
-    ignored: Ignored | None = None
+    ignored: IgnoredSignal | None = None
 
 
 def new_signal(
@@ -99,7 +99,7 @@ def submit(home: Home, store: JournalStore, signal: Signal) -> Sent:
     if ignored is None or ignored.reason is Reason.ATTEMPT:
         store.put_signal(signal)
     elif ignored.reason is not Reason.NO_CHANGE:
-        raise refusal(signal, ignored)
+        raise ignored_signal_error(signal, ignored)
     return Sent(signal, view, ignored)
 
 
@@ -123,12 +123,12 @@ def require_accepted(
         GuardError: it is not allowed, for this person or for anyone.
     """
     if ignored := why_ignored(home, store, view, signal, program):
-        raise refusal(signal, ignored, what)
+        raise ignored_signal_error(signal, ignored, what)
 
 
 def why_ignored(
     home: Home, store: JournalStore, view: RunView, signal: Signal, program: str = ""
-) -> Ignored | None:
+) -> IgnoredSignal | None:
     """Return why the run would ignore a signal, None if it would accept it.
 
     Parameters:
@@ -142,7 +142,7 @@ def why_ignored(
     runbook = runbook_of(store, state)
     at_ms = home.clock().now_ms()
 
-    def judge_in(state: RunState) -> tuple[Checked, Judgement]:
+    def judge_in(state: RunState) -> tuple[SignalCheck, Judgement]:
         checked = check_signed(store, state, runbook, signal, at_ms)
         checked = replace(checked, parent_rolls_back=view.rolls_back)
         return checked, judge(signal, state, runbook, checked)
@@ -153,22 +153,24 @@ def why_ignored(
     inbox = [other for other in view.inbox if other.run == signal.run]
     queue = in_reading_order([*inbox, signal])
     for earlier in queue[: queue.index(signal)]:
-        state = after(state, runbook, earlier, check_signed(store, state, runbook, earlier, at_ms))
-        was_accepted = isinstance(judgement, Accepted)
+        state = state_after_signal(
+            state, runbook, earlier, check_signed(store, state, runbook, earlier, at_ms)
+        )
+        was_accepted = isinstance(judgement, AcceptedSignal)
         checked, judgement = judge_in(state)
-        if was_accepted and isinstance(judgement, Ignored):
+        if was_accepted and isinstance(judgement, IgnoredSignal):
             blocking = earlier
 
-    if isinstance(judgement, Accepted):
+    if isinstance(judgement, AcceptedSignal):
         return None
     if blocking is not None:
         return _explain_blocking_signal(view, signal, blocking, judgement)
     if judgement.why == checked.refusal:  # the signature was refused
-        return replace(judgement, hint=another_key(store, state, signal))
+        return replace(judgement, hint=rejected_key_hint(store, state, signal))
     return replace(judgement, hint=judgement.hint or _waiting_child_hint(view, signal, program))
 
 
-def refusal(signal: Signal, ignored: Ignored, what: str = "") -> DrError:
+def ignored_signal_error(signal: Signal, ignored: IgnoredSignal, what: str = "") -> DrError:
     """Return the error for a signal that is not sent because the run would ignore it.
 
     Parameters:
@@ -194,8 +196,8 @@ def _waiting_child_hint(view: RunView, signal: Signal, program: str) -> str:
 
 
 def _explain_blocking_signal(
-    view: RunView, signal: Signal, blocking: Signal, ignored: Ignored
-) -> Ignored:
+    view: RunView, signal: Signal, blocking: Signal, ignored: IgnoredSignal
+) -> IgnoredSignal:
     """Explain that a signal is ignored because of an earlier one that is still in the inbox."""
     why = (
         f"{_describe_signal(blocking)} by {shorten(blocking.actor, 80)} was already submitted and"
@@ -203,7 +205,7 @@ def _explain_blocking_signal(
     )
     is_repeated = (blocking.kind, blocking.actor) == (signal.kind, signal.actor)
     if ignored.reason is Reason.NO_CHANGE and "step" not in signal.body:
-        return Ignored(why, Reason.NO_CHANGE)
+        return IgnoredSignal(why, Reason.NO_CHANGE)
     reason = Reason.NOT_ALLOWED if blocking.kind in _ONE_ANSWER else Reason.WRONG_STATE
     if view.owner is None:
         pause = command("drengine pause {}", view.root_run)
@@ -212,7 +214,7 @@ def _explain_blocking_signal(
         comment = "shows the result: a process is driving the run"
     if not (is_repeated and ignored.reason is Reason.NO_CHANGE):
         why += f"; after it, {ignored.why}"
-    return Ignored(why, reason, f"{after_signal(view)}   # {comment}")
+    return IgnoredSignal(why, reason, f"{after_signal(view)}   # {comment}")
 
 
 def _describe_signal(signal: Signal) -> str:

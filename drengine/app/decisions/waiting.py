@@ -9,7 +9,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.decisions.approve import Answer
+from drengine.app.decisions.approve import GateAnswer
 from drengine.app.decisions.offline import (
     RequestFile,
     is_request_file,
@@ -19,7 +19,7 @@ from drengine.app.decisions.offline import (
 from drengine.app.decisions.prose.wording import BLOB
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.messages import (
-    Reply,
+    ReplyKind,
     has_ended,
     new_replies,
     newest_call,
@@ -31,13 +31,13 @@ from drengine.app.kit.messages import (
 from drengine.app.kit.unsigned_recoveries import newest_call_by, unverified_calls
 from drengine.errors import GuardError, InputFileError, KitUnavailable
 from drengine.files import write_new
-from drengine.kit.call import Call
+from drengine.kit.call import KitCall
 from drengine.model.canonical import digest, sha256_hex
 from drengine.model.ids import RunId, root_of
 from drengine.model.run import SECOND_PERSON
 from drengine.model.times import DAY_MS, SKEW_MS, utc_text
 from drengine.system import CARRIED_MODE
-from drengine.trust.approval import Approval, read_approval
+from drengine.trust.approval import ApprovalStatement, read_approval
 from drengine.trust.approvers import Approver
 from drengine.trust.check_approval import signer_in
 from drengine.trust.dsse import parse_json
@@ -48,7 +48,7 @@ _POLLS: Final = 12
 _POLL_SECONDS: Final = 0.5
 
 
-class Outcome(StrEnum):
+class AnswerOutcome(StrEnum):
     """What has happened to a person's answer, as far as their machine can tell."""
 
     WRITTEN = "written"
@@ -74,7 +74,7 @@ class OpenGate:
 
     request: RequestFile
     people: tuple[str, ...]
-    call: Call | None = None
+    call: KitCall | None = None
 
     @property
     def id(self) -> str:
@@ -102,7 +102,7 @@ class OpenGate:
         """Whether the approver must first hear the code of the unverified person who asks."""
         return self.call is not None and self.call.needs_code
 
-    def is_for(self, approver: Approver, answer: Answer) -> bool:
+    def is_for(self, approver: Approver, answer: GateAnswer) -> bool:
         """Return whether a person may give this kind of answer."""
         if answer.break_glass:
             return self.request.shown.get("break_glass") is True
@@ -113,7 +113,7 @@ class OpenGate:
         # People who can't approve their own run can still reject it.
         return approver.name in self.people or _has_role(approver, self.request)
 
-    def role_of(self, approver: Approver, answer: Answer) -> str:
+    def role_of(self, approver: Approver, answer: GateAnswer) -> str:
         """Return the role in which a person answers; empty if they need none.
 
         Raises:
@@ -159,17 +159,17 @@ def approver_in(kit: Kit, name: str) -> Approver:
     Raises:
         GuardError: no owner has admitted them, or they were removed.
     """
-    approver = kit.content.people.named(name)
+    approver = kit.content.people.find_person(name)
     if approver is None:
         hint = "Ask an owner to admit you with: drengine people"
         raise GuardError(f"{name} is not among the people of the kit", hint=hint)
-    if all(key.refuses(kit.home.clock().now_ms()) for key in approver.keys):
+    if all(key.why_invalid(kit.home.clock().now_ms()) for key in approver.keys):
         hint = "Run 'drengine join --new-key', and read the new code to an owner."
         raise GuardError(f"{name} has no valid key in the kit; nothing was signed", hint=hint)
     return approver
 
 
-def open_gates(kit: Kit, file: Path | None) -> tuple[list[OpenGate], list[Call]]:
+def open_gates(kit: Kit, file: Path | None) -> tuple[list[OpenGate], list[KitCall]]:
     """Return every gate that waits, those of incidents first, and the calls that were read.
 
     Raises:
@@ -211,7 +211,7 @@ def _without_copied_requests(gates: list[OpenGate]) -> list[OpenGate]:
     return [gate for gate in gates if not (gate.needs_code and gate.id in trusted)]
 
 
-def _unconfirmed_calls(kit: Kit) -> Iterator[Call]:
+def _unconfirmed_calls(kit: Kit) -> Iterator[KitCall]:
     """Yield the recent open calls of unverified people, unless a trusted call has followed."""
     since_ms = kit.home.clock().now_ms() - _UNCONFIRMED_MS
     for call in unverified_calls(kit):
@@ -221,14 +221,14 @@ def _unconfirmed_calls(kit: Kit) -> Iterator[Call]:
                 yield call
 
 
-def _current_call(kit: Kit, earlier: Call) -> Call | None:
+def _current_call(kit: Kit, earlier: KitCall) -> KitCall | None:
     """Return the newest call for a run by the same unverified key, or else by an operator."""
     if earlier.unverified:
         return newest_call_by(kit, earlier.run, earlier.unverified.keyid)
     return newest_call(kit, earlier.run)
 
 
-def check_nothing_is_hidden(kit: Kit, gates: list[OpenGate], calls: list[Call]) -> None:
+def check_nothing_is_hidden(kit: Kit, gates: list[OpenGate], calls: list[KitCall]) -> None:
     """Check the result of `open_gates` before a person is told that nothing waits.
 
     Raises:
@@ -254,7 +254,7 @@ def check_nothing_is_hidden(kit: Kit, gates: list[OpenGate], calls: list[Call]) 
         )
 
 
-def _verified_gates(kit: Kit, call: Call) -> Iterator[OpenGate]:
+def _verified_gates(kit: Kit, call: KitCall) -> Iterator[OpenGate]:
     """Yield the requests in a call that verify. A damaged one of a trusted call is reported."""
     for gate in call.gates:
         try:
@@ -270,13 +270,13 @@ def _has_role(person: Approver, request: RequestFile) -> bool:
     return not roles or any(role in person.roles for role in roles)
 
 
-def pending_answer(kit: Kit, gate: OpenGate, approver: Approver) -> Approval | None:
+def pending_answer(kit: Kit, gate: OpenGate, approver: Approver) -> ApprovalStatement | None:
     """Return a person's newest answer in the kit that the run can still accept, if any."""
     if gate.call is None:
         return None
     now_ms = kit.home.clock().now_ms()
     answers = []
-    for _, data in new_replies(kit, gate.call.run, Reply.DECISION, set()):
+    for _, data in new_replies(kit, gate.call.run, ReplyKind.DECISION, set()):
         try:
             envelope, answer = read_approval(parse_json(data))
         except ValueError:
@@ -291,14 +291,14 @@ def pending_answer(kit: Kit, gate: OpenGate, approver: Approver) -> Approval | N
         if isinstance(signer, str):
             continue  # the signature is not valid
         person, key = signer
-        if person.name == approver.name and not key.refuses(now_ms):
+        if person.name == approver.name and not key.why_invalid(now_ms):
             answers.append(answer)
     return max(answers, key=lambda answer: answer.issued_ms, default=None)
 
 
 def send_answer(kit: Kit, gate: OpenGate, data: bytes) -> bool:
     """Put a signed answer into the kit; return False if it needs an offline transfer instead."""
-    return gate.call is not None and send_reply(kit, gate.call.run, Reply.DECISION, data)
+    return gate.call is not None and send_reply(kit, gate.call.run, ReplyKind.DECISION, data)
 
 
 def write_answer(name: str, data: bytes, folder: Path) -> Path:
@@ -312,16 +312,16 @@ def write_answer(name: str, data: bytes, folder: Path) -> Path:
     return path.absolute()
 
 
-def await_outcome(kit: Kit, gate: OpenGate, name: str) -> Outcome:
+def await_outcome(kit: Kit, gate: OpenGate, name: str) -> AnswerOutcome:
     """Wait a few seconds for the run's next call, and return what it shows about a sent answer."""
     for _ in range(_POLLS):
         if change := read_change(kit, gate, name):
             return change
         time.sleep(_POLL_SECONDS)
-    return Outcome.SENT
+    return AnswerOutcome.SENT
 
 
-def read_change(kit: Kit, gate: OpenGate, name: str) -> Outcome | None:
+def read_change(kit: Kit, gate: OpenGate, name: str) -> AnswerOutcome | None:
     """Read the run's newest call, and return how it has changed a request to the named person.
 
     The result is None if nothing has changed, or if the kit can't be read.
@@ -338,9 +338,9 @@ def read_change(kit: Kit, gate: OpenGate, name: str) -> Outcome | None:
     }
     current = gates.get((asked.run, asked.step))
     if current is None or has_ended(kit, call.run):
-        return Outcome.CLOSED
+        return AnswerOutcome.CLOSED
     if (current.id, current.sender) != (gate.id, gate.sender):
-        return Outcome.CHANGED
+        return AnswerOutcome.CHANGED
     if name in gate.people and name not in current.people:
-        return Outcome.TAKEN
+        return AnswerOutcome.TAKEN
     return None

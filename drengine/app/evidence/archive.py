@@ -13,7 +13,7 @@ from typing import Any, Final
 from drengine.app.azure_session import open_azure_session
 from drengine.app.home import Home
 from drengine.app.sign_in import SignIn
-from drengine.azure.archive import Archived, BlobArchive, Retention
+from drengine.azure.archive import ArchiveSummary, BlobArchive, Retention
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import (
     AzureError,
@@ -23,8 +23,8 @@ from drengine.errors import (
     NotAuthorized,
     VerificationError,
 )
-from drengine.evidence.bundle.layout import MANIFEST, SUMS, is_outside, read_sums
-from drengine.evidence.bundle.verify_bundle import contradictions, verify_bundle
+from drengine.evidence.bundle.layout import MANIFEST, SUMS, is_outside_seal, read_sums
+from drengine.evidence.bundle.verify_bundle import internal_problems, verify_bundle
 from drengine.evidence.bundle.verify_folder import FolderCheck
 from drengine.model.canonical import sha256_hex
 from drengine.runbook.durations import parse_duration
@@ -112,7 +112,7 @@ def _verify(bundle: Path, trust: Path | None) -> None:
         VerificationError: names the first problem and counts the others.
     """
     if trust is None:
-        problems = contradictions(bundle)
+        problems = internal_problems(bundle)
         verify_command = command("drengine verify {} --trust FOLDER", bundle)
     else:
         problems = verify_bundle(bundle, read_trust(trust)).problems
@@ -145,7 +145,7 @@ def _read_sealed_files(bundle: Path) -> dict[str, bytes]:
     except (OSError, ValueError) as error:
         raise InputError(f"reading {bundle}: {error}; nothing was sent") from None
     actual_digests = {
-        name: sha256_hex(data) for name, data in files.items() if not is_outside(name)
+        name: sha256_hex(data) for name, data in files.items() if not is_outside_seal(name)
     }
     if changed_files := sorted(name for name, _ in sealed_digests.items() ^ actual_digests.items()):
         raise InputError(
@@ -163,7 +163,7 @@ async def _upload(
     prefix: str,
     retention: Retention,
     sign_in: SignIn,
-) -> Archived:
+) -> ArchiveSummary:
     session = await open_azure_session(home, sign_in)
     try:
         where = await session.whoami()

@@ -9,7 +9,7 @@ from drengine.app.home import Home
 from drengine.app.reporter import SILENT, Reporter
 from drengine.errors import DrError
 from drengine.evidence.bundle.folder import read_sources
-from drengine.evidence.corrective_actions_store import kept_actions
+from drengine.evidence.corrective_actions_store import read_actions_document
 from drengine.evidence.report.compare import (
     Covered,
     coverage_of,
@@ -51,7 +51,7 @@ def coverage(
         _mention_routine_runs(store, reporter)
         runs = all_facts(store, reporter)
     now_ms = home.clock().now_ms()
-    controls = coverage_of(runs, kept_actions(home.folder))
+    controls = coverage_of(runs, read_actions_document(home.folder))
     overdue = [row for row in controls if row.is_overdue(now_ms, every_ms, lab_counts=count_lab)]
     return ControlCoverage(controls, overdue, scenarios_of(runs))
 

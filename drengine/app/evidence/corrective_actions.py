@@ -19,9 +19,9 @@ from drengine.evidence.corrective_actions_store import (
     read_actions,
     review_run,
 )
-from drengine.evidence.facts.corrective_actions import real_deviations
+from drengine.evidence.facts.corrective_actions import count_real_deviations
 from drengine.evidence.text import split_task, without_lead_in
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.ids import RunId
 from drengine.model.times import utc_text
 from drengine.shell import command
@@ -155,9 +155,9 @@ def record_no_action(home: Home, run: RunId, by: str, note: str) -> dict[str, An
         facts = read_sources(store, run).facts()
     if not facts.runs[0].finished:
         raise InputError(f"run {run} is {facts.status}: review it after it has ended")
-    if count := real_deviations(facts):
+    if count := count_real_deviations(facts):
         raise InputError(
-            f"run {run} has {counted(count, 'deviation')}; nothing was recorded",
+            f"run {run} has {format_count(count, 'deviation')}; nothing was recorded",
             hint=command('drengine actions add "…" --owner NAME --run {}', run),
         )
     return review_run(home.folder, run, by, note, _now_text(home))

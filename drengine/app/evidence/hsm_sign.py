@@ -10,7 +10,11 @@ from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import InputFileError, NotAuthorized
-from drengine.evidence.bundle.hsm_signature import Question, keep_signature, question_of
+from drengine.evidence.bundle.hsm_signature import (
+    HsmSignRequest,
+    prepare_hsm_signature,
+    signature_document,
+)
 from drengine.evidence.bundle.layout import HSM_SIGNATURE
 from drengine.files import write_whole
 from drengine.model.addresses import NamedHsm
@@ -26,10 +30,10 @@ def sign_by_hsm(
         InputError: no such key, or the signature doesn't match the recorded public key.
         InputFileError: the bundle cannot be read or written.
     """
-    question = question_of(bundle, key)
+    question = prepare_hsm_signature(bundle, key)
     signature = run_in_loop(_sign(home, question, sign_in, reporter))
     try:
-        write_whole(bundle / HSM_SIGNATURE, keep_signature(bundle, question, signature))
+        write_whole(bundle / HSM_SIGNATURE, signature_document(bundle, question, signature))
     except OSError as error:
         raise InputFileError(
             f"writing {bundle / HSM_SIGNATURE}: {error.strerror}; nothing was left there"
@@ -37,10 +41,10 @@ def sign_by_hsm(
     return f"{question.target}/{question.path.removeprefix('keys/')}"
 
 
-async def _sign(home: Home, question: Question, sign_in: SignIn, reporter: Reporter) -> bytes:
+async def _sign(home: Home, question: HsmSignRequest, sign_in: SignIn, reporter: Reporter) -> bytes:
     async with signed_in(home, sign_in, reporter) as session:
-        check_identity(question.plan.cloud, session.where, reporter)
-        uri = NamedHsm(question.target, session.where.hsm_suffix).uri
+        check_identity(question.plan.cloud, session.identity, reporter)
+        uri = NamedHsm(question.target, session.identity.hsm_suffix).uri
         digest = bytes.fromhex(question.sha256)
         try:
             return await session.cloud.hsm(uri).sign(

@@ -22,7 +22,7 @@ from drengine.app.plans.choose_inventory import (
     read_back_to,
     without_accepted,
 )
-from drengine.app.recover.documents import Documents
+from drengine.app.recover.documents import RecoveryDocuments
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import run_in_loop
@@ -177,7 +177,7 @@ async def _read_from_azure(
         await _require_container(session, hsm, container_url)
         doc = await take_inventory(
             session.cloud,
-            session.where,
+            session.identity,
             hsm_name=hsm,
             security_domain=domain,
             taken_at=utc_text(home.clock().now_ms()),
@@ -191,7 +191,7 @@ async def _read_from_azure(
             account, _ = await try_read(
                 session.cloud.subscription.storage_account(account_of(container_url))
             )
-            findings = storage_findings(hsm, doc, account, session.where.hsm_suffix)
+            findings = storage_findings(hsm, doc, account, session.identity.hsm_suffix)
             notes += [
                 f"{finding.message}. {finding.advice}"
                 for finding in findings
@@ -202,7 +202,7 @@ async def _read_from_azure(
 
 def _backups_recorded_by_runs(home: Home, hsm: str, container_url: str) -> list[str]:
     """Return the backup folders in a container that this machine's runs have recorded."""
-    documents = Documents(hsm)
+    documents = RecoveryDocuments(hsm)
     with suppress(DrError):  # an inventory needs no journals
         if home.has_runs():
             with home.open(only_reads=True) as store:

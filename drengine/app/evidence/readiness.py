@@ -16,16 +16,16 @@ from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.history import (
     CHECK_EVERY_MS,
     YEAR_MS,
-    History,
+    HsmHistory,
     choose_findings,
     sign_acceptances,
 )
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.known import known_kits
-from drengine.app.kit.open import KitReading, Use, open_kit, read_kit
+from drengine.app.kit.open import KitReading, KitUse, open_kit, read_kit
 from drengine.app.kit.open_work import OpenWork
 from drengine.app.kit.options import FoundBy, KitOptions
-from drengine.app.kit.results import Outcome, outcome_of, serving_hsm, successions
+from drengine.app.kit.results import RunOutcome, serving_hsm, successions, summarize_run
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.app.status.recoveries import (
@@ -51,15 +51,15 @@ from drengine.evidence.facts.purpose import (
     steps_that,
 )
 from drengine.evidence.report.readiness import (
-    Check,
     HsmReadiness,
+    ReadinessCheck,
     Todo,
     is_check,
     read_check,
     rename_advice,
     until_checked,
 )
-from drengine.evidence.report.readiness_losses import Followed
+from drengine.evidence.report.readiness_losses import ResourceTracker
 from drengine.evidence.report.render import render_readiness
 from drengine.files import replace_file
 from drengine.journal.store import JournalStore
@@ -161,7 +161,7 @@ def accept_findings(
         store = stack.enter_context(home.open(only_reads=True))
         histories = _LocalRuns.read(home, store, SILENT).histories(hsm, readings)
         chosen = choose_findings(names, histories)
-        acceptable = [history.acceptable() for history in histories]
+        acceptable = [history.acceptable_findings() for history in histories]
     rows = []
     for history, findings in zip(histories, acceptable, strict=True):
         hsm_findings = [finding for finding in findings if finding in chosen]
@@ -169,7 +169,7 @@ def accept_findings(
         owner = by
         if history.kit and hsm_findings:
             with open_kit(
-                home, _options_for_address(history.kit.address), SignIn(), Use.CHANGE
+                home, _options_for_address(history.kit.address), SignIn(), KitUse.CHANGE
             ) as writable_kit:
                 owner = sign_acceptances(writable_kit, hsm_findings, note, signer())
         for finding in hsm_findings:
@@ -183,7 +183,7 @@ def accept_findings(
 def _read_kits(home: Home, options: KitOptions, stack: ExitStack) -> list[KitReading]:
     """Read the kits that the options name, and every other current kit of this machine."""
     readings = [
-        stack.enter_context(read_kit(home, kit_options, use=Use.UNATTENDED))
+        stack.enter_context(read_kit(home, kit_options, use=KitUse.UNATTENDED))
         for kit_options in candidate_kits(home, replace(options, ask_words=None)).values()
     ]
     read_ids = {reading.kit.id for reading in readings if reading.kit}
@@ -196,7 +196,7 @@ def _read_kits(home: Home, options: KitOptions, stack: ExitStack) -> list[KitRea
         except InputError as error:
             reading = KitReading(error=error)
         else:
-            reading = stack.enter_context(read_kit(home, kit_options, use=Use.UNATTENDED))
+            reading = stack.enter_context(read_kit(home, kit_options, use=KitUse.UNATTENDED))
         if reading.error:
             problem = KitUnavailable(reading.error.message, hint=reading.error.hint)
             reading = KitReading(
@@ -210,7 +210,7 @@ def _options_for_address(address: str) -> KitOptions:
     if not address:  # an earlier release didn't record it
         hint = "Run 'drengine check' once on this machine."
         raise InputError("this machine doesn't know the address of its kit", hint=hint)
-    return KitOptions().at(address, FoundBy.EARLIER_USE)
+    return KitOptions().for_address(address, FoundBy.EARLIER_USE)
 
 
 def _describe_unknown(readings: Sequence[KitReading], kit: Kit | None) -> tuple[str, ...]:
@@ -238,8 +238,8 @@ class _LocalRuns:
 
     home: Home
     store: JournalStore
-    checks: Sequence[Check]
-    outcomes: Mapping[bool, Sequence[Outcome]]
+    checks: Sequence[ReadinessCheck]
+    outcomes: Mapping[bool, Sequence[RunOutcome]]
     predecessors: Mapping[str, str]
     replaced: Mapping[str, str]
     load: Callable[[str], Protected | None]
@@ -288,7 +288,7 @@ class _LocalRuns:
             home, store, checks, _read_outcomes(store, reporter), predecessors, replaced, load
         )
 
-    def histories(self, only_hsm: str, readings: Sequence[KitReading]) -> list[History]:
+    def histories(self, only_hsm: str, readings: Sequence[KitReading]) -> list[HsmHistory]:
         """Return the history of each production HSM, sorted by name.
 
         Parameters:
@@ -296,7 +296,7 @@ class _LocalRuns:
         """
         local = self._local_histories()
         replaced = dict(self.replaced)
-        histories = dict[str, History]()
+        histories = dict[str, HsmHistory]()
         for kit in (reading.kit for reading in readings if reading.kit):
             kit_hsm = serving_hsm(kit).lower()
             hsm = self.replaced.get(kit_hsm, kit_hsm)
@@ -308,28 +308,30 @@ class _LocalRuns:
         name = replaced.get(name, name)
         return [history for hsm, history in sorted(histories.items()) if name in ("", hsm)]
 
-    def _local_histories(self) -> dict[str, History]:
+    def _local_histories(self) -> dict[str, HsmHistory]:
         """Return the history of each HSM according to this machine's runs alone."""
         accepted = read_acceptances(self.home.folder)
         now_ms = self.home.clock().now_ms()
-        histories = dict[str, History]()
+        histories = dict[str, HsmHistory]()
         for check in self.checks:
             hsm = check.hsm.lower()
             work = OpenWork(self.outcomes[check.is_lab], (), accepted)
-            history = histories.get(hsm, History(hsm, (), Followed(), work, now_ms))
+            history = histories.get(hsm, HsmHistory(hsm, (), ResourceTracker(), work, now_ms))
             followed = history.followed
             if check.is_recovery:
                 predecessor = histories.get(self.predecessors[check.run], history)
                 followed = predecessor.followed.handed_to(hsm)
-                histories[predecessor.hsm] = replace(predecessor, followed=Followed())
+                histories[predecessor.hsm] = replace(predecessor, followed=ResourceTracker())
             histories[hsm] = self._with_check(replace(history, followed=followed, work=work), check)
         for history, other in permutations(histories.values(), 2):
             history.followed.excuse(other.followed)
         return histories
 
-    def _kit_history(self, kit: Kit, hsm: str, local_checks: Sequence[Check]) -> History:
+    def _kit_history(
+        self, kit: Kit, hsm: str, local_checks: Sequence[ReadinessCheck]
+    ) -> HsmHistory:
         """Return a kit's history with the checks and runs that only this machine has."""
-        history = History.read(kit, hsm)
+        history = HsmHistory.read(kit, hsm)
         kit_ms = history.last.at_ms if history.last else -1
         # Earlier checks only fill the page's earlier days. The kit's check has been compared with
         # the kit's own.
@@ -347,7 +349,7 @@ class _LocalRuns:
         work = replace(history.work, outcomes=[*only_here, *history.work.outcomes])
         return replace(history, work=work)
 
-    def _with_check(self, history: History, check: Check) -> History:
+    def _with_check(self, history: HsmHistory, check: ReadinessCheck) -> HsmHistory:
         protected = self.load(check.protected) if check.protected else None
         if protected:
             history.follow(check, protected)
@@ -371,7 +373,7 @@ class _LocalRuns:
         return readiness
 
 
-def _stand_in_check(store: JournalStore, recovery: KnownRun) -> Check:
+def _stand_in_check(store: JournalStore, recovery: KnownRun) -> ReadinessCheck:
     """Return the entry that stands for a recovery's new HSM until that HSM is first checked."""
     target = recovery.inputs["target_hsm"]
     at_ms = finished_ms(store, recovery.run)
@@ -380,18 +382,18 @@ def _stand_in_check(store: JournalStore, recovery: KnownRun) -> Check:
     return replace(check, inventory=closing_inventory(store, recovery.run))
 
 
-def _read_outcomes(store: JournalStore, reporter: Reporter) -> dict[bool, list[Outcome]]:
+def _read_outcomes(store: JournalStore, reporter: Reporter) -> dict[bool, list[RunOutcome]]:
     """Return the outcomes that a kit would have of this machine's runs, the newest first.
 
     The key says whether the runs were in a lab. A damaged run is reported and left out.
     """
-    outcomes: dict[bool, list[Outcome]] = {False: [], True: []}
+    outcomes: dict[bool, list[RunOutcome]] = {False: [], True: []}
     for row in store.roots(routine=False):
         try:
             state = fold(store.read(row.run))
             if state.run_class is RunClass.TABLETOP:
                 continue
-            outcome = outcome_of(store, state)
+            outcome = summarize_run(store, state)
             if outcome.unprotected is None:  # a later recovery has superseded it
                 outcome = replace(outcome, recovery="")
             outcomes[bool(state.first_record["cloud"]["lab"])].append(outcome)
@@ -400,7 +402,7 @@ def _read_outcomes(store: JournalStore, reporter: Reporter) -> dict[bool, list[O
     return outcomes
 
 
-def _read_checks(store: JournalStore) -> list[Check]:
+def _read_checks(store: JournalStore) -> list[ReadinessCheck]:
     """Return all checks, except those of an HSM whose checks were all cancelled (a typo)."""
     checks = []
     real_hsms = set()

@@ -11,7 +11,7 @@ from drengine.app.status.result import verdict_of
 from drengine.app.status.view import read_run
 from drengine.evidence.bundle.folder import read_sources, write_evidence
 from drengine.evidence.bundle.scenario import scenario_document
-from drengine.evidence.corrective_actions_store import kept_actions
+from drengine.evidence.corrective_actions_store import read_actions_document
 from drengine.evidence.report.render import render_html
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
@@ -38,7 +38,7 @@ def actions_document(
 ) -> dict[str, Any]:
     """Return the content of `actions.json`: corrective actions, and tests of the run's scenario."""
     return {
-        **kept_actions(home.folder),
+        **read_actions_document(home.folder),
         "run": str(run),
         # Verifiers that auditors already have refuse a new member at the top level.
         "tests": {

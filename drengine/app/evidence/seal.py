@@ -12,9 +12,9 @@ from drengine.app.home import Home
 from drengine.app.reporter import SILENT, Reporter
 from drengine.errors import DrError, InputError
 from drengine.evidence.bundle.previous import read_earlier
-from drengine.evidence.bundle.seal import SealRequest, Without
+from drengine.evidence.bundle.seal import LostDocuments, SealRequest
 from drengine.evidence.bundle.seal import seal as write_bundle
-from drengine.evidence.bundle.timestamps import kept_checkpoints
+from drengine.evidence.bundle.timestamps import stored_checkpoints
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
@@ -63,8 +63,8 @@ def seal(
             pdf=("executive", "report") if options.pdf else (),
             previous=_link_to_previous(options.previous) if options.previous else None,
             actions=actions_document(home, store, run, options.test_every_ms),
-            checkpoints=kept_checkpoints(store, run),
-            without=Without(options.without, operator, options.reason),
+            checkpoints=stored_checkpoints(store, run),
+            without=LostDocuments(options.without, operator, options.reason),
         )
         folder = write_bundle(store, request)
     # The mark freezes the incident's time. In a read-only home, that time can't change anyway.

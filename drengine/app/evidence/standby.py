@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from drengine.actions.drills.standby_keys import READ_ADVICE, compare_keys, needed_versions
-from drengine.actions.key_use.key_users import find_users, raise_if_passing
+from drengine.actions.key_use.key_users import find_users, raise_if_transient
 from drengine.actions.lookup.target import used_keys
 from drengine.app.connect import signed_in
 from drengine.app.home import Home
@@ -56,7 +56,7 @@ def check_standby(
         async with signed_in(
             home, sign_in, reporter, only_reads=True, hsms=(name,), standbys_of=name
         ) as session:
-            return await read_standby(session.cloud, session.where, name, successor)
+            return await read_standby(session.cloud, session.identity, name, successor)
 
     return run_in_loop(read())
 
@@ -88,7 +88,7 @@ async def read_standby(
         raise _not_production_error(source.name, why, standby.name, successor)
 
     users = await find_users(cloud, where, source.name)
-    raise_if_passing(users)
+    raise_if_transient(users)
     uris = [user.protector.uri for user in users.instances]
     uris += [stopped.protector_uri for stopped in users.stopped]
     uris += [uri for consumer in users.consumers for uri in (consumer.key_uri, consumer.used_uri)]

@@ -27,7 +27,7 @@ from drengine.evidence.bundle.verify_bundle import BundleReport, is_bundle, veri
 from drengine.evidence.bundle.verify_folder import VerifyReport, verify_folder
 from drengine.evidence.report.outcome import (
     DatabaseCount,
-    Losses,
+    IncidentLosses,
     count_databases,
     incident_losses,
     key_count_of,
@@ -130,7 +130,7 @@ class IncidentOutcome:
     comparison: ProtectionFacts | None
     key_count: KeyCount | None
     databases: DatabaseCount | None
-    losses: Losses
+    losses: IncidentLosses
 
 
 def verify_incident(
@@ -222,10 +222,10 @@ def kit_trust(
     kit_options = find_kit(home, options, reporter, _hsm_of_bundle(folder))
     if kit_options is None:
         return None
-    from drengine.app.kit.open import Use, open_kit  # noqa: PLC0415 - only with a kit
+    from drengine.app.kit.open import KitUse, open_kit  # noqa: PLC0415 - only with a kit
     from drengine.app.kit.unpack import trust_folder  # noqa: PLC0415 - as above
 
-    with open_kit(home, kit_options, sign_in, Use.READ, reporter) as kit:
+    with open_kit(home, kit_options, sign_in, KitUse.READ, reporter) as kit:
         reporter.notice(f"Trusting the keys in version {kit.version.number} of the kit.")
         return trust_folder(kit)
 

@@ -18,18 +18,18 @@ from drengine.app.kit.closures import copy_closures
 from drengine.app.kit.journals import CopyHead, holder_rank, kit_runs, newest_head, read_copy
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import ACCEPT, IMPORT, OpenWork, lost_journal_id
-from drengine.app.kit.results import Outcome, daily_check_follows
+from drengine.app.kit.results import RunOutcome, daily_check_follows
 from drengine.app.status.checklist import Task
 from drengine.app.status.planned import UNREADABLE
 from drengine.app.status.recoveries import (
-    Kind,
+    IncidentRunKind,
     KnownRun,
     list_runs,
     note_given_up,
     runs_of_incident,
     superseded_by,
 )
-from drengine.app.status.result import Ended, read_facts, verdict_of
+from drengine.app.status.result import RunResult, read_facts, verdict_of
 from drengine.app.status.run_marks import note_daily_check, note_signature
 from drengine.app.status.view import RunView, read_run
 from drengine.clock import Clock
@@ -47,7 +47,7 @@ from drengine.shell import command
 _COPY_COMMAND: Final = "drengine journal copy {}"
 
 
-class State(StrEnum):
+class IncidentState(StrEnum):
     """How far the recovery from an incident has come."""
 
     RECOVERING = "recovering"
@@ -61,7 +61,7 @@ class State(StrEnum):
     @property
     def words(self) -> str:
         """The state for people. "Recovered" alone would sound like the end."""
-        return "recovered; not protected" if self is State.RECOVERED else self.value
+        return "recovered; not protected" if self is IncidentState.RECOVERED else self.value
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,8 +104,8 @@ class IncidentResult:
             finished, or if its evidence can't be read.
     """
 
-    state: State
-    ended: Ended | None = None
+    state: IncidentState
+    ended: RunResult | None = None
     key_count: KeyCount | None = None
     databases: DatabaseCount | None = None
 
@@ -141,7 +141,7 @@ class KitCopies:
     unreadable: dict[RunId, str] = field(default_factory=dict)
     followed: dict[RunId, bool] = field(default_factory=dict)
     accepted: set[str] = field(default_factory=set)
-    outcomes: dict[RunId, Outcome] = field(default_factory=dict)
+    outcomes: dict[RunId, RunOutcome] = field(default_factory=dict)
 
     def add(self, other: KitCopies) -> None:
         """Add the copies of another kit."""
@@ -210,17 +210,19 @@ class Index:
         """Return an incident's result. It is unknown if its journals can't be read."""
         recovery = incident.recovery
         if recovery.is_abandoned:
-            return IncidentResult(State.CANCELLED)
+            return IncidentResult(IncidentState.CANCELLED)
         if not (recovery.is_over and recovery.is_recovery):
-            return IncidentResult(State.SUPERSEDED if incident.superseded_by else State.RECOVERING)
+            return IncidentResult(
+                IncidentState.SUPERSEDED if incident.superseded_by else IncidentState.RECOVERING
+            )
         if not incident.superseded_by and self.newer_unreadable_run(incident.id):
-            return IncidentResult(State.UNKNOWN)
+            return IncidentResult(IncidentState.UNKNOWN)
         with suppress(*UNREADABLE):
             view = self.view(incident.id)
             ended = verdict_of(self.store, view) if view.protection else None
             if ended:
                 return self._finished_result(incident, view, ended)
-        return IncidentResult(State.UNKNOWN)
+        return IncidentResult(IncidentState.UNKNOWN)
 
     def newer_unreadable_run(self, of_incident: str) -> str:
         """Return a run that can't be read and may have changed the result of an incident.
@@ -245,7 +247,9 @@ class Index:
                 return run
         return ""
 
-    def _finished_result(self, incident: Incident, view: RunView, ended: Ended) -> IncidentResult:
+    def _finished_result(
+        self, incident: Incident, view: RunView, ended: RunResult
+    ) -> IncidentResult:
         comparison = view.protection.found if view.protection else None
         if comparison and comparison.databases:
             databases = DatabaseCount(comparison.databases_online, comparison.databases, 0, ())
@@ -257,13 +261,13 @@ class Index:
             has_all_keys = key_count.with_key == key_count.total
 
         if incident.superseded_by:
-            state = State.SUPERSEDED
+            state = IncidentState.SUPERSEDED
         elif view.protection and view.protection.is_protected:
-            state = State.PROTECTED
+            state = IncidentState.PROTECTED
         elif ended.verdict == Verdict.NOT_RECOVERED and not has_all_keys:
-            state = State.NOT_RECOVERED
+            state = IncidentState.NOT_RECOVERED
         else:
-            state = State.RECOVERED
+            state = IncidentState.RECOVERED
         return IncidentResult(state, ended, key_count, databases if databases.total else None)
 
 
@@ -398,7 +402,7 @@ def _add_copies(store: CopyStore, copies: KitCopies) -> None:
 def _group_into_incidents(runs: Sequence[KnownRun]) -> list[Incident]:
     incidents: list[Incident] = []
     for known in runs:
-        if known.kind in (Kind.LATE_SWITCH, Kind.PROTECTION):
+        if known.kind in (IncidentRunKind.LATE_SWITCH, IncidentRunKind.PROTECTION):
             continue
         earlier_runs: list[KnownRun] = []
         predecessors = [incident for incident in incidents if _leads_to(incident.recovery, known)]
@@ -414,7 +418,7 @@ def _leads_to(earlier: KnownRun, later: KnownRun) -> bool:
     """Return whether a run has prepared a later one, or was an abandoned attempt at its job."""
     if (earlier.source, earlier.run_class) != (later.source, later.run_class):
         return False
-    if earlier.kind is Kind.CATCH_UP:
+    if earlier.kind is IncidentRunKind.CATCH_UP:
         return earlier.is_over
     if not earlier.is_abandoned:
         return False

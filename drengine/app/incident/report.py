@@ -16,7 +16,7 @@ from typing import Final
 
 from drengine.app.evidence.report import actions_document
 from drengine.app.home import BUNDLES, Home
-from drengine.app.incident.index import Incident, IncidentResult, Index, State
+from drengine.app.incident.index import Incident, IncidentResult, IncidentState, Index
 from drengine.app.incident.summary import all_tasks, summarize
 from drengine.app.incident.task_list import open_task_list
 from drengine.app.reporter import Reporter
@@ -30,7 +30,7 @@ from drengine.app.store import LATEST, find_run
 from drengine.engine.core.commands import StopReason
 from drengine.errors import InputError, UsageError
 from drengine.evidence.bundle.folder import read_sources, write_evidence, write_files
-from drengine.evidence.bundle.incident import CONTENTS, PAGE, Contents, RunEvidence
+from drengine.evidence.bundle.incident import CONTENTS, PAGE, IncidentContents, RunEvidence
 from drengine.evidence.bundle.layout import (
     FOLDER,
     MANIFEST,
@@ -42,9 +42,9 @@ from drengine.evidence.bundle.layout import (
 )
 from drengine.evidence.bundle.previous import read_earlier
 from drengine.evidence.bundle.verify_bundle import is_bundle
-from drengine.evidence.bundle.verify_folder import UNFORESEEN, FolderCheck
+from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS, FolderCheck
 from drengine.evidence.report.charts import Chart, incident_chart
-from drengine.evidence.report.outcome import Losses, incident_losses, recovered_sentence
+from drengine.evidence.report.outcome import IncidentLosses, incident_losses, recovered_sentence
 from drengine.evidence.report.render import render_executive
 from drengine.evidence.text import STORED_INSTRUCTIONS, instructions_file
 from drengine.files import UNFINISHED, read_bounded, replace_file
@@ -90,7 +90,7 @@ class IncidentPage:
     keys_back_after_ms: int | None
     milestones: Sequence[tuple[int, str, str]]
     chart: Chart
-    losses: Losses
+    losses: IncidentLosses
     recovery_result: str
     operators: Mapping[str, str]
     listeners: Sequence[str]
@@ -180,7 +180,9 @@ def write_incident_report(
             now_ms = home.clock().now_ms()
             page = _read_page(index, incident, folder, evidence, list(files), unknown, now_ms)
             files[PAGE] = render_executive(page.runs[0], incident=page).encode()
-            contents = Contents(evidence, {name: sha256_hex(data) for name, data in files.items()})
+            contents = IncidentContents(
+                evidence, {name: sha256_hex(data) for name, data in files.items()}
+            )
             for name, data in {**files, CONTENTS: contents.to_bytes()}.items():
                 replace_file(folder / name, data)
     except OSError as error:
@@ -229,13 +231,17 @@ def _read_page(
     open_view = index.view(incident.open_run.run) if incident.open_run else None
     keys_back_ms = keys_back_at(view) if runs[0].incident else None  # a failback loses no key
     if open_view is None:  # after a standby's catch-up, someone has to start the takeover
-        is_stopped = summary.result.state is State.RECOVERING
+        is_stopped = summary.result.state is IncidentState.RECOVERING
     else:
         is_stopped = (
             stop_reason_of(open_view) not in _CONTINUES_BY_ITSELF and not summary.is_overtaken
         )
     protected_ms = None
-    if summary.result.state is State.PROTECTED and view.protection and view.protection.first:
+    if (
+        summary.result.state is IncidentState.PROTECTED
+        and view.protection
+        and view.protection.first
+    ):
         protected_ms = view.protection.first[1].at_ms
     times = (
         (view.started_ms(), "incident", "start"),
@@ -301,7 +307,7 @@ def is_intact(bundle: Path) -> bool:
     """Return whether a bundle's files are those that were sealed. The signature isn't checked."""
     try:
         read_earlier(bundle, None)
-    except (OSError, *UNFORESEEN):
+    except (OSError, *MALFORMED_INPUT_ERRORS):
         return False
     return True
 
@@ -322,7 +328,10 @@ def _find_bundles(run: RunId, folder: Path) -> list[Path]:
 def _is_bundle_of_run(run: RunId, bundle: Path) -> bool:
     try:
         return bool(json.loads(read_bounded(bundle / MANIFEST, MAX_DOCUMENT_BYTES))["run"] == run)
-    except (OSError, *UNFORESEEN):  # a damaged bundle must not pass for a run without one
+    except (
+        OSError,
+        *MALFORMED_INPUT_ERRORS,
+    ):  # a damaged bundle must not pass for a run without one
         return run in bundle.name
 
 

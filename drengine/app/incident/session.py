@@ -14,10 +14,10 @@ from typing import Protocol
 
 from drengine.actions.consumers.remedy import failback_command
 from drengine.app.decisions.control import cancel_run
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.app.incident.index import Index, open_index, read_copies
-from drengine.app.incident.wrap_up import sealed_bundle, update_kit
+from drengine.app.incident.wrap_up import seal_and_verify, update_kit
 from drengine.app.kit.journals import CopyHead, kit_runs, newest_head
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import OpenWork
@@ -26,23 +26,30 @@ from drengine.app.plans.from_kit import is_of_estate, with_kit
 from drengine.app.plans.make_plan import Planned, PlanRequest, load_runbook, make_plan
 from drengine.app.recover.find_options import RecoverRequest, read_hsm
 from drengine.app.recover.next_action import (
-    Action,
     Health,
+    NextAction,
     current_runs,
     instances_to_switch,
     next_action,
-    unswitched,
+    pending_late_switches,
 )
-from drengine.app.recover.options import CATCH_UP, PROTECT, REPOINT, TAKE_OVER, WAYS, lost_hsm
+from drengine.app.recover.options import (
+    CATCH_UP,
+    OPTION_RUNBOOKS,
+    PROTECT,
+    REPOINT,
+    TAKE_OVER,
+    lost_hsm,
+)
 from drengine.app.recover.plan_request import choose_runbook
 from drengine.app.recover.questions import Questions
 from drengine.app.reporter import Reporter
-from drengine.app.runs.drive import Result
+from drengine.app.runs.drive import DriveResult
 from drengine.app.runs.kit_transfer import import_from_kit
 from drengine.app.runs.options import KitAccess
 from drengine.app.sign_in import SignIn
 from drengine.app.status.planned import UNREADABLE
-from drengine.app.status.recoveries import Kind, KnownRun
+from drengine.app.status.recoveries import IncidentRunKind, KnownRun
 from drengine.app.status.result import read_facts, verdict_of
 from drengine.app.status.run_marks import is_not_followed, unsigned_starter
 from drengine.app.status.view import RunView, read_run, step_name
@@ -51,7 +58,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json
 from drengine.model.cloud import Consumer, HsmResource
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
-from drengine.model.findings import counted, named
+from drengine.model.findings import format_count, format_names
 from drengine.model.follow_up import ACCEPT_MISSING, accepted_ids, protect_command, still_unwanted
 from drengine.model.ids import RunId, region_key
 from drengine.model.outage import InaccessibleDatabase, awaits_reseeding
@@ -84,12 +91,12 @@ class Operator(Protocol):
     def confirm_take_over(self, head: CopyHead) -> None:
         """Raise unless the operator confirms continuing another machine's open run here."""
 
-    def drive(self, run: Plan | RunId) -> Result:
+    def drive(self, run: Plan | RunId) -> DriveResult:
         """Drive a run until it ends, or can't continue."""
 
 
 @dataclass(slots=True)
-class Session:
+class RecoverySession:
     """One call of `recover` that may start runs.
 
     Attributes:
@@ -109,7 +116,7 @@ class Session:
     reporter: Reporter
     copies: bool = True
     runs: Sequence[KnownRun] = ()
-    stopped: Result | None = None
+    stopped: DriveResult | None = None
     bundles: dict[str, Path | None] = field(default_factory=dict)
     _all_runs: Sequence[KnownRun] = ()
     _health: dict[str, Health] = field(default_factory=dict)
@@ -131,7 +138,7 @@ class Session:
         verdicts: dict[str, str] = {}
         with self.home.open(only_reads=True) as store:
             for known in self.runs:
-                if known.kind is not Kind.LATE_SWITCH or not known.is_here:
+                if known.kind is not IncidentRunKind.LATE_SWITCH or not known.is_here:
                     continue
                 if ended := verdict_of(store, read_run(store, RunId(known.run))):
                     verdicts[known.run] = ended.verdict
@@ -149,19 +156,19 @@ class Session:
         # A run that this command has just driven is about this loss, however long it took.
         as_of_ms = runs[-1].created_ms if runs and self._driven_runs else now_ms
         action = next_action(runs, self.hsm, health, as_of_ms)
-        if action is Action.COMPARE_WAYS:
+        if action is NextAction.COMPARE_WAYS:
             return self._start_recovery_option()
         recovery = runs[0]
         is_tabletop = self.request.run_class is RunClass.TABLETOP
         if recovery.is_over and (is_tabletop or self._wants_other_option()):
             return self._start_recovery_option()
-        if action is Action.READ_HEALTH:
+        if action is NextAction.READ_HEALTH:
             self._health[recovery.run] = self._read_health(recovery)
             return True
-        if action is Action.IMPORT:
+        if action is NextAction.IMPORT:
             self._import(next(known.run for known in runs if not known.is_here))
             return True
-        if action is Action.RESUME:
+        if action is NextAction.RESUME:
             return self._resume(next(known for known in runs if not known.is_over))
         if not self._should_start_follow_up(action, now_ms):
             return False
@@ -188,7 +195,9 @@ class Session:
             self._turn_to_new_outage(recovery, databases, consumers)
             return Health.NEW_OUTAGE
         if azure.unchecked:
-            self.reporter.warning(f"⚠ A new outage can't be ruled out: {named(azure.unchecked)}")
+            self.reporter.warning(
+                f"⚠ A new outage can't be ruled out: {format_names(azure.unchecked)}"
+            )
         self._warn_of_other_target(recovery, hsm.live)
         return Health.SERVES
 
@@ -264,13 +273,15 @@ class Session:
         self.request = replace(self.request, hsm=recovery.target)
         although = f"although the recovery {recovery.run} has ended"
         if databases:
-            count = counted(len(databases), "database is", "databases are")
+            count = format_count(len(databases), "database is", "databases are")
             self.reporter.warning(
-                f"⚠ Outage: {count} inaccessible, {although}: {named(databases)}."
+                f"⚠ Outage: {count} inaccessible, {although}: {format_names(databases)}."
             )
         if consumers:
-            count = counted(len(consumers), "consumer lacks its", "consumers lack their")
-            self.reporter.warning(f"⚠ Outage: {count} key again, {although}: {named(consumers)}.")
+            count = format_count(len(consumers), "consumer lacks its", "consumers lack their")
+            self.reporter.warning(
+                f"⚠ Outage: {count} key again, {although}: {format_names(consumers)}."
+            )
         last = self.runs[-1]
         if not last.is_over:
             status = command("drengine status {}", last.run)
@@ -284,7 +295,7 @@ class Session:
 
     def _ids_not_left_out(self, known: KnownRun) -> list[str]:
         """Return the ids that the user now wants left out, but that a follow-up run includes."""
-        if known.kind is not Kind.PROTECTION:
+        if known.kind is not IncidentRunKind.PROTECTION:
             return []
         return sorted(self._accepted_ids() - known.accepted)
 
@@ -295,7 +306,7 @@ class Session:
         kit = self.request.kit
         if self._driven_runs:
             return False
-        if kit and requested in kit.config.runbooks and used not in WAYS:
+        if kit and requested in kit.config.runbooks and used not in OPTION_RUNBOOKS:
             return False  # a signed runbook that was written from scratch may have any name
         if requested in ("", used):
             return False
@@ -309,7 +320,7 @@ class Session:
         """
         request = self.request
         previous = self.runs[0] if self.runs else None
-        if previous and previous.kind is Kind.CATCH_UP and previous.is_over:
+        if previous and previous.kind is IncidentRunKind.CATCH_UP and previous.is_over:
             is_recent = not previous.is_old(self.home.clock().now_ms())
             if self._driven_runs or (request.way == CATCH_UP and is_recent):
                 request = replace(request, way=TAKE_OVER)
@@ -353,7 +364,9 @@ class Session:
         """Continue an open run, or let it end if it is being cancelled or rolled back."""
         run = RunId(known.run)
         if self._ids_not_left_out(known):
-            self._plan_follow_up(Action.PROTECT)  # refuses a mistyped id before a run is cancelled
+            self._plan_follow_up(
+                NextAction.PROTECT
+            )  # refuses a mistyped id before a run is cancelled
         with self.home.open() as store:
             view = read_run(store, run, self.home.clock())
             if owner := view.owner or ("a fleet" if view.has_workers else ""):
@@ -420,8 +433,10 @@ class Session:
         if file and load_runbook(file)[0].name != known.runbook:
             return f"uses {known.runbook}, not {file.file}", False
         if still_included := self._ids_not_left_out(known):
-            return f"was planned without leaving out {named(still_included)}", False
-        if known.kind is not Kind.PROTECTION and known.is_old(self.home.clock().now_ms()):
+            return f"was planned without leaving out {format_names(still_included)}", False
+        if known.kind is not IncidentRunKind.PROTECTION and known.is_old(
+            self.home.clock().now_ms()
+        ):
             return "began more than a day ago, and may be about an earlier loss", False
         for step in failed_steps:
             if (step.error or {}).get("code") == REJECTED:
@@ -447,10 +462,10 @@ class Session:
         self._has_imported = True
         self._reload_runs()
 
-    def _should_start_follow_up(self, action: Action, now_ms: int) -> bool:
+    def _should_start_follow_up(self, action: NextAction, now_ms: int) -> bool:
         """Return whether to start a follow-up run, after asking the operator if that is unclear."""
         recovery = self.runs[0]
-        if action is Action.REPORT:
+        if action is NextAction.REPORT:
             return self._should_repeat_follow_up()
         if self._driven_runs:
             return True
@@ -484,9 +499,9 @@ class Session:
         self._skips_wrap_up = self._has_imported and not is_wanted
         return is_wanted
 
-    def _start_follow_up(self, action: Action) -> bool:
+    def _start_follow_up(self, action: NextAction) -> bool:
         planned = self._plan_follow_up(action)
-        if action is Action.PROTECT:
+        if action is NextAction.PROTECT:
             self._offer_to_cancel_interrupted()
         self.operator.show_follow_up(planned)
         return self._start(planned.plan)
@@ -497,7 +512,7 @@ class Session:
         return [
             known
             for known in self._all_runs
-            if known.kind is Kind.PROTECTION
+            if known.kind is IncidentRunKind.PROTECTION
             and not known.is_over
             and known.follows != recovery.run
             and known.target in (recovery.source, recovery.target)
@@ -526,12 +541,14 @@ class Session:
     def _cancel(self, store: JournalStore, run: RunId, reason: str) -> None:
         """Cancel a run, and warn of each change that stays. `reason` completes "it …"."""
         why = f"cancelled in drengine recover: it {reason}"
-        for change in cancel_run(self.home, store, run, Person(self.home.user), why).left:
+        for change in cancel_run(self.home, store, run, ActingPerson(self.home.user), why).left:
             self.reporter.warning(f"⚠ Not undone: {change}")
 
-    def _plan_follow_up(self, action: Action) -> Planned:
+    def _plan_follow_up(self, action: NextAction) -> Planned:
         request = (
-            self._late_switch_request() if action is Action.SWITCH_LATE else self._protect_request()
+            self._late_switch_request()
+            if action is NextAction.SWITCH_LATE
+            else self._protect_request()
         )
         request = self._with_own_runbook(request)
         if self.request.kit:
@@ -556,7 +573,7 @@ class Session:
 
     def _late_switch_request(self) -> PlanRequest:
         """Return the request that switches the next instances found during the recovery."""
-        inputs: dict[str, Json] = {**unswitched(self.runs)[0]}
+        inputs: dict[str, Json] = {**pending_late_switches(self.runs)[0]}
         with self.home.open() as store:
             recovery_inputs = read_run(store, RunId(self.runs[0].run)).root.first_record["inputs"]
             if "inventory" in inputs:  # the file may be on another machine
@@ -571,7 +588,7 @@ class Session:
         recovery = self.runs[0]
         kit = self.request.kit
         elsewhere = {known.run for known in self._all_runs if not known.is_here}
-        unprotected = OpenWork.read(kit).unprotected(recovery.source) if kit else ()
+        unprotected = OpenWork.read(kit).unprotected_recoveries(recovery.source) if kit else ()
         for earlier in unprotected:
             if earlier.recovery in elsewhere:  # its inventory has what that loss took away
                 self._import(earlier.recovery)
@@ -602,7 +619,7 @@ class Session:
             if known.is_here and known.is_over and known.run not in self.bundles:
                 run = RunId(known.run)
                 self._update_kit(run)
-                self.bundles[run] = sealed_bundle(kit, self.access, run) if kit else None
+                self.bundles[run] = seal_and_verify(kit, self.access, run) if kit else None
 
     def _update_kit(self, run: RunId) -> None:
         if self.request.kit and self.copies:
@@ -678,7 +695,7 @@ def read_lost_copies(home: Home, runs: Iterable[KnownRun]) -> tuple[set[str], in
     ended_ms = 0
     with home.open(only_reads=True) as store:
         for known in runs:
-            if known.kind is Kind.PROTECTION or not (known.is_here and known.is_over):
+            if known.kind is IncidentRunKind.PROTECTION or not (known.is_here and known.is_over):
                 continue
             view = read_run(store, known.run)
             facts = read_facts(store, view.root_run, view.states)

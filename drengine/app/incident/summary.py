@@ -7,15 +7,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from drengine.app.incident.index import Incident, IncidentResult, Index, State
+from drengine.app.incident.index import Incident, IncidentResult, IncidentState, Index
 from drengine.app.kit.open_work import lost_journal_id, protection_key
 from drengine.app.status.checklist import Task
-from drengine.app.status.needed import who_types
+from drengine.app.status.needed import typed_by_line
 from drengine.app.status.planned import UNREADABLE
-from drengine.app.status.waits import Wait, waits_of
+from drengine.app.status.waits import RunWait, waits_of
 from drengine.errors import JournalDamaged
 from drengine.evidence.text import minute
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.follow_up import CONTINUE_RECOVERY
 from drengine.model.runbook import RunClass
 from drengine.model.times import DAY_MS
@@ -23,7 +23,11 @@ from drengine.shell import command
 from drengine.text import one_line
 
 _RECENT_MS: Final = 30 * DAY_MS
-_SETTLED_STATES: Final = (State.PROTECTED, State.SUPERSEDED, State.CANCELLED)
+_SETTLED_STATES: Final = (
+    IncidentState.PROTECTED,
+    IncidentState.SUPERSEDED,
+    IncidentState.CANCELLED,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +43,7 @@ class IncidentSummary:
 
     incident: Incident
     result: IncidentResult
-    waits: Sequence[Wait] = ()
+    waits: Sequence[RunWait] = ()
     tasks: Sequence[Task] = ()
     driven_by: str = ""
     is_accepted: bool = False
@@ -56,7 +60,7 @@ class IncidentSummary:
         incident = self.incident
         recovery = incident.recovery
         state = self.result.state.words
-        if self.result.state is State.SUPERSEDED:
+        if self.result.state is IncidentState.SUPERSEDED:
             state = f"superseded by {incident.superseded_by}"
         hsms = " → ".join(dict.fromkeys((recovery.source, recovery.target)))
         started = minute(recovery.created_ms)
@@ -79,7 +83,7 @@ class IncidentSummary:
             for wait in self.waits:
                 details.append(f"⏸ {wait.headline}")
                 if wait.kit_command:
-                    details.append(who_types(wait.kit_command))
+                    details.append(typed_by_line(wait.kit_command))
         if open_run and self.is_overtaken:
             cancel = command("drengine cancel {} --reason TEXT", open_run.run)
             where = f" on the machine of {self.driven_by}" if self.driven_by else ""
@@ -89,7 +93,9 @@ class IncidentSummary:
             take_over = command("drengine journal import {} --take-over REASON", open_run.run)
             details.append(f"Run {open_run.run} is open on the machine of {self.driven_by}.")
             details.append(f"If that machine is lost: {take_over}")
-        elif result.state in (State.RECOVERED, State.NOT_RECOVERED) and not (open_run or has_next):
+        elif result.state in (IncidentState.RECOVERED, IncidentState.NOT_RECOVERED) and not (
+            open_run or has_next
+        ):
             details.append(CONTINUE_RECOVERY)
         current_run = open_run.run if open_run else self.incident.id
         if current_run != shown_run:
@@ -133,7 +139,7 @@ def summarize(index: Index, incident: Incident) -> IncidentSummary:
         is_accepted = finding_key in index.copies.accepted
         result = index.result(incident)
         return IncidentSummary(incident, result, waits, tasks, driven_by, is_accepted, is_overtaken)
-    return IncidentSummary(incident, IncidentResult(State.UNKNOWN))
+    return IncidentSummary(incident, IncidentResult(IncidentState.UNKNOWN))
 
 
 def summarize_incidents(index: Index) -> list[IncidentSummary]:
@@ -145,7 +151,7 @@ def summarize_incidents(index: Index) -> list[IncidentSummary]:
     ]
 
 
-def current(summaries: Sequence[IncidentSummary], now_ms: int) -> list[IncidentSummary]:
+def current_incidents(summaries: Sequence[IncidentSummary], now_ms: int) -> list[IncidentSummary]:
     """Return the incidents for which something is left to do, and the newest if it is recent."""
     recent = None
     if summaries and now_ms - summaries[-1].incident.recovery.created_ms < _RECENT_MS:
@@ -170,5 +176,5 @@ def all_tasks(index: Index) -> list[Task]:
 
 def describe_open_tasks(tasks: Sequence[Task]) -> str:
     """Return a line that counts the open tasks and says how to list them; empty for none."""
-    count = counted(len(tasks), "open manual task")
+    count = format_count(len(tasks), "open manual task")
     return f"{count}. For the details: drengine actions list" if tasks else ""

@@ -12,14 +12,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from drengine.app.decisions.waiting import OpenGate
-from drengine.app.incident.index import Incident, Index, State, open_index, read_copies
+from drengine.app.incident.index import Incident, IncidentState, Index, open_index, read_copies
 from drengine.app.kit.journals import CopyHead, kit_runs
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.messages import newest_call, open_calls
 from drengine.app.kit.open_work import OpenWork
-from drengine.app.status.recoveries import Kind
+from drengine.app.status.recoveries import IncidentRunKind
 from drengine.clock import SystemClock
-from drengine.kit.call import Stage
+from drengine.kit.call import UnverifiedStage
 from drengine.model.runbook import RunClass
 from drengine.model.times import HOUR_MS
 from drengine.trust.signatures import Signer
@@ -69,7 +69,11 @@ class IncidentWatch:
         own_head = next((head for head in heads if head.run == self.run), None)
         if own_head is None:  # the kit has no journal of an unverified person
             call = newest_call(self.kit, self.run)
-            return f"The run {self.run} has ended." if call and call.stage == Stage.ENDED else ""
+            return (
+                f"The run {self.run} has ended."
+                if call and call.stage == UnverifiedStage.ENDED
+                else ""
+            )
         # Reading the journals is slow. These heads change only when a run starts, moves or ends.
         if heads == self._last_heads:
             return ""
@@ -109,8 +113,10 @@ def _describe_ending(index: Index, incident: Incident) -> str:
     """Return a sentence with the result of an incident; empty if it hasn't ended."""
     state = index.result(incident).state
     # Between two runs none is open either. The run that restores the protection is the last one.
-    is_followed_up = incident.open_run is None and incident.runs[-1].kind is Kind.PROTECTION
-    if not (is_followed_up or state in (State.CANCELLED, State.SUPERSEDED)):
+    is_followed_up = (
+        incident.open_run is None and incident.runs[-1].kind is IncidentRunKind.PROTECTION
+    )
+    if not (is_followed_up or state in (IncidentState.CANCELLED, IncidentState.SUPERSEDED)):
         return ""
     return f"The incident {incident.id} has ended. Result: {state.words}."
 

@@ -45,7 +45,7 @@ def _waits_for_admission(kit: Kit, run: RunId) -> bool:
         return waits_for_signature(store, run)
 
 
-def sealed_bundle(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
+def seal_and_verify(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
     """Seal a run unless it is sealed, and return the bundle's folder if it verifies.
 
     Returns None, with a warning, if sealing or verifying fails. Returns None without a warning if
@@ -75,7 +75,7 @@ def sealed_bundle(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
     return None
 
 
-def final_report(
+def write_final_report(
     home: Home, kit: Kit | None, recovery: KnownRun, reporter: Reporter
 ) -> Path | None:
     """Write the report of a recovery's incident, and return its page; None if none was written."""

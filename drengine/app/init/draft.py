@@ -1,7 +1,7 @@
 """Draft the content of a kit's next version.
 
-`from_files` adds the options, the company's runbooks, the people of a trust folder and a register,
-and the security domain. `with_azure` adds what is read from Azure.
+`draft_from_files` adds the options, the company's runbooks, the people of a trust folder and a
+register, and the security domain. `with_azure` adds what is read from Azure.
 
 A trust folder or register may be outdated, and no one has signed it. So it never undoes a removal,
 and never lets a new key sign as an owner or operator.
@@ -28,7 +28,7 @@ from drengine.app.notify.addresses import address_problem, expand_short_form
 from drengine.app.runbooks.validate import validate
 from drengine.ceremony.documents.domain import describe_domain, parse_security_domain
 from drengine.ceremony.documents.fields import comparable
-from drengine.ceremony.documents.register import Challenge, Enrolment, Proof, line_of
+from drengine.ceremony.documents.register import Challenge, Enrolment, PossessionProof, history_of
 from drengine.ceremony.domain_file import read_domain_file
 from drengine.ceremony.register.store import file_name_of, read_register
 from drengine.errors import AzureError, DrError, InputError, UsageError
@@ -39,16 +39,16 @@ from drengine.kit.version import OPERATOR, OWNER, Content, People, has_end
 from drengine.model.addresses import hsm_name
 from drengine.model.cloud import HsmResource
 from drengine.model.inventory import Inventory
-from drengine.model.known import known_in
+from drengine.model.known import entries_to_sign
 from drengine.model.runbook import InputSpec, InputType
 from drengine.runbook.input_types import MistypedInput, typed_value
 from drengine.shell import command
-from drengine.text import unquoted, utf8_bytes
+from drengine.text import strip_quotes, utf8_bytes
 from drengine.trust import passkeys
-from drengine.trust.approvers import Approver, TrustedKey
+from drengine.trust.approvers import Approver, TrustedPublicKey
 from drengine.trust.enroll import read_roots
 from drengine.trust.keys import public_text
-from drengine.trust.register import Register, read_trust
+from drengine.trust.register import ApproverRegister, read_trust
 
 Warn = Callable[[str], None]
 
@@ -56,7 +56,7 @@ _KIT_ROLES: Final = frozenset({OWNER, OPERATOR})
 
 
 @dataclass(frozen=True, slots=True)
-class Draft:
+class KitDraft:
     """The unsigned content of a kit's next version.
 
     Attributes:
@@ -70,14 +70,14 @@ class Draft:
     inventory: Inventory | None = None
 
 
-def from_files(setup: Setup, content: Content, kit: Kit | None) -> Draft:
+def draft_from_files(setup: Setup, content: Content, kit: Kit | None) -> KitDraft:
     """Return a draft: the content, changed by the command's options and the local files."""
     edits = kit.edits if kit else {}
     config = with_options(replace(content.config, **edits), setup.request)
-    content = replace(content, config=config, runbooks=own_runbooks(setup, config, kit))
+    content = replace(content, config=config, runbooks=read_own_runbooks(setup, config, kit))
     content = replace(content, people=with_folders(setup, content.people, kit))
     content, domain_file = with_domain(setup, content, kit)
-    return Draft(content, domain_file)
+    return KitDraft(content, domain_file)
 
 
 def with_folders(setup: Setup, people: People, kit: Kit | None) -> People:
@@ -91,14 +91,14 @@ def with_folders(setup: Setup, people: People, kit: Kit | None) -> People:
 
 
 def with_inventory(
-    setup: Setup, draft: Draft, hsm: HsmResource | None, previous: Inventory | None = None
-) -> Draft:
+    setup: Setup, draft: KitDraft, hsm: HsmResource | None, previous: Inventory | None = None
+) -> KitDraft:
     """Return the draft with an inventory, which becomes the state that gates compare with."""
     inventory = find.take_inventory(setup, draft.content, previous)
     known = draft.content.known
-    if inventory and set(known_in(inventory)) != set(known):
-        known = known_in(inventory)  # what was removed must be new if it comes back
-    return Draft(replace(draft.content, known=known), draft.domain_file, hsm, inventory)
+    if inventory and set(entries_to_sign(inventory)) != set(known):
+        known = entries_to_sign(inventory)  # what was removed must be new if it comes back
+    return KitDraft(replace(draft.content, known=known), draft.domain_file, hsm, inventory)
 
 
 def require_same_hsm(setup: Setup, kit: Kit) -> None:
@@ -114,7 +114,7 @@ def require_same_hsm(setup: Setup, kit: Kit) -> None:
         )
 
 
-def with_azure(setup: Setup, draft: Draft, kit: Kit) -> Draft:
+def with_azure(setup: Setup, draft: KitDraft, kit: Kit) -> KitDraft:
     """Return the draft with the HSM, its standby and an inventory as they are in Azure now.
 
     An owner must be able to sign while the HSM is lost. So a failed read is only a warning, unless
@@ -139,10 +139,12 @@ def with_azure(setup: Setup, draft: Draft, kit: Kit) -> Draft:
         return draft
 
 
-def typed(flag: str, kind: InputType, text: str) -> str:
+def parse_option(flag: str, kind: InputType, text: str) -> str:
     """Return the normalized value of an option, or raise `InputError`."""
     try:
-        parsed = typed_value(InputSpec(flag, kind), unquoted(text), now="", allow_lab_names=True)
+        parsed = typed_value(
+            InputSpec(flag, kind), strip_quotes(text), now="", allow_lab_names=True
+        )
     except MistypedInput as error:
         raise InputError(f"{flag}: {error}", hint="drengine init --help   # has examples") from None
     return str(parsed).rstrip("/")
@@ -178,9 +180,11 @@ def notify_addresses(request: InitRequest, text: str) -> list[dict[str, Any]]:
 def with_options(config: Config, request: InitRequest) -> Config:
     """Return the configuration with the settings from the command's options."""
     if url := request.container_url:
-        config = replace(config, container_url=typed("--container-url", InputType.URL, url))
+        config = replace(config, container_url=parse_option("--container-url", InputType.URL, url))
     if request.storage_identity:
-        identity = typed("--storage-identity", InputType.RESOURCE_ID, request.storage_identity)
+        identity = parse_option(
+            "--storage-identity", InputType.RESOURCE_ID, request.storage_identity
+        )
         config = replace(config, storage_identity=identity, storage_sas="")
     if request.ceremony:
         config = replace(config, ceremony=request.ceremony)
@@ -257,7 +261,7 @@ def _walk_runbooks(
         ]
 
 
-def own_runbooks(setup: Setup, config: Config, kit: Kit | None) -> Mapping[str, str]:
+def read_own_runbooks(setup: Setup, config: Config, kit: Kit | None) -> Mapping[str, str]:
     """Return the company's runbooks and their children, validated, as file name -> text."""
     own_files: dict[str, str] = {}
     text_by_name: dict[str, str] = {}
@@ -314,7 +318,7 @@ def with_trust(people: People, folder: Path, warn: Warn) -> People:
         known_digests = {root.sha256 for root in read_roots(tsa)} if tsa else set()
         roots = read_roots(public_text(read_file(trust.tsa, "the time-stamp roots")))
         tsa += "".join(root.pem for root in roots if root.sha256 not in known_digests)
-    register = Register(tuple(approvers.values()), addresses)
+    register = ApproverRegister(tuple(approvers.values()), addresses)
     return replace(people, register=register, sealers=sealers, tsa=tsa)
 
 
@@ -328,7 +332,7 @@ def _merge_person(people: People, incoming: Approver, warn: Warn) -> Approver:
     A person who is in the kit keeps their roles. A new person gets the folder's roles, except
     owner and operator. Each key and role that is left out causes a warning.
     """
-    existing = people.named(incoming.name)
+    existing = people.find_person(incoming.name)
     allowed_roles = tuple(role for role in incoming.roles if role not in _KIT_ROLES)
     person = existing or replace(incoming, roles=allowed_roles, keys=())
     keys = []
@@ -347,7 +351,7 @@ def _merge_person(people: People, incoming: Approver, warn: Warn) -> Approver:
     return replace(person, keys=_merge_keys((*person.keys, *keys)), accounts=accounts)
 
 
-def _why_key_is_refused(people: People, existing: Approver | None, key: TrustedKey) -> str:
+def _why_key_is_refused(people: People, existing: Approver | None, key: TrustedPublicKey) -> str:
     """Return why a person's key from a trust folder isn't merged; empty if it is.
 
     Parameters:
@@ -370,13 +374,13 @@ def _why_key_is_refused(people: People, existing: Approver | None, key: TrustedK
     return ""
 
 
-def _merge_keys(keys: Iterable[TrustedKey]) -> tuple[TrustedKey, ...]:
+def _merge_keys(keys: Iterable[TrustedPublicKey]) -> tuple[TrustedPublicKey, ...]:
     """Return each key once, with the earliest end date and revocation among its copies."""
 
     def earliest(*times: int | None) -> int | None:
         return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
-    by_keyid: dict[str, TrustedKey] = {}
+    by_keyid: dict[str, TrustedPublicKey] = {}
     for key in keys:
         first = by_keyid.get(key.keyid, key)
         by_keyid[key.keyid] = replace(
@@ -409,16 +413,16 @@ def with_register(people: People, folder: Path, earlier: Sequence[People], warn:
         name = max(enrolments, key=lambda enrolment: enrolment.at_ms).name
         if x5t in current_custodians:
             enrolments.append(current_custodians[x5t])
-        elif (x5t, comparable(name)) in past_custodians or _is_removed(people.named(name)):
+        elif (x5t, comparable(name)) in past_custodians or _is_removed(people.find_person(name)):
             warn(f"{name} was removed from the kit, and stays removed.")
             continue
         newest_ms = max(enrolment.at_ms for enrolment in enrolments)
-        if line_of(enrolments, at_ms=newest_ms).conflicting:
+        if history_of(enrolments, at_ms=newest_ms).conflicting:
             warn(f"The entry of {name} was not taken over: another signing key contests it.")
         else:
             accepted_x5ts.add(x5t)
 
-    documents: list[Enrolment | Proof | Challenge] = [
+    documents: list[Enrolment | PossessionProof | Challenge] = [
         *register.enrolments,
         *register.proofs,
         *register.challenges,

@@ -19,7 +19,7 @@ from drengine.kit.version import Content
 from drengine.model.addresses import hsm_name
 from drengine.model.backup_folders import primary_url
 from drengine.model.cloud import HsmResource, HsmSurvey, find_named
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import Inventory, SecurityDomainEntry
 from drengine.model.key_users import gap_text, with_remedy
@@ -29,7 +29,7 @@ from drengine.model.standby import StandbyState, standby_of, standbys_for
 T = TypeVar("T")
 
 
-def read(setup: Setup, what: str, work: Callable[[SignedIn], Awaitable[T]]) -> T:
+def read_azure(setup: Setup, what: str, work: Callable[[SignedIn], Awaitable[T]]) -> T:
     """Run `work` in a read-only Azure session, and return its result.
 
     Each call has its own session, because `init` asks questions between its reads.
@@ -53,7 +53,7 @@ def active_hsms(setup: Setup) -> HsmSurvey:
         active = [hsm for hsm in survey.live if hsm.activation_status == "Active"]
         return replace(survey, live=active)
 
-    return read(setup, "searching for Managed HSMs", list_active)
+    return read_azure(setup, "searching for Managed HSMs", list_active)
 
 
 def is_standby(hsm: HsmResource) -> bool:
@@ -77,12 +77,12 @@ def _not_found_error(survey: HsmSurvey, name: str) -> InputError:
     message = f"no subscription that you can read has an activated Managed HSM {name}".strip()
     advice = "You need the role Reader on it. If it is lost: drengine recover"
     if survey.gaps:
-        unread = named(sorted({gap_text(error) for error in survey.gaps.values()}))
+        unread = format_names(sorted({gap_text(error) for error in survey.gaps.values()}))
         message += f", but the search is incomplete: {unread}"
     if any(error.transient for error in survey.gaps.values()):
         advice = f"Try again later. {advice}"
     if survey.live:
-        advice = f"Found: {named([hsm.name for hsm in survey.live])}. {advice}"
+        advice = f"Found: {format_names([hsm.name for hsm in survey.live])}. {advice}"
     return InputError(message, hint=advice)
 
 
@@ -129,7 +129,7 @@ def find_backups(setup: Setup, hsm: HsmResource) -> BackupSearch:
         unread = list(dict.fromkeys(options.unread))
         return BackupSearch(primary_url(options.container_url), next(iter(attached), ""), unread)
 
-    return read(setup, f"searching for backups of {hsm.name}", search)
+    return read_azure(setup, f"searching for backups of {hsm.name}", search)
 
 
 def take_inventory(setup: Setup, content: Content, previous: Inventory | None) -> Inventory | None:

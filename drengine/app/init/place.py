@@ -8,7 +8,7 @@ from http import HTTPStatus
 from pathlib import Path
 
 from drengine.app.connect import SignedIn
-from drengine.app.init.find import read
+from drengine.app.init.find import read_azure
 from drengine.app.init.request import Setup
 from drengine.app.init.roles import WRITER, blob_role_command
 from drengine.app.kit.identity import job_key_file, read_identity
@@ -60,7 +60,7 @@ def with_remedy(setup: Setup, address: str, error: KitUnavailable) -> KitUnavail
     status = error.__cause__.status if isinstance(error.__cause__, AzureError) else None
     if status not in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
         return error
-    grant = read(
+    grant = read_azure(
         setup, "reading the account", lambda session: blob_role_command(session, WRITER, address)
     )
     if status == HTTPStatus.FORBIDDEN:
@@ -80,7 +80,7 @@ def require_backup_container(setup: Setup, url: str) -> None:
     """Refuse a container that doesn't exist. A container that can't be read is reported later."""
     target = StorageTarget(url)
     try:
-        read(
+        read_azure(
             setup,
             f"reading {url}",
             lambda session: session.cloud.storage.list_folders(target, FOLDER_START),
@@ -115,7 +115,7 @@ def check_survival(
             _refuse_or_warn(setup, findings, refuses=refuses and setup.home.lab is None)
     elif hsm:
         _refuse_or_warn(
-            setup, read(setup, "reading the kit's account", read_findings), refuses=refuses
+            setup, read_azure(setup, "reading the kit's account", read_findings), refuses=refuses
         )
     elif address.lower() == backups.lower().rstrip("/"):
         raise GuardError("the kit can't be in the backup container", hint="Use another one.")

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from drengine.app.init import find, place
-from drengine.app.init.draft import find_domain, notify_addresses, typed, with_options
-from drengine.app.init.request import Question, Setup
+from drengine.app.init.draft import find_domain, notify_addresses, parse_option, with_options
+from drengine.app.init.request import InitQuestion, Setup
 from drengine.app.kit.identity import read_identity, valid_name
 from drengine.app.kit.storage import is_container, kit_address
 from drengine.ceremony.documents.domain import describe_domain
@@ -20,7 +20,7 @@ from drengine.errors import InputFileError
 from drengine.files import require_file, typed_path
 from drengine.kit.config import Config
 from drengine.model.cloud import HsmResource, HsmSurvey
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.runbook import InputType
 
 _KIT_QUESTION: Final = "The kit's place (a blob container in another region, or a shared folder)"
@@ -30,10 +30,12 @@ _NOTIFY_QUESTION: Final = (
 )
 
 
-def name_question(setup: Setup) -> Iterator[Question]:
+def name_question(setup: Setup) -> Iterator[InitQuestion]:
     """Yield the question for the person's name, unless that is known."""
     if not (setup.request.name or read_identity(setup.home)):
-        yield Question("--name NAME", "Your name", partial(_accept_name, setup), setup.home.user)
+        yield InitQuestion(
+            "--name NAME", "Your name", partial(_accept_name, setup), setup.home.user
+        )
 
 
 def check_options(setup: Setup) -> None:
@@ -48,7 +50,7 @@ def check_options(setup: Setup) -> None:
     )
     for flag, text, accept, option_value in checks:
         if option_value:
-            setup.user.check(Question(flag, text, partial(accept, setup)), str(option_value))
+            setup.user.check(InitQuestion(flag, text, partial(accept, setup)), str(option_value))
 
 
 def _accept_name(setup: Setup, text: str) -> None:
@@ -102,17 +104,18 @@ class Interview:
     identity: str = ""
     unread_for_backups: Sequence[str] = ()
 
-    def config(self) -> Config:
+    def ask_for_config(self) -> Config:
         """Ask the questions, and return the configuration."""
         request = self.setup.request
         user = self.setup.user
         self._choose_hsm()
         if self.hsm and request.sd_file:
             user.check(
-                Question("--sd-file", _DOMAIN_QUESTION, self._accept_domain), str(request.sd_file)
+                InitQuestion("--sd-file", _DOMAIN_QUESTION, self._accept_domain),
+                str(request.sd_file),
             )
         if request.kit.address:
-            user.check(Question("--kit", _KIT_QUESTION, self._accept_kit), request.kit.address)
+            user.check(InitQuestion("--kit", _KIT_QUESTION, self._accept_kit), request.kit.address)
         user.answer(list(self._open_questions()))
 
         sas = "" if self.identity else "mint:user-delegation"
@@ -129,7 +132,9 @@ class Interview:
         request = self.setup.request
         user = self.setup.user
         names = [hsm.name for hsm in self.survey.live if not find.is_standby(hsm)]
-        question = Question("--hsm NAME", f"The HSM to protect ({named(names)})", self._accept_hsm)
+        question = InitQuestion(
+            "--hsm NAME", f"The HSM to protect ({format_names(names)})", self._accept_hsm
+        )
         if not names:
             self._accept_hsm(request.hsm)  # raises the error for a missing HSM or a standby
         elif request.hsm:
@@ -141,25 +146,25 @@ class Interview:
         else:  # without a terminal, one error names all missing options
             user.answer([question, *self._open_questions()])
 
-    def _open_questions(self) -> Iterator[Question]:
+    def _open_questions(self) -> Iterator[InitQuestion]:
         request = self.setup.request
         if self.hsm and not request.container_url:
             why = "no backup was found where you have permission to read"
             if self.unread_for_backups:
                 why = "the search for backups is incomplete"
             text = f"The backup container's URL ({why})"
-            yield Question("--container-url URL", text, self._accept_container)
+            yield InitQuestion("--container-url URL", text, self._accept_container)
         if not request.sd_file and (self.hsm or not find_domain(request.path.parent, "")):
-            yield Question("--sd-file FILE", _DOMAIN_QUESTION, self._accept_domain)
+            yield InitQuestion("--sd-file FILE", _DOMAIN_QUESTION, self._accept_domain)
         if not request.kit.address:
-            yield Question("--kit ADDRESS", _KIT_QUESTION, self._accept_kit)
+            yield InitQuestion("--kit ADDRESS", _KIT_QUESTION, self._accept_kit)
         yield from name_question(self.setup)
         if request.contact is None:
             text = "How can you be reached at night (optional; for the emergency card)"
-            yield Question("--contact TEXT", text, self._accept_contact, is_optional=True)
+            yield InitQuestion("--contact TEXT", text, self._accept_contact, is_optional=True)
         if request.notify is None:
             accept = partial(_accept_notify, self.setup)
-            yield Question("--notify", _NOTIFY_QUESTION, accept, is_optional=True)
+            yield InitQuestion("--notify", _NOTIFY_QUESTION, accept, is_optional=True)
 
     def _accept_hsm(self, text: str) -> None:
         """Choose the HSM, and look for its backups and its security domain file."""
@@ -169,7 +174,7 @@ class Interview:
         request.hsm = hsm.name
         setup.reporter.notice(f"Found {hsm.name} in {hsm.location}.")
         if request.container_url:
-            question = Question(
+            question = InitQuestion(
                 "--container-url", "The backup container's URL", self._accept_container
             )
             setup.user.check(question, request.container_url)
@@ -191,10 +196,12 @@ class Interview:
         self.unread_for_backups = search.unread
         # Other teams' accounts always refuse, so that matters only if no backup was found.
         if search.unread and not search.container_url:
-            self.setup.reporter.warning(f"⚠ Not searched for backups: {named(search.unread)}")
+            self.setup.reporter.warning(
+                f"⚠ Not searched for backups: {format_names(search.unread)}"
+            )
 
     def _accept_container(self, text: str) -> None:
-        url = typed("--container-url", InputType.URL, text)
+        url = parse_option("--container-url", InputType.URL, text)
         place.require_backup_container(self.setup, url)
         self.setup.request.container_url = url
         self.identity = find.find_backups(self.setup, self.hsm).identity if self.hsm else ""

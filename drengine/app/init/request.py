@@ -43,7 +43,7 @@ class InitRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class InitQuestion:
     """A question for a setting that wasn't found.
 
     Attributes:
@@ -65,10 +65,10 @@ class User(Protocol):
     def can_answer(self) -> bool:
         """Whether there is a terminal."""
 
-    def answer(self, questions: Sequence[Question]) -> None:
+    def answer(self, questions: Sequence[InitQuestion]) -> None:
         """Ask the questions, or raise one error that names them all."""
 
-    def check(self, question: Question, given: str) -> None:
+    def check(self, question: InitQuestion, given: str) -> None:
         """Accept an option's value as the answer. If it is wrong, ask the question or raise."""
 
     def confirm(self, changes: Sequence[str]) -> None:
@@ -82,7 +82,7 @@ class User(Protocol):
 
 
 @dataclass(slots=True)
-class Outcome:
+class InitOutcome:
     """The result of `init`.
 
     Attributes:
@@ -114,7 +114,7 @@ class Setup:
     sign_in: SignIn
     user: User
     reporter: Reporter
-    outcome: Outcome = field(default_factory=Outcome)
+    outcome: InitOutcome = field(default_factory=InitOutcome)
 
     def warn(self, text: str) -> None:
         """Add a warning to the result, once."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from drengine.actions.inventory.canaries import needs_signing
 from drengine.actions.lookup.storage import is_shut_out, try_read
-from drengine.actions.permissions import Needed, needed
+from drengine.actions.permissions import ActionsByScope, required_permissions
 from drengine.app.connect import SignedIn
 from drengine.app.init.request import Setup
 from drengine.app.kit.kit import Kit
@@ -22,11 +22,11 @@ from drengine.app.library import catalogue
 from drengine.app.recover import options
 from drengine.errors import AzureError, NotAuthorized
 from drengine.kit.config import Config
-from drengine.model.azure_actions import lacking
+from drengine.model.azure_actions import find_missing_actions
 from drengine.model.backup_folders import FOLDER_START, account_of
 from drengine.model.catalogue import ActionSpec
 from drengine.model.cloud import HsmResource, StorageTarget
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.gather import each
 from drengine.model.hsm_roles import ADMINISTRATOR, BUILT_IN, CRYPTO_USER
 from drengine.model.ids import group_of, is_same_id, part_of_id
@@ -65,17 +65,19 @@ def _action_specs(kit: Kit, runbooks: Iterable[str]) -> list[ActionSpec]:
     return [spec for name, spec in catalogue().actions.items() if name in actions]
 
 
-def operator_needs(kit: Kit, inventory: Inventory) -> Needed:
+def operator_needs(kit: Kit, inventory: Inventory) -> ActionsByScope:
     """Return the permissions that this estate's recovery options need, by scope."""
     config = kit.content.config
     specs = _action_specs(kit, _OPERATOR_RUNBOOKS)
     instances = [str(instance["id"]) for instance in inventory.get("instances") or ()]
     consumers = [str(consumer["id"]) for consumer in inventory.get("consumers") or ()]
     standbys = [str(standby["id"]) for standby in inventory.get("standbys") or ()]
-    needs: Needed = {}
+    needs: ActionsByScope = {}
     for hsm in (config.hsm, *standbys):
         inputs = {"resource_group": group_of(hsm), "storage_identity": config.storage_identity}
-        needs |= needed(specs, inputs, part_of_id(hsm, "subscriptions"), instances, consumers)
+        needs |= required_permissions(
+            specs, inputs, part_of_id(hsm, "subscriptions"), instances, consumers
+        )
 
     failover_actions = [action for spec in specs for action in spec.permissions.instance_groups]
     failover_groups = inventory.get("failover_groups") or ()
@@ -84,7 +86,7 @@ def operator_needs(kit: Kit, inventory: Inventory) -> Needed:
     return needs
 
 
-def operator_role(config: Config, needs: Needed) -> dict[str, Any]:
+def operator_role(config: Config, needs: ActionsByScope) -> dict[str, Any]:
     """Return the operator's role definition, for `az role definition create`.
 
     The role has no data action: assigned to a resource group, that would open every blob in it.
@@ -133,7 +135,7 @@ def job_role(kit: Kit, inventory: Inventory) -> dict[str, Any]:
 
 async def blob_role_command(session: SignedIn, role: str, url: str, principal: str = "") -> str:
     """Return the command that gives a role on a container, by default to the caller."""
-    assign = command(_ASSIGN, principal or session.where.principal, role)
+    assign = command(_ASSIGN, principal or session.identity.principal, role)
     account, _ = await try_read(session.cloud.subscription.storage_account(account_of(url)))
     id_lookup = command('"$(az storage account show -n {} --query id -o tsv)"', account_of(url))
     container = command("/blobServices/default/containers/{}", url.rpartition("/")[2])
@@ -142,7 +144,7 @@ async def blob_role_command(session: SignedIn, role: str, url: str, principal: s
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class PermissionCheck:
     """Checks the permissions of the operator and of the HSM's identity.
 
     Attributes:
@@ -152,7 +154,7 @@ class Access:
     setup: Setup
     config: Config
     hsm: HsmResource
-    needs: Needed
+    needs: ActionsByScope
     role: str
     role_file: Path
 
@@ -175,11 +177,11 @@ class Access:
 
     async def _check_azure_roles(self, session: SignedIn) -> _MissingPermissions:
         scopes = sorted(self.needs, key=str.lower)
-        me = session.where.principal
+        me = session.identity.principal
         allowed = await each(session.cloud.subscription.permissions, scopes, at_once=16)
         role_by_scope: dict[str, str] = {}
         for scope, permissions in zip(scopes, allowed, strict=True):
-            missing_actions = lacking(permissions, self.needs[scope])
+            missing_actions = find_missing_actions(permissions, self.needs[scope])
             if not missing_actions:
                 continue
             if role_by_scope.get(group_of(scope)) == self.role:
@@ -193,11 +195,11 @@ class Access:
             create = "az role definition create --role-definition {}"
             commands.insert(0, command(create, f"@{self.role_file}"))
         if commands:
-            places = named([scope.rpartition("/")[2] for scope in role_by_scope])
+            places = format_names([scope.rpartition("/")[2] for scope in role_by_scope])
             yield f"You lack permissions for a recovery on {places}", commands
 
     async def _check_hsm_roles(self, session: SignedIn) -> _MissingPermissions:
-        me = session.where.principal
+        me = session.identity.principal
         groups = await session.cloud.identity.groups()
         description = f"You lack roles inside {self.hsm.name}"
         try:

@@ -16,8 +16,8 @@ from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.app.estate_tenant import follow_hsm
 from drengine.app.init import find, place, roles
 from drengine.app.init.draft import (
-    Draft,
-    from_files,
+    KitDraft,
+    draft_from_files,
     require_same_hsm,
     with_azure,
     with_folders,
@@ -25,15 +25,15 @@ from drengine.app.init.draft import (
     with_options,
 )
 from drengine.app.init.questions import Interview, check_options, name_question
-from drengine.app.init.request import Outcome, Setup
-from drengine.app.init.roles import Access
+from drengine.app.init.request import InitOutcome, Setup
+from drengine.app.init.roles import PermissionCheck
 from drengine.app.kit.config_file import (
     configured_hsm,
     load_config,
     require_unambiguous,
     save_config,
 )
-from drengine.app.kit.history import History
+from drengine.app.kit.history import HsmHistory
 from drengine.app.kit.identity import (
     Identity,
     create_job_key,
@@ -46,12 +46,12 @@ from drengine.app.kit.identity import (
 from drengine.app.kit.inventories import inventory_files, newest_inventory, put_inventory
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.lock import lock_path, write_lock
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import FoundBy
-from drengine.app.kit.people import advice
+from drengine.app.kit.people import safety_advice
 from drengine.app.kit.publish import (
     create_kit,
-    planned_by,
+    proposed_content,
     publish,
     require_newest,
     require_owner,
@@ -63,20 +63,20 @@ from drengine.app.kit.roles import gates_of, known_roles
 from drengine.app.kit.storage import is_container, kit_address
 from drengine.errors import InputError, InputFileError, KitRefused, KitUnavailable, UsageError
 from drengine.files import read_file, replace_file, write_new
-from drengine.kit.chain import needs_two
+from drengine.kit.chain import requires_two_owners
 from drengine.kit.config import Config
 from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.kit.version import OPERATOR, OWNER, Content, People, has_end, signing_keys
 from drengine.model.cloud import HsmResource
 from drengine.model.inventory import Inventory
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 from drengine.shell import command
 from drengine.trust.signatures import Signer
 
 _ROLES_FOLDER: Final = "drengine-roles"
 
 
-def set_up(setup: Setup) -> Outcome:
+def set_up(setup: Setup) -> InitOutcome:
     """Run `drengine init`: create the estate's first kit, unless it already has a kit.
 
     With an existing kit, this signs the changes or, with `--new-kit`, starts a new kit from it.
@@ -101,14 +101,14 @@ def set_up(setup: Setup) -> Outcome:
 
     # Find the HSM and its backups, and ask for the remaining settings.
     interview = Interview(setup, find.active_hsms(setup))
-    config = interview.config()
+    config = interview.ask_for_config()
     if _has_kit(setup):  # at the address that was just typed
         _update_kit(setup)
         return setup.outcome
 
     # Draft the first version from the local files and an inventory.
     content = Content(config, People(), is_lab=setup.home.lab is not None)
-    draft = from_files(setup, content, None)
+    draft = draft_from_files(setup, content, None)
     draft = with_inventory(setup, draft, interview.hsm)
 
     # Refuse a location at which the kit would be lost with the HSM or this machine.
@@ -173,7 +173,7 @@ def _with_only_owner(setup: Setup, people: People, me: Identity) -> People:
         InputError: the key is another person's, or the trust folder has another key for `me`.
     """
     now_ms = setup.home.clock().now_ms()
-    person = people.named(me.name)
+    person = people.find_person(me.name)
     owner_and_key = people.register.owner_of(me.key.keyid)
     if owner_and_key:
         key_owner, _ = owner_and_key
@@ -242,7 +242,7 @@ def _update_kit(setup: Setup) -> None:
     home = setup.home
     request = setup.request
     options = replace(request.kit, has_file=request.path.exists())
-    with open_kit(home, options, setup.sign_in, Use.CHANGE, setup.reporter) as kit:
+    with open_kit(home, options, setup.sign_in, KitUse.CHANGE, setup.reporter) as kit:
         require_same_hsm(setup, kit)
         require_newest(kit)  # otherwise it would write an older version into the checkout
         setup = _in_tenant_of(setup, kit.config.hsm)
@@ -253,7 +253,7 @@ def _update_kit(setup: Setup) -> None:
             write_config(setup, kit)  # first, because nothing below may block a recovery
             kit.file = load_config(request.path)
 
-        draft = from_files(setup, kit.content, kit)
+        draft = draft_from_files(setup, kit.content, kit)
         if me and request.contact:
             draft = replace(draft, content=_with_contact(draft.content, me.name, request.contact))
         if me and owner_name:
@@ -280,7 +280,7 @@ def _with_contact(content: Content, name: str, contact: str) -> Content:
     return replace(content, config=config)
 
 
-def _sign_changes(setup: Setup, kit: Kit, draft: Draft, me: Identity) -> None:
+def _sign_changes(setup: Setup, kit: Kit, draft: KitDraft, me: Identity) -> None:
     """Show the draft's changes and, once confirmed, sign them or propose them to a second owner."""
     before = kit.content
     after = draft.content
@@ -310,8 +310,8 @@ def _sign_changes(setup: Setup, kit: Kit, draft: Draft, me: Identity) -> None:
     outcome = setup.outcome
     outcome.changes = changes_to_sign(before, after)
     outcome.result = "proposed"
-    planned = planned_by(kit, require_owner(before, me.key.keyid))
-    if change(planned) == planned and needs_two(before, after):
+    planned = proposed_content(kit, require_owner(before, me.key.keyid))
+    if change(planned) == planned and requires_two_owners(before, after):
         return  # this owner has already proposed these changes
     setup.user.confirm(outcome.changes)
     proposal = publish(kit, change, setup.user.signer(me))
@@ -333,9 +333,9 @@ def _start_new_kit(setup: Setup) -> None:
     old_options = replace(request.kit, address=old_address, found_by=FoundBy.FILE)
     versions = place.versions_at(setup, address)
 
-    with open_kit(setup.home, old_options, setup.sign_in, Use.READ, setup.reporter) as old_kit:
+    with open_kit(setup.home, old_options, setup.sign_in, KitUse.READ, setup.reporter) as old_kit:
         production_hsm = serving_hsm(old_kit)
-        history = History.read(old_kit, production_hsm)
+        history = HsmHistory.read(old_kit, production_hsm)
         hsm_names = {production_hsm.lower(), old_kit.content.config.hsm_name.lower()}
         if versions:
             is_interrupted = (
@@ -352,14 +352,14 @@ def _start_new_kit(setup: Setup) -> None:
                 f" whoever has moved adds this to their commands: {option}"
             )
         setup.user.answer(list(name_question(setup)))
-        draft = from_files(setup, old_kit.content, old_kit)
+        draft = draft_from_files(setup, old_kit.content, old_kit)
         draft = with_azure(setup, draft, old_kit)
         if not draft.inventory:
             draft = _with_stored_inventory(draft, old_kit, production_hsm)
 
     if versions:  # an interrupted `init` has already created the new kit
         new_options = replace(request.kit, words=versions[0].words, has_file=False)
-        with open_kit(setup.home, new_options, setup.sign_in, Use.CHANGE) as new_kit:
+        with open_kit(setup.home, new_options, setup.sign_in, KitUse.CHANGE) as new_kit:
             new_kit.file = old_kit.file if old_kit.id == new_kit.id else None
             me = _own_identity(setup)
             if old_kit.id != new_kit.id:
@@ -379,7 +379,7 @@ def _start_new_kit(setup: Setup) -> None:
         finish(setup, new_kit, draft, me)
 
 
-def _with_stored_inventory(draft: Draft, kit: Kit, production_hsm: str) -> Draft:
+def _with_stored_inventory(draft: KitDraft, kit: Kit, production_hsm: str) -> KitDraft:
     """Return the draft with the kit's newest inventory, for when no new one could be taken.
 
     The inventory also gives the production HSM's resource id, unless `drengine.yaml` has an edit
@@ -419,10 +419,10 @@ def write_config(setup: Setup, kit: Kit) -> None:
     outcome.version = kit.version.number
     outcome.words = kit.version.words
     outcome.config = kit.content.config.signed_part()
-    outcome.advice = list(advice(kit.content))
+    outcome.advice = list(safety_advice(kit.content))
 
 
-def finish(setup: Setup, kit: Kit, draft: Draft, me: Identity) -> None:
+def finish(setup: Setup, kit: Kit, draft: KitDraft, me: Identity) -> None:
     """Write everything that follows from a signed version, and check the person's permissions.
 
     Each part is written again if it is missing, so this also completes an interrupted `init`.
@@ -437,7 +437,7 @@ def finish(setup: Setup, kit: Kit, draft: Draft, me: Identity) -> None:
         _write_and_check_roles(setup, kit, draft, draft.hsm)
 
 
-def _upload_files(setup: Setup, kit: Kit, draft: Draft, me: Identity) -> None:
+def _upload_files(setup: Setup, kit: Kit, draft: KitDraft, me: Identity) -> None:
     """Upload the security domain file and the first inventory, and whatever else is queued."""
     hsm = draft.content.config.hsm_name
     if draft.domain_file:
@@ -456,10 +456,10 @@ def _warn_of_unused_roles(setup: Setup, kit: Kit, people: People) -> None:
     for person in people.register.people:
         for role in sorted(set(person.roles) - set(used_roles)):
             suggestion = did_you_mean(role, used_roles).partition(" (")[0]
-            setup.warn(f"No gate uses the role {shown(role)} of {person.name}{suggestion}")
+            setup.warn(f"No gate uses the role {quote_text(role)} of {person.name}{suggestion}")
 
 
-def _write_and_check_roles(setup: Setup, kit: Kit, draft: Draft, hsm: HsmResource) -> None:
+def _write_and_check_roles(setup: Setup, kit: Kit, draft: KitDraft, hsm: HsmResource) -> None:
     """Write the custom Azure roles, and add the missing permissions to `setup.outcome`."""
     config = draft.content.config
     inventory = draft.inventory or newest_inventory(kit, config.hsm_name)
@@ -468,8 +468,8 @@ def _write_and_check_roles(setup: Setup, kit: Kit, draft: Draft, hsm: HsmResourc
     needs = roles.operator_needs(kit, draft.inventory) if draft.inventory else {}
     role = roles.operator_role(kit.content.config, needs)
     role_file = _write_role(setup, "operator.json", role) if needs else Path()
-    check = Access(setup, config, hsm, needs, role["Name"], role_file)
-    setup.outcome.missing = find.read(setup, "checking permissions", check.missing)
+    check = PermissionCheck(setup, config, hsm, needs, role["Name"], role_file)
+    setup.outcome.missing = find.read_azure(setup, "checking permissions", check.missing)
 
 
 def _write_role(setup: Setup, name: str, role: dict[str, Any]) -> Path:

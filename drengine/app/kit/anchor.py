@@ -12,18 +12,18 @@ from itertools import pairwise
 
 from drengine.app.kit.kit import Anchor, Kit
 from drengine.app.kit.local_copy import VERSIONS, related_chain, stored_versions
-from drengine.app.kit.lock import REWRITE_LOCK, Lock, lock_path, read_lock
+from drengine.app.kit.lock import REWRITE_LOCK, LockFile, lock_path, read_lock
 from drengine.app.kit.options import KitOptions
 from drengine.errors import KitRefused, KitUnavailable
 from drengine.kit.chain import (
     ASK_AN_OWNER,
     Chain,
     HalfSigned,
-    Verified,
+    VerifiedChain,
+    find_by_words,
     find_half_signed,
-    since,
     verify_chain,
-    with_words,
+    versions_since,
 )
 from drengine.kit.changes import changes_owners, describe_changes, revives_a_key, why_outdated
 from drengine.kit.records import CHECKS, kit_id_in
@@ -45,7 +45,7 @@ def verify_kit(kit: Kit, options: KitOptions, *, is_unattended: bool) -> None:
     stored, outage = _read_stored_versions(kit)
     versions = {**stored, **lock.versions}
     if options.words and stored and not remembered:
-        options = replace(options, words=options.corrected(options.words, versions.values()))
+        options = replace(options, words=options.offer_correction(options.words, versions.values()))
     try:
         verified = _find_anchor(kit, versions, options, outage)
         if verified.outdated and kit.anchor is not Anchor.SEEN:
@@ -111,7 +111,7 @@ def _read_stored_versions(kit: Kit) -> tuple[dict[str, Version], KitUnavailable 
 
 def _find_anchor(
     kit: Kit, versions: Mapping[str, Version], options: KitOptions, outage: KitUnavailable | None
-) -> Verified:
+) -> VerifiedChain:
     """Return the chain from the best available anchor; ask for words if there is no anchor.
 
     Raises:
@@ -119,13 +119,13 @@ def _find_anchor(
         KitRefused: no version has the words, or there are no words and no one to ask.
     """
     half_signed = find_half_signed(kit.chain, versions.values()) if kit.chain else None
-    words_match = with_words(versions.values(), options.words)
+    words_match = find_by_words(versions.values(), options.words)
     if words_match and not _names_half_signed(half_signed, options.words):
         return _verify_from_words(kit, versions, options.words, Anchor.WORDS)
     if kit.chain:
         return verify_chain(versions, seen=kit.chain)
     fingerprint = kit.file.config.fingerprint if kit.file and not options.words else ""
-    if with_words(versions.values(), fingerprint):
+    if find_by_words(versions.values(), fingerprint):
         return _verify_from_words(kit, versions, fingerprint, Anchor.FINGERPRINT)
 
     # Nothing matches so far.
@@ -133,7 +133,7 @@ def _find_anchor(
         raise outage
     can_ask = bool(versions and options.ask_words and not options.words)
     if not can_ask:
-        archive_error = kit.archived_versions()
+        archive_error = kit.archive_error()
         if archive_error:
             raise archive_error
     if not versions:
@@ -142,9 +142,9 @@ def _find_anchor(
     if options.words:
         return _verify_from_words(kit, versions, options.words, Anchor.WORDS)
     if options.ask_words:
-        if archive_error := kit.archived_versions():  # the words may name one of them
+        if archive_error := kit.archive_error():  # the words may name one of them
             kit.reporter.warning(f"⚠ {archive_error.message}. {archive_error.hint}")
-        words = options.corrected(options.ask_words(), versions.values())
+        words = options.offer_correction(options.ask_words(), versions.values())
         return _verify_from_words(kit, versions, words, Anchor.WORDS)
     why = "this machine hasn't used the kit before"
     if kit.file:
@@ -153,8 +153,8 @@ def _find_anchor(
 
 
 def _ask_for_newer_words(
-    kit: Kit, versions: Mapping[str, Version], options: KitOptions, verified: Verified
-) -> Verified:
+    kit: Kit, versions: Mapping[str, Version], options: KitOptions, verified: VerifiedChain
+) -> VerifiedChain:
     """Return the chain from words that aren't outdated.
 
     Raises:
@@ -162,7 +162,7 @@ def _ask_for_newer_words(
     """
     if options.ask_words:
         kit.reporter.warning(f"⚠ Newer words are needed: {verified.outdated}.")
-        words = options.corrected(options.ask_words(), versions.values())
+        words = options.offer_correction(options.ask_words(), versions.values())
         verified = _verify_from_words(kit, versions, words, Anchor.WORDS)
     if verified.outdated:
         whose = "these are" if kit.anchor is Anchor.WORDS else "the fingerprint has"
@@ -173,7 +173,7 @@ def _ask_for_newer_words(
 
 def _verify_from_words(
     kit: Kit, versions: Mapping[str, Version], words: str, anchor: Anchor
-) -> Verified:
+) -> VerifiedChain:
     """Return the chain that the words name, and set `kit.anchor`.
 
     If this machine has verified versions of the same kit before, those take precedence.
@@ -197,13 +197,13 @@ def _verify_from_words(
 
 
 def _with_fingerprint(
-    typed: Verified, versions: Mapping[str, Version], fingerprint: str
-) -> Verified:
+    typed: VerifiedChain, versions: Mapping[str, Version], fingerprint: str
+) -> VerifiedChain:
     """Judge outdated typed words by the fingerprint, if it names a later version of their chain.
 
     An up-to-date checkout then replaces a newer emergency card.
     """
-    if with_words(since(typed.chain, typed.anchor), fingerprint) is None:
+    if find_by_words(versions_since(typed.chain, typed.anchor), fingerprint) is None:
         return typed
     return replace(typed, outdated=verify_chain(versions, words=fingerprint).outdated)
 
@@ -224,24 +224,24 @@ def _may_skip_gap(kit: Kit, seen_chain: Chain, named_chain: Chain) -> bool:
     return not revives_a_key(last_seen.content.people, newest.content.people)
 
 
-def _cut_before_owners_change(kit: Kit, verified: Verified) -> Verified:
+def _cut_before_owners_change(kit: Kit, verified: VerifiedChain) -> VerifiedChain:
     """Cut a chain before the first change of owners, for a job that can't ask for newer words.
 
     The job does follow the loss of a key or role, because stopping there would keep a revoked key
     valid. `kit.unconfirmed` is set to the number of versions that were cut off.
     """
     last = verified.chain[-1]
-    for before, after in pairwise(since(verified.chain, verified.anchor)):
+    for before, after in pairwise(versions_since(verified.chain, verified.anchor)):
         if changes_owners(before, after):
             last = before
             break
     kit.unconfirmed = verified.chain[-1].number - last.number
     chain = tuple(version for version in verified.chain if version.number <= last.number)
-    is_only_forked = not why_outdated(since(verified.chain, verified.anchor))
+    is_only_forked = not why_outdated(versions_since(verified.chain, verified.anchor))
     return replace(verified, chain=chain, outdated=verified.outdated if is_only_forked else "")
 
 
-def _with_kit_id(kit: Kit, chain: Chain, lock: Lock | None) -> Chain:
+def _with_kit_id(kit: Kit, chain: Chain, lock: LockFile | None) -> Chain:
     """Return a chain with the kit's id, which an earlier release stored only in the first versions.
 
     The id comes from the chain, or else from a signed record, or else from the lock. Without a
@@ -283,10 +283,12 @@ def _find_id_in_records(kit: Kit, newest: Version) -> str:
 
 def _names_half_signed(half_signed: HalfSigned | None, words: str) -> bool:
     """Return whether words name a half-signed version, or a later version that it blocks."""
-    return half_signed is not None and with_words(half_signed.versions, words) is not None
+    return half_signed is not None and find_by_words(half_signed.versions, words) is not None
 
 
-def _note_unused_versions(lock: Lock, verified: Verified, half_signed: HalfSigned | None) -> None:
+def _note_unused_versions(
+    lock: LockFile, verified: VerifiedChain, half_signed: HalfSigned | None
+) -> None:
     """Report the lock's first unused version in `lock.problem`, unless that is already set."""
     for name, version in lock.versions.items():
         if half_signed and version in half_signed.versions:
@@ -296,7 +298,7 @@ def _note_unused_versions(lock: Lock, verified: Verified, half_signed: HalfSigne
             lock.problem = f"{fault} (version {version.number}: {verified.unused[name]})"
 
 
-def _report_lock(kit: Kit, lock: Lock) -> None:
+def _report_lock(kit: Kit, lock: LockFile) -> None:
     """Store the lock in `kit.lock`, and warn if the file has a problem."""
     if kit.file is None:
         return  # a lock in the current folder may then be that of another estate
@@ -318,9 +320,9 @@ def _require_version(kit: Kit, words: str, named_by: str) -> None:
     """
     if not words or kit.unconfirmed:
         return
-    if with_words(kit.chain, words) or _names_half_signed(kit.half_signed, words):
+    if find_by_words(kit.chain, words) or _names_half_signed(kit.half_signed, words):
         return
-    if archive_error := kit.archived_versions():
+    if archive_error := kit.archive_error():
         raise archive_error
     first_number = kit.chain[0].number
     if first_number == 1:

@@ -20,7 +20,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.known import KnownKit, admit_kit, known_kits, last_joined_address
 from drengine.app.kit.local_copy import VERSIONS, remembered_chain
 from drengine.app.kit.messages import open_calls, unpack_call_file
-from drengine.app.kit.open import Use, open_kit, require_same_world
+from drengine.app.kit.open import KitUse, open_kit, require_lab_match
 from drengine.app.kit.options import FoundBy, KitOptions
 from drengine.app.kit.storage import Folder
 from drengine.app.reporter import Reporter
@@ -67,7 +67,9 @@ def open_with_files(
             kit = _copy_at_address(home, kit_options, reporter)
         else:
             try:
-                kit = stack.enter_context(open_kit(home, kit_options, sign_in, Use.READ, reporter))
+                kit = stack.enter_context(
+                    open_kit(home, kit_options, sign_in, KitUse.READ, reporter)
+                )
             except KitUnavailable as outage:
                 if request is None:
                     outage.hint += f"\nIf you can't reach the kit: {_ASK_FOR_REQUEST}"
@@ -106,7 +108,7 @@ def _find_kit_options(
         for kit in kits_in_use:
             if kit.copy.id == request.kit_id and kit.address:
                 found_by = FoundBy.JOIN if kit.is_joined else FoundBy.EARLIER_USE
-                return options.at(kit.address, found_by)
+                return options.for_address(kit.address, found_by)
         return None
     if candidate_kits(home, options) or last_joined_address(home):
         return require_kit(home, options, reporter)
@@ -144,7 +146,7 @@ def _copy_without_address(home: Home, reporter: Reporter, request: CallFile | No
         f"Using this machine's copy of the kit for {kit.content.config.hsm_name} (checked against"
         f" {kit.anchor.value})"
     )
-    require_same_world(kit)
+    require_lab_match(kit)
     return kit
 
 
@@ -163,7 +165,7 @@ def _open_from_request(
         error.hint += "\nIf your words are right and current, ask the operator for a newer request."
         raise
     kit.problem = _files_only_error()
-    require_same_world(kit)
+    require_lab_match(kit)
     kit.local.remember((), "")  # creates only the folders: the kit isn't admitted yet
     admit_kit(kit, used_kits, options)
     report_anchor(kit)
@@ -212,7 +214,7 @@ class _CarriedVersions:
     def create(self, name: str, data: bytes) -> bool:  # noqa: ARG002 - as `Storage`
         raise KitUnavailable("a carried request can't be written to")
 
-    def archived(self) -> frozenset[str]:
+    def archived_names(self) -> frozenset[str]:
         return frozenset()
 
     def close(self) -> None:

@@ -26,4 +26,4 @@ def queue_missing_closures(kit: Kit) -> None:
         return
     with suppress(KitUnavailable):  # `flush` finds the outage
         for name in set(copy_closures(kit)) - set(kit.storage.names(CLOSURES)):
-            kit.put_file(name, kit.unverified(name) or b"")
+            kit.put_file(name, kit.read_unverified(name) or b"")

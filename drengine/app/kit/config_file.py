@@ -14,7 +14,7 @@ from drengine.files import read_file, replace_file
 from drengine.kit.config import Config, ambiguities_in, config_text, read_config, refuse
 from drengine.model.addresses import hsm_name
 from drengine.model.canonical import Json
-from drengine.runbook.yaml import Tree, parse_yaml
+from drengine.runbook.yaml import YamlTree, parse_yaml
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class ConfigFile:
     path: Path
     config: Config
     address: str
-    tree: Tree
+    tree: YamlTree
     ambiguities: tuple[InputError, ...] = ()
 
 
@@ -54,7 +54,7 @@ def load_config(path: Path) -> ConfigFile:
     return ConfigFile(path, config, address, tree, (*ambiguities_in(tree), *notify_ambiguities))
 
 
-def _expand_notify(tree: Tree, folder: Path) -> tuple[Tree, list[InputError]]:
+def _expand_notify(tree: YamlTree, folder: Path) -> tuple[YamlTree, list[InputError]]:
     """Replace each short form under `notify`, as `init --notify` takes it, with its addresses.
 
     Also returns the ambiguous values in those addresses, and the address files that can't be read.

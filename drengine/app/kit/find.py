@@ -56,7 +56,7 @@ def candidate_kits(home: Home, options: KitOptions, hsm: str = "") -> dict[str, 
     if not (options.uses_joined and options.has_file):
         return {}
     return {
-        f"{kit.hsm} ({kit.address})": options.at(kit.address, FoundBy.JOIN)
+        f"{kit.hsm} ({kit.address})": options.for_address(kit.address, FoundBy.JOIN)
         for kit in _joined_kits(home)
         if kit.is_of_this_cloud and (not hsm or hsm.lower() in kit.estate)
     }

@@ -19,28 +19,28 @@ from drengine.app.kit.open_work import (
     IMPORT,
     OpenWork,
     lost_journal_id,
-    missing_since,
+    protection_findings,
     protection_key,
     put_acceptance,
 )
-from drengine.app.kit.results import Outcome, daily_check_follows
+from drengine.app.kit.results import RunOutcome, daily_check_follows
 from drengine.app.kit.unsigned_recoveries import unsigned_findings
-from drengine.app.status.protection import not_followed
+from drengine.app.status.protection import not_followed_task
 from drengine.errors import InputError
 from drengine.evidence.report.readiness import (
     INCIDENT,
     PROTECTION,
     Acceptable,
-    Accepted,
-    Check,
+    AcceptedFinding,
     Gap,
     HsmReadiness,
+    ReadinessCheck,
     Todo,
-    compared,
+    compare_with_previous,
     rename_advice,
     until_checked,
 )
-from drengine.evidence.report.readiness_losses import Followed
+from drengine.evidence.report.readiness_losses import ResourceTracker
 from drengine.evidence.text import utc
 from drengine.kit.records import CHECKS
 from drengine.kit.signed import untrusted
@@ -57,7 +57,7 @@ from drengine.trust.signatures import Signer
 
 T = TypeVar("T")
 
-WAY_RULE: Final = "if-"
+RECOVERY_OPTION_RULE: Final = "if-"
 """The prefix of the rule of a finding about a recovery option, such as `if-purged`."""
 
 CHECK_EVERY_MS: Final = 26 * HOUR_MS
@@ -69,7 +69,7 @@ _REHEARSE: Final = "drengine explain mhsm-rehearsal"
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class HsmHistory:
     """The checks of an HSM, and the outcomes of the runs that concern it.
 
     Attributes:
@@ -82,18 +82,18 @@ class History:
     """
 
     hsm: str
-    checks: tuple[Check, ...]
-    followed: Followed
+    checks: tuple[ReadinessCheck, ...]
+    followed: ResourceTracker
     work: OpenWork
     now_ms: int = field(compare=False)
     kit: Kit | None = field(default=None, compare=False)
     lost_runs: Sequence[str] = ()
 
     @classmethod
-    def read(cls, kit: Kit, hsm: str) -> History:
+    def read(cls, kit: Kit, hsm: str) -> HsmHistory:
         """Read the production HSM's history from a kit. It inherits its predecessor's consumers."""
         hsm = hsm.lower()
-        last, followed = next(_read_results(kit), (None, Followed()))
+        last, followed = next(_read_results(kit), (None, ResourceTracker()))
         if last and last.hsm.lower() != hsm:
             last = replace(last, gaps=None, open_gaps=())
             followed = followed.handed_to(hsm)
@@ -101,15 +101,15 @@ class History:
         return cls(hsm, checks, followed, OpenWork.read(kit), kit.home.clock().now_ms(), kit)
 
     @property
-    def last(self) -> Check | None:
+    def last(self) -> ReadinessCheck | None:
         """The newest check. After a recovery, it may be that of the HSM that was replaced."""
         return self.checks[-1] if self.checks else None
 
-    def with_check(self, check: Check) -> History:
+    def with_check(self, check: ReadinessCheck) -> HsmHistory:
         """Return the history with a newer check, which is compared with the previous check."""
-        return replace(self, checks=(*self.checks, compared(check, self.last)))
+        return replace(self, checks=(*self.checks, compare_with_previous(check, self.last)))
 
-    def follow(self, check: Check, resources: Protected) -> None:
+    def follow(self, check: ReadinessCheck, resources: Protected) -> None:
         """Note which resources a newer check has found, and which it has missed."""
         self.followed.forget(declared_gone(self._unreadable_resources(), self.work.accepted))
         self.followed.compare(check, resources)
@@ -127,12 +127,12 @@ class History:
             remarks = []  # they describe, for example, a purge that may have happened by now
 
         findings: list[Todo] = []
-        accepted: list[Accepted] = []
+        accepted: list[AcceptedFinding] = []
         for todo in self._with_accept_commands([*self._lasting_findings(), *observed]):
             if not isinstance(todo, Acceptable):
                 findings.append(todo)
             elif acceptance := self.work.accepted.get(todo.key):
-                accepted.append(Accepted(todo, acceptance))
+                accepted.append(AcceptedFinding(todo, acceptance))
             elif todo.is_certain:
                 findings.append(todo)
             else:
@@ -163,7 +163,7 @@ class History:
             last.hsm, (*checks[:-1], last), last.todo, replaces, unique_remarks, tuple(accepted)
         )
 
-    def acceptable(self) -> list[Acceptable]:
+    def acceptable_findings(self) -> list[Acceptable]:
         """Return every finding that `--accept` takes, including those that are already accepted."""
         findings = self._lasting_findings()
         if last := self.last:
@@ -185,7 +185,7 @@ class History:
             return kept_resources(newest_inventory(self.kit, self.hsm))
         return next((check.kept for check in reversed(self.checks) if check.protected), {})
 
-    def _unchecked_recovery(self) -> Iterator[Check]:
+    def _unchecked_recovery(self) -> Iterator[ReadinessCheck]:
         """Yield a placeholder for the next check if the last one began before a recovery ended."""
         last = self.checks[-1]
         later_recoveries = [
@@ -204,7 +204,7 @@ class History:
         advice = "Run: drengine check" if self.kit else rename_advice(self.hsm)
         yield until_checked(run, self.hsm, advice, is_lab=last.is_lab, at_ms=at_ms)
 
-    def _as_acceptable(self, todo: Todo, check: Check) -> Todo:
+    def _as_acceptable(self, todo: Todo, check: ReadinessCheck) -> Todo:
         """Return a check's finding as an `Acceptable` if it can be accepted, else unchanged."""
         if _is_risk(todo):
             return self._risk_finding(todo)
@@ -217,7 +217,7 @@ class History:
         return Acceptable(
             **asdict(todo),
             id=todo.rule,
-            key=" ".join((self.hsm, *todo.same)),
+            key=" ".join((self.hsm, *todo.identity)),
             until="its cause changes",
         )
 
@@ -245,13 +245,13 @@ class History:
 
     def _missing_protection(self, work: OpenWork) -> Iterator[Acceptable]:
         """Yield what is still missing to protect this HSM after each recovery that led to it."""
-        outcomes = work.unprotected(self.hsm)
+        outcomes = work.unprotected_recoveries(self.hsm)
         covered_runs = {run for outcome in outcomes for run in outcome.covers}
         for outcome in outcomes:
             if outcome.recovery in covered_runs:  # a later follow-up run has these findings
                 continue
             import_command = command(IMPORT, outcome.recovery)
-            for todo in missing_since(outcome):
+            for todo in protection_findings(outcome):
                 advice = todo.advice
                 if outcome.hsms[-1] != self.hsm:  # its commands are for an HSM that was replaced
                     advice = (
@@ -272,7 +272,7 @@ class History:
         is_followed = daily_check_follows(self.kit) if self.kit else {}
         for outcome in self.work.outcomes:
             if not is_followed.get(RunId(outcome.run), True) and outcome.hsms[0] == self.hsm:
-                missing = not_followed(outcome.hsms[-1])
+                missing = not_followed_task(outcome.hsms[-1])
                 yield Acceptable(
                     PROTECTION,
                     f"not protected since the recovery {outcome.run}: {missing.what}",
@@ -316,7 +316,7 @@ class History:
                 offer="If it is abandoned:",
             )
 
-    def _is_unchecked(self, incident: Outcome) -> bool:
+    def _is_unchecked(self, incident: RunOutcome) -> bool:
         """Return whether no complete check has run since an open incident began."""
         return not self.last or self.last.at_ms < incident.open_ms or self.last.has_stopped
 
@@ -374,7 +374,7 @@ class History:
 
 def _is_risk(todo: Todo) -> bool:
     """Return whether a finding is about a recovery option, which an estate may do without."""
-    return todo.rule.startswith(WAY_RULE) or todo.rule == NEEDS_FAILOVER
+    return todo.rule.startswith(RECOVERY_OPTION_RULE) or todo.rule == NEEDS_FAILOVER
 
 
 def _to_plain_json(todo: Todo) -> dict[str, Any]:
@@ -386,7 +386,7 @@ def _short_name(finding_id: str) -> str:
     return finding_id.rpartition("/")[2]
 
 
-def _read_results(kit: Kit) -> Iterator[tuple[Check, Followed]]:
+def _read_results(kit: Kit) -> Iterator[tuple[ReadinessCheck, ResourceTracker]]:
     """Yield the kit's check results with their state, newest first; skip malformed records."""
     for record in kit.records(CHECKS, by_job=True):
         try:
@@ -397,18 +397,18 @@ def _read_results(kit: Kit) -> Iterator[tuple[Check, Followed]]:
                 data = kit.get_object(record.body["result"])
                 if data is not None:
                     doc = parse_strict(data.decode())
-                    yield _parse_check(doc["check"]), Followed.from_json(doc["followed"])
+                    yield _parse_check(doc["check"]), ResourceTracker.from_json(doc["followed"])
         except ValueError as error:
             kit.skip(record.name, str(error))
 
 
-def _parse_check(doc: Any) -> Check:
+def _parse_check(doc: Any) -> ReadinessCheck:
     # An earlier release has stored the findings that `assess` adds among those of the check.
     added_rules = ("lost-", "copy", "incident", "drill", "unsigned-journal", PROTECTION)
     own_findings = [todo for todo in doc["todo"] if not todo["rule"].startswith(added_rules)]
     gaps = doc["gaps"]
     open_gaps = doc.get("open_gaps")
-    return Check(
+    return ReadinessCheck(
         run=str(doc["run"]),
         hsm=str(doc["hsm"]),
         is_lab=doc["is_lab"],
@@ -430,13 +430,13 @@ def _parse_optional_list(docs: Any, parse: Callable[[Any], T]) -> tuple[T, ...] 
     return None if docs is None else tuple(map(parse, docs))
 
 
-def choose_findings(names: Sequence[str], histories: Sequence[History]) -> list[Acceptable]:
+def choose_findings(names: Sequence[str], histories: Sequence[HsmHistory]) -> list[Acceptable]:
     """Return the findings that the values of `--accept` name.
 
     Raises:
         InputError: a name matches no finding, or those of several resources.
     """
-    acceptable = [todo for history in histories for todo in history.acceptable()]
+    acceptable = [todo for history in histories for todo in history.acceptable_findings()]
     accepted_keys = {key for history in histories for key in history.work.accepted}
     chosen: dict[str, Acceptable] = {}
     for name in (name.strip().lower() for name in names):
@@ -476,7 +476,7 @@ def accept(
         InputError: a name doesn't match exactly one finding, or the signer is no operator.
         DrError: the kit can't be written.
     """
-    chosen = choose_findings(names, [replace(History.read(kit, hsm), lost_runs=lost_runs)])
+    chosen = choose_findings(names, [replace(HsmHistory.read(kit, hsm), lost_runs=lost_runs)])
     sign_acceptances(kit, chosen, note, signer)
     return chosen
 

@@ -22,9 +22,9 @@ from drengine.kit.version import People, has_end
 from drengine.model.canonical import canonical, parse_strict
 from drengine.model.secret import Secret
 from drengine.system import FOLDER_MODE
-from drengine.trust.approvers import TrustedKey
+from drengine.trust.approvers import TrustedPublicKey
 from drengine.trust.keys import PrivateKey, keyid_of, load_key, make_key, public_pem
-from drengine.trust.register import NAME, key_id, not_a_name
+from drengine.trust.register import NAME, describe_invalid_name, key_id
 from drengine.trust.signatures import Signer, key_signer
 
 _JOB_KEY_HINT: Final = (
@@ -50,9 +50,9 @@ class Identity:
     kit: str = ""
 
     @property
-    def key(self) -> TrustedKey:
+    def key(self) -> TrustedPublicKey:
         """The public key."""
-        return TrustedKey(self.kind, key_id(self.kind, self.public), self.public)
+        return TrustedPublicKey(self.kind, key_id(self.kind, self.public), self.public)
 
 
 def own_folder(home: Home) -> Path:
@@ -95,7 +95,9 @@ def valid_name(typed: str) -> str:
         InputError: the name isn't allowed in a trust folder.
     """
     if not NAME.fullmatch(typed.strip()):
-        raise InputError(not_a_name(typed), hint="Use a name such as ada or ada.lovelace.")
+        raise InputError(
+            describe_invalid_name(typed), hint="Use a name such as ada or ada.lovelace."
+        )
     return typed.strip()
 
 
@@ -122,15 +124,15 @@ def _create_own_folder(home: Home) -> Path:
     return own_folder(home)
 
 
-def job_key_file(home: Home, key: TrustedKey) -> Path:
+def job_key_file(home: Home, key: TrustedPublicKey) -> Path:
     """Return a job key's path on the machine that created it, away from the files kept in git."""
     return own_folder(home) / f"job-{key.keyid[:12]}.key"
 
 
-def create_job_key(home: Home) -> TrustedKey:
+def create_job_key(home: Home) -> TrustedPublicKey:
     """Write a new key to its `job_key_file`, and return the public half."""
     key = make_key()
-    public = TrustedKey("p256", keyid_of(public_pem(key)), public_pem(key))
+    public = TrustedPublicKey("p256", keyid_of(public_pem(key)), public_pem(key))
     data = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
@@ -138,7 +140,7 @@ def create_job_key(home: Home) -> TrustedKey:
     return public
 
 
-def with_job_key(people: People, key: TrustedKey, now_ms: int) -> People:
+def with_job_key(people: People, key: TrustedPublicKey, now_ms: int) -> People:
     """Return the people with a new job key; the previous one is retired."""
     retired_keys = [
         old_key if has_end(old_key) else replace(old_key, not_after_ms=now_ms)
@@ -157,7 +159,7 @@ def job_signer(home: Home, people: People, reference: str = "") -> Signer:
     if not reference and not job_key_file(home, current_key).exists():
         raise InputError("the daily job's key isn't on this machine", hint=_JOB_KEY_HINT)
     reference = reference or f"file:{job_key_file(home, current_key)}"
-    text = SecretResolver().whole(reference).reveal()
+    text = SecretResolver().read_untrimmed(reference).reveal()
     try:
         key = serialization.load_pem_private_key(text.encode(), None)
     except (ValueError, TypeError, UnsupportedAlgorithm):

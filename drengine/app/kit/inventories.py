@@ -25,7 +25,7 @@ def inventory_files(kit: Kit, hsm: str) -> Iterator[Path]:
         sha256 = record.body.get("sha256") if isinstance(record.body, dict) else ""
         data = kit.get_object(str(sha256))
         if data is not None:
-            yield kit.local.unpacked("inventory", {"inventory.json": data}) / "inventory.json"
+            yield kit.local.unpack("inventory", {"inventory.json": data}) / "inventory.json"
 
 
 def is_signed_inventory(kit: Kit, inventory: Inventory, sha256: str) -> bool:

@@ -12,7 +12,7 @@ from drengine.app.kit.unpack import REQUESTS
 from drengine.ceremony.documents.domain import SecurityDomain, parse_security_domain
 from drengine.ceremony.domain_file import read_domain_file
 from drengine.ceremony.register.enroll import Keys, NewKeys, enroll, make_keys
-from drengine.ceremony.session.contribute import with_digest
+from drengine.ceremony.session.contribute import reformat_to_digest
 from drengine.ceremony.workers.messages import KeySource, TokenSource
 from drengine.errors import DomainError, InputError, KitRefused, ShareError
 from drengine.kit.people import Custody, JoinRequest, read_request
@@ -36,7 +36,7 @@ class Custodian:
     location: str
 
 
-def shown_domain(kit: Kit | None, path: Path) -> SecurityDomain:
+def read_custodian_domain(kit: Kit | None, path: Path) -> SecurityDomain:
     """Read a custodian's copy of the security domain.
 
     Raises:
@@ -44,7 +44,9 @@ def shown_domain(kit: Kit | None, path: Path) -> SecurityDomain:
     """
     expected = kit.content.domain["sha256"] if kit else ""
     # An editor may have changed the encoding or line ends of this copy, or of the one init read.
-    domain = parse_security_domain(with_digest(read_domain_file(path, sha256=expected), expected))
+    domain = parse_security_domain(
+        reformat_to_digest(read_domain_file(path, sha256=expected), expected)
+    )
     if expected and domain.sha256 != expected:
         raise DomainError(
             f"{path} isn't this estate's security domain file: its SHA-256 is {domain.sha256}, and"

@@ -89,7 +89,7 @@ def _read_head(record: KitRecord) -> CopyHead:
 
 def kit_runs(kit: Kit, run: str = "") -> list[CopyHead]:
     """Return the head that names the current holder of each run, or of `run`; the newest first."""
-    heads = kit.parsed(f"{_RUNS}/{run}" if run else _RUNS, _read_head)
+    heads = kit.parse_records(f"{_RUNS}/{run}" if run else _RUNS, _read_head)
     # A former operator can backdate a head, so it never outranks that of a current key.
     ranked = sorted(
         heads, key=lambda head: (not head.is_retired, holder_rank(head.holder), head.is_over)
@@ -103,13 +103,13 @@ def newest_head(kit: Kit, listed: CopyHead) -> CopyHead:
 
     A head of a retired key counts only if `listed` is also from a retired key.
     """
-    heads = kit.parsed(f"journals/{listed.run}/{listed.holder}", _read_head)
+    heads = kit.parse_records(f"journals/{listed.run}/{listed.holder}", _read_head)
     eligible = (head for head in heads if listed.is_retired or not head.is_retired)
     newest = next(eligible, listed)
     return max(newest, listed, key=lambda head: head.at_ms)
 
 
-def doubts_about(kit: Kit, head: CopyHead) -> Iterator[str]:
+def retired_key_warnings(kit: Kit, head: CopyHead) -> Iterator[str]:
     """Yield the warnings about retired keys for someone who imports a journal copy."""
     if head.is_retired:
         yield (
@@ -117,7 +117,7 @@ def doubts_about(kit: Kit, head: CopyHead) -> Iterator[str]:
             " forged the copy, including the commands in its plan. Confirm the run's id with"
             " someone who took part."
         )
-    others = kit.parsed(f"{_RUNS}/{head.run}", _read_head)
+    others = kit.parse_records(f"{_RUNS}/{head.run}", _read_head)
     later_heads = (
         other for other in others if holder_rank(other.holder) > holder_rank(head.holder)
     )

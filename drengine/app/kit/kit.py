@@ -24,7 +24,7 @@ from drengine.app.kit.local_copy import (
     stored_versions,
     version_name,
 )
-from drengine.app.kit.lock import Lock
+from drengine.app.kit.lock import LockFile
 from drengine.app.kit.storage import REHYDRATE, Storage, describe_archived, is_same_content
 from drengine.app.reporter import SILENT, Reporter
 from drengine.errors import JournalError, KitRefused, KitUnavailable, LimitExceeded
@@ -33,10 +33,10 @@ from drengine.kit.chain import (
     SIGN_IT,
     Chain,
     HalfSigned,
-    Verified,
+    VerifiedChain,
+    find_by_words,
     find_half_signed,
     verify_chain,
-    with_words,
 )
 from drengine.kit.config import Config, effective_edits
 from drengine.kit.records import (
@@ -97,7 +97,7 @@ class Kit:
     skipped: dict[str, str] = field(default_factory=dict)
     anchor: Anchor = Anchor.SEEN
     anchor_version: Version | None = None
-    lock: Lock | None = None
+    lock: LockFile | None = None
     deleted: Chain = ()
     half_signed: HalfSigned | None = None
     _stripped: Chain = ()  # the versions whose files in the kit lack a signature
@@ -133,7 +133,7 @@ class Kit:
     @property
     def file_version(self) -> Version | None:
         """The version that the local file's fingerprint names."""
-        return with_words(self.chain, self.file.config.fingerprint) if self.file else None
+        return find_by_words(self.chain, self.file.config.fingerprint) if self.file else None
 
     @property
     def edits(self) -> dict[str, Any]:
@@ -157,7 +157,7 @@ class Kit:
 
     def skip(self, name: str, why: str) -> None:
         """Report that a file of the kit isn't used, and record a bad file in `skipped` once."""
-        if name in self.storage.archived():
+        if name in self.storage.archived_names():
             self.reporter.notice(f"⚠ {name} in the kit is archived. {REHYDRATE}")
         elif name not in self.skipped:
             self.skipped[name] = why
@@ -168,7 +168,7 @@ class Kit:
         merged = heapq.merge(self.local.files.names(folder), self._remote_names(folder))
         return (name for name, _ in groupby(merged))
 
-    def unverified(self, name: str) -> bytes | None:
+    def read_unverified(self, name: str) -> bytes | None:
         """Return a file from this machine's copy or the kit, unverified and as UTF-8.
 
         The result is empty if the file is missing. It is None if only the kit itself could have
@@ -183,7 +183,7 @@ class Kit:
         """Yield a folder's records that `verify_record` accepts, lazily and the newest first."""
         now_ms = self.home.clock().now_ms()
         for name in self.names(folder):
-            data = self.unverified(name)
+            data = self.read_unverified(name)
             if data is None:
                 continue
             try:
@@ -203,7 +203,7 @@ class Kit:
                 self.local.keep(name, data)
                 yield record
 
-    def parsed(
+    def parse_records(
         self, folder: str, read: Callable[[KitRecord], T], *, with_revoked: bool = False
     ) -> Iterator[T]:
         """Yield what `read` returns for each operator's record in a folder, the newest first.
@@ -248,7 +248,7 @@ class Kit:
         """
         name = f"{_OBJECTS}/{sha256}"
         stored = self._read_remote(name, MAX_OBJECT_BYTES)
-        if stored is None or name in self.storage.archived():
+        if stored is None or name in self.storage.archived_names():
             return False
         return sha256_hex(stored) != sha256
 
@@ -269,7 +269,7 @@ class Kit:
         self.put_file(name, data)
         return data
 
-    def follow(self, versions: Mapping[str, Version]) -> Verified:
+    def follow(self, versions: Mapping[str, Version]) -> VerifiedChain:
         """Verify versions from any source, and add those that fit to the chain and to the copy."""
         verified = verify_chain(versions, seen=self.chain)
         if verified.chain != self.chain and not self.unconfirmed:
@@ -305,15 +305,15 @@ class Kit:
         if self.half_signed and self.half_signed.versions != earlier_versions:
             self.reporter.warning(f"⚠ The kit's {self.half_signed.describe()}.\n  {SIGN_IT}")
 
-    def archived_versions(self) -> KitUnavailable | None:
+    def archive_error(self) -> KitUnavailable | None:
         """Return the error for a kit that has versions in the archive tier, if it has any."""
-        names = self.storage.archived()
+        names = self.storage.archived_names()
         if not any(name.startswith(f"{VERSIONS}/") for name in names):
             return None
         hint = f"{REHYDRATE} Until then, work in a checkout that has drengine.lock."
         return KitUnavailable(describe_archived(names), hint=hint)
 
-    def check_stored(self, stored: Mapping[str, Version], verified: Verified) -> None:
+    def check_stored(self, stored: Mapping[str, Version], verified: VerifiedChain) -> None:
         """Compare the versions in the kit itself with the verified chain, and report differences.
 
         Raises:
@@ -322,12 +322,12 @@ class Kit:
         """
         stored_digests = {version.digest for version in stored.values()}
         deleted = tuple(version for version in self.chain if version.digest not in stored_digests)
-        archive_error = self.archived_versions()
+        archive_error = self.archive_error()
         if len(deleted) == len(self.chain) and not self._has_own_record():
             # Nothing at the address belongs to this kit.
             if archive_error:
                 # The search for a record may have listed more archived files.
-                raise self.archived_versions() or archive_error
+                raise self.archive_error() or archive_error
             if stored:
                 hint = (
                     f"If the owners have started a new kit, give its words with --words. {_REPAIR}"
@@ -339,7 +339,7 @@ class Kit:
 
         if archive_error:
             self.reporter.notice(f"⚠ {archive_error.message}. {archive_error.hint}")
-            archived_names = self.storage.archived()
+            archived_names = self.storage.archived_names()
             deleted = tuple(
                 version for version in deleted if version_name(version) not in archived_names
             )
@@ -364,7 +364,7 @@ class Kit:
         self.deleted = deleted
 
     def _report_unused(
-        self, stored: Mapping[str, Version], verified: Verified, valid_digests: set[str]
+        self, stored: Mapping[str, Version], verified: VerifiedChain, valid_digests: set[str]
     ) -> None:
         """Report each stored version that doesn't count, unless it waits or has a valid copy."""
         expected_digests = set(valid_digests)
@@ -380,7 +380,7 @@ class Kit:
                 )
             self.skip(name, why)
 
-    def lacks(self, name: str) -> bool:
+    def lacks_uploaded_file(self, name: str) -> bool:
         """Return whether a file that this machine has uploaded was since removed or changed."""
         if self.local.outbox.read(name) is not None:
             return False

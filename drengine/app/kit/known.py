@@ -20,7 +20,7 @@ from drengine.app.kit.results import serving_hsm
 from drengine.app.kit.storage import primary_address
 from drengine.errors import DrError, KitRefused
 from drengine.files import replace_file
-from drengine.kit.chain import with_words
+from drengine.kit.chain import find_by_words
 from drengine.model.canonical import canonical, parse_strict
 
 _FILE: Final = "known.json"
@@ -48,7 +48,7 @@ class KnownKit:
         """Whether this machine has moved to another kit for the same HSM."""
         return not self.hsms
 
-    def gives_way_to(self, kit: Kit) -> bool:
+    def would_be_replaced_by(self, kit: Kit) -> bool:
         """Return whether `kit` would replace this kit, because it has the same HSM or address."""
         return self.has_address_of(kit) or bool(_production_hsms(self.copy) & _production_hsms(kit))
 
@@ -70,7 +70,7 @@ class MoveRefused(KitRefused):
             hint="If the owners have started a new kit, ask one of them for its twelve words, and"
             " give them once with --words. If not, find out who changed drengine.yaml or the kit.",
         )
-        self.known_address = rival.address if rival.gives_way_to(kit) else ""
+        self.known_address = rival.address if rival.would_be_replaced_by(kit) else ""
 
 
 def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
@@ -83,9 +83,9 @@ def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
         MoveRefused: the kit would replace another kit, and its words were neither given nor typed.
         KitRefused: the same for an additional kit. No other kit can be used in its place.
     """
-    is_confirmed = kit.anchor is Anchor.WORDS or with_words(kit.chain, options.words) is not None
-    rival = rival_of(known, kit)
-    remembered = own_entry(known, kit)
+    is_confirmed = kit.anchor is Anchor.WORDS or find_by_words(kit.chain, options.words) is not None
+    rival = find_rival(known, kit)
+    remembered = find_known_kit(known, kit)
     if rival and not is_confirmed:
         if remembered and remembered.is_replaced and options.address:
             return  # an earlier kit still has its runs, and verifies their evidence
@@ -106,7 +106,7 @@ def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
                 " words, and give them once with --words. If not, find out who changed"
                 " drengine.yaml.",
             )
-    if rival and rival.gives_way_to(kit):
+    if rival and rival.would_be_replaced_by(kit):
         hsm = kit.content.config.hsm_name
         kit.reporter.notice(f"From now on, this machine uses the kit at {kit.address} for {hsm}.")
         _move_identity(kit, rival)
@@ -118,8 +118,8 @@ def _ask_for_words(kit: Kit, options: KitOptions, why: str) -> bool:
     if options.ask_words is None:
         return False
     kit.reporter.warning(f"⚠ {why}")
-    words = options.corrected(options.ask_words(), kit.chain)
-    return with_words(kit.chain, words) is not None
+    words = options.offer_correction(options.ask_words(), kit.chain)
+    return find_by_words(kit.chain, words) is not None
 
 
 def _move_identity(kit: Kit, old_kit: KnownKit) -> None:
@@ -163,7 +163,9 @@ def known_kits(home: Home) -> list[KnownKit]:
             unrecorded.append(copy)
     # Earlier releases recorded nothing. Of their copies for one HSM, the newest is the current kit.
     for copy in sorted(unrecorded, key=lambda copy: copy.version.at_ms, reverse=True):
-        is_replaced = any(other.gives_way_to(copy) for other in _other_kits_in_use(known, copy))
+        is_replaced = any(
+            other.would_be_replaced_by(copy) for other in _other_kits_in_use(known, copy)
+        )
         hsms = frozenset[str]() if is_replaced else estate_hsms(copy)
         known.append(KnownKit(copy, "", False, hsms))
     return _with_last_join(home, known)
@@ -197,22 +199,22 @@ def _other_kits_in_use(known: list[KnownKit], besides: Kit) -> list[KnownKit]:
     return [other for other in others if other.copy.content.is_lab == besides.content.is_lab]
 
 
-def own_entry(known: list[KnownKit], kit: Kit) -> KnownKit | None:
+def find_known_kit(known: list[KnownKit], kit: Kit) -> KnownKit | None:
     """Return what this machine remembers of a kit; None if it hasn't opened the kit before."""
     return next((known_kit for known_kit in known if known_kit.copy.id == kit.id), None)
 
 
 def is_further_kit(known: list[KnownKit], kit: Kit) -> bool:
     """Return whether a kit is new to a machine that already uses another one."""
-    return own_entry(known, kit) is None and bool(_other_kits_in_use(known, kit))
+    return find_known_kit(known, kit) is None and bool(_other_kits_in_use(known, kit))
 
 
-def rival_of(known: list[KnownKit], kit: Kit) -> KnownKit | None:
+def find_rival(known: list[KnownKit], kit: Kit) -> KnownKit | None:
     """Return the kit that this machine already uses for an HSM or address that `kit` claims.
 
     Returns None if there is no such conflict.
     """
-    remembered = own_entry(known, kit)
+    remembered = find_known_kit(known, kit)
     accepted_hsms = remembered.hsms if remembered else frozenset()
     newly_claimed = estate_hsms(kit) - accepted_hsms
     for other in _other_kits_in_use(known, kit):
@@ -230,12 +232,12 @@ def accept_kit(known: list[KnownKit], kit: Kit, *, is_confirmed: bool) -> None:
         known: the known kits from before this kit was opened.
         is_confirmed: a person has typed the kit's words, or has created the kit.
     """
-    remembered = own_entry(known, kit) or KnownKit(kit, "", False, frozenset())
+    remembered = find_known_kit(known, kit) or KnownKit(kit, "", False, frozenset())
     address = _address_to_keep(remembered, kit)
     is_joined = bool(address) and (remembered.is_joined or is_confirmed)
     _write_record(KnownKit(kit, address, is_joined, remembered.hsms | estate_hsms(kit)))
     for other in _other_kits_in_use(known, kit):
-        is_replaced = is_confirmed and other.gives_way_to(kit)
+        is_replaced = is_confirmed and other.would_be_replaced_by(kit)
         # Each is written, because the next `join` overwrites the address in the person's identity.
         _write_record(replace(other, hsms=frozenset()) if is_replaced else other)
 

@@ -18,7 +18,7 @@ from drengine.app.kit.storage import Folder, Storage, is_container
 from drengine.app.seen_chain import ID_FILE, seen_chain
 from drengine.errors import InputFileError
 from drengine.files import replace_file
-from drengine.kit.chain import Chain, Skip, read_versions, with_words
+from drengine.kit.chain import Chain, Skip, find_by_words, read_versions
 from drengine.kit.signed import file_bytes
 from drengine.kit.version import Version
 from drengine.model.backup_folders import secondary_url
@@ -89,7 +89,7 @@ class LocalCopy:
         if not self.files.create(name, data):
             replace_file(self.files.root / name, data)
 
-    def unpacked(self, prefix: str, files: Mapping[str, bytes]) -> Path:
+    def unpack(self, prefix: str, files: Mapping[str, bytes]) -> Path:
         """Write files to a folder of their own, unless they are already there, and return it.
 
         The folder's name includes a digest of the files, so other content gets another folder.
@@ -136,7 +136,7 @@ def remembered_chain(home: Home, address: str, words: str) -> Chain:
     if words:
         for folder in sorted((home.folder / "kits").glob("*/files")):
             chain = LocalCopy(home, folder.parent.name).chain()
-            if with_words(chain, words):
+            if find_by_words(chain, words):
                 return chain
     kit_id = _kit_id_at(home, address)
     return LocalCopy(home, kit_id).chain() if kit_id else ()

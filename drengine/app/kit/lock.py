@@ -36,7 +36,7 @@ _DESCRIPTION: Final = "the kit's versions"
 
 
 @dataclass(slots=True)
-class Lock:
+class LockFile:
     """The unverified content of a lock file.
 
     Attributes:
@@ -60,9 +60,9 @@ def is_lock(data: bytes) -> bool:
     return _FORMAT.encode() in utf8_bytes(data)[: 2 * len(_HEADER)]
 
 
-def read_lock(path: Path) -> Lock:
+def read_lock(path: Path) -> LockFile:
     """Return the readable versions of a lock file. A missing file has none, and no problem."""
-    lock = Lock(path)
+    lock = LockFile(path)
     try:
         data = read_file(path, _DESCRIPTION, max_bytes=_MAX_BYTES) if path.exists() else b""
     except (InputFileError, OSError):

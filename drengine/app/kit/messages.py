@@ -1,7 +1,7 @@
 """Exchange an open run's requests and responses, through the kit or by offline transfer.
 
-A request (`Call`) is verified here. A response is not: anyone who can write to the kit can add one,
-so its reader checks it exactly like a file from an offline transfer.
+A request (`KitCall`) is verified here. A response is not: anyone who can write to the kit can add
+one, so its reader checks it exactly like a file from an offline transfer.
 
 The kit's versions travel with these files, so that both sides learn of a removed key or role.
 """
@@ -23,8 +23,8 @@ from drengine.errors import InputFileError, KitRefused, KitUnavailable
 from drengine.files import read_file
 from drengine.kit.call import (
     MAX_CALL_FILE_BYTES,
-    Call,
     CallFile,
+    KitCall,
     is_unverified_call,
     pack_call,
     unpack_call,
@@ -40,7 +40,7 @@ _CALLS: Final = "calls"
 _REPLIES: Final = "replies"
 
 
-class Reply(StrEnum):
+class ReplyKind(StrEnum):
     """The kinds of message that people send about a run."""
 
     DECISION = "decision"
@@ -49,7 +49,7 @@ class Reply(StrEnum):
     CEREMONY_RESULT = "ceremony-result"
 
 
-def queue_call(kit: Kit, call: Call, signer: Signer) -> bytes:
+def queue_call(kit: Kit, call: KitCall, signer: Signer) -> bytes:
     """Sign a request and queue it for `Kit.flush`; return it as a file for offline transfer."""
     # The previous request may be from another machine, whose clock was ahead of this one's.
     previous = newest_call(kit, call.run)
@@ -63,13 +63,13 @@ def call_file(kit: Kit, record: bytes) -> bytes:
     return pack_call(record, kit.chain)
 
 
-def newest_call(kit: Kit, run: str) -> Call | None:
+def newest_call(kit: Kit, run: str) -> KitCall | None:
     """Return a root run's current request; None if it has none.
 
     This is the operator's newest request, unless approvers have since confirmed an unverified
     person who drives the run.
     """
-    operator_call = next(filter(None, kit.parsed(f"{_CALLS}/{run}", _parse_call)), None)
+    operator_call = next(filter(None, kit.parse_records(f"{_CALLS}/{run}", _parse_call)), None)
     for call in confirmed_calls(kit, run):
         if operator_call is None:
             return call
@@ -82,7 +82,7 @@ def newest_call(kit: Kit, run: str) -> Call | None:
 def is_call_damaged(kit: Kit, run: str) -> bool:
     """Return whether this machine's newest request of a root run is gone or changed in the kit."""
     name = next(kit.local.files.names(f"{_CALLS}/{run}"), None)
-    return name is not None and kit.lacks(name)
+    return name is not None and kit.lacks_uploaded_file(name)
 
 
 def has_ended(kit: Kit, run: str) -> bool:
@@ -90,7 +90,7 @@ def has_ended(kit: Kit, run: str) -> bool:
     return any(head.is_over and not head.is_retired for head in kit_runs(kit, run))
 
 
-def open_calls(kit: Kit, *, with_ended_runs: bool = True) -> list[Call]:
+def open_calls(kit: Kit, *, with_ended_runs: bool = True) -> list[KitCall]:
     """Return the current request of each run that needs someone, the newest first."""
     runs = {name.split("/")[1] for name in kit.names(_CALLS)}
     runs |= {call.run for call in confirmed_calls(kit)}
@@ -116,7 +116,7 @@ def unpack_call_file(path: Path) -> CallFile:
         raise _not_a_call_error(path, str(error)) from None
 
 
-def read_call_file(kit: Kit, path: Path) -> Call:
+def read_call_file(kit: Kit, path: Path) -> KitCall:
     """Verify a request file, and store the request and any newer versions on this machine.
 
     Raises:
@@ -141,7 +141,7 @@ def read_call_file(kit: Kit, path: Path) -> Call:
     return call
 
 
-def send_reply(kit: Kit, run: str, kind: Reply, data: bytes) -> bool:
+def send_reply(kit: Kit, run: str, kind: ReplyKind, data: bytes) -> bool:
     """Write a response for a root run to the kit; return False if it needs offline transfer.
 
     A response is never queued, so that a decision can't arrive later without its signer knowing.
@@ -154,7 +154,7 @@ def send_reply(kit: Kit, run: str, kind: Reply, data: bytes) -> bool:
         return False
 
 
-def new_replies(kit: Kit, run: str, kind: Reply, seen: set[str]) -> Iterator[tuple[str, bytes]]:
+def new_replies(kit: Kit, run: str, kind: ReplyKind, seen: set[str]) -> Iterator[tuple[str, bytes]]:
     """Yield the name and unverified content of each response that isn't in `seen`.
 
     Each yielded name is added to `seen`.
@@ -162,7 +162,7 @@ def new_replies(kit: Kit, run: str, kind: Reply, seen: set[str]) -> Iterator[tup
     for name in kit.names(f"{_REPLIES}/{run}/{kind}"):
         if name in seen:
             continue
-        data = kit.unverified(name)
+        data = kit.read_unverified(name)
         if data:
             seen.add(name)
             yield name, data
@@ -178,9 +178,9 @@ def _follow_request_versions(kit: Kit, request_file: CallFile) -> None:
         raise KitRefused(text, hint="Tell the owners.")
 
 
-def _parse_call(record: KitRecord) -> Call | None:
+def _parse_call(record: KitRecord) -> KitCall | None:
     """Return a record's request; None if its key is retired, because it may then be backdated."""
-    call = Call.from_json(record.body, record.by, record.at_ms)
+    call = KitCall.from_json(record.body, record.by, record.at_ms)
     if record.name.split("/")[:-1] != [_CALLS, call.run]:
         raise ValueError("it is another kind of record")
     return None if record.is_retired else call

@@ -25,7 +25,7 @@ from drengine.app.kit.local_copy import remembered_chain
 from drengine.app.kit.open_work import OpenWork
 from drengine.app.kit.options import CONFIG_FILE, FoundBy, KitOptions
 from drengine.app.kit.remote import is_reading_replica, remote_storage, with_secondary
-from drengine.app.kit.results import measured, serving_hsm
+from drengine.app.kit.results import read_durations, serving_hsm
 from drengine.app.kit.storage import kit_address, primary_address
 from drengine.app.kit.unpack import domain_file
 from drengine.app.reporter import SILENT, Reporter
@@ -40,7 +40,7 @@ _PREFETCH_SECONDS_AFTER: Final = 5.0
 """How long a command waits for the copy before it starts, and after it has ended."""
 
 
-class Use(Enum):
+class KitUse(Enum):
     """What a command needs of the kit."""
 
     CHANGE = auto()
@@ -58,7 +58,7 @@ def open_kit(
     home: Home,
     options: KitOptions,
     sign_in: SignIn,
-    use: Use,
+    use: KitUse,
     reporter: Reporter = SILENT,
     *,
     is_for_display: bool = False,
@@ -80,12 +80,12 @@ def open_kit(
         try:
             kit = stack.enter_context(open_named(home, kit_options, sign_in, use, reporter))
         except MoveRefused as refusal:
-            if use is Use.CHANGE or kit_options.address or not refusal.known_address:
+            if use is KitUse.CHANGE or kit_options.address or not refusal.known_address:
                 raise
             reporter.warning(
                 f"⚠ {kit_options.config_path} is ignored. {refusal.message}.\n  {refusal.hint}"
             )
-            kit_options = KitOptions().at(refusal.known_address, FoundBy.EARLIER_USE)
+            kit_options = KitOptions().for_address(refusal.known_address, FoundBy.EARLIER_USE)
             kit = stack.enter_context(open_named(home, kit_options, sign_in, use, reporter))
         reporter.name_kit_in_plans(kit.address)
         yield kit
@@ -126,7 +126,7 @@ def read_kit(
     home: Home,
     options: KitOptions,
     reporter: Reporter = SILENT,
-    use: Use = Use.READ,
+    use: KitUse = KitUse.READ,
     sign_in: SignIn | None = None,
 ) -> Iterator[KitReading]:
     """Open the kit for a command that only shows something, and must work while the kit hangs.
@@ -154,7 +154,7 @@ def _open_named_kit(
     home: Home,
     options: KitOptions,
     sign_in: SignIn,
-    use: Use,
+    use: KitUse,
     reporter: Reporter,
     *,
     is_for_display: bool,
@@ -176,30 +176,30 @@ def _open_named_kit(
     )
     storage = open_at(endpoint)
     # A change needs the kit itself, and the daily job must report the outage.
-    if use is Use.READ or is_for_display:
+    if use is KitUse.READ or is_for_display:
         storage = with_secondary(storage, endpoint, open_at, reporter)
 
     with closing(storage), ExitStack() as stack:
         kit = Kit(home, address, file, storage, reporter, remembered)
         try:
-            verify_kit(kit, options, is_unattended=use is Use.UNATTENDED)
+            verify_kit(kit, options, is_unattended=use is KitUse.UNATTENDED)
         except (KitRefused, KitUnavailable) as error:
-            if use is Use.CHANGE or not kit.chain:
+            if use is KitUse.CHANGE or not kit.chain:
                 raise
             kit.fall_back(error)
-        require_same_world(kit)
+        require_lab_match(kit)
         kit.local.remember((), "")  # creates only the folders: the kit isn't admitted yet
-        stack.enter_context(prefetching(kit))
+        stack.enter_context(prefetch_for_recovery(kit))
         admit_kit(kit, known, options)
         if kit.anchor is not expected_anchor:
             reporter.notice(f"The kit was checked against {kit.anchor.value} instead.")
         report_anchor(kit)
         remember_chain(kit)
-        if use is Use.CHANGE:
+        if use is KitUse.CHANGE:
             with suppress(KitUnavailable):  # the command may only need to read
                 kit.put_versions_back()
         ignored_edits = sorted(kit.edits.keys() - kit.effective_edits.keys())
-        if file and ignored_edits and use is not Use.CHANGE:
+        if file and ignored_edits and use is not KitUse.CHANGE:
             reporter.warning(_describe_ignored_edits(file, ignored_edits))
         yield kit
 
@@ -253,7 +253,7 @@ def _known_hsm(remembered: Chain, file: ConfigFile | None) -> str:
     return file.config.hsm if file else ""
 
 
-def require_same_world(kit: Kit) -> None:
+def require_lab_match(kit: Kit) -> None:
     """Raise `LabMismatch` if the kit is a lab's and this session isn't, or the reverse."""
     if kit.content.is_lab and kit.home.lab is None:
         hint = "Put 'drengine lab exec --' in front of the command, or use another folder."
@@ -264,7 +264,7 @@ def require_same_world(kit: Kit) -> None:
 
 
 @contextmanager
-def prefetching(kit: Kit) -> Iterator[None]:
+def prefetch_for_recovery(kit: Kit) -> Iterator[None]:
     """Copy the files that `recover` reads to this machine, so that it works while the kit is down.
 
     On a slow link, the copy continues in the background while the command runs. It reports nothing
@@ -286,4 +286,4 @@ def _read_for_recover(kit: Kit) -> None:
     if kit.content.has_domain_file:
         domain_file(kit)
     OpenWork.read(kit)
-    measured(kit, hsm)
+    read_durations(kit, hsm)

@@ -15,7 +15,7 @@ from typing import Final
 from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.results import OUTCOMES, Outcome
+from drengine.app.kit.results import OUTCOMES, RunOutcome
 from drengine.app.status.recoveries import overtakes
 from drengine.evidence.report.readiness import PROTECTION, Todo
 from drengine.kit.records import KitRecord
@@ -44,16 +44,16 @@ class OpenWork:
         accepted: each acceptance, by its key.
     """
 
-    outcomes: Sequence[Outcome]
-    void: Sequence[Outcome]
+    outcomes: Sequence[RunOutcome]
+    void: Sequence[RunOutcome]
     accepted: Mapping[str, Acceptance]
 
     @classmethod
     def read(cls, kit: Kit) -> OpenWork:
         """Read the records from the kit or, in an outage, from this machine's copy."""
-        valid: dict[str, Outcome] = {}
-        revoked: dict[str, Outcome] = {}
-        for is_revoked, outcome in kit.parsed(OUTCOMES, _parse_outcome, with_revoked=True):
+        valid: dict[str, RunOutcome] = {}
+        revoked: dict[str, RunOutcome] = {}
+        for is_revoked, outcome in kit.parse_records(OUTCOMES, _parse_outcome, with_revoked=True):
             if outcome is None:
                 continue
             if is_revoked:
@@ -64,7 +64,7 @@ class OpenWork:
         void = [outcome for run, outcome in revoked.items() if run not in valid_recoveries]
         return cls(list(valid.values()), void, _read_acceptances(kit))
 
-    def incidents(self, hsm: str) -> list[Outcome]:
+    def incidents(self, hsm: str) -> list[RunOutcome]:
         """Return an HSM's open recoveries, unless a later one has finished or they are accepted."""
         return [
             outcome
@@ -81,7 +81,7 @@ class OpenWork:
         )
         return run not in self.accepted and not is_overtaken
 
-    def unprotected(self, hsm: str) -> list[Outcome]:
+    def unprotected_recoveries(self, hsm: str) -> list[RunOutcome]:
         """Return the latest outcome of each recovery that led to an HSM and lacks protection.
 
         A recovery is left out if its latest outcome, or that of a later follow-up run that covers
@@ -116,7 +116,7 @@ class OpenWork:
             put_acceptance(kit, key, self.accepted[key].finding, self.accepted[key].note, signer)
 
 
-def _with_predecessors(hsm: str, recoveries: Sequence[Outcome]) -> set[str]:
+def _with_predecessors(hsm: str, recoveries: Sequence[RunOutcome]) -> set[str]:
     """Return an HSM's name, and the names of all HSMs from which recoveries have led to it."""
     names = {hsm}
     while True:
@@ -136,7 +136,9 @@ def _read_acceptances(kit: Kit) -> dict[str, Acceptance]:
     accepted: dict[str, Acceptance] = {}
     former_signers: dict[str, str] = {}
     operators = {person.name for person in kit.content.people.with_role(OPERATOR)}
-    for key, record in kit.parsed(ACCEPTED, lambda record: (str(record.body["key"]), record)):
+    for key, record in kit.parse_records(
+        ACCEPTED, lambda record: (str(record.body["key"]), record)
+    ):
         if record.by in operators:
             finding, note = (str(record.body.get(name, "")) for name in ("finding", "note"))
             accepted[key] = Acceptance(finding, note, record.by, record.at_ms)
@@ -151,14 +153,14 @@ def _read_acceptances(kit: Kit) -> dict[str, Acceptance]:
     return accepted
 
 
-def _parse_outcome(record: KitRecord) -> tuple[bool, Outcome | None]:
+def _parse_outcome(record: KitRecord) -> tuple[bool, RunOutcome | None]:
     """Return whether a record's key is revoked, and as much of its outcome as can be used."""
-    outcome = Outcome.read(record)
+    outcome = RunOutcome.read(record)
     if not record.is_revoked:
         return False, outcome
     # A stolen key may raise a doubt about a recovery, but may add no text, command or date.
     if outcome.is_recovery and outcome.hsms and re.fullmatch("r-[0-9a-f]{12}", outcome.run):
-        return True, Outcome(outcome.run, tuple(map(str, outcome.hsms)), recovery=outcome.run)
+        return True, RunOutcome(outcome.run, tuple(map(str, outcome.hsms)), recovery=outcome.run)
     return True, None
 
 
@@ -175,7 +177,7 @@ def lost_journal_id(run: str) -> str:
     return f"journal-{run}"
 
 
-def missing_since(outcome: Outcome) -> tuple[Todo, ...]:
+def protection_findings(outcome: RunOutcome) -> tuple[Todo, ...]:
     """Return the findings for an outcome from `OpenWork.unprotected`.
 
     If the outcome doesn't show what is missing, that itself is the finding.
@@ -202,4 +204,4 @@ def previous_inventory_file(kit: Kit, hsm: str) -> Path | None:
     if not inventory:
         return None
     files = {"inventory.json": inventory_bytes(inventory)}
-    return kit.local.unpacked("inventory", files) / "inventory.json"
+    return kit.local.unpack("inventory", files) / "inventory.json"

@@ -50,7 +50,7 @@ class KitOptions:
     found_by: FoundBy = FoundBy.FLAG
     correct_words: Callable[[str, Sequence[str]], str] | None = None
 
-    def corrected(self, words: str, versions: Iterable[Version]) -> str:
+    def offer_correction(self, words: str, versions: Iterable[Version]) -> str:
         """Return typed words, after the person has had the chance to correct a mistake in them."""
         if self.ask_words is None or self.correct_words is None:
             return words
@@ -65,7 +65,7 @@ class KitOptions:
             return self.config.expanduser()
         return Path(CONFIG_FILE) if Path(CONFIG_FILE).exists() else None
 
-    def at(self, address: str, found_by: FoundBy) -> KitOptions:
+    def for_address(self, address: str, found_by: FoundBy) -> KitOptions:
         """Return options for this address alone.
 
         They ignore `drengine.yaml`, which may be broken or belong to another estate.

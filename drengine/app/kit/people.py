@@ -11,7 +11,7 @@ from typing import Final
 from drengine.app.kit.identity import with_job_key
 from drengine.app.kit.journals import kit_runs
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.publish import Proposal, proposals
+from drengine.app.kit.publish import VersionProposal, proposals
 from drengine.app.kit.unpack import custody_proofs, join_requests, register_folder, trust_folder
 from drengine.app.kit.unsigned_recoveries import (
     confirmed_calls,
@@ -28,14 +28,14 @@ from drengine.kit.version import OPERATOR, OWNER, Content, People, has_end
 from drengine.model.known import has_signed_settings
 from drengine.model.runbook import RunClass
 from drengine.model.times import DAY_MS, utc_seconds
-from drengine.trust.approvers import TrustedKey
+from drengine.trust.approvers import TrustedPublicKey
 
 _REQUEST_DAYS: Final = 30
 _ADVISED_OWNERS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class KitMember:
     """One row in the list of people.
 
     Attributes:
@@ -49,31 +49,31 @@ class Member:
     domain_shown: str = ""
 
 
-def members(kit: Kit) -> list[Member]:
+def list_members(kit: Kit) -> list[KitMember]:
     """Return the approvers and custodians as one list, without the people who were removed."""
     people = kit.content.people
     domain = kit.content.domain
     now_ms = kit.home.clock().now_ms()
-    rows: dict[str, Member] = {}
+    rows: dict[str, KitMember] = {}
     for person in people.register.people:
-        is_removed = all(key.refuses(now_ms + 1) for key in person.keys)
+        is_removed = all(key.why_invalid(now_ms + 1) for key in person.keys)
         if not is_removed:
             contact = people.contacts.get(person.name, "")
-            rows[comparable(person.name)] = Member(person.name, person.roles, contact)
+            rows[comparable(person.name)] = KitMember(person.name, person.roles, contact)
     domain_shown_at = {
         custody.proof.x5t_256: utc_seconds(custody.proof.at_ms)
         for custody in custody_proofs(kit)
         if custody.domain == domain["sha256"]
     }
     for holder in changes.share_holders(people, domain):
-        row = rows.get(comparable(holder.name)) or Member(holder.name, contact=holder.contact)
+        row = rows.get(comparable(holder.name)) or KitMember(holder.name, contact=holder.contact)
         rows[comparable(holder.name)] = replace(
             row, custodian=True, domain_shown=domain_shown_at.get(holder.x5t_256, "")
         )
     return [row for _, row in sorted(rows.items())]
 
 
-def waiting(kit: Kit) -> list[JoinRequest]:
+def pending_join_requests(kit: Kit) -> list[JoinRequest]:
     """Return the recent requests to join that no owner has admitted, the oldest first."""
     people = kit.content.people
     since_ms = kit.home.clock().now_ms() - _REQUEST_DAYS * DAY_MS
@@ -122,7 +122,9 @@ def starters_without_role(kit: Kit) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def with_code(requests: Iterable[JoinRequest], code: str, attempt: int = 1) -> JoinRequest:
+def find_request_by_code(
+    requests: Iterable[JoinRequest], code: str, attempt: int = 1
+) -> JoinRequest:
     """Return the request to join whose code a person has read aloud.
 
     Raises:
@@ -148,13 +150,13 @@ def require_known_name(people: People, requests: Iterable[JoinRequest], name: st
     """
     others = [custodian.name for custodian in changes.custodians(people).values()]
     others += [request.name for request in requests]
-    if people.named(name) or comparable(name) in map(comparable, others):
+    if people.find_person(name) or comparable(name) in map(comparable, others):
         return name
     raise changes.unknown_person(people, name)
 
 
 @dataclass(slots=True)
-class Wishes:
+class PeopleChanges:
     """The changes of people that an owner asks for.
 
     Attributes:
@@ -168,7 +170,7 @@ class Wishes:
     dropped: list[tuple[str, tuple[str, ...]]] = field(default_factory=list)
     remove: tuple[str, ...] = ()
     is_compromised: bool = False
-    job_key: TrustedKey | None = None
+    job_key: TrustedPublicKey | None = None
 
     def __bool__(self) -> bool:
         return any((self.admit, self.roles, self.dropped, self.remove, self.job_key))
@@ -190,7 +192,7 @@ class Wishes:
         return replace(content, people=people)
 
 
-def overtaken(kit: Kit) -> list[Proposal]:
+def outdated_proposals(kit: Kit) -> list[VersionProposal]:
     """Return the proposals that can't be signed any more, because another version came first.
 
     A proposal is left out if it became the newest version, or if its owner has made a new one.
@@ -204,7 +206,7 @@ def overtaken(kit: Kit) -> list[Proposal]:
     ]
 
 
-def advice(content: Content) -> Iterator[str]:
+def safety_advice(content: Content) -> Iterator[str]:
     """Yield advice about too few owners, custodians or combiners, and about unsigned settings."""
     owner_count = len(content.people.with_role(OWNER))
     if owner_count < _ADVISED_OWNERS:

@@ -16,7 +16,13 @@ from drengine.app.kit.remote import remote_storage
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import GuardError, InputError, KitRefused
-from drengine.kit.chain import SIGN_IT, HalfSigned, needs_two, signatures_needed, why_not_after
+from drengine.kit.chain import (
+    SIGN_IT,
+    HalfSigned,
+    requires_two_owners,
+    signatures_needed,
+    why_not_after,
+)
 from drengine.kit.signed import file_bytes
 from drengine.kit.version import OWNER, Content, Version, sign_version
 from drengine.trust.signatures import Signer
@@ -30,7 +36,7 @@ _PROPOSALS: Final = "proposals"
 
 
 @dataclass(frozen=True, slots=True)
-class Proposal:
+class VersionProposal:
     """A version that one owner has signed, and that needs a second owner's signature."""
 
     by: str
@@ -72,7 +78,9 @@ def create_kit(
         yield kit
 
 
-def publish(kit: Kit, change: Callable[[Content], Content], signer: Signer) -> Proposal | None:
+def publish(
+    kit: Kit, change: Callable[[Content], Content], signer: Signer
+) -> VersionProposal | None:
     """Apply a change to the newest version, and sign it.
 
     Returns a proposal if a second owner must sign, and otherwise None. If another owner was faster,
@@ -83,9 +91,11 @@ def publish(kit: Kit, change: Callable[[Content], Content], signer: Signer) -> P
         GuardError: the signer isn't an owner, or the change isn't allowed.
     """
     while True:
-        base = planned_by(kit, require_owner(kit.content, signer.keyid))
+        base = proposed_content(kit, require_owner(kit.content, signer.keyid))
         content = change(base)
-        needs_two_owners = needs_two(base, content) or needs_two(kit.content, change(kit.content))
+        needs_two_owners = requires_two_owners(base, content) or requires_two_owners(
+            kit.content, change(kit.content)
+        )
         if not needs_two_owners:  # the change needn't wait for the signer's open proposal
             base = kit.content
             content = change(kit.content)
@@ -98,7 +108,7 @@ def publish(kit: Kit, change: Callable[[Content], Content], signer: Signer) -> P
             return None
 
 
-def planned_by(kit: Kit, owner: str) -> Content:
+def proposed_content(kit: Kit, owner: str) -> Content:
     """Return the content of an owner's open proposal, or else of the newest version."""
     for proposal in proposals(kit):
         if proposal.by == owner:
@@ -106,17 +116,17 @@ def planned_by(kit: Kit, owner: str) -> Content:
     return kit.content
 
 
-def propose(kit: Kit, content: Content, signer: Signer) -> Proposal:
+def propose(kit: Kit, content: Content, signer: Signer) -> VersionProposal:
     """Write a proposal, which replaces the signer's earlier one."""
     require_newest(kit)
     version = _sign(kit.home, kit.version, content, signer)
-    proposal = Proposal(require_owner(kit.content, signer.keyid), version)
+    proposal = VersionProposal(require_owner(kit.content, signer.keyid), version)
     name = f"{_PROPOSALS}/{version.number:06}/{proposal.id}.json"
     kit.storage.create(name, file_bytes(version.envelope))
     return proposal
 
 
-def proposals(kit: Kit, base: Version | None = None) -> list[Proposal]:
+def proposals(kit: Kit, base: Version | None = None) -> list[VersionProposal]:
     """Return each owner's newest proposal for the version after `base`, by default the newest."""
     base = base or kit.version
     stored = stored_versions(kit.storage, f"{_PROPOSALS}/{base.number + 1:06}", kit.skip)
@@ -125,7 +135,7 @@ def proposals(kit: Kit, base: Version | None = None) -> list[Proposal]:
         version = stored[name]
         owners = version.signed_by(base.content.people) if version.previous == base.digest else ()
         if owners:
-            newest_by_owner[owners[0]] = Proposal(owners[0], version)
+            newest_by_owner[owners[0]] = VersionProposal(owners[0], version)
         else:
             kit.skip(name, "no owner has proposed it")
     return [
@@ -135,16 +145,16 @@ def proposals(kit: Kit, base: Version | None = None) -> list[Proposal]:
     ]
 
 
-def half_signed_proposals(kit: Kit) -> list[Proposal]:
+def half_signed_proposals(kit: Kit) -> list[VersionProposal]:
     """Return the half-signed version, if there is one, as a proposal of the owner who signed it."""
     half_signed = kit.half_signed
     if half_signed is None:
         return []
     signers = half_signed.version.signed_by(half_signed.before[-1].content.people)
-    return [Proposal(signers[0], half_signed.version)]
+    return [VersionProposal(signers[0], half_signed.version)]
 
 
-def base_of(kit: Kit, proposal: Proposal) -> Content:
+def content_before(kit: Kit, proposal: VersionProposal) -> Content:
     """Return the content that a proposal changes."""
     versions = (*kit.chain, *(kit.half_signed.before if kit.half_signed else ()))
     return next(
@@ -152,7 +162,7 @@ def base_of(kit: Kit, proposal: Proposal) -> Content:
     )
 
 
-def countersign(kit: Kit, proposal: Proposal, signer: Signer) -> None:
+def countersign(kit: Kit, proposal: VersionProposal, signer: Signer) -> None:
     """Add the second signature to a proposal or a half-signed version, so that it counts.
 
     Raises:
@@ -162,7 +172,7 @@ def countersign(kit: Kit, proposal: Proposal, signer: Signer) -> None:
     if kit.half_signed and kit.half_signed.version.digest == proposal.version.digest:
         _complete_half_signed(kit, kit.half_signed, signer)
         return
-    version = proposal.version.countersigned(signer)
+    version = proposal.version.countersign(signer)
     if why := why_not_after(kit.chain, version):
         raise GuardError(f"the proposal wasn't accepted: {why}", hint="Ask another owner to sign.")
     if _append(kit, version):
@@ -202,7 +212,7 @@ def update_file(kit: Kit) -> bool:
 
 def _sign(home: Home, previous: Version | None, content: Content, signer: Signer) -> Version:
     """Sign the version after `previous`. Refuse invalid content, and a signer who is no owner."""
-    if why := content.people.problem():
+    if why := content.people.why_invalid():
         raise GuardError(f"{why}; nothing was changed", hint="'drengine people' lists the people.")
     require_owner(previous.content if previous else content, signer.keyid)
     try:
@@ -213,7 +223,7 @@ def _sign(home: Home, previous: Version | None, content: Content, signer: Signer
 
 def _complete_half_signed(kit: Kit, half_signed: HalfSigned, signer: Signer) -> None:
     """Store a half-signed version with a second signature, and follow the versions behind it."""
-    version = half_signed.version.countersigned(signer)
+    version = half_signed.version.countersign(signer)
     if why := why_not_after(half_signed.before, version):
         hint = f"Ask another owner of version {half_signed.before[-1].number} to sign."
         raise GuardError(f"version {version.number} wasn't signed: {why}", hint=hint)
@@ -235,7 +245,7 @@ def _append(kit: Kit, version: Version) -> bool:
     is_ours = kit.storage.create(name, file_bytes(version.envelope))
     kit.follow_versions()
     if kit.version.number < version.number:
-        if archive_error := kit.archived_versions():
+        if archive_error := kit.archive_error():
             raise archive_error
         require_newest(kit)
         raise KitRefused(

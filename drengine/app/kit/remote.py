@@ -23,7 +23,7 @@ from drengine.model.backup_folders import is_secondary, secondary_url
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES
 
 if TYPE_CHECKING:
-    from drengine.azure.auth import Session
+    from drengine.azure.auth import AzureSession
     from drengine.azure.kit_container import KitContainer
 
 T = TypeVar("T")
@@ -204,8 +204,8 @@ class _WithSecondary:
         self._reader = self._primary
         return has_data
 
-    def archived(self) -> frozenset[str]:
-        return self._reader.archived()
+    def archived_names(self) -> frozenset[str]:
+        return self._reader.archived_names()
 
     def close(self) -> None:
         for storage in filter(None, (self._primary, self._secondary)):
@@ -247,8 +247,8 @@ class _Share:
     def create(self, name: str, data: bytes) -> bool:
         return self._call(lambda: self._folder.create(name, data), len(data))
 
-    def archived(self) -> frozenset[str]:
-        return self._folder.archived()
+    def archived_names(self) -> frozenset[str]:
+        return self._folder.archived_names()
 
     def close(self) -> None:
         self._folder.close()
@@ -275,7 +275,7 @@ class _Container:
         self._url = url
         self._wait = wait
         self._knows_hsm = knows_hsm
-        self._open: tuple[Session, KitContainer] | None = None
+        self._open: tuple[AzureSession, KitContainer] | None = None
         self._signing_in = asyncio.Lock()
         self._closed = asyncio.Event()
         self._loop: Future[asyncio.AbstractEventLoop] = Future()
@@ -299,7 +299,7 @@ class _Container:
         has_same_bytes = self._call(lambda client: client.create(name, data), len(data))
         return has_same_bytes or has_content(self, name, data)
 
-    def archived(self) -> frozenset[str]:
+    def archived_names(self) -> frozenset[str]:
         return self._open[1].archived if self._open else frozenset()
 
     def close(self) -> None:

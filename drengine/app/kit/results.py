@@ -15,7 +15,7 @@ from typing import Final
 
 from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.kit import Kit
-from drengine.app.status.copy_left import CopyLeft, copy_left
+from drengine.app.status.copy_left import UnpurgedHsm, copy_left
 from drengine.app.status.protection import Protection, protection_of
 from drengine.app.status.recoveries import closing_inventory, finished_ms, recovery_of
 from drengine.app.status.run_marks import note_daily_check
@@ -29,8 +29,8 @@ from drengine.journal.store import JournalStore
 from drengine.kit.records import KitRecord
 from drengine.kit.signed import untrusted
 from drengine.kit.succession import (
-    Serving,
-    Succession,
+    HsmSuccession,
+    ProductionHsm,
     changed_ms,
     followed_successions,
     read_succession,
@@ -51,12 +51,12 @@ _SUCCESSIONS: Final = "successions"
 
 _DURATIONS: Final = "durations"
 
-Measured = dict[str, tuple[int, str]]
+ActionDurations = dict[str, tuple[int, str]]
 """Action -> its duration in milliseconds, and the run in which that was measured."""
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class RunOutcome:
     """A summary of one run for later checks, which may never see the run's journal.
 
     Attributes:
@@ -78,7 +78,7 @@ class Outcome:
     practised_ms: int = 0
     is_recovery: bool = False
     unprotected: tuple[Todo, ...] | None = None
-    copy: CopyLeft | None = None
+    copy: UnpurgedHsm | None = None
     inventory: str = ""
     recovery: str = ""
     began_ms: int = 0
@@ -90,25 +90,25 @@ class Outcome:
         return max((self.began_ms, *(todo.since_ms for todo in self.unprotected or ())))
 
     @classmethod
-    def read(cls, record: KitRecord) -> Outcome:
+    def read(cls, record: KitRecord) -> RunOutcome:
         """Return the outcome in a record of the kit."""
         doc = record.body
         unprotected = doc["unprotected"]
         outcome = replace(cls(**doc), hsms=tuple(doc["hsms"]), covers=tuple(doc["covers"]))
         if unprotected is not None:
             unprotected = tuple(Todo(**finding) for finding in unprotected)
-        copy = CopyLeft(**doc["copy"]) if doc["copy"] else None
+        copy = UnpurgedHsm(**doc["copy"]) if doc["copy"] else None
         return replace(outcome, unprotected=unprotected, copy=copy)
 
 
-def outcome_of(store: JournalStore, state: RunState) -> Outcome:
+def summarize_run(store: JournalStore, state: RunState) -> RunOutcome:
     """Summarize a run in its current state."""
     inputs = state.first_record["inputs"]
     is_incident = state.run_class is RunClass.INCIDENT
     hsms = tuple(
         str(inputs[name]).lower() for name in ("source_hsm", "target_hsm") if inputs.get(name)
     )
-    outcome = Outcome(state.run, hsms, copy=copy_left(state))
+    outcome = RunOutcome(state.run, hsms, copy=copy_left(state))
     recovery = recovery_of(store, state)
 
     declares_loss = is_incident and "incident_at" in inputs
@@ -174,11 +174,11 @@ def record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> 
     operator = kit.content.people.signer_in_role(signer.keyid, OPERATOR)
     if not operator or state.run_class in (RunClass.ROUTINE, RunClass.TABLETOP):
         return
-    outcome = outcome_of(store, state)
+    outcome = summarize_run(store, state)
     recorded_outcomes = (
-        recorded for recorded in kit.parsed(OUTCOMES, Outcome.read) if recorded.run == run
+        recorded for recorded in kit.parse_records(OUTCOMES, RunOutcome.read) if recorded.run == run
     )
-    before = next(recorded_outcomes, Outcome(run, outcome.hsms))
+    before = next(recorded_outcomes, RunOutcome(run, outcome.hsms))
     if outcome.unprotected is None:  # a later loss doesn't change what was found
         outcome = replace(outcome, unprotected=before.unprotected)
     if outcome == before:
@@ -225,7 +225,9 @@ def daily_check_follows(kit: Kit) -> dict[RunId, bool]:
     The check doesn't follow a recovery whose succession the kit has refused, until an owner changes
     `hsm`.
     """
-    outcomes = [outcome for outcome in kit.parsed(OUTCOMES, Outcome.read) if outcome.is_recovery]
+    outcomes = [
+        outcome for outcome in kit.parse_records(OUTCOMES, RunOutcome.read) if outcome.is_recovery
+    ]
     if not outcomes:
         return {}
     followed = followed_successions(kit.chain, successions(kit))
@@ -233,7 +235,7 @@ def daily_check_follows(kit: Kit) -> dict[RunId, bool]:
     production_hsm = followed[-1].target if followed else kit.content.config.hsm_name.lower()
     configured_ms = changed_ms(kit.chain).get("hsm", kit.chain[0].at_ms)
 
-    def is_followed(recovery: Outcome) -> bool:
+    def is_followed(recovery: RunOutcome) -> bool:
         source = recovery.hsms[0]
         target = recovery.hsms[-1]
         if target == production_hsm:
@@ -251,14 +253,14 @@ def serving_hsm(kit: Kit) -> str:
     return serving(kit).hsm
 
 
-def successions(kit: Kit) -> list[Succession]:
+def successions(kit: Kit) -> list[HsmSuccession]:
     """Return the approved recoveries that operators have signed."""
     # An approver has signed these too, so one stolen key doesn't void them.
-    recorded = kit.parsed(_SUCCESSIONS, partial(_parse_succession, kit), with_revoked=True)
+    recorded = kit.parse_records(_SUCCESSIONS, partial(_parse_succession, kit), with_revoked=True)
     return [succession for succession in recorded if succession]
 
 
-def serving(kit: Kit, unsigned: Iterable[Succession] = ()) -> Serving:
+def serving(kit: Kit, unsigned: Iterable[HsmSuccession] = ()) -> ProductionHsm:
     """Return the production HSM, and the inputs for its backups that recoveries have changed.
 
     An input is left out if an edit of `drengine.yaml` sets it. So is the identity, if a SAS is
@@ -274,12 +276,12 @@ def serving(kit: Kit, unsigned: Iterable[Succession] = ()) -> Serving:
     return replace(production, storage=storage)
 
 
-def _parse_succession(kit: Kit, record: KitRecord) -> Succession | None:
+def _parse_succession(kit: Kit, record: KitRecord) -> HsmSuccession | None:
     journal = kit.get_object(record.body["journal"])
     return verified_succession(kit, journal, record.by) if journal else None
 
 
-def verified_succession(kit: Kit, journal: bytes, operator: str) -> Succession:
+def verified_succession(kit: Kit, journal: bytes, operator: str) -> HsmSuccession:
     """Return the succession from one HSM to another that the approvals in a journal prove.
 
     Raises:
@@ -323,13 +325,13 @@ def record_durations(
         kit.put_record(_DURATIONS, asdict(Durations(run, list(hsms), is_lab, longest_ms)), signer)
 
 
-def measured(kit: Kit, hsm: str) -> Measured:
+def read_durations(kit: Kit, hsm: str) -> ActionDurations:
     """Return the most recently recorded duration of each action for an HSM.
 
     Durations from a lab count only for a lab's kit, and durations from Azure only for a real one.
     """
-    newest: Measured = {}
-    for durations in kit.parsed(_DURATIONS, lambda record: Durations(**record.body)):
+    newest: ActionDurations = {}
+    for durations in kit.parse_records(_DURATIONS, lambda record: Durations(**record.body)):
         if hsm.lower() in durations.hsms and durations.is_lab == kit.content.is_lab:
             older = {action: (ms, durations.run) for action, ms in durations.actions.items()}
             newest = older | newest

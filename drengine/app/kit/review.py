@@ -9,7 +9,7 @@ from itertools import islice
 
 from drengine.app.library import find_shipped
 from drengine.errors import InputFileError
-from drengine.kit.chain import Chain, since
+from drengine.kit.chain import Chain, versions_since
 from drengine.kit.changes import describe_changes, why_outdated
 from drengine.kit.version import Content, Version
 from drengine.text import utf8_bytes
@@ -26,7 +26,7 @@ def changes_to_sign(before: Content, after: Content) -> list[str]:
 
 def new_cards_advice(chain: Chain, before: Version) -> Iterator[str]:
     """Yield the advice to print new cards, if the versions after `before` outdate its words."""
-    if why := why_outdated(since(chain, before)):
+    if why := why_outdated(versions_since(chain, before)):
         yield (
             f"Earlier words no longer work on an empty machine: {why}. Commit drengine.yaml and"
             " drengine.lock, and replace any printed cards: drengine recovery-plan --sign"

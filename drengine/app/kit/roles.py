@@ -8,15 +8,15 @@ from typing import NamedTuple
 
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.runbooks import Runbooks
-from drengine.app.library import shipped
+from drengine.app.library import shipped_runbook_names
 from drengine.errors import InputError
 from drengine.kit.version import OPERATOR, OWNER
 from drengine.model.runbook import Gate
-from drengine.runbook.suggest import did_you_mean, shown
+from drengine.runbook.suggest import did_you_mean, quote_text
 from drengine.trust.approvers import (
     END_OF_TIME_MS,
     Approver,
-    who_lacks,
+    describe_missing_approvers,
     who_may_approve,
 )
 from drengine.trust.register import without_passkeys
@@ -28,7 +28,12 @@ def gates_of(kit: Kit | None) -> list[Gate]:
     if kit:  # an approver's machine may lack a plugin
         for name, error in runbooks.errors().items():
             kit.reporter.notice(f"⚠ The roles of your {name} aren't known: {error.message}")
-    return [step.gate for name in shipped() for step in runbooks.usable(name).steps() if step.gate]
+    return [
+        step.gate
+        for name in shipped_runbook_names()
+        for step in runbooks.usable(name).steps()
+        if step.gate
+    ]
 
 
 def known_roles(gates: Iterable[Gate]) -> list[str]:
@@ -37,7 +42,7 @@ def known_roles(gates: Iterable[Gate]) -> list[str]:
     return [OWNER, OPERATOR, *sorted(gate_roles - {OWNER, OPERATOR})]
 
 
-def typed_roles(typed: Iterable[str], known: Sequence[str]) -> tuple[str, ...]:
+def parse_roles(typed: Iterable[str], known: Sequence[str]) -> tuple[str, ...]:
     """Parse lists of roles that are separated by commas or spaces, in any letter case.
 
     Raises:
@@ -52,7 +57,7 @@ def typed_roles(typed: Iterable[str], known: Sequence[str]) -> tuple[str, ...]:
             if word == "custodian":
                 suggestion = ""
                 hint = "A custodian needs no role, and joins with --custodian-key FILE."
-            raise InputError(f"there is no role {shown(word)}{suggestion}", hint=hint)
+            raise InputError(f"there is no role {quote_text(word)}{suggestion}", hint=hint)
     return tuple(dict.fromkeys(by_lower[word] for word in words))
 
 
@@ -85,7 +90,7 @@ def unfilled_roles(kit: Kit, gates: Iterable[Gate]) -> Iterator[UnfilledRole]:
 
     def blocked_gates(starter: str) -> list[Gate]:
         others = who_may_approve(approvers, at_ms=END_OF_TIME_MS, starters=[starter])
-        return [gate for gate in easiest_first if who_lacks(gate, others)]
+        return [gate for gate in easiest_first if describe_missing_approvers(gate, others)]
 
     operators = [person.name for person in kit.content.people.with_role(OPERATOR)]
     if not operators:
@@ -94,7 +99,7 @@ def unfilled_roles(kit: Kit, gates: Iterable[Gate]) -> Iterator[UnfilledRole]:
     always_lacking = blocked_gates(best_placed)
     for gate in _first_of_each_role(always_lacking):
         text = _describe_shortage(gate, "nobody")
-        if not who_lacks(gate, approvers):
+        if not describe_missing_approvers(gate, approvers):
             text += f", not counting {best_placed}, who starts the runs"
         is_easiest = gate in _first_of_each_role(easiest_first)
         yield UnfilledRole(next(iter(gate.roles), ""), text, blocks=is_easiest)

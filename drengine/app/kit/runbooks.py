@@ -11,7 +11,14 @@ from typing import Final
 from drengine.app.ambiguous_yaml import warn_of_ambiguities
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.unpack import runbook_for, signed_runbooks
-from drengine.app.library import Document, Library, catalogue, find_document, find_shipped, shipped
+from drengine.app.library import (
+    Document,
+    Library,
+    catalogue,
+    find_document,
+    find_shipped,
+    shipped_runbook_names,
+)
 from drengine.app.reporter import Reporter
 from drengine.errors import DrError
 from drengine.model.canonical import Json
@@ -24,7 +31,7 @@ USE_SHIPPED: Final = "To use the runbook that comes with drengine, add --shipped
 
 
 @dataclass(frozen=True, slots=True)
-class InUse:
+class RunbookInUse:
     """The runbook that is used for the shipped runbook `name`.
 
     Attributes:
@@ -87,9 +94,9 @@ class Runbooks:
         """Shipped name -> the file that the signed `drengine.yaml` names for it."""
         configured = self.kit.config.runbooks if self.kit else {}
         # A newer release may have signed a name that this one doesn't know.
-        return {name: file for name, file in configured.items() if name in shipped()}
+        return {name: file for name, file in configured.items() if name in shipped_runbook_names()}
 
-    def find(self, name: str) -> InUse:
+    def find(self, name: str) -> RunbookInUse:
         """Return the runbook that is used for a shipped runbook, with its children.
 
         Raises:
@@ -124,8 +131,8 @@ class Runbooks:
         loaded = {child_name: load(child) for child_name, child in children.items()}
         with_children(load(root), loaded.__getitem__)  # refuses merged roles
         root = replace(root, children=children)
-        original = self.library.shipped(name)
-        return InUse(name, root, load(root), original, loaded, tuple(left_out))
+        original = self.library.load_shipped(name)
+        return RunbookInUse(name, root, load(root), original, loaded, tuple(left_out))
 
     def errors(self) -> dict[str, DrError]:
         """Return the error of each company runbook that doesn't load, by its shipped name."""
@@ -137,14 +144,14 @@ class Runbooks:
                 errors[name] = error
         return errors
 
-    def usable(self, name: str) -> InUse:
+    def usable(self, name: str) -> RunbookInUse:
         """Like `find`, but fall back to the shipped runbook on an error. Never plan with this."""
         try:
             return self.find(name)
         except DrError:
             return Runbooks(library=self.library).find(name)
 
-    def choose(self, name: str, reporter: Reporter) -> InUse:
+    def choose(self, name: str, reporter: Reporter) -> RunbookInUse:
         """Like `find`, and report which of the company's files are used."""
         try:
             in_use = self.find(name)
@@ -165,7 +172,7 @@ class Runbooks:
                 runbook_for(self.kit, own_name)  # warns if the local file differs
                 signed_file = self.signed[own_name]
                 reporter.notice(f"Using the signed copy of {signed_file} in place of {own_name}")
-            elif own_name in shipped():
+            elif own_name in shipped_runbook_names():
                 replaced = self.signed.get(own_name, own_name)
                 reporter.notice(f"Using {document.file} in place of {replaced}")
         for warning in in_use.left_out:

@@ -14,10 +14,10 @@ from drengine.files import LITTER, UNFINISHED, read_file, write_new
 from drengine.model.addresses import web_address
 from drengine.model.backup_folders import primary_url
 from drengine.model.canonical import canonical
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.runbook.input_types import looks_secret
 from drengine.system import IS_WINDOWS, stays_below
-from drengine.text import one_line, unquoted, utf8_bytes
+from drengine.text import one_line, strip_quotes, utf8_bytes
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES, parse_json
 
 REHYDRATE: Final = (
@@ -55,7 +55,7 @@ class Storage(Protocol):
     def create(self, name: str, data: bytes) -> bool:
         """Create a file unless it exists; return whether it now has this content."""
 
-    def archived(self) -> frozenset[str]:
+    def archived_names(self) -> frozenset[str]:
         """Return the files that were left out so far because they are in the archive tier."""
 
     def close(self) -> None:
@@ -87,7 +87,9 @@ def has_content(storage: Storage, name: str, data: bytes) -> bool:
 def describe_archived(names: Collection[str]) -> str:
     """Return a message that counts the archived files. Unlisted folders may have more."""
     verb = "is" if len(names) == 1 else "are"
-    return f"at least {counted(len(names), 'file')} of the kit {verb} archived, and can't be read"
+    return (
+        f"at least {format_count(len(names), 'file')} of the kit {verb} archived, and can't be read"
+    )
 
 
 def primary_address(address: str) -> str:
@@ -116,7 +118,7 @@ def kit_address(typed: str) -> str:
 
 def find_address_mistake(typed: str) -> InputError | None:
     """Return an error if an address reads as a local folder, but probably means something else."""
-    text = unquoted(typed)
+    text = strip_quotes(typed)
     if is_container(text):
         return None
     if blob := _BLOB_WITHOUT_SCHEME.match(text):
@@ -145,7 +147,7 @@ def resolve_address(typed: str, base: Path = Path()) -> str:
     Raises:
         InputError: it is a URL, but not that of a container.
     """
-    text = unquoted(typed)
+    text = strip_quotes(typed)
     if not is_container(text):
         return os.path.abspath(base / os.path.expanduser(text))  # noqa: PTH100, PTH111 - never raise
     with suppress(ValueError):
@@ -215,7 +217,7 @@ class Folder:
                 raise self._unavailable_error(str(error)) from None
         return has_content(self, name, data)
 
-    def archived(self) -> frozenset[str]:
+    def archived_names(self) -> frozenset[str]:
         """Return nothing: a folder has no tiers."""
         return frozenset()
 

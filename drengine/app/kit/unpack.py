@@ -25,13 +25,13 @@ REQUESTS: Final = "requests"
 def trust_folder(kit: Kit) -> Path:
     """Return the trust folder of the newest version."""
     people = kit.content.people
-    return kit.local.unpacked("trust", trust_files(people.register, people.sealers, people.tsa))
+    return kit.local.unpack("trust", trust_files(people.register, people.sealers, people.tsa))
 
 
 def join_requests(kit: Kit) -> Iterator[JoinRequest]:
     """Yield every request to join. Anyone who can write to the kit can add one."""
     for name in kit.names(REQUESTS):
-        data = kit.unverified(name)
+        data = kit.read_unverified(name)
         if data is None:
             continue
         try:
@@ -63,7 +63,7 @@ def register_folder(kit: Kit) -> Path | None:
     files |= {
         file_name_of(custody.proof): custody.proof.to_bytes() for custody in custody_proofs(kit)
     }
-    return kit.local.unpacked("register", files) if files else None
+    return kit.local.unpack("register", files) if files else None
 
 
 def domain_file(kit: Kit) -> Path:
@@ -72,13 +72,13 @@ def domain_file(kit: Kit) -> Path:
     data = kit.get_object(domain["sha256"]) if kit.content.has_domain_file else None
     name = "security-domain.json" if data else "security-domain-description.json"
     data = data or canonical({"schema": DESCRIPTION_SCHEMA, **domain})
-    return kit.local.unpacked("domain", {name: data}) / name
+    return kit.local.unpack("domain", {name: data}) / name
 
 
 def signed_runbooks(kit: Kit) -> Path:
     """Return a folder with the runbooks of the kit's newest version."""
     files = {name: text.encode() for name, text in kit.content.runbooks.items()}
-    return kit.local.unpacked("runbooks", files)
+    return kit.local.unpack("runbooks", files)
 
 
 def runbook_for(kit: Kit, name: str) -> str:
@@ -114,7 +114,7 @@ def notify_file(kit: Kit) -> Path | None:
     """Return the addresses to notify, as a file for `--notify`; None if there are none."""
     addresses = notify_addresses(kit)
     name = "notify.json"
-    return kit.local.unpacked("notify", {name: canonical(addresses)}) / name if addresses else None
+    return kit.local.unpack("notify", {name: canonical(addresses)}) / name if addresses else None
 
 
 def local_path(source: Kit | ConfigFile, written: str) -> Path:

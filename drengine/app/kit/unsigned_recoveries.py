@@ -23,8 +23,14 @@ from drengine.app.status.recoveries import KnownRun, finished_recoveries
 from drengine.errors import DrError
 from drengine.evidence.report.readiness import Acceptable
 from drengine.journal.store import JournalStore
-from drengine.kit.call import UNVERIFIED_CALLS, Call, Stage, caller_folder, read_unverified_call
-from drengine.kit.succession import Serving, Succession, stated_succession
+from drengine.kit.call import (
+    UNVERIFIED_CALLS,
+    KitCall,
+    UnverifiedStage,
+    caller_folder,
+    read_unverified_call,
+)
+from drengine.kit.succession import HsmSuccession, ProductionHsm, stated_succession
 from drengine.model.ids import RunId
 from drengine.model.run import how_to_sign
 from drengine.model.runbook import RunClass
@@ -38,7 +44,7 @@ _UNSIGNED_MS: Final = 30 * DAY_MS
 """A run that is never signed, such as one on a lost machine, isn't reported for longer."""
 
 
-def unverified_calls(kit: Kit, run: str = "") -> list[Call]:
+def unverified_calls(kit: Kit, run: str = "") -> list[KitCall]:
     """Return each unverified key's current request for a root run, or all runs; newest first.
 
     Anyone who can write to the kit can add such requests. So only a limited number is read, and a
@@ -61,17 +67,17 @@ def _group_by_caller(names: Iterable[str]) -> dict[str, list[str]]:
     return {caller: list(files) for caller, files in groups}
 
 
-def newest_call_by(kit: Kit, run: str, keyid: str) -> Call | None:
+def newest_call_by(kit: Kit, run: str, keyid: str) -> KitCall | None:
     """Return the current request that an unverified key has signed for a root run, if any."""
     return _first_valid_call(kit, kit.names(caller_folder(run, keyid)))
 
 
-def confirmed_calls(kit: Kit, run: str = "") -> list[Call]:
+def confirmed_calls(kit: Kit, run: str = "") -> list[KitCall]:
     """Return the unverified requests from keys for which two admitted people approved a gate."""
     return [call for call in unverified_calls(kit, run) if not call.needs_code]
 
 
-def keep_carried_call(kit: Kit, data: bytes) -> Call:
+def keep_carried_call(kit: Kit, data: bytes) -> KitCall:
     """Read an unverified request from an offline transfer, and store it on this machine.
 
     Raises:
@@ -82,42 +88,46 @@ def keep_carried_call(kit: Kit, data: bytes) -> Call:
     return call
 
 
-def unsigned_calls(kit: Kit) -> list[Call]:
+def unsigned_calls(kit: Kit) -> list[KitCall]:
     """Return the newest confirmed request of each incident whose journal no operator has signed."""
-    newest: dict[str, Call] = {}
+    newest: dict[str, KitCall] = {}
     for call in confirmed_calls(kit):
         if call.run_class == RunClass.INCIDENT:
             newest.setdefault(call.run, call)
     return [call for call in newest.values() if not _is_signed(kit, call)]
 
 
-def _is_signed(kit: Kit, call: Call) -> bool:
+def _is_signed(kit: Kit, call: KitCall) -> bool:
     # If another machine continued the run, the kit still has the first operator's earlier copy.
     heads = (newest_head(kit, listed) for listed in kit_runs(kit, call.run))
     return any(head.is_over or head.at_ms >= call.at_ms for head in heads)
 
 
-def _recent_unsigned_calls(kit: Kit) -> list[Call]:
+def _recent_unsigned_calls(kit: Kit) -> list[KitCall]:
     since_ms = kit.home.clock().now_ms() - _UNSIGNED_MS
     return [call for call in unsigned_calls(kit) if call.at_ms >= since_ms]
 
 
-def reported_calls(kit: Kit) -> list[Call]:
+def reported_calls(kit: Kit) -> list[KitCall]:
     """Return the requests of the recent unsigned incidents that no operator has accepted."""
     recent = _recent_unsigned_calls(kit)
     accepted = OpenWork.read(kit).accepted if recent else {}
     return [call for call in recent if acceptance_key(call) not in accepted]
 
 
-def acceptance_key(call: Call) -> str:
+def acceptance_key(call: KitCall) -> str:
     """Return the key for accepting an unsigned incident.
 
     The key changes when the run recovers the HSM, so an earlier acceptance doesn't cover that.
     """
-    return f"{Stage.RECOVERED} {call.run}" if call.stage == Stage.RECOVERED else call.run
+    return (
+        f"{UnverifiedStage.RECOVERED} {call.run}"
+        if call.stage == UnverifiedStage.RECOVERED
+        else call.run
+    )
 
 
-def describe_unsigned(call: Call) -> str:
+def describe_unsigned(call: KitCall) -> str:
     """Describe who has driven the run of a confirmed request, and how the run has ended."""
     caller = call.unverified
     name = caller.name if caller else call.operator
@@ -126,9 +136,9 @@ def describe_unsigned(call: Call) -> str:
         f"{name} has driven the incident {call.run} without an operator's key,"
         f" approved by {' and '.join(approvers)}"
     )
-    if call.stage == Stage.RECOVERED and caller and caller.target:
+    if call.stage == UnverifiedStage.RECOVERED and caller and caller.target:
         return f"{text}. It has put {caller.target} into service"
-    if call.stage == Stage.ENDED:
+    if call.stage == UnverifiedStage.ENDED:
         return f"{text}. It has ended without a recovery"
     return text
 
@@ -138,9 +148,9 @@ def unsigned_findings(kit: Kit) -> list[Acceptable]:
     return [_unsigned_finding(call) for call in _recent_unsigned_calls(kit)]
 
 
-def _unsigned_finding(call: Call) -> Acceptable:
+def _unsigned_finding(call: KitCall) -> Acceptable:
     text = f"{describe_unsigned(call)}. No operator has signed its journal"
-    if call.stage != Stage.ENDED:
+    if call.stage != UnverifiedStage.ENDED:
         text += ", so the daily check can't follow it to a new HSM"
     return Acceptable(
         "unsigned-journal",
@@ -150,7 +160,9 @@ def _unsigned_finding(call: Call) -> Acceptable:
         since_ms=call.at_ms,
         id=call.run,
         key=acceptance_key(call),
-        until="its journal is signed" if call.stage == Stage.RECOVERED else "it recovers the HSM",
+        until="its journal is signed"
+        if call.stage == UnverifiedStage.RECOVERED
+        else "it recovers the HSM",
         offer="If it is abandoned, or its machine is lost:",
     )
 
@@ -171,7 +183,7 @@ def open_recovery_times(kit: Kit, hsm: str) -> list[int]:
     times_ms = [incident.open_ms for incident in work.incidents(hsm)]
     for call in unsigned_calls(kit):
         caller = call.unverified
-        if caller is None or call.stage != Stage.RECOVERING:
+        if caller is None or call.stage != UnverifiedStage.RECOVERING:
             continue
         hsms = (caller.source, caller.target)
         if name in hsms and work.is_pending(call.run, hsms, caller.confirmed_ms):
@@ -179,13 +191,13 @@ def open_recovery_times(kit: Kit, hsm: str) -> list[int]:
     return times_ms
 
 
-def _first_valid_call(kit: Kit, names: Iterable[str]) -> Call | None:
+def _first_valid_call(kit: Kit, names: Iterable[str]) -> KitCall | None:
     """Return the first valid request among one key's files; store it here if it is confirmed."""
     people = kit.content.people
     now_ms = kit.home.clock().now_ms()
     for name in islice(names, _MAX_FILES_OF_CALLER):
         with suppress(ValueError):
-            data = kit.unverified(name) or b""
+            data = kit.read_unverified(name) or b""
             signed_name, call = read_unverified_call(data, kit.id, people, now_ms)
             if signed_name != name:
                 continue
@@ -195,7 +207,7 @@ def _first_valid_call(kit: Kit, names: Iterable[str]) -> Call | None:
     return None
 
 
-def own_successions(kit: Kit) -> dict[RunId, Succession]:
+def own_successions(kit: Kit) -> dict[RunId, HsmSuccession]:
     """Return the successions of this machine's finished recoveries that the kit doesn't have.
 
     A recovery is left out if a signed recovery has replaced the same HSM since.
@@ -220,7 +232,7 @@ def own_successions(kit: Kit) -> dict[RunId, Succession]:
     }
 
 
-def _find_succession(kit: Kit, store: JournalStore, recovery: KnownRun) -> Succession | None:
+def _find_succession(kit: Kit, store: JournalStore, recovery: KnownRun) -> HsmSuccession | None:
     """Return the succession of a finished recovery; None if it doesn't belong to this kit."""
     if recovery.is_lab != kit.content.is_lab:
         return None
@@ -233,7 +245,7 @@ def _find_succession(kit: Kit, store: JournalStore, recovery: KnownRun) -> Succe
     return stated_succession(recovery.inputs, recovery.created_ms) if is_linked else None
 
 
-def serving_here(kit: Kit) -> Serving:
+def serving_here(kit: Kit) -> ProductionHsm:
     """Return the production HSM, according to the kit and to the runs on this machine."""
     return serving(kit, own_successions(kit).values())
 
@@ -256,9 +268,9 @@ def newer_hsms(kit: Kit, hsm: str) -> set[str]:
     return _reachable_hsms(hsm.lower(), _unsigned_steps(kit))
 
 
-def recoveries_elsewhere(kit: Kit) -> Iterator[Call]:
+def recoveries_elsewhere(kit: Kit) -> Iterator[KitCall]:
     """Yield the request of each unsigned incident of another machine, except follow-up runs."""
-    calls = [call for call in unsigned_calls(kit) if call.stage != Stage.FOLLOWING_UP]
+    calls = [call for call in unsigned_calls(kit) if call.stage != UnverifiedStage.FOLLOWING_UP]
     if calls and kit.home.has_runs():
         with kit.home.open(only_reads=True) as store:
             calls = [call for call in calls if not store.exists(RunId(call.run))]
@@ -271,7 +283,7 @@ def _unsigned_steps(kit: Kit) -> list[tuple[str, str, str]]:
     for call in recoveries_elsewhere(kit):
         caller = call.unverified
         # The last request of a run may be missing, so a run that seems to be open counts, too.
-        if caller and caller.target and call.stage != Stage.ENDED:
+        if caller and caller.target and call.stage != UnverifiedStage.ENDED:
             steps.append((call.run, caller.source, caller.target))
     return steps
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 from urllib.parse import SplitResult, urlsplit
 
 from drengine.app.ambiguous_yaml import warn_of_ambiguities
-from drengine.app.notify.send import Address, key_of
+from drengine.app.notify.send import Address, webhook_key
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.secrets import SecretResolver
 from drengine.errors import InputError, InputFileError, RunbookError
@@ -57,7 +57,7 @@ def read_addresses(file: Path, reporter: Reporter = SILENT) -> list[Address]:
     """
     tree = parse_yaml(read_file(file, "the addresses for notifications"), str(file))
     warn_of_ambiguities(tree.ambiguous.values(), reporter)
-    return checked_addresses(tree.value, file)
+    return check_addresses(tree.value, file)
 
 
 def expand_short_form(text: str, folder: Path = Path()) -> tuple[list[Any], list[RunbookError]]:
@@ -86,7 +86,7 @@ def expand_short_form(text: str, folder: Path = Path()) -> tuple[list[Any], list
     return tree.value, list(tree.ambiguous.values())
 
 
-def checked_addresses(addresses: Any, file: Path) -> list[Address]:
+def check_addresses(addresses: Any, file: Path) -> list[Address]:
     """Validate and return the addresses that were parsed from a file.
 
     Raises:
@@ -97,10 +97,10 @@ def checked_addresses(addresses: Any, file: Path) -> list[Address]:
     for number, address in enumerate(addresses, 1):
         if why := address_problem(address):
             raise _invalid_file_error(file, f"address {number} {why}")
-    keys = [keys_of(address) for address in addresses]
+    keys = [recipient_keys(address) for address in addresses]
     for address in addresses:
-        if keys.count(keys_of(address)) > 1:
-            raise _invalid_file_error(file, f"{name_of(address)} is listed twice")
+        if keys.count(recipient_keys(address)) > 1:
+            raise _invalid_file_error(file, f"{address_name(address)} is listed twice")
     return addresses
 
 
@@ -194,7 +194,7 @@ def is_reference(text: str) -> bool:
     return reference is not None and reference.scheme in ("env", "file")
 
 
-def name_of(address: Address) -> str:
+def address_name(address: Address) -> str:
     """Return how messages and records name an address: a webhook by its host alone."""
     if "mail" in address:
         return f"mail {', '.join(address['mail'])}"
@@ -204,13 +204,13 @@ def name_of(address: Address) -> str:
     return f"webhook {url if is_reference(url) else urlsplit(url).netloc}"
 
 
-def keys_of(address: Address) -> list[str]:
+def recipient_keys(address: Address) -> list[str]:
     """Return the keys under which sent messages are recorded: one for each person of a mail."""
     targets = address.get("mail") or [address.get("webhook") or address["apprise"]]
     return [sha256_hex(target.encode())[:16] for target in targets]
 
 
-def reminders_of(address: Address) -> tuple[int, int]:
+def reminder_settings(address: Address) -> tuple[int, int]:
     """Return how often an unanswered request is repeated, and after how many milliseconds."""
     return address.get("reminders", 4), address.get("reminder_minutes", 15) * 60_000
 
@@ -225,7 +225,7 @@ def with_secrets(address: Address, secret: SecretResolver) -> dict[str, Any]:
     resolved = {}
     for name, setting in address.items():
         if name in (*_SECRETS, "webhook") and is_reference(setting):
-            resolved[name] = secret.whole(setting).reveal()
+            resolved[name] = secret.read_untrimmed(setting).reveal()
         else:
             resolved[name] = setting
     if "webhook" in resolved:
@@ -235,7 +235,7 @@ def with_secrets(address: Address, secret: SecretResolver) -> dict[str, Any]:
     if "apprise" in resolved and find_spec("apprise") is None:
         raise InputError("apprise is not installed", hint=install_command("notify"))
     for name in ("secret", "previous_secret"):
-        if name in resolved and len(key_of(resolved[name])) < _KEY_BYTES:
+        if name in resolved and len(webhook_key(resolved[name])) < _KEY_BYTES:
             raise InputError(
                 f"the secret {address[name]} of a webhook must be whsec_ and the base64 of at least"
                 f" {_KEY_BYTES} bytes",

@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from drengine.app.notify.addresses import name_of, with_secrets
-from drengine.app.notify.send import SECONDS, Address, Result
+from drengine.app.notify.addresses import address_name, with_secrets
+from drengine.app.notify.send import SECONDS, Address, SendResult
 from drengine.app.secrets import SecretResolver
 from drengine.azure.proxy import without_proxy_password
 from drengine.errors import DrError
@@ -27,7 +27,9 @@ def address_problems(
     """Return a sentence for each address that this process can't use. Nothing is sent."""
     reasons = zip(addresses, send_now(addresses, None, secret, lab=False), strict=True)
     return [
-        f"{name_of(address)} can't be notified from here: {why}" for address, why in reasons if why
+        f"{address_name(address)} can't be notified from here: {why}"
+        for address, why in reasons
+        if why
     ]
 
 
@@ -55,16 +57,16 @@ def send_now(
         if message is None and "apprise" not in address:
             return ""
         done = threading.Event()
-        attempt = Attempt(address, resolved, message, done, lab=lab)
+        attempt = SendAttempt(address, resolved, message, done, lab=lab)
         done.wait(2 * SECONDS)
         attempt.stop()
-        return (attempt.result or Result("no response")).why
+        return (attempt.result or SendResult("no response")).why
 
     with ThreadPoolExecutor(len(addresses) or 1) as pool:
         return list(pool.map(send, addresses))
 
 
-class Attempt:
+class SendAttempt:
     """Sends one message to one address in a child process, starting at once.
 
     Parameters:
@@ -83,7 +85,7 @@ class Attempt:
     ) -> None:
         self._lab = lab
         self._message = message
-        self.result: Result | None = None
+        self.result: SendResult | None = None
         self._process: subprocess.Popen[str] | None = None
         threading.Thread(target=self._work, args=(address, resolved, done), daemon=True).start()
 
@@ -101,10 +103,10 @@ class Attempt:
                     why = why.replace(setting, "•••")
             self.result = result._replace(why=visible(shorten(without_proxy_password(why), 200)))
         except Exception as error:  # noqa: BLE001 - such as no memory for a process: it is tried again
-            self.result = Result(type(error).__name__)
+            self.result = SendResult(type(error).__name__)
         done.set()
 
-    def _run(self, address: Address) -> Result:
+    def _run(self, address: Address) -> SendResult:
         # The secrets go through a pipe: a process's arguments and environment can be read.
         with subprocess.Popen(
             [sys.executable, "-P", "-m", "drengine.app.notify.send"],
@@ -118,9 +120,9 @@ class Attempt:
             request = json.dumps({"address": address, "message": self._message})
             output, _ = self._process.communicate(request)  # it has its own time limit
         if output:
-            return Result(*json.loads(output))
+            return SendResult(*json.loads(output))
         has_timed_out = self._process.returncode == -signal.SIGALRM
-        return Result(
+        return SendResult(
             f"no answer in {SECONDS} s" if has_timed_out else "the process that sends it died"
         )
 

@@ -20,7 +20,7 @@ from drengine.app.notify.addresses import is_reference
 from drengine.app.secrets import SecretResolver
 from drengine.errors import DrError, InputError
 from drengine.model.addresses import is_loopback
-from drengine.text import unquoted
+from drengine.text import strip_quotes
 
 _SECONDS: Final = 10
 _IGNORED: Final = (b"OK (not found)", b"OK (rate limited)")
@@ -63,7 +63,7 @@ def _read_url(ref: str) -> str:
         InputError: the URL is malformed, has a user name, or isn't HTTPS and not on this machine.
     """
     ref = ref.strip()
-    url = unquoted(SecretResolver().whole(ref).reveal() if is_reference(ref) else ref)
+    url = strip_quotes(SecretResolver().read_untrimmed(ref).reveal() if is_reference(ref) else ref)
     with suppress(ValueError):
         parts = urlsplit(url)
         schemes = ("https", "http") if is_loopback(parts.hostname or "") else ("https",)

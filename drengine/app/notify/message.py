@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import uuid4
 
 from drengine.app.status.brief import Ending, deadline_lines, ending_of, page_lines
-from drengine.app.status.command_prefix import as_typed, prefixed
-from drengine.app.status.next_commands import ANSWERS, answering, next_commands
-from drengine.app.status.notices import lost_listener_lines, open_task_lines, stuck
+from drengine.app.status.command_prefix import add_prefix, as_typed
+from drengine.app.status.next_commands import ANSWERS, answer_commands, next_commands
+from drengine.app.status.notices import lost_listener_lines, open_task_lines, stuck_steps
 from drengine.app.status.planned import UNREADABLE
 from drengine.app.status.view import RunView, step_name
-from drengine.app.status.waits import APPROVE, CEREMONY, Wait, ceremonies_of, waits_of
+from drengine.app.status.waits import APPROVE, CEREMONY, RunWait, ceremonies_of, waits_of
 from drengine.engine.core.commands import StopReason
 from drengine.evidence.text import hsm_names, visible
 from drengine.journal.store import JournalStore
@@ -58,10 +58,10 @@ class Point(NamedTuple):
     text: str
     who: str = ""
     command: NextCommand | None = None
-    wait: Wait | None = None
+    wait: RunWait | None = None
 
 
-class Message(NamedTuple):
+class Notification(NamedTuple):
     """One notification.
 
     Attributes:
@@ -89,7 +89,7 @@ class News(NamedTuple):
     details: Sequence[str]
     ending: Ending | None = None
 
-    def messages(self, owed: Mapping[str, int] | None = None) -> Iterator[Message]:
+    def messages(self, owed: Mapping[str, int] | None = None) -> Iterator[Notification]:
         """Yield a message for each kind of point and each number of reminders.
 
         Parameters:
@@ -159,15 +159,15 @@ def _other_stop_points(view: RunView) -> Iterator[Point]:
 
 
 def _failed_step_points(view: RunView) -> Iterator[Point]:
-    for state, step, error in stuck(view):
-        command = next(answering(view, state.run, step), None)
+    for state, step, error in stuck_steps(view):
+        command = next(answer_commands(view, state.run, step), None)
         text = f"Failed: {view.title(state, step.id)}: {error.get('message', step.status)}"
         name = step_name(state.run, step.id)
         point_id = f"{state.run}/{step.id}/{step.entered_ms}"
         yield Point(point_id, "failed", name, text, "operator", command)
 
 
-def _request_point(wait: Wait, *, has_kit: bool) -> Point:
+def _request_point(wait: RunWait, *, has_kit: bool) -> Point:
     return Point(
         f"{wait.run}/{wait.step}/{wait.request_seq}",
         "needed",
@@ -179,7 +179,7 @@ def _request_point(wait: Wait, *, has_kit: bool) -> Point:
     )
 
 
-def _run_message(news: News, kind: str, points: Sequence[Point], reminder: int) -> Message:
+def _run_message(news: News, kind: str, points: Sequence[Point], reminder: int) -> Notification:
     """Return the message for a run's points of one kind.
 
     Parameters:
@@ -228,7 +228,7 @@ def _run_message(news: News, kind: str, points: Sequence[Point], reminder: int) 
         "next": command_lines,
         "reminder": reminder,
     }
-    return Message(ids, title, "\n".join(lines) + "\n", {**event, "data": data})
+    return Notification(ids, title, "\n".join(lines) + "\n", {**event, "data": data})
 
 
 def _run_title(view: RunView, hsm: str, kind: str, points: Sequence[Point], reminder: int) -> str:
@@ -252,7 +252,7 @@ def _commands_and_machine(
     return commands, "the machine of the run"
 
 
-def job_message(hsm: str, headline: str, todo: Sequence[Todo], *, lab: bool) -> Message:
+def job_message(hsm: str, headline: str, todo: Sequence[Todo], *, lab: bool) -> Notification:
     """Return the message about a scheduled job's findings; without any, a test message."""
     lab_prefix = "LAB-" if lab else ""
     label = "CHECK" if todo else "TEST"
@@ -270,22 +270,24 @@ def job_message(hsm: str, headline: str, todo: Sequence[Todo], *, lab: bool) -> 
         lines.append(f"… and {more} more")
     data = {"title": title, "lab": lab, "hsm": hsm, "ok": not todo, "findings": shown, "more": more}
     event = _cloud_event(uuid4().hex, "check.findings" if todo else "check.test", hsm)
-    return Message((), title, "\n".join(lines) + "\n", {**event, "data": data})
+    return Notification((), title, "\n".join(lines) + "\n", {**event, "data": data})
 
 
-def event_message(kind: str, key: str, title: str, lines: Sequence[str], about: str) -> Message:
+def event_message(
+    kind: str, key: str, title: str, lines: Sequence[str], about: str
+) -> Notification:
     """Return the message about a failure that is in no journal.
 
     The message's id is derived from `kind` and `key`, so the same failure has the same id.
     """
     kind = kind.removeprefix("drengine.")
     title = _sanitize(title, _TITLE_WIDTH)
-    details = [prefixed(_sanitize(line)) for line in lines]
+    details = [add_prefix(_sanitize(line)) for line in lines]
     event = _cloud_event(
         sha256_hex(f"{kind} {key}".encode())[:32], kind, about or kind.partition(".")[0]
     )
     data = {"title": title, "ok": False, "details": details}
-    return Message((), title, "\n".join([title, "", *details, ""]), {**event, "data": data})
+    return Notification((), title, "\n".join([title, "", *details, ""]), {**event, "data": data})
 
 
 def _cloud_event(event_id: str, kind: str, subject: str) -> dict[str, str]:
@@ -308,7 +310,7 @@ def _point_lines(points: Sequence[Point]) -> Iterator[str]:
 
 
 def _command_line(command: NextCommand) -> str:
-    return as_typed(command) if command.typed_by else prefixed(str(command))
+    return as_typed(command) if command.typed_by else add_prefix(str(command))
 
 
 def _point_json(point: Point) -> dict[str, Any]:

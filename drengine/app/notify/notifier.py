@@ -13,11 +13,11 @@ from typing import Final
 from drengine.app.home import Home
 from drengine.app.notify.addresses import read_addresses, store_addresses, stored_addresses
 from drengine.app.notify.attempt import address_problems
-from drengine.app.notify.outbox import ATTEMPT_SECONDS, Sender, make_due, watch
+from drengine.app.notify.outbox import ATTEMPT_SECONDS, OutboxSender, make_due, watch
 from drengine.app.notify.send import Address
 from drengine.app.reporter import Reporter
 from drengine.app.secrets import SecretResolver
-from drengine.app.status.unreached import unreached, unreached_lines
+from drengine.app.status.unreached import unreached_lines, unreached_notifications
 from drengine.errors import DrError
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
@@ -38,7 +38,7 @@ OpenStore = Callable[[], AbstractContextManager[JournalStore]]
 
 
 @contextmanager
-def notifying(
+def notify_in_background(
     home: Home,
     store: JournalStore,
     run: RunId,
@@ -70,7 +70,7 @@ def notifying(
     for problem in address_problems(addresses, secret):
         reporter.notice(f"⚠ {problem}")
     notifier = Notifier(
-        store.open_again, Sender(home, reporter, run, secret, addresses), reporter, prepare
+        store.open_again, OutboxSender(home, reporter, run, secret, addresses), reporter, prepare
     )
     try:
         yield notifier
@@ -82,16 +82,16 @@ def notify_of_end(
     home: Home, store: JournalStore, run: RunId, file: Path | None, reporter: Reporter
 ) -> None:
     """Send the end of a run to the addresses that have not received it yet."""
-    with notifying(home, store, run, file, SecretResolver(), reporter, lambda: False):
+    with notify_in_background(home, store, run, file, SecretResolver(), reporter, lambda: False):
         pass
 
 
 @contextmanager
-def sending(
+def send_in_background(
     home: Home, reporter: Reporter, own: Sequence[Address] = (), *, ends_soon: bool = False
 ) -> Iterator[None]:
     """Send the due messages of a state directory while the block runs, and when it ends."""
-    notifier = Notifier(home.open, Sender(home, reporter, own=own), reporter)
+    notifier = Notifier(home.open, OutboxSender(home, reporter, own=own), reporter)
     try:
         yield
     finally:
@@ -110,7 +110,7 @@ class Notifier:
     def __init__(
         self,
         open_store: OpenStore,
-        sender: Sender,
+        sender: OutboxSender,
         reporter: Reporter,
         prepare: Callable[[JournalStore], None] | None = None,
     ) -> None:
@@ -214,7 +214,7 @@ class Notifier:
         if sender.attempts and seconds_left > 0:
             return seconds_left
         sender.stop(store)
-        undelivered = unreached(store, sender.run, with_new=True)
+        undelivered = unreached_notifications(store, sender.run, with_new=True)
         unsent = [notification for notification in undelivered if notification.due_ms]
         for line in unreached_lines(unsent):
             self._warn(line)

@@ -19,27 +19,24 @@ from uuid import uuid4
 
 from drengine.app.home import Home
 from drengine.app.notify.addresses import (
-    keys_of,
-    name_of,
-    reminders_of,
+    address_name,
+    recipient_keys,
+    reminder_settings,
     stored_addresses,
     with_secrets,
 )
-from drengine.app.notify.attempt import Attempt, address_problems, send_now
-from drengine.app.notify.message import Message, News, event_message, news_of
-from drengine.app.notify.send import SECONDS, Address, Result
+from drengine.app.notify.attempt import SendAttempt, send_now
+from drengine.app.notify.message import News, Notification, event_message, news_of
+from drengine.app.notify.send import SECONDS, Address, SendResult
 from drengine.app.reporter import Reporter
 from drengine.app.secrets import SecretResolver
-from drengine.app.status.unreached import Unreached, unreached
-from drengine.app.status.view import Follower
+from drengine.app.status.view import RunFollower
 from drengine.errors import DrError, StoreFailed
-from drengine.journal.outbox import RECEIPTS, Change, Entry, receipt_name
+from drengine.journal.outbox import RECEIPTS, Change, OutboxEntry, receipt_name
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
 from drengine.model.times import DAY_MS, HOUR_MS, instant_ms
-
-__all__ = ["Unreached", "address_problems", "queue_event", "send_due", "unreached"]
 
 ATTEMPT_SECONDS: Final = SECONDS + 5.0
 _LEASE_MS: Final = 45_000
@@ -77,7 +74,7 @@ def queue_event(
 
 
 def queue(
-    store: JournalStore, addresses: Sequence[Address], message: Message, run: str = ""
+    store: JournalStore, addresses: Sequence[Address], message: Notification, run: str = ""
 ) -> bool:
     """Queue a message for each address that doesn't have it; return whether any was queued."""
     entries = [new_entry(address, message, run, _now_ms()) for address in addresses]
@@ -100,7 +97,7 @@ def drop_events(
 def watch(store: JournalStore, run: RunId, *, has_kit: bool) -> None:
     """Mark a run as watched, so that any process can queue its messages until it has ended."""
     old_mark = next((mark for mark in store.outbox.entries(run) if mark.state == "watched"), None)
-    new_mark = Entry(run, run, "watched", _now_ms(), {"has_kit": has_kit})
+    new_mark = OutboxEntry(run, run, "watched", _now_ms(), {"has_kit": has_kit})
     store.outbox.change(run, (old_mark, new_mark))
 
 
@@ -119,11 +116,11 @@ def send_due(
     """Send what is due, for at most 35 seconds; return how many messages were delivered.
 
     Parameters:
-        own: as for `Sender`; None to send to every address in the store.
+        own: as for `OutboxSender`; None to send to every address in the store.
     """
     if home.worker:  # people's database roles may lack the permission
         store.outbox.prepare()
-    sender = Sender(home, reporter, own=own)
+    sender = OutboxSender(home, reporter, own=own)
     ends_at = time.monotonic() + _START_SECONDS
     sender.advance(store)
     while sender.attempts and sender.changed.wait(ends_at + ATTEMPT_SECONDS - time.monotonic()):
@@ -139,7 +136,7 @@ def _read_receipts(store: JournalStore, run: RunId) -> list[JsonObject]:
     ]
 
 
-class Sender:
+class OutboxSender:
     """Sends the due messages of a store, one at a time to each address.
 
     Parameters:
@@ -166,10 +163,10 @@ class Sender:
         self._reporter = reporter
         self.run = run
         self._secret = secret
-        self._follower: Follower | None = None
+        self._follower: RunFollower | None = None
         self._endings: dict[str, News] = {}
         self.only_own = bool(run and home.worker)
-        self.attempts: dict[str, tuple[Entry, Attempt]] = {}
+        self.attempts: dict[str, tuple[OutboxEntry, SendAttempt]] = {}
         self.changed = threading.Event()
         self.delivered = 0
 
@@ -219,7 +216,9 @@ class Sender:
         run = RunId(self.run)
         is_lab = self._home.lab is not None
         news = self._news(store, run, has_kit=False)
-        owed = Owed(news, stored_addresses(store, run), _read_receipts(store, run), _now_ms())
+        owed = DueMessages(
+            news, stored_addresses(store, run), _read_receipts(store, run), _now_ms()
+        )
         for _, message in owed.changes([]):
             if message is None:
                 continue
@@ -234,12 +233,12 @@ class Sender:
         """End the open attempts, and leave their messages to other processes."""
         while self.attempts:
             _, (message, attempt) = self.attempts.popitem()
-            result = attempt.result or Result("no answer before the command ended")
+            result = attempt.result or SendResult("no answer before the command ended")
             attempt.stop()
             self._record(store, message, result)
 
     def _sync_with_journal(
-        self, store: JournalStore, mark: Entry, runs_with_due_messages: set[str]
+        self, store: JournalStore, mark: OutboxEntry, runs_with_due_messages: set[str]
     ) -> bool:
         """Update a watched run's messages if needed; return whether they now match its journal."""
         run = RunId(mark.run)
@@ -262,7 +261,7 @@ class Sender:
             self._reporter.notice(f"⚠ Notifications: {error.message}")
             return False
 
-    def _update(self, store: JournalStore, mark: Entry, record_count: int) -> bool:
+    def _update(self, store: JournalStore, mark: OutboxEntry, record_count: int) -> bool:
         """Queue a run's missing messages, remove its outdated ones, and update its watch mark.
 
         Returns:
@@ -274,7 +273,7 @@ class Sender:
         queued = [message for message in store.outbox.entries(run) if message.content.get("points")]
         receipts = _read_receipts(store, run)
         news = self._news(store, run, has_kit=mark.content["has_kit"])
-        owed = Owed(news, stored_addresses(store, run), receipts, now_ms)
+        owed = DueMessages(news, stored_addresses(store, run), receipts, now_ms)
         changes = owed.changes(queued)
         is_open = bool(changes) or any(message.state == "due" for message in queued)
         content = {**mark.content, "records": record_count}
@@ -298,7 +297,7 @@ class Sender:
     def _news(self, store: JournalStore, run: RunId, *, has_kit: bool) -> News:
         if run in self._endings:  # a verdict is slow to compute, and final
             return self._endings[run]
-        follower = Follower(store, run)
+        follower = RunFollower(store, run)
         if run == self.run:
             follower = self._follower or follower
             self._follower = follower
@@ -315,15 +314,17 @@ class Sender:
             {**own, "mail": ()} == {**address, "mail": ()} for own in self._own
         )
 
-    def _start(self, store: JournalStore, message: Entry) -> None:
+    def _start(self, store: JournalStore, message: OutboxEntry) -> None:
         """Claim a due message and start an attempt, or abandon the message if it is too old.
 
         The message stays due if its address is busy or not allowed, or if a secret is missing.
         """
-        key = keys_of(message.address)[0]
+        key = recipient_keys(message.address)[0]
         now_ms = _now_ms()
         if now_ms - message.since_ms > _GIVE_UP_AFTER_MS:
-            self._record(store, message, Result(message.why or "no process sent it", is_final=True))
+            self._record(
+                store, message, SendResult(message.why or "no process sent it", is_final=True)
+            )
             return
         if key in self.attempts or len(self.attempts) >= _MOST_AT_ONCE:
             return
@@ -340,10 +341,12 @@ class Sender:
         )
         if store.outbox.change(message.run, (message, claimed)):
             is_lab = self._home.lab is not None
-            attempt = Attempt(message.address, resolved, message.content, self.changed, lab=is_lab)
+            attempt = SendAttempt(
+                message.address, resolved, message.content, self.changed, lab=is_lab
+            )
             self.attempts[key] = claimed, attempt
 
-    def _record(self, store: JournalStore, message: Entry, result: Result) -> None:
+    def _record(self, store: JournalStore, message: OutboxEntry, result: SendResult) -> None:
         """Store the result of an attempt, and report a first or final failure."""
         updated, receipts = after_attempt(message, result, _now_ms())
         store.outbox.change(message.run, (message, updated), receipts=receipts)
@@ -354,16 +357,16 @@ class Sender:
             self._reporter.notice(f"⚠ Not notified{yet}: {updated.content['to']}: {updated.why}")
 
 
-def new_entry(address: Address, message: Message, run: str, now_ms: int) -> Entry:
+def new_entry(address: Address, message: Notification, run: str, now_ms: int) -> OutboxEntry:
     """Return an outbox entry for a message and an address, which is due at once."""
-    content = {**message._asdict(), "points": [*message.points], "to": name_of(address)}
-    key = f"{message.event['id']}/{keys_of(address)[0]}"
-    return Entry(key, run, "due", now_ms, content, {**address})
+    content = {**message._asdict(), "points": [*message.points], "to": address_name(address)}
+    key = f"{message.event['id']}/{recipient_keys(address)[0]}"
+    return OutboxEntry(key, run, "due", now_ms, content, {**address})
 
 
 def after_attempt(
-    queued: Entry, result: Result, now_ms: int
-) -> tuple[Entry | None, list[JsonObject]]:
+    queued: OutboxEntry, result: SendResult, now_ms: int
+) -> tuple[OutboxEntry | None, list[JsonObject]]:
     """Return an entry as it should be after an attempt, and the receipts to store with its run.
 
     The entry is None if it should be deleted. After a transient failure, it is due again after a
@@ -374,14 +377,14 @@ def after_attempt(
         if receipts:
             return None, receipts
         # An event has no receipt, so its key stays in the outbox to prevent a second message.
-        return Entry(queued.key, queued.run, "sent", now_ms, {}), receipts
+        return OutboxEntry(queued.key, queued.run, "sent", now_ms, {}), receipts
     receipts = []
     if result.taken:  # these recipients have the mail, and a retry would send them another copy
         receipts = receipts_of(replace(queued, address={"mail": result.taken}), "", now_ms)
         refused = [person for person in queued.address["mail"] if person not in result.taken]
         address = {**queued.address, "mail": refused}
         queued = replace(
-            queued, address=address, content={**queued.content, "to": name_of(address)}
+            queued, address=address, content={**queued.content, "to": address_name(address)}
         )
     queued = replace(queued, why=result.why, is_claimed=False, held_ms=0)
     if result.is_final:
@@ -393,14 +396,14 @@ def after_attempt(
     return replace(queued, due_ms=now_ms + pause_ms, held_ms=held_ms), receipts
 
 
-def receipts_of(queued: Entry, why: str, now_ms: int) -> list[JsonObject]:
+def receipts_of(queued: OutboxEntry, why: str, now_ms: int) -> list[JsonObject]:
     """Return a list with the receipt that a run's message was sent or, with `why`, was not.
 
     The list is empty for a message without points, which doesn't come from a run's journal.
     """
     receipt: JsonObject = {
-        "to": name_of(queued.address),
-        "keys": keys_of(queued.address),
+        "to": address_name(queued.address),
+        "keys": recipient_keys(queued.address),
         "at": datetime.fromtimestamp(now_ms // 1000, UTC).isoformat(),
         "id": queued.content["event"]["id"],
         "title": queued.content["title"],
@@ -411,7 +414,7 @@ def receipts_of(queued: Entry, why: str, now_ms: int) -> list[JsonObject]:
     return [receipt] if receipt["points"] else []
 
 
-class Owed:
+class DueMessages:
     """Works out which messages a run's addresses are due, from its news and its receipts.
 
     Attributes:
@@ -427,7 +430,7 @@ class Owed:
         self.reminders_ms: list[int] = []
         self._due_by_recipient: dict[str, dict[str, int]] = {}
         for address in addresses:
-            for key in keys_of(address):
+            for key in recipient_keys(address):
                 own_receipts = [receipt for receipt in receipts if key in receipt.get("keys", ())]
                 self._due_by_recipient[key] = dict(self._due_points(address, own_receipts))
 
@@ -436,7 +439,7 @@ class Owed:
 
         A reminder that is not due yet is added to `reminders_ms` instead.
         """
-        most_reminders, pause_ms = reminders_of(address)
+        most_reminders, pause_ms = reminder_settings(address)
         for point in self._news.points:
             sent_times = [
                 receipt["at"]
@@ -452,13 +455,15 @@ class Owed:
                 else:
                     self.reminders_ms.append(due_ms)
 
-    def changes(self, queued: Sequence[Entry]) -> list[Change]:
+    def changes(self, queued: Sequence[OutboxEntry]) -> list[Change]:
         """Return the changes that remove outdated messages and add the missing ones."""
         current = [message for message in queued if self._is_current(message)]
         outdated = {message.key: message for message in queued if message not in current}
         already_queued: set[tuple[str, str]] = set()
         for message in current:
-            already_queued.update(product(keys_of(message.address), message.content["points"]))
+            already_queued.update(
+                product(recipient_keys(message.address), message.content["points"])
+            )
         changes: list[Change] = []
         for address in self._addresses:
             for message in self._missing_messages(address, already_queued):
@@ -470,14 +475,14 @@ class Owed:
 
     def _missing_messages(
         self, address: Address, already_queued: set[tuple[str, str]]
-    ) -> Iterator[Entry]:
+    ) -> Iterator[OutboxEntry]:
         """Yield the messages that an address is due; recipients of the same points share a mail.
 
         Parameters:
             already_queued: the pairs of a recipient's key and a point's id to leave out.
         """
         recipients_by_points: dict[tuple[tuple[str, int], ...], list[int]] = {}
-        for index, key in enumerate(keys_of(address)):
+        for index, key in enumerate(recipient_keys(address)):
             points = tuple(
                 (point_id, times_sent)
                 for point_id, times_sent in self._due_by_recipient[key].items()
@@ -492,7 +497,7 @@ class Owed:
             for order, message in enumerate(self._news.messages(dict(points))):
                 yield new_entry(recipients, message, run, self._now_ms + order)
 
-    def _is_current(self, message: Entry) -> bool:
+    def _is_current(self, message: OutboxEntry) -> bool:
         """Whether a queued message is being sent, or is still due for all of its recipients."""
         if message.is_claimed and message.held_ms > self._now_ms:
             return True
@@ -501,6 +506,6 @@ class Owed:
             return False  # its address was changed or removed
         return all(
             point in self._due_by_recipient.get(key, ())
-            for key in keys_of(message.address)
+            for key in recipient_keys(message.address)
             for point in message.content["points"]
         )

@@ -1,6 +1,6 @@
 """Send one notification, in a separate process so that no server can block a run.
 
-It reads `{"address": …, "message": …}` from standard input, and prints a `Result`. It loads
+It reads `{"address": …, "message": …}` from standard input, and prints a `SendResult`. It loads
 only the standard library, because twenty may start at once.
 """
 
@@ -40,7 +40,7 @@ _NO_MARKUP: Final = str.maketrans("[]<>@", "()\u2039\u203a\uff20")
 """Replaces characters that create links and mentions in a chat with lookalikes."""
 
 
-class Result(NamedTuple):
+class SendResult(NamedTuple):
     """The result of sending a notification.
 
     Attributes:
@@ -64,7 +64,7 @@ def main() -> int:
     return 1 if result.why else 0
 
 
-def send(address: Address, message: Any) -> Result:
+def send(address: Address, message: Any) -> SendResult:
     """Send a message to an address that has its secrets."""
     try:
         if "webhook" in address:
@@ -75,9 +75,9 @@ def send(address: Address, message: Any) -> Result:
     except urllib.error.HTTPError as error:
         with closing(error):
             pause = _retry_after(error.headers.get("Retry-After", "").strip())
-            return Result(f"the server answered {error.code}", (), error.code == _GONE, pause)
+            return SendResult(f"the server answered {error.code}", (), error.code == _GONE, pause)
     except Exception as error:  # noqa: BLE001 - any error is reported as the reason
-        return Result(_describe_error(error))
+        return SendResult(_describe_error(error))
 
 
 def _retry_after(header: str) -> int:
@@ -109,7 +109,7 @@ class _NoRedirect(urllib.request.HTTPRedirectHandler):
         """Follow no redirect."""
 
 
-def _post_webhook(address: Address, message: Any) -> Result:
+def _post_webhook(address: Address, message: Any) -> SendResult:
     body = json.dumps(message["event"], ensure_ascii=False).encode()
     message_id = message["event"]["id"]
     timestamp = str(int(time.time()))
@@ -127,10 +127,10 @@ def _post_webhook(address: Address, message: Any) -> Result:
         address["webhook"], data=body, headers=headers, method="POST"
     )
     with urllib.request.build_opener(_NoRedirect).open(request, timeout=SECONDS):
-        return Result()
+        return SendResult()
 
 
-def key_of(secret: str) -> bytes:
+def webhook_key(secret: str) -> bytes:
     """Return the key in a webhook's secret; empty if that isn't of the form `whsec_BASE64`."""
     prefix, _, text = secret.partition("_")
     with suppress(ValueError):
@@ -143,12 +143,12 @@ def key_of(secret: str) -> bytes:
 def signature(secret: str, message_id: str, timestamp: str, body: bytes) -> str:
     """Return the signature of a webhook as https://www.standardwebhooks.com defines it."""
     digest = hmac.digest(
-        key_of(secret), f"{message_id}.{timestamp}.".encode() + body, hashlib.sha256
+        webhook_key(secret), f"{message_id}.{timestamp}.".encode() + body, hashlib.sha256
     )
     return f"v1,{base64.b64encode(digest).decode()}"
 
 
-def _send_mail(address: Address, message: Any) -> Result:
+def _send_mail(address: Address, message: Any) -> SendResult:
     mail = EmailMessage()
     mail["Subject"] = message["title"]
     mail["From"] = address["from"]
@@ -184,17 +184,17 @@ def _send_mail(address: Address, message: Any) -> Result:
     reasons = dict.fromkeys(_smtp_response(*response) for response in refused.values())
     accepted = [person for person in address["mail"] if person not in refused]
     is_final = all(code >= _SMTP_PERMANENT for code, _ in refused.values())
-    return Result("; ".join(reasons), accepted, is_final)
+    return SendResult("; ".join(reasons), accepted, is_final)
 
 
-def _send_with_apprise(url: str, message: Any) -> Result:
+def _send_with_apprise(url: str, message: Any) -> SendResult:
     import apprise  # noqa: PLC0415 - an extra
 
     services = apprise.Apprise()
     if not services.add(url):
-        return Result("apprise does not know this kind of address", is_final=True)
+        return SendResult("apprise does not know this kind of address", is_final=True)
     if message is None:  # only the address was to be checked
-        return Result()
+        return SendResult()
     event = message["event"]
     has_failed = event["type"] == "drengine.run.failed" or event["data"]["ok"] is False
     kind = apprise.NotifyType.FAILURE if has_failed else apprise.NotifyType.INFO
@@ -204,7 +204,7 @@ def _send_with_apprise(url: str, message: Any) -> Result:
     is_accepted = services.notify(
         title=title, body=text, notify_type=kind, body_format=apprise.NotifyFormat.TEXT
     )
-    return Result("" if is_accepted else "the service did not take it")
+    return SendResult("" if is_accepted else "the service did not take it")
 
 
 if __name__ == "__main__":

@@ -27,7 +27,7 @@ from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import protect_command
 from drengine.model.ids import RunId, group_of, root_of
 from drengine.model.inventory import Inventory
-from drengine.model.keep_known import with_earlier, with_given
+from drengine.model.keep_known import with_earlier, with_supplied
 from drengine.model.known_inputs import as_names
 from drengine.model.plan import Plan
 from drengine.model.run import RunStatus, StepStatus
@@ -173,7 +173,7 @@ def _merge_inventories(
             text = f"the inventory is of {name}, which run {run} did not recover; nothing was sent"
             raise InputError(text, hint=hint)
         if inherited := values.get("inventory"):
-            inventory = with_given(
+            inventory = with_supplied(
                 _read_inventory_input(inherited), inventory, is_before_loss=is_before
             )
         elif not is_before:

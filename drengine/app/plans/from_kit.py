@@ -12,14 +12,14 @@ from drengine.app.home import Home
 from drengine.app.kit.find import candidate_kits, find_kit
 from drengine.app.kit.inventories import inventory_files
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.open_work import ACCEPT, IMPORT, OpenWork, previous_inventory_file
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import serving, serving_hsm
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unpack import absolute_reference, domain_file, register_folder
 from drengine.app.kit.unsigned_recoveries import serving_here, unsigned_successors
-from drengine.app.library import shipped
+from drengine.app.library import shipped_runbook_names
 from drengine.app.plans.choose_inventory import ChosenInventory, choose_inventory, read_back_to
 from drengine.app.plans.follow_up import (
     follows_recovery,
@@ -50,7 +50,7 @@ from drengine.model.times import instant_ms, utc_text
 from drengine.runbook.durations import parse_duration
 from drengine.runbook.inputs import typed_inputs, with_own_names
 from drengine.shell import command
-from drengine.text import unquoted
+from drengine.text import strip_quotes
 
 STORAGE_INPUTS: Final = ("storage_identity", "storage_sas")
 _RECOVERY_POINTS: Final = ("backup.resolve", "hsm.standby")
@@ -73,7 +73,9 @@ def kit_for_planning(
                 _find_kit_for_hsm(home, options, sign_in, reporter, hsm) if options else None
             )
             if kit_options:
-                kit = stack.enter_context(open_kit(home, kit_options, sign_in, Use.READ, reporter))
+                kit = stack.enter_context(
+                    open_kit(home, kit_options, sign_in, KitUse.READ, reporter)
+                )
         except DrError as error:
             error.hint = (
                 f"{error.hint}\nTo plan without the kit, add --no-kit. A rebuild then needs a"
@@ -93,7 +95,7 @@ def _find_kit_for_hsm(
     of_unsigned_recovery = None
     for joined in candidate_kits(home, options).values():
         without_prompt = replace(joined, words="", ask_words=None)
-        with suppress(DrError), open_kit(home, without_prompt, sign_in, Use.READ, SILENT) as kit:
+        with suppress(DrError), open_kit(home, without_prompt, sign_in, KitUse.READ, SILENT) as kit:
             if hsm.lower() in unsigned_successors(kit):  # it reads the signed ones, too
                 of_unsigned_recovery = joined
     return find_kit(home, options, reporter, hsm) or of_unsigned_recovery
@@ -111,7 +113,12 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
     source = request.runbook
     runbook, _ = load_runbook(source)
     defaults = runbook.defaults
-    if isinstance(source, str) and not use_shipped and kit.config.runbooks and source in shipped():
+    if (
+        isinstance(source, str)
+        and not use_shipped
+        and kit.config.runbooks
+        and source in shipped_runbook_names()
+    ):
         hsm = _hsm_of_request(kit, runbook, request)
         if not hsm or is_of_estate(kit, hsm):
             used = Runbooks(kit).choose(source, kit.reporter)
@@ -135,7 +142,7 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
         kit_values |= _follow_up_storage(kit, runbook, request, hsm)
     else:
         kit_values = kit_inputs(kit, runbook, hsm, user_inputs)
-    for warning in replaced_defaults(defaults, kit_values):
+    for warning in replaced_default_warnings(defaults, kit_values):
         kit.reporter.warning(f"⚠ {warning}")
     extra_defaults = {
         name: value for name, value in defaults.items() if name not in runbook.defaults
@@ -144,7 +151,7 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
     if runbook.name_of("container_url") not in user_inputs:
         refuse_sas_for_edited_container(kit, runbook, inputs)
     inherited = _inherited_inventories(kit, runbook, request) if is_follow_up else []
-    signed = from_kit(kit, runbook, inputs, inherited=inherited)
+    signed = kit_additions(kit, runbook, inputs, inherited=inherited)
     return replace(request, runbook=source, inputs=inputs, kit=signed)
 
 
@@ -184,7 +191,7 @@ def is_of_estate(kit: Kit, hsm: str) -> bool:
     return name == serving_hsm(kit).lower() or name in unsigned_successors(kit)
 
 
-def replaced_defaults(defaults: JsonObject, found_inputs: JsonObject) -> Iterator[str]:
+def replaced_default_warnings(defaults: JsonObject, found_inputs: JsonObject) -> Iterator[str]:
     """Yield a warning for each default that differs from the value that was found."""
     for name, value in defaults.items():
         if str(found_inputs.get(name, value)).lower() != str(value).lower():
@@ -194,7 +201,7 @@ def replaced_defaults(defaults: JsonObject, found_inputs: JsonObject) -> Iterato
             )
 
 
-def from_kit(
+def kit_additions(
     kit: Kit,
     runbook: Runbook,
     inputs: JsonObject,
@@ -215,7 +222,7 @@ def from_kit(
     identity = str(values.get(runbook.name_of("storage_identity")) or "")
     marks = [*edit_marks(kit), *inventory_marks(kit, used, consulted, identity)]
     if not follows_recovery(runbook):
-        hsm = unquoted(str(values.get(_hsm_input(runbook)) or ""))
+        hsm = strip_quotes(str(values.get(_hsm_input(runbook)) or ""))
         marks += recovery_marks(kit, hsm, str(values.get(runbook.name_of("container_url")) or ""))
     known_parties = (*parties_among(kit.content.known), kit.config.hsm)
     signed = SignedEstate(
@@ -306,7 +313,7 @@ def _hsm_of_request(kit: Kit, runbook: Runbook, request: PlanRequest) -> str:
         return target if is_of_estate(kit, target) else str(inputs[name])
     typed = user_inputs.get(name) or runbook.inputs[name].default
     if typed:
-        return hsm_name(unquoted(str(typed)))
+        return hsm_name(strip_quotes(str(typed)))
     return serving_here(kit).hsm if runbook.name_of("incident_at") else serving_hsm(kit)
 
 
@@ -323,7 +330,7 @@ def _complete_follow_up_inputs(
     with kit.home.open() as store:
 
         def unprotected_elsewhere(hsm: str) -> list[str]:
-            runs = (outcome.recovery for outcome in work.unprotected(hsm))
+            runs = (outcome.recovery for outcome in work.unprotected_recoveries(hsm))
             return [run for run in runs if not store.exists(RunId(run))]
 
         try:

@@ -20,7 +20,7 @@ _TIME_OF_DAY: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d) ?(?:Z|UTC)?", re.I
 _SAME_NIGHT_MS: Final = 8 * 3_600_000
 
 
-def typed_incident(text: str, now_ms: int) -> str:
+def parse_incident_time(text: str, now_ms: int) -> str:
     """Parse the incident time that a user typed, and return it as UTC text.
 
     Raises:
@@ -81,7 +81,7 @@ def check_incident(plan: Plan, now_ms: int) -> None:
     )
 
 
-def passed_ms(plan: Plan, now_ms: int) -> int:
+def rto_overrun_ms(plan: Plan, now_ms: int) -> int:
     """Return how long ago the RTO of a plan passed; 0 if it has not."""
     objectives = plan.summary.get("objectives", {})
     incident_ms = instant_ms(plan.root.inputs.get("incident_at"))

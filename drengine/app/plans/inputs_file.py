@@ -22,7 +22,7 @@ from drengine.model.known_inputs import KNOWN_INPUTS
 from drengine.model.runbook import InputSpec, InputType, Runbook
 from drengine.runbook.input_types import MistypedInput, require_unit
 from drengine.runbook.inputs import FILES
-from drengine.runbook.yaml import Tree, parse_yaml
+from drengine.runbook.yaml import YamlTree, parse_yaml
 
 _MAX_BYTES: Final = 256 * 1024
 _SECRET_FILE: Final = "file:"  # noqa: S105 - the prefix of a reference
@@ -62,7 +62,7 @@ def read_inputs(
 def refuse_ambiguous(
     inputs: Mapping[str, Json],
     runbook: Runbook | None,
-    tree: Tree,
+    tree: YamlTree,
     *at: str | int,
     warn: Reporter | None = None,
 ) -> None:

@@ -16,7 +16,7 @@ from drengine.actions.hsm.create import retention_in
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.registry import REGISTRY
 from drengine.app.command_needs import command_findings
-from drengine.app.connect import keep_file, signed_in
+from drengine.app.connect import signed_in, store_input_file
 from drengine.app.home import Home
 from drengine.app.library import Document, Library, catalogue, find_document
 from drengine.app.plans.choose_inventory import with_previous_inventory
@@ -32,7 +32,7 @@ from drengine.app.status.recoveries import replaced_warning
 from drengine.app.store import find_run
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.ceremony.domain_file import domain_reference
-from drengine.engine.create_run import targets_of
+from drengine.engine.create_run import reserved_targets
 from drengine.engine.rule_checks import check_permissions, evaluate_planned_guards
 from drengine.errors import InputError, InputFileError
 from drengine.journal.store import JournalStore
@@ -192,7 +192,7 @@ async def _discover_and_check(
             step="",
             run_class=request.run_class,
             cloud=CachedReads(session.cloud),  # the checks see the same state as the discovery
-            where=session.where,
+            where=session.identity,
             objects=store,
             secret=SecretResolver(reporter=reporter),
             now_ms=clock.now_ms(),
@@ -215,13 +215,13 @@ async def _discover_and_check(
             runbook=runbook,
             given=with_domain_reference(runbook, request.inputs),
             run_class=request.run_class,
-            cloud=session.where,
+            cloud=session.identity,
             created_at=utc_text(clock.now_ms()),
             tool_version=__version__,
             load=library.by_name,
             discover=discover,
-            read_file=partial(keep_file, store),
-            allow_lab_names=session.where.lab,
+            read_file=partial(store_input_file, store),
+            allow_lab_names=session.identity.lab,
             catalogue=catalogue(),
         )
         plan = replace(plan, summary={**plan.summary, **_summarize_request(request, home)})
@@ -245,7 +245,7 @@ async def _discover_and_check(
         findings_json = [finding.to_json() for of_step in findings.values() for finding in of_step]
         outage = outage_summary(findings_json, plan.root.discovery, is_assumed=begins_now)
         plan = replace(plan, summary={**plan.summary, **outage})
-    targets = targets_of(plan, library.from_part, REGISTRY.actions)
+    targets = reserved_targets(plan, library.from_part, REGISTRY.actions)
     return Planned(plan, runbook, _prepend_findings(findings, additions), begins_now, targets)
 
 
@@ -272,7 +272,7 @@ def with_recorded_retention(
     if not is_shown or not isinstance(path, str):
         return inputs
     with suppress(InputFileError):  # the planner reports it, with the input's name
-        if days := retention_in(read_inventory(store, keep_file(store, path))):
+        if days := retention_in(read_inventory(store, store_input_file(store, path))):
             return {**inputs, name: days}
     return inputs
 

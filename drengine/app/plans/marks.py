@@ -23,10 +23,10 @@ from drengine.app.kit.unsigned_recoveries import (
     reported_calls,
     unsigned_successors,
 )
-from drengine.app.notify.addresses import name_of
+from drengine.app.notify.addresses import address_name
 from drengine.errors import DrError
 from drengine.files import read_file
-from drengine.kit.call import Stage
+from drengine.kit.call import UnverifiedStage
 from drengine.model.addresses import hsm_name
 from drengine.model.canonical import sha256_hex
 from drengine.model.hsm_roles import BUILT_IN
@@ -54,7 +54,7 @@ def edit_marks(kit: Kit) -> Iterator[Mark]:
         if not value:
             text = "removed"
         elif key == "notify":
-            text = "; ".join(map(name_of, value))
+            text = "; ".join(map(address_name, value))
         elif isinstance(value, str):
             text = value
         else:
@@ -186,9 +186,9 @@ def unsigned_recovery_warnings(kit: Kit, hsm: str) -> Iterator[str]:
         target = call.unverified.target if call.unverified else ""
         text = f"{describe_unsigned(call)}. Talk to them before you start another recovery"
         # Neither time nor an acceptance makes the old backup the right one.
-        if call.stage == Stage.RECOVERED and target in newer:
+        if call.stage == UnverifiedStage.RECOVERED and target in newer:
             yield f"{text}. {_advise_newer_hsm(target)}"
-        elif call.stage == Stage.RECOVERED and target == hsm.lower():
+        elif call.stage == UnverifiedStage.RECOVERED and target == hsm.lower():
             export = command("drengine journal export {} --out FILE", call.run)
             yield f"{text}. Only its journal has the newest inventory; they send it with: {export}"
         elif call.run in reported:

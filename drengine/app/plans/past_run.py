@@ -9,7 +9,7 @@ from typing import Any
 from drengine.actions.action import PastRun
 from drengine.actions.lookup.lineage import lineage_of_run
 from drengine.app.status.planned import runbook_of
-from drengine.engine.context import by_action
+from drengine.engine.context import steps_by_action
 from drengine.engine.core.fold import fold
 from drengine.errors import DrError, InputError
 from drengine.journal.store import JournalStore
@@ -40,7 +40,7 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
     plan = Plan.from_json(store.get_document(root_of(state.run), "plan"))
     discovery = plan.part(tuple(state.first_record["path"])).discovery
     incident_at = _find_incident_time(records, plan)
-    return PastRun(state, by_action(runbook, state), KnownValues(discovery), incident_at)
+    return PastRun(state, steps_by_action(runbook, state), KnownValues(discovery), incident_at)
 
 
 def _find_incident_time(records: Sequence[Record], plan: Plan) -> str:
@@ -90,4 +90,4 @@ def _lineage_of(store: JournalStore, run: RunId) -> Lineage:
     outputs: list[Any] = [record.body.get("outputs") or {} for record in records]
     backup_folders = {str(output["folder"]) for output in outputs if output.get("folder")}
     inputs = state.first_record["inputs"]
-    return lineage_of_run(inputs, by_action(runbook, state), backup_folders)
+    return lineage_of_run(inputs, steps_by_action(runbook, state), backup_folders)

@@ -10,24 +10,24 @@ from typing import NamedTuple
 
 from drengine.actions.hsm.create import firewall
 from drengine.actions.hsm.network import is_private_hsm
-from drengine.actions.hsm.policies import requiring
+from drengine.actions.hsm.policies import policies_requiring
 from drengine.actions.key_use.instances import is_among
 from drengine.actions.key_use.key_users import find_users
 from drengine.app.connect import SignedIn
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.recover.consumers_at_risk import ConsumersAtRisk, consumers_at_risk, regions_of
 from drengine.app.recover.coverage import (
-    Coverage,
+    KeyCoverage,
     KeyHistory,
     KeyInUse,
-    in_backup,
+    backup_coverage,
     keys_in_use,
-    on_standby,
     refine_by_age,
+    standby_coverage,
 )
-from drengine.app.recover.documents import Documents
+from drengine.app.recover.documents import RecoveryDocuments
 from drengine.app.recover.duration import USUAL, Conditions, time_to_key
-from drengine.app.recover.fill import Proposal, backup_to_restore
+from drengine.app.recover.fill import PlanProposal, backup_to_restore
 from drengine.app.recover.options import (
     CATCH_UP,
     FAIL_OVER,
@@ -35,8 +35,8 @@ from drengine.app.recover.options import (
     TAKE_OVER,
     AzureState,
     LostHsm,
-    Way,
-    best_way,
+    RecoveryOption,
+    best_option,
     with_coverage,
     with_unreachable_standby,
 )
@@ -47,7 +47,7 @@ from drengine.app.recover.stranded import Stranded
 from drengine.errors import InputError
 from drengine.model.addresses import NamedHsm, is_on_host
 from drengine.model.cloud import Consumer, FailoverGroup, HsmResource, NewHsm, hsm_entry
-from drengine.model.findings import counted, named
+from drengine.model.findings import format_count, format_names
 from drengine.model.gather import gather
 from drengine.model.ids import group_of
 from drengine.model.inventory import Inventory
@@ -63,7 +63,7 @@ from drengine.shell import command
 
 
 @dataclass(frozen=True, slots=True)
-class Loss:
+class AssessedLoss:
     """What is known about the loss before the recovery options are compared.
 
     Attributes:
@@ -72,8 +72,8 @@ class Loss:
     """
 
     azure: AzureState
-    proposal: Proposal
-    documents: Documents
+    proposal: PlanProposal
+    documents: RecoveryDocuments
     inventory: Inventory
     written_off: Sequence[str]
     run_class: RunClass
@@ -93,7 +93,7 @@ class Loss:
         target = self.proposal.text("target_hsm").lower()
         return [stranded for stranded in self.azure.stranded if stranded.hsm != target]
 
-    def at_risk(self, option: Way) -> ConsumersAtRisk:
+    def at_risk(self, option: RecoveryOption) -> ConsumersAtRisk:
         """Return the consumers that a recovery option leaves, or may leave, without a key."""
         recorded = self.inventory.get("hsm") or {}
         regions = regions_of(option, self.proposal.lost, recorded, self.proposal.text("location"))
@@ -140,7 +140,7 @@ class OptionComparison:
         failovers: what must still be done after a takeover, one sentence for each region.
     """
 
-    ways: Sequence[Way]
+    options: Sequence[RecoveryOption]
     users: KeyUsers
     keys: Sequence[KeyInUse]
     is_quick: bool
@@ -159,7 +159,7 @@ class OptionComparison:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class OptionOutcome:
     """What to expect from one recovery option.
 
     Attributes:
@@ -171,7 +171,7 @@ class Outcome:
         shortest_ms, longest_ms: the range of the time, by durations that were recorded in Azure.
     """
 
-    way: Way
+    option: RecoveryOption
     key_back_after_ms: int
     heals: str
     protectors_missing: int = 0
@@ -196,13 +196,13 @@ class _StandbyReading(NamedTuple):
         failovers: as in `OptionComparison`.
     """
 
-    coverage: Coverage
+    coverage: KeyCoverage
     consumers: Sequence[str] = ()
     failovers: Sequence[str] = ()
     is_reachable: bool = True
 
 
-def with_inherited_standby(reader: AzureReader, loss: Loss) -> LostHsm:
+def with_inherited_standby(reader: AzureReader, loss: AssessedLoss) -> LostHsm:
     """Return the lost HSM. If it has no standby, add a predecessor's that has every key in use.
 
     A standby is attached to a rebuilt HSM only by `mhsm-protect-again`. If the new HSM is lost
@@ -219,20 +219,20 @@ def with_inherited_standby(reader: AzureReader, loss: Loss) -> LostHsm:
     return lost
 
 
-async def _has_every_key(loss: Loss, standby: HsmResource, session: SignedIn) -> bool:
+async def _has_every_key(loss: AssessedLoss, standby: HsmResource, session: SignedIn) -> bool:
     """Return whether each key version in use was read from the standby."""
     keys = keys_in_use(loss.azure.users, loss.inventory, loss.written_off)
     if not keys or not all(key.version for key in keys):
         return False
     versions = await read_versions(session.cloud, standby, {key.key for key in keys}, [])
-    coverage = on_standby(keys, versions, loss.now_ms)
+    coverage = standby_coverage(keys, versions, loss.now_ms)
     return not (coverage.missing or coverage.unconfirmed)
 
 
-def compare_ways(
+def compare_options(
     reader: AzureReader,
-    loss: Loss,
-    options: Sequence[Way],
+    loss: AssessedLoss,
+    options: Sequence[RecoveryOption],
     named_runbook: str,
     cache: dict[str, RestoreOptions],
 ) -> OptionComparison:
@@ -250,7 +250,7 @@ def compare_ways(
     history = KeyHistory.of(loss.inventory)
     possible = [option for option in options if not option.why_not]
 
-    standby = _StandbyReading(Coverage(unconfirmed=tuple(keys)), failovers=[])
+    standby = _StandbyReading(KeyCoverage(unconfirmed=tuple(keys)), failovers=[])
     standby_hsm = lost.standby
     if standby_hsm is not None and any(option.runbook == TAKE_OVER for option in possible):
         standby = reader.read(
@@ -270,7 +270,7 @@ def compare_ways(
         lost,
         standby.coverage,
         backup,
-        in_backup(keys, backup, history),
+        backup_coverage(keys, backup, history),
         standby_users=standby.consumers,
         wants_catch_up=wanted == CATCH_UP,
     )
@@ -282,7 +282,9 @@ def compare_ways(
     )
 
 
-def _needs_backup(loss: Loss, possible: Sequence[Way], wanted: str, on_standby: Coverage) -> bool:
+def _needs_backup(
+    loss: AssessedLoss, possible: Sequence[RecoveryOption], wanted: str, on_standby: KeyCoverage
+) -> bool:
     """Return whether the wanted runbook needs a backup, or an option with one may be better."""
     if wanted in KEEPING_HSM or all(option.keeps_hsm for option in possible):
         return False
@@ -297,7 +299,9 @@ def _needs_backup(loss: Loss, possible: Sequence[Way], wanted: str, on_standby: 
     return any(count < stranded_by_takeover for count in stranded_counts.values())
 
 
-def _fitting_options(possible: Sequence[Way], proposal: Proposal) -> Sequence[Way]:
+def _fitting_options(
+    possible: Sequence[RecoveryOption], proposal: PlanProposal
+) -> Sequence[RecoveryOption]:
     """Return the options that fit the user's inputs; all of them if none fits.
 
     If an input names the HSM to create or to reuse, the options that use the standby don't fit.
@@ -309,7 +313,7 @@ def _fitting_options(possible: Sequence[Way], proposal: Proposal) -> Sequence[Wa
 
 async def _read_standby(
     session: SignedIn,
-    loss: Loss,
+    loss: AssessedLoss,
     standby: HsmResource,
     keys: Sequence[KeyInUse],
     history: KeyHistory,
@@ -323,12 +327,14 @@ async def _read_standby(
         read_versions(cloud, standby, {used.key for used in keys} - {""}, unread),
         can_reach(cloud, standby),
     )
-    coverage = refine_by_age(on_standby(keys, versions, loss.now_ms), history, lost.refreshed_ms)
+    coverage = refine_by_age(
+        standby_coverage(keys, versions, loss.now_ms), history, lost.refreshed_ms
+    )
     consumers = []
     if coverage.missing or named_runbook == CATCH_UP:
         standby_users = await find_users(
             cloud,
-            session.where,
+            session.identity,
             standby.name,
             inventory={**loss.inventory, "consumers": []} if loss.inventory else None,
             quick=True,
@@ -363,8 +369,8 @@ def failovers_after(
     sentences = []
     for lost_region, names in sorted(names_by_region.items()):
         if names:
-            count = counted(len(names), "failover group has", "failover groups have")
-            condition = f"{count} failed over ({named(sorted(names))})"
+            count = format_count(len(names), "failover group has", "failover groups have")
+            condition = f"{count} failed over ({format_names(sorted(names))})"
         else:
             condition = "each failover group with a lost primary has failed over"
         plan_command = command(
@@ -380,7 +386,9 @@ def failovers_after(
     return sentences
 
 
-def find_conditions(reader: AzureReader, loss: Loss, options: Sequence[Way]) -> Conditions:
+def find_conditions(
+    reader: AzureReader, loss: AssessedLoss, options: Sequence[RecoveryOption]
+) -> Conditions:
     """Return the facts that decide which steps each option has, so that estimates match the plan.
 
     Azure policies are read only if a rebuild is possible.
@@ -407,7 +415,7 @@ def _equals_boolean(value: object, word: str) -> bool:
     return str(value).lower() == word
 
 
-def _requires_protection(reader: AzureReader, loss: Loss) -> bool:
+def _requires_protection(reader: AzureReader, loss: AssessedLoss) -> bool:
     """Return whether a policy requires purge protection where the new HSM is likely to be."""
     proposal = loss.proposal
     lost = proposal.lost
@@ -424,25 +432,27 @@ def _requires_protection(reader: AzureReader, loss: Loss) -> bool:
             resource_group=group,
             name=proposal.text("target_hsm") or lost.name,
             location=location,
-            tenant=session.where.tenant,
-            admins=(session.where.principal,),
+            tenant=session.identity.tenant,
+            admins=(session.identity.principal,),
             purge_protection=False,
             soft_delete_days=90,
             tags=choose_tags(proposal.given.get("tags"), hsm.get("tags")).tags,
             public_access=False,
             network=firewall(None, public_access=False, trusted_services=True),
         )
-        return await requiring(session.cloud, new_hsm, replace(new_hsm, purge_protection=True))
+        return await policies_requiring(
+            session.cloud, new_hsm, replace(new_hsm, purge_protection=True)
+        )
 
     return bool(reader.read(lost.name, read_policies))
 
 
-def outcomes(
-    loss: Loss,
+def predict_outcomes(
+    loss: AssessedLoss,
     compared: OptionComparison,
     conditions: Conditions = USUAL,
     runbooks: Runbooks | None = None,
-) -> list[Outcome]:
+) -> list[OptionOutcome]:
     """Return what to expect from each recovery option if it is started now."""
     lost = loss.proposal.lost
     protectors = {key for key in compared.keys if key.is_protector}
@@ -454,12 +464,12 @@ def outcomes(
     # Once a database is inaccessible, a cached key no longer postpones the deadline.
     has_cached_key = lost.is_unresponsive and not outage.databases
 
-    def predict(option: Way) -> Outcome:
+    def predict(option: RecoveryOption) -> OptionOutcome:
         option_conditions = replace(conditions, keeps_name=option.keeps_name)
         estimate = time_to_key(option.runbook, option_conditions, runbooks)
         heals = estimate.heals(began_ms, loss.now_ms, is_unresponsive=has_cached_key)
-        return Outcome(
-            way=option,
+        return OptionOutcome(
+            option=option,
             key_back_after_ms=estimate.takes_ms,
             heals="yes" if option.only_fails_over else heals,  # the HSM was never down
             protectors_missing=len(protectors.intersection(option.coverage.missing)),
@@ -469,27 +479,27 @@ def outcomes(
             longest_ms=estimate.slow_ms,
         )
 
-    return [predict(option) for option in compared.ways]
+    return [predict(option) for option in compared.options]
 
 
-def rank_options(outcomes: Sequence[Outcome]) -> list[Outcome]:
+def rank_options(outcomes: Sequence[OptionOutcome]) -> list[OptionOutcome]:
     """Return the possible options, the best first: by the consumers they strand, then by time.
 
     A consumer that might refuse a new address only decides between the old name and a new name.
     It is no reason to take a slower runbook.
     """
-    possible = [outcome for outcome in outcomes if not outcome.way.why_not]
+    possible = [outcome for outcome in outcomes if not outcome.option.why_not]
 
     def quickest_ms(runbook: str) -> int:
-        return min(other.key_back_after_ms for other in possible if other.way.runbook == runbook)
+        return min(other.key_back_after_ms for other in possible if other.option.runbook == runbook)
 
-    def rank(outcome: Outcome) -> tuple[int, ...]:
+    def rank(outcome: OptionOutcome) -> tuple[int, ...]:
         return (
-            not outcome.way.coverage.has_source,
-            not outcome.way.is_reachable,
+            not outcome.option.coverage.has_source,
+            not outcome.option.is_reachable,
             len(outcome.at_risk.stranded),
             outcome.protectors_missing,
-            quickest_ms(outcome.way.runbook),
+            quickest_ms(outcome.option.runbook),
             len(outcome.at_risk.unconfirmed),
             outcome.key_back_after_ms,
         )
@@ -498,8 +508,8 @@ def rank_options(outcomes: Sequence[Outcome]) -> list[Outcome]:
 
 
 def named_option(
-    proposal: Proposal, options: Sequence[Way], runbook: str, *, keeps_name: bool
-) -> Way:
+    proposal: PlanProposal, options: Sequence[RecoveryOption], runbook: str, *, keeps_name: bool
+) -> RecoveryOption:
     """Return the option with the runbook that the user named.
 
     If the runbook is offered with both the old name and a new name, `keeps_name` decides.
@@ -522,8 +532,12 @@ def named_option(
 
 
 def propose_option(
-    proposal: Proposal, outcomes: Sequence[Outcome], *, is_attended: bool, may_use_old_name: bool
-) -> Way:
+    proposal: PlanProposal,
+    outcomes: Sequence[OptionOutcome],
+    *,
+    is_attended: bool,
+    may_use_old_name: bool,
+) -> RecoveryOption:
     """Return the option to plan if the user has named none.
 
     Scripts answer gates by name, and may rely on the name of the new HSM. So they get the old name
@@ -533,17 +547,17 @@ def propose_option(
         is_attended: a person sees the options before anything is started.
         may_use_old_name: false if only the user may choose the old name.
     """
-    possible = [outcome.way for outcome in outcomes if not outcome.way.why_not]
+    possible = [outcome.option for outcome in outcomes if not outcome.option.why_not]
     fitting = _fitting_options(possible, proposal)
-    usual = best_way([option for option in fitting if not option.is_alternative] or fitting)
+    usual = best_option([option for option in fitting if not option.is_alternative] or fitting)
     allowed = [
         option for option in fitting if may_use_old_name or option == usual or not option.keeps_name
     ]
-    ranked = [outcome for outcome in rank_options(outcomes) if outcome.way in allowed]
-    best = ranked[0].way
+    ranked = [outcome for outcome in rank_options(outcomes) if outcome.option in allowed]
+    best = ranked[0].option
     if is_attended:
         return best
-    stranded_counts = {outcome.way: len(outcome.at_risk.stranded) for outcome in ranked}
+    stranded_counts = {outcome.option: len(outcome.at_risk.stranded) for outcome in ranked}
     if stranded_counts[best] < stranded_counts[usual]:
         return best
     return usual

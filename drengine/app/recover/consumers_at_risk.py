@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from drengine.actions.consumers.find import key_on
-from drengine.app.recover.options import LostHsm, Way
+from drengine.app.recover.options import LostHsm, RecoveryOption
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import Switch, is_left_behind, kind_of
@@ -68,7 +68,7 @@ class ConsumersAtRisk:
         return [*self.probable, *self.unconfirmed]
 
 
-def regions_of(option: Way, lost: LostHsm, recorded: HsmEntry, location: str) -> Regions:
+def regions_of(option: RecoveryOption, lost: LostHsm, recorded: HsmEntry, location: str) -> Regions:
     """Return the regions that the HSM will have after a recovery option.
 
     Parameters:
@@ -98,7 +98,7 @@ def label_of(consumer: Consumer) -> str:
 
 
 def consumers_at_risk(
-    option: Way,
+    option: RecoveryOption,
     lost: NamedHsm,
     regions: Regions,
     consumers: Iterable[Consumer],

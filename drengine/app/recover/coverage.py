@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from drengine.actions.inventory.canaries import place_of
+from drengine.actions.inventory.canaries import parse_key_version
 from drengine.actions.key_use.instances import as_instance, is_among
 from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.actions.lookup.target_keys import why_unusable
@@ -37,7 +37,7 @@ class KeyInUse:
     @staticmethod
     def of(user: str, uri: str, *, is_protector: bool = False) -> KeyInUse:
         """Return the key version that a resource with this key URI uses."""
-        key, version = place_of(uri)
+        key, version = parse_key_version(uri)
         return KeyInUse(user, key.lower(), version.lower(), is_protector)
 
     def __str__(self) -> str:
@@ -101,7 +101,7 @@ def with_recorded_roles(users: KeyUsers, inventory: Inventory, operator: str) ->
 
 
 @dataclass(frozen=True, slots=True)
-class Coverage:
+class KeyCoverage:
     """Which of the keys in use a recovery option does not restore.
 
     Attributes:
@@ -147,7 +147,7 @@ class KeyHistory:
             created.setdefault(key["name"].lower(), {})[key["version"].lower()] = created_ms
         return KeyHistory(instant_ms(inventory.get("taken_at")) or 0, created)
 
-    def had(self, used: KeyInUse, began_ms: int, ended_ms: int) -> bool | None:
+    def is_in_backup(self, used: KeyInUse, began_ms: int, ended_ms: int) -> bool | None:
         """Return whether a backup written in that period has a key version; None if unknown."""
         versions = self.created_ms.get(used.key, {})
         times_ms = [
@@ -165,9 +165,9 @@ class KeyHistory:
         return None
 
 
-def on_standby(
+def standby_coverage(
     keys: Iterable[KeyInUse], versions: Mapping[str, Sequence[KeyVersion]], now_ms: int
-) -> Coverage:
+) -> KeyCoverage:
     """Return which keys in use are missing from the key versions that were read from a standby.
 
     Parameters:
@@ -191,26 +191,32 @@ def on_standby(
     return _classify_keys(keys, has_key)
 
 
-def refine_by_age(coverage: Coverage, history: KeyHistory, refreshed_ms: int | None) -> Coverage:
+def refine_by_age(
+    coverage: KeyCoverage, history: KeyHistory, refreshed_ms: int | None
+) -> KeyCoverage:
     """Count an unconfirmed key as missing if it was created after the standby's last refresh."""
     if refreshed_ms is None:
         return coverage
     backup = Backup("", refreshed_ms, 0, 0)
-    newer = in_backup(coverage.unconfirmed, backup, history).missing
+    newer = backup_coverage(coverage.unconfirmed, backup, history).missing
     unconfirmed = tuple(key for key in coverage.unconfirmed if key not in newer)
-    return Coverage((*coverage.missing, *newer), unconfirmed)
+    return KeyCoverage((*coverage.missing, *newer), unconfirmed)
 
 
-def in_backup(keys: Iterable[KeyInUse], backup: Backup | None, history: KeyHistory) -> Coverage:
+def backup_coverage(
+    keys: Iterable[KeyInUse], backup: Backup | None, history: KeyHistory
+) -> KeyCoverage:
     """Return which keys in use a backup lacks. It is encrypted, so only their age can decide."""
     if backup is None:
-        return Coverage(unconfirmed=tuple(keys), has_source=False)
-    return _classify_keys(keys, lambda used: history.had(used, backup.began_ms, backup.ended_ms))
+        return KeyCoverage(unconfirmed=tuple(keys), has_source=False)
+    return _classify_keys(
+        keys, lambda used: history.is_in_backup(used, backup.began_ms, backup.ended_ms)
+    )
 
 
 def refine_by_standby(
-    backup: Coverage, standby: Coverage, backup_ms: int, refreshed_ms: int
-) -> Coverage:
+    backup: KeyCoverage, standby: KeyCoverage, backup_ms: int, refreshed_ms: int
+) -> KeyCoverage:
     """Use the standby's keys to resolve the keys of a backup that are unconfirmed by their age.
 
     The standby was restored from a backup. Later backups have all its keys, and earlier backups
@@ -223,12 +229,12 @@ def refine_by_standby(
     if backup_ms >= refreshed_ms:
         not_on_standby = {*standby.missing, *standby.unconfirmed}
         unconfirmed = [key for key in unconfirmed if key in not_on_standby]
-    return Coverage((*backup.missing, *missing), tuple(unconfirmed))
+    return KeyCoverage((*backup.missing, *missing), tuple(unconfirmed))
 
 
 def _classify_keys(
     keys: Iterable[KeyInUse], has_key: Callable[[KeyInUse], bool | None]
-) -> Coverage:
+) -> KeyCoverage:
     """Sort keys into missing and unconfirmed. `has_key` returns None if it can't tell."""
     missing = []
     unconfirmed = []
@@ -238,4 +244,4 @@ def _classify_keys(
             unconfirmed.append(used)
         elif not is_present:
             missing.append(used)
-    return Coverage(tuple(missing), tuple(unconfirmed))
+    return KeyCoverage(tuple(missing), tuple(unconfirmed))

@@ -18,7 +18,11 @@ from drengine.app.plans.past_run import past_lineage
 from drengine.app.recover.backups import Backup
 from drengine.app.status.recoveries import KnownRun, attempts_to_recover
 from drengine.ceremony.documents.domain import DESCRIPTION_SCHEMA, MAX_DOMAIN_BYTES, describe_domain
-from drengine.ceremony.documents.terraform import embedded_domains, is_terraform, preferred
+from drengine.ceremony.documents.terraform import (
+    embedded_domains,
+    is_terraform,
+    select_embedded_domain,
+)
 from drengine.ceremony.domain_file import domain_reference, read_input_file, split_reference
 from drengine.engine.core.fold import fold
 from drengine.errors import DrError, InputFileError
@@ -72,7 +76,7 @@ class Domain:
 
 
 @dataclass(slots=True)
-class Documents:
+class RecoveryDocuments:
     """The documents and earlier runs that were found for one HSM, the most reliable first.
 
     Attributes:
@@ -178,7 +182,7 @@ class Documents:
 
     def add_domain_files(self, paths: Iterable[Path], sha256: str) -> None:
         """Add only the security domains with this digest from folders; all if it is empty."""
-        nearby = Documents(self.name)
+        nearby = RecoveryDocuments(self.name)
         nearby.add_folders(paths)
         self.domains += [domain for domain in nearby.domains if sha256 in ("", domain.sha256)]
 
@@ -265,7 +269,7 @@ class Documents:
         path `FILE#NAME`.
         """
         domains = embedded_domains(data)
-        default = preferred(domains, self.name)
+        default = select_embedded_domain(domains, self.name)
         for domain in sorted(domains, key=lambda domain: domain is not default):
             reference = str(path) if domain is default else f"{path}#{domain.name}"
             self._add_domain(domain.data, reference, domain.hsm)

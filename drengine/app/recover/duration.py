@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal
 
 from drengine import __version__
-from drengine.app.kit.runbooks import InUse, Runbooks
+from drengine.app.kit.runbooks import RunbookInUse, Runbooks
 from drengine.app.library import catalogue
 from drengine.app.recover.options import CATCH_UP, FAIL_OVER, REBUILD, TAKE_OVER
 from drengine.errors import DrError
@@ -176,7 +176,9 @@ def _length_ms(plan: Plan, path: _PathName) -> int:
     return sum(int(leg["expected_ms"] * leg["times"]) for leg in legs)
 
 
-def _with_durations(used: InUse, duration_of: Callable[[ActionSpec], int | None]) -> InUse:
+def _with_durations(
+    used: RunbookInUse, duration_of: Callable[[ActionSpec], int | None]
+) -> RunbookInUse:
     """Return a runbook and its children with other durations for some actions."""
     durations_ms = {name: duration_of(spec) for name, spec in catalogue().actions.items()}
 
@@ -210,7 +212,9 @@ def _sample_network(conditions: Conditions, *, is_worst_case: bool) -> dict[str,
     }
 
 
-def _sample_plan(used: InUse, conditions: Conditions, *, is_worst_case: bool = False) -> Plan:
+def _sample_plan(
+    used: RunbookInUse, conditions: Conditions, *, is_worst_case: bool = False
+) -> Plan:
     """Plan a runbook with placeholders for its required inputs and its discovery."""
     runbook = used.runbook
     inputs: dict[str, Json] = {}

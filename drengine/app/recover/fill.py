@@ -11,8 +11,8 @@ from typing import Final
 
 from drengine.app.plans.choose_inventory import choose_inventory
 from drengine.app.recover.backups import Backup, choose_backup, may_be_incomplete
-from drengine.app.recover.documents import Documents, choose_domain
-from drengine.app.recover.options import LostHsm, Way
+from drengine.app.recover.documents import RecoveryDocuments, choose_domain
+from drengine.app.recover.options import LostHsm, RecoveryOption
 from drengine.app.recover.questions import CheckInputs, Questions, retry_command
 from drengine.app.recover.restore_options import RestoreOptions
 from drengine.errors import InputError
@@ -20,7 +20,7 @@ from drengine.model.addresses import backup_folder
 from drengine.model.backup_folders import folder_time_ms, is_folder_of, is_secondary
 from drengine.model.canonical import Json
 from drengine.model.cloud import HsmResource
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.ids import group_of, is_same_id, part_of_id
 from drengine.model.lineage import doubt_text
 from drengine.model.runbook import InputSpec, Runbook
@@ -43,7 +43,7 @@ _FILE_INPUTS: Final = ("sd_file", "inventory")
 
 
 @dataclass(slots=True)
-class Proposal:
+class PlanProposal:
     """The lost HSM, and the inputs and warnings of its plan, as far as they are known.
 
     Attributes:
@@ -52,7 +52,7 @@ class Proposal:
         subscription: the subscription of the sign-in.
         known_id: the resource id of the lost HSM from the user or an inventory, if any.
         command_line: the arguments that the user typed, for hints that repeat them.
-        found: the inputs that were found, or that the user gave when asked.
+        found_inputs: the inputs that were found, or that the user gave when asked.
         sources: for each of these inputs, where it comes from.
         unclear: for an input that was not found, the reason, if it is known.
         warnings: what the user should know about the inputs.
@@ -64,7 +64,7 @@ class Proposal:
     subscription: str = ""
     known_id: str = ""
     command_line: Sequence[str] = ()
-    found: dict[str, Json] = field(default_factory=dict)
+    found_inputs: dict[str, Json] = field(default_factory=dict)
     sources: dict[str, str] = field(default_factory=dict)
     unclear: dict[str, str] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
@@ -93,7 +93,7 @@ class Proposal:
         """Return the `recover` command for this HSM, as in `retry_command`."""
         return retry_command(self.command_line, self.lost.name, *more, without=without)
 
-    def retry_with(self, option: Way) -> str:
+    def retry_with(self, option: RecoveryOption) -> str:
         """Return the `recover` command that plans a recovery option."""
         arguments = ["--way", option.runbook]
         if option.keeps_name and not self.names_target:
@@ -103,26 +103,26 @@ class Proposal:
     def add(self, name: str, value: Json, source: str) -> None:
         """Set an input, unless it is already known or the value is empty."""
         if value and not self.has(name):
-            self.found[name] = value
+            self.found_inputs[name] = value
             self.sources[name] = source
 
     def has(self, name: str) -> bool:
         """Whether an input is known."""
-        return name in self.given or name in self.found
+        return name in self.given or name in self.found_inputs
 
     def note_unread(self, reasons: Sequence[str]) -> None:
         """Warn about what could not be read in Azure."""
         if reasons:
             self.warnings.append(
-                f"Not everything could be read: {named(list(dict.fromkeys(reasons)))}"
+                f"Not everything could be read: {format_names(list(dict.fromkeys(reasons)))}"
             )
 
     def text(self, name: str) -> str:
         """Return an input as text; empty if it is not known."""
-        return str(self.given.get(name) or self.found.get(name) or "")
+        return str(self.given.get(name) or self.found_inputs.get(name) or "")
 
 
-def fill_existing_hsm(proposal: Proposal, documents: Documents) -> None:
+def fill_existing_hsm(proposal: PlanProposal, documents: RecoveryDocuments) -> None:
     """Fill in the inputs for an HSM that Azure still has: its name is enough."""
     source = "its databases miss their key" if proposal.lost.needs_triage else "the lost HSM"
     proposal.add("hsm", proposal.lost.name, source)
@@ -131,7 +131,9 @@ def fill_existing_hsm(proposal: Proposal, documents: Documents) -> None:
         proposal.add("container_url", documents.container_url, documents.container_source)
 
 
-def fill_surviving_hsm(proposal: Proposal, documents: Documents, hsm: HsmResource) -> None:
+def fill_surviving_hsm(
+    proposal: PlanProposal, documents: RecoveryDocuments, hsm: HsmResource
+) -> None:
     """Fill in the inputs of `mhsm-region-failover` for an HSM that serves from its other region."""
     proposal.add("region", proposal.lost.lost_region, "your word")
     proposal.add("source_hsm", hsm.name, "it serves from its other region")
@@ -144,7 +146,11 @@ def fill_surviving_hsm(proposal: Proposal, documents: Documents, hsm: HsmResourc
 
 
 def fill_takeover(
-    proposal: Proposal, documents: Documents, standby: HsmResource, *, leaves_region: bool
+    proposal: PlanProposal,
+    documents: RecoveryDocuments,
+    standby: HsmResource,
+    *,
+    leaves_region: bool,
 ) -> None:
     """Fill in the inputs of `mhsm-standby-takeover`.
 
@@ -168,8 +174,8 @@ def fill_takeover(
 
 
 def fill_catch_up(
-    proposal: Proposal,
-    documents: Documents,
+    proposal: PlanProposal,
+    documents: RecoveryDocuments,
     standby: HsmResource,
     read_restore: ReadRestoreOptions,
 ) -> None:
@@ -194,13 +200,13 @@ def fill_catch_up(
     )
 
 
-def _add_standby(proposal: Proposal, standby: HsmResource) -> None:
+def _add_standby(proposal: PlanProposal, standby: HsmResource) -> None:
     proposal.add("source_hsm", proposal.lost.name, "the lost HSM")
     proposal.add("standby_hsm", standby.name, "its tags say so")
     proposal.add("resource_group", standby.resource_group, "that of the standby")
 
 
-def _find_known_container(proposal: Proposal, documents: Documents) -> tuple[str, str]:
+def _find_known_container(proposal: PlanProposal, documents: RecoveryDocuments) -> tuple[str, str]:
     """Return the backup container and how it is known; empty strings if it must be searched for."""
     newest = choose_inventory(documents.inventories, None, proposal.began_ms)
     if documents.container_url:
@@ -211,7 +217,7 @@ def _find_known_container(proposal: Proposal, documents: Documents) -> tuple[str
 
 
 def _read_restore_options(
-    proposal: Proposal, documents: Documents, read_restore: ReadRestoreOptions
+    proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
 ) -> RestoreOptions:
     """Read the backups; if the container can't be listed, use those that are recorded."""
     newest = choose_inventory(documents.inventories, None, proposal.began_ms)
@@ -229,7 +235,7 @@ def _read_restore_options(
 
 
 def _add_container(
-    proposal: Proposal, documents: Documents, read_restore: ReadRestoreOptions
+    proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
 ) -> RestoreOptions:
     """Add the backup container, and a writable one if it is read-only. Return what was read."""
     restore = _read_restore_options(proposal, documents, read_restore)
@@ -247,29 +253,29 @@ def _add_container(
     return restore
 
 
-def _add_writable_container(proposal: Proposal, name: str, containers: Sequence[str]) -> None:
+def _add_writable_container(proposal: PlanProposal, name: str, containers: Sequence[str]) -> None:
     """Set an input to the only writable container. If there are several, note them instead."""
     if len(containers) == 1:
         proposal.add(name, containers[0], "the only other container of that name that responds")
     elif containers:
         proposal.unclear[name] = (
-            f"these have the name of the backups' container: {named(containers)}"
+            f"these have the name of the backups' container: {format_names(containers)}"
         )
 
 
 def replace_lost_container(
-    proposal: Proposal, documents: Documents, read_restore: ReadRestoreOptions
+    proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
 ) -> None:
     """Send the closing backup of a takeover elsewhere, if the known container is now read-only."""
-    if "container_url" not in proposal.found:
+    if "container_url" not in proposal.found_inputs:
         return
     restore = _read_restore_options(proposal, documents, read_restore)
     if not is_secondary(restore.container_url):
         return
-    lost_container = proposal.found.pop("container_url")
+    lost_container = proposal.found_inputs.pop("container_url")
     _add_writable_container(proposal, "container_url", restore.writable)
     if not proposal.has("container_url"):  # a takeover must not wait for an answer
-        proposal.found["container_url"] = lost_container
+        proposal.found_inputs["container_url"] = lost_container
         proposal.warnings.append(
             f"{lost_container} doesn't respond, so the backup at the end of the run will fail."
             " To avoid that, add --input container_url=URL with a container in another region"
@@ -277,7 +283,7 @@ def replace_lost_container(
 
 
 def backup_to_restore(
-    proposal: Proposal, documents: Documents, read_restore: ReadRestoreOptions
+    proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
 ) -> Backup | None:
     """Return the backup that a plan would restore; None if none was found."""
     backups = _read_restore_options(proposal, documents, read_restore).backups
@@ -287,14 +293,14 @@ def backup_to_restore(
     return choose_backup(backups, proposal.began_ms).backup
 
 
-def _named_folder(proposal: Proposal) -> str:
+def _named_folder(proposal: PlanProposal) -> str:
     """Return the backup folder that the input `backup` names; empty for `latest` or no input."""
     folder = backup_folder(proposal.text("backup"))
     return folder if folder_time_ms(folder) else ""
 
 
 def _add_backup_and_inventory(
-    proposal: Proposal, documents: Documents, restore: RestoreOptions
+    proposal: PlanProposal, documents: RecoveryDocuments, restore: RestoreOptions
 ) -> None:
     """Add the backup and the inventory nearest to it, and warn of each doubt about the backup."""
     name = proposal.lost.name
@@ -323,8 +329,8 @@ def _add_backup_and_inventory(
 
 
 def fill_rebuild(
-    proposal: Proposal,
-    documents: Documents,
+    proposal: PlanProposal,
+    documents: RecoveryDocuments,
     questions: Questions,
     read_restore: ReadRestoreOptions,
     *,
@@ -386,7 +392,7 @@ def fill_rebuild(
         proposal.add("write_off_reason", f"{lost_region} is lost", "your word")
 
 
-def _add_domain(proposal: Proposal, documents: Documents, questions: Questions) -> None:
+def _add_domain(proposal: PlanProposal, documents: RecoveryDocuments, questions: Questions) -> None:
     """Add the security-domain file, and ask where it is if it is not found."""
     while not proposal.has("sd_file"):
         newest = choose_inventory(documents.inventories, None, proposal.began_ms)
@@ -404,10 +410,13 @@ def _add_domain(proposal: Proposal, documents: Documents, questions: Questions) 
         candidates = sorted({candidate.path for candidate in documents.domains})
         if candidates:
             proposal.unclear["sd_file"] = (
-                f"found, but not known whose they are: {named(candidates)}"
+                f"found, but not known whose they are: {format_names(candidates)}"
             )
         elif documents.archives:
-            advice = f"archives are not looked into, unpack them first: {named(documents.archives)}"
+            advice = (
+                "archives are not looked into, unpack them first:"
+                f" {format_names(documents.archives)}"
+            )
             proposal.unclear["sd_file"] = advice
             documents.unusable.append(advice)
             documents.archives.clear()
@@ -426,13 +435,15 @@ def _add_domain(proposal: Proposal, documents: Documents, questions: Questions) 
             questions.reject_domain_file(answer)
 
 
-def report_unusable(documents: Documents, questions: Questions) -> None:
+def report_unusable(documents: RecoveryDocuments, questions: Questions) -> None:
     """Report damaged files once: they may explain why the next question is asked."""
     if documents.unusable and questions.report_unusable(documents.unusable):
         documents.unusable.clear()
 
 
-def _add_inventory(proposal: Proposal, documents: Documents, near_ms: int | None) -> None:
+def _add_inventory(
+    proposal: PlanProposal, documents: RecoveryDocuments, near_ms: int | None
+) -> None:
     """Add the inventory that was taken nearest to the backup."""
     inventory = choose_inventory(documents.inventories, near_ms, proposal.began_ms)
     if inventory is None:
@@ -444,7 +455,7 @@ def _add_inventory(proposal: Proposal, documents: Documents, near_ms: int | None
     proposal.add("inventory", inventory.path, f"taken {when}{remark}")
 
 
-def _add_backup(proposal: Proposal, backups: Sequence[Backup]) -> Backup | None:
+def _add_backup(proposal: PlanProposal, backups: Sequence[Backup]) -> Backup | None:
     """Add the newest backup from before the loss, unless one is named. Warn of rejected backups.
 
     Returns:
@@ -463,7 +474,7 @@ def _add_backup(proposal: Proposal, backups: Sequence[Backup]) -> Backup | None:
     if chosen is None and backups:
         raise InputError(
             f"no whole backup of {proposal.lost.name} was finished before the loss began"
-            f" ({proposal.began or 'unknown'}): {named([*later, *truncated])}",
+            f" ({proposal.began or 'unknown'}): {format_names([*later, *truncated])}",
             hint="If one of them is to be taken: "
             + proposal.retry("--input", f"backup={backups[0].folder}"),
         )
@@ -472,11 +483,11 @@ def _add_backup(proposal: Proposal, backups: Sequence[Backup]) -> Backup | None:
     if later:
         proposal.warnings.append(
             "Later backups are not taken. They were not finished when the loss began, and may lack"
-            f" keys or hold changed ones: {named(later)}"
+            f" keys or hold changed ones: {format_names(later)}"
         )
     if truncated:
         proposal.warnings.append(
-            f"Not taken, as much smaller than those before: {named(truncated)}"
+            f"Not taken, as much smaller than those before: {format_names(truncated)}"
         )
     if not chosen.is_listed:
         proposal.add("backup", chosen.folder, "the newest that an inventory or a run records")
@@ -496,7 +507,7 @@ def _add_backup(proposal: Proposal, backups: Sequence[Backup]) -> Backup | None:
 
 
 def ask_for_missing(
-    proposal: Proposal,
+    proposal: PlanProposal,
     runbook: Runbook,
     questions: Questions,
     check: CheckInputs,
@@ -537,7 +548,7 @@ def ask_for_missing(
         raise _missing_inputs_error(proposal, missing)
 
 
-def _missing_inputs_error(proposal: Proposal, descriptions: Mapping[str, str]) -> InputError:
+def _missing_inputs_error(proposal: PlanProposal, descriptions: Mapping[str, str]) -> InputError:
     """Return the error that lists the missing inputs and the warnings, with a retry command."""
     details = ""
     arguments = []

@@ -18,22 +18,22 @@ from drengine.app.kit.unsigned_recoveries import serving_here, unsigned_successo
 from drengine.app.library import Document
 from drengine.app.plans.choose_inventory import ChosenInventory, choose_inventory
 from drengine.app.plans.from_kit import kit_for_hsm
-from drengine.app.plans.incident import typed_incident
+from drengine.app.plans.incident import parse_incident_time
 from drengine.app.plans.marks import unsigned_recovery_warnings
 from drengine.app.recover.compare import (
-    Loss,
-    Outcome,
+    AssessedLoss,
+    OptionOutcome,
     UserSearch,
-    compare_ways,
+    compare_options,
     find_conditions,
     named_option,
-    outcomes,
+    predict_outcomes,
     propose_option,
     rank_options,
     with_inherited_standby,
 )
-from drengine.app.recover.documents import Documents
-from drengine.app.recover.fill import Proposal, report_unusable
+from drengine.app.recover.documents import RecoveryDocuments
+from drengine.app.recover.fill import PlanProposal, report_unusable
 from drengine.app.recover.from_kit import add_documents
 from drengine.app.recover.lost_region import (
     advise_network,
@@ -45,10 +45,10 @@ from drengine.app.recover.lost_region import (
 from drengine.app.recover.options import (
     REBUILD,
     AzureState,
-    Way,
-    candidates,
+    RecoveryOption,
+    list_options,
     lost_hsm,
-    ways_back,
+    lost_hsm_candidates,
     with_old_name,
 )
 from drengine.app.recover.questions import (
@@ -63,15 +63,15 @@ from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.restore_options import RestoreOptions
 from drengine.app.recover.safeguards import (
     describe_remedies,
-    earlier_recoveries,
-    left_over_databases,
+    earlier_recovery_warnings,
+    left_over_database_warnings,
     old_name_warnings,
+    other_machine_warnings,
     refuse_mistyped_name,
     refuse_second_rebuild,
     refuse_without_safe_option,
-    runs_elsewhere,
     stranded_warnings,
-    unfinished_runs,
+    unfinished_run_warnings,
     unsigned_source_warnings,
 )
 from drengine.app.reporter import SILENT, Reporter
@@ -80,14 +80,14 @@ from drengine.errors import GuardError, InputError
 from drengine.model.addresses import hsm_name
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Consumer
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.follow_up import ACCEPT_MISSING
 from drengine.model.inventory import Inventory
 from drengine.model.known_inputs import KNOWN_INPUTS
 from drengine.model.lineage import Lineage, lineage_of_tags
 from drengine.model.runbook import RunClass
 from drengine.model.times import instant_ms, utc_seconds
-from drengine.text import unquoted
+from drengine.text import strip_quotes
 
 _NOW: Final = "now"
 
@@ -133,13 +133,13 @@ class RecoverRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Situation:
+class RecoverySituation:
     """The lost HSM and its recovery options. `plan_request` completes the chosen option's inputs.
 
     Attributes:
         proposal: the HSM, when the loss began, and the inputs and warnings so far.
         outcomes: what to expect from every option, possible or not, the quickest first.
-        earlier: warnings that the HSM was already recovered.
+        already_recovered: warnings that the HSM was already recovered.
         is_region_lost: the user confirmed that the instances in the HSM's region are lost, too.
         restore_options: by container URL, as far as the comparison read them.
         kit: the request's kit, if it protects this HSM.
@@ -147,15 +147,15 @@ class Situation:
         switches_consumers: as in the request.
     """
 
-    proposal: Proposal
-    outcomes: Sequence[Outcome]
-    chosen: Way
+    proposal: PlanProposal
+    outcomes: Sequence[OptionOutcome]
+    chosen: RecoveryOption
     users: UserSearch
-    earlier: Sequence[str]
+    already_recovered: Sequence[str]
     run_class: RunClass
     is_region_lost: bool
     azure: AzureState
-    documents: Documents
+    documents: RecoveryDocuments
     restore_options: Mapping[str, RestoreOptions]
     now_ms: int
     kit: Kit | None = None
@@ -164,28 +164,28 @@ class Situation:
     switches_consumers: bool = False
 
     @property
-    def possible(self) -> list[Outcome]:
+    def possible(self) -> list[OptionOutcome]:
         """The outcomes of the recovery options that can be chosen, the best first."""
         return rank_options(self.outcomes)
 
     @property
     def number(self) -> int:
         """The position of the chosen option in `possible`, from 1."""
-        return [outcome.way for outcome in self.possible].index(self.chosen) + 1
+        return [outcome.option for outcome in self.possible].index(self.chosen) + 1
 
     @property
-    def expected(self) -> Outcome:
+    def expected(self) -> OptionOutcome:
         """The outcome of the chosen option."""
         return self.possible[self.number - 1]
 
 
-def find_ways(
+def find_options(
     home: Home,
     request: RecoverRequest,
     sign_in: SignIn,
     questions: Questions,
     reporter: Reporter = SILENT,
-) -> Situation:
+) -> RecoverySituation:
     """Assess what is lost, find the recovery options, and choose the one to plan.
 
     Nothing is changed in Azure. The caller shows the result, and passes it to `plan_request`.
@@ -220,7 +220,7 @@ def find_ways(
     documents.lineage |= lineage_of_tags(name, lost.live.tags if lost.live else {})
     check_region(inputs, azure)
     check_backup(inputs, lost.name, documents.lineage, azure.relatives)
-    proposal = Proposal(
+    proposal = PlanProposal(
         lost,
         inputs,
         subscription=azure.where.subscription,
@@ -234,12 +234,14 @@ def find_ways(
     is_region_lost = is_written_off and confirm_lost_instances(lost, inputs, questions)
     if is_region_lost:
         written_off = lost.local_instances
-    loss = Loss(azure, proposal, documents, inventory, written_off, run_class, now_ms)
+    loss = AssessedLoss(azure, proposal, documents, inventory, written_off, run_class, now_ms)
 
     # Step 2: find the recovery options, and stop if none is safe.
     if is_written_off or not (lost.live or lost.deleted):
         proposal.lost = with_inherited_standby(reader, loss)
-    options = ways_back(proposal.lost, is_written_off=is_written_off, is_region_lost=is_region_lost)
+    options = list_options(
+        proposal.lost, is_written_off=is_written_off, is_region_lost=is_region_lost
+    )
     if not is_written_off:
         options = _options_if_region_is_lost(reader, loss, options, questions)
     refuse_without_safe_option(loss, options, request.way)
@@ -259,9 +261,9 @@ def find_ways(
 
     # Step 3: compare the options by the keys that they restore and by their time, and choose one.
     restore_cache: dict[str, RestoreOptions] = {}
-    comparison = compare_ways(reader, loss, options, request.way, restore_cache)
+    comparison = compare_options(reader, loss, options, request.way, restore_cache)
     conditions = find_conditions(reader, loss, options)
-    predicted = outcomes(loss, comparison, conditions, runbooks)
+    predicted = predict_outcomes(loss, comparison, conditions, runbooks)
     chosen = _choose_option(request, loss, predicted, target)
 
     # Warn of what the chosen option leaves open, and don't recover the same HSM twice.
@@ -270,23 +272,23 @@ def find_ways(
     if kit:
         proposal.warnings += unsigned_source_warnings(documents, newest, resource_id)
     proposal.warnings += [f"Not usable: {file}" for file in documents.unusable]
-    proposal.warnings += unfinished_runs(azure, proposal, documents, chosen, run_class)
-    proposal.warnings += left_over_databases(azure, name, run_class)
+    proposal.warnings += unfinished_run_warnings(azure, proposal, documents, chosen, run_class)
+    proposal.warnings += left_over_database_warnings(azure, name, run_class)
     if chosen.runbook == REBUILD and not request.way:
         refuse_second_rebuild(azure, proposal, documents, run_class, chosen)
     already_recovered: list[str] = []
     if kit:
-        already_recovered += runs_elsewhere(kit, name)
+        already_recovered += other_machine_warnings(kit, name)
         already_recovered += unsigned_recovery_warnings(kit, name)
-    already_recovered += earlier_recoveries(azure, proposal, documents, run_class)
+    already_recovered += earlier_recovery_warnings(azure, proposal, documents, run_class)
 
     # Step 4, the plan, is made from this result by `plan_request` and `make_plan`.
-    return Situation(
+    return RecoverySituation(
         proposal=proposal,
         outcomes=predicted,
         chosen=chosen,
         users=comparison.user_search,
-        earlier=already_recovered,
+        already_recovered=already_recovered,
         run_class=run_class,
         is_region_lost=is_region_lost,
         azure=azure,
@@ -322,7 +324,7 @@ def _identify_hsm(
     if name:
         return name, resource_id
     azure = reader.search()
-    reasons_by_hsm = candidates(azure)
+    reasons_by_hsm = lost_hsm_candidates(azure)
     if not reasons_by_hsm:
         raise _no_candidate_error(azure)
     name = questions.which_hsm(reasons_by_hsm)
@@ -339,7 +341,7 @@ def _identify_hsm(
 def named_hsm(request: RecoverRequest) -> tuple[str, str]:
     """Return the HSM that a request or its kit names, and its resource id; empty if unknown."""
     inputs = request.inputs
-    typed = unquoted(request.hsm or str(inputs.get("source_hsm") or inputs.get("hsm") or ""))
+    typed = strip_quotes(request.hsm or str(inputs.get("source_hsm") or inputs.get("hsm") or ""))
     if typed:
         name = hsm_name(typed)
         is_resource_id = typed.startswith("/") and name != typed
@@ -354,7 +356,7 @@ def _no_candidate_error(azure: AzureState) -> InputError:
     naming_hint = "Or name the HSM: drengine recover --hsm NAME"
     if unread := list(dict.fromkeys(azure.unread)):
         return InputError(
-            f"no lost HSM was found, but the search is incomplete: {named(unread)}",
+            f"no lost HSM was found, but the search is incomplete: {format_names(unread)}",
             hint=f"The role Reader on a subscription shows its deleted HSMs, too. {naming_hint}",
         )
     return InputError(
@@ -365,9 +367,11 @@ def _no_candidate_error(azure: AzureState) -> InputError:
     )
 
 
-def _find_documents(home: Home, request: RecoverRequest, name: str, kit: Kit | None) -> Documents:
+def _find_documents(
+    home: Home, request: RecoverRequest, name: str, kit: Kit | None
+) -> RecoveryDocuments:
     """Collect the HSM's documents from the inputs, earlier runs, folders and the kit."""
-    documents = Documents(name)
+    documents = RecoveryDocuments(name)
     documents.add_named(request.inputs)
     # The kit has no inventory of an HSM that an unsigned recovery created, so that run's inventory
     # is used. Gates mark it as unsigned.
@@ -407,7 +411,7 @@ def _read_loss(
     async def read(session: SignedIn) -> AzureState:
         return await read_loss(
             session.cloud,
-            session.where,
+            session.identity,
             name,
             now_ms,
             resource_id=resource_id,
@@ -421,8 +425,8 @@ def _read_loss(
 
 
 def _options_if_region_is_lost(
-    reader: AzureReader, loss: Loss, usual: tuple[Way, ...], questions: Questions
-) -> tuple[Way, ...]:
+    reader: AzureReader, loss: AssessedLoss, usual: tuple[RecoveryOption, ...], questions: Questions
+) -> tuple[RecoveryOption, ...]:
     """Return the failover if one of an HSM's two regions is lost, else the usual options.
 
     Raises:
@@ -439,8 +443,8 @@ def _options_if_region_is_lost(
     region_loss = read_region_loss(reader, loss.azure, lost.name, region, loss.inventory)
     network_advice = [advise_network(lost.live, region)] if lost.is_unresponsive else []
     proposal.warnings += [*region_loss.describe(), *network_advice]
-    if region_loss.ways:
-        return region_loss.ways
+    if region_loss.options:
+        return region_loss.options
     # A consumer in the other region may lack its key for another reason.
     if set(lost.locked_out + lost.refused) - set(region_loss.instances):
         return usual
@@ -452,7 +456,7 @@ def _options_if_region_is_lost(
     )
 
 
-def _set_incident_time(proposal: Proposal, questions: Questions, now_ms: int) -> None:
+def _set_incident_time(proposal: PlanProposal, questions: Questions, now_ms: int) -> None:
     """Set when the loss began: from the inputs, else from Azure, else by asking."""
     typed = str(proposal.given.get("incident_at") or "")
     if typed == _NOW:
@@ -464,7 +468,7 @@ def _set_incident_time(proposal: Proposal, questions: Questions, now_ms: int) ->
     lost = proposal.lost
     logged, source = lost.began
     if typed:
-        proposal.began = typed_incident(typed, now_ms)
+        proposal.began = parse_incident_time(typed, now_ms)
         proposal.add("incident_at", proposal.began, "your answer")
     elif logged_ms := instant_ms(logged):
         proposal.began = utc_seconds(logged_ms)
@@ -474,7 +478,7 @@ def _set_incident_time(proposal: Proposal, questions: Questions, now_ms: int) ->
         proposal.add("incident_at", proposal.began, "your answer")
 
 
-def _preset_target(proposal: Proposal, documents: Documents, runbooks: Runbooks) -> str:
+def _preset_target(proposal: PlanProposal, documents: RecoveryDocuments, runbooks: Runbooks) -> str:
     """Return the name that the user, an adopted run or the company's runbook gives a new HSM."""
     if typed := proposal.text("target_hsm"):
         return typed
@@ -485,12 +489,12 @@ def _preset_target(proposal: Proposal, documents: Documents, runbooks: Runbooks)
 
 
 def _choose_option(
-    request: RecoverRequest, loss: Loss, predicted: Sequence[Outcome], target: str
-) -> Way:
+    request: RecoverRequest, loss: AssessedLoss, predicted: Sequence[OptionOutcome], target: str
+) -> RecoveryOption:
     """Return the option that the user named, or else the option to propose."""
     proposal = loss.proposal
     if request.way:
-        options = [outcome.way for outcome in predicted]
+        options = [outcome.option for outcome in predicted]
         return named_option(proposal, options, request.way, keeps_name=request.keeps_name)
     # A rebuild is no better than a takeover if it can't be planned, or if that has already begun.
     has_domain = bool(loss.documents.domains)

@@ -11,8 +11,8 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.unpack import domain_file
 from drengine.app.plans.choose_inventory import choose_inventory
 from drengine.app.plans.from_kit import STORAGE_INPUTS, config_for, kit_inputs, storage_inputs
-from drengine.app.recover.documents import Documents
-from drengine.app.recover.fill import Proposal
+from drengine.app.recover.documents import RecoveryDocuments
+from drengine.app.recover.fill import PlanProposal
 from drengine.app.secrets import SecretResolver
 from drengine.errors import DrError
 from drengine.model.runbook import Runbook
@@ -21,7 +21,7 @@ _FROM_KIT: Final = "the kit"
 _FROM_UNSIGNED_EDIT: Final = "an UNSIGNED edit of drengine.yaml"
 
 
-def add_documents(kit: Kit, documents: Documents) -> None:
+def add_documents(kit: Kit, documents: RecoveryDocuments) -> None:
     """Add the kit's newest inventory, security domain, backup container and storage identity."""
     config = config_for(kit, documents.name, is_lost=True)
     name = documents.name.lower()
@@ -38,16 +38,18 @@ def add_documents(kit: Kit, documents: Documents) -> None:
         documents.identities.insert(0, config.storage_identity)
 
 
-def add_inputs(kit: Kit, proposal: Proposal, runbook: Runbook) -> None:
+def add_inputs(kit: Kit, proposal: PlanProposal, runbook: Runbook) -> None:
     """Add the inputs that only the kit has."""
     _add_storage(kit, proposal, runbook)
     # `recover` has chosen these by its own rules. If it found no value, the kit's doesn't fit.
-    decided = (*STORAGE_INPUTS, "inventory", "sd_file", *proposal.found, *proposal.given)
+    decided = (*STORAGE_INPUTS, "inventory", "sd_file", *proposal.found_inputs, *proposal.given)
     placeholders = dict.fromkeys(map(runbook.name_of, decided), "")
     for name, value in kit_inputs(kit, runbook, proposal.lost.name, placeholders).items():
         proposal.add(name, value, _describe_source(kit, runbook.inputs[name].means or name))
     for name in ("container_url", *STORAGE_INPUTS):  # `recover` may have given another reason
-        if name in proposal.found and proposal.found[name] == kit.effective_edits.get(name):
+        if name in proposal.found_inputs and proposal.found_inputs[name] == kit.effective_edits.get(
+            name
+        ):
             proposal.sources[name] = _FROM_UNSIGNED_EDIT
     standby = proposal.text("standby_hsm")
     if standby and standby.lower() != kit.config.standby.lower():
@@ -57,7 +59,7 @@ def add_inputs(kit: Kit, proposal: Proposal, runbook: Runbook) -> None:
         )
 
 
-def consulted_inventories(proposal: Proposal, documents: Documents) -> list[str]:
+def consulted_inventories(proposal: PlanProposal, documents: RecoveryDocuments) -> list[str]:
     """Return the paths of the inventories from which the HSM's place and identity are taken."""
     newest = (choose_inventory(documents.inventories, None, ms) for ms in (proposal.began_ms, None))
     return [inventory.path for inventory in newest if inventory]
@@ -74,7 +76,7 @@ def _describe_source(kit: Kit, name: str) -> str:
     return _FROM_UNSIGNED_EDIT if is_edited else _FROM_KIT
 
 
-def _add_storage(kit: Kit, proposal: Proposal, runbook: Runbook) -> None:
+def _add_storage(kit: Kit, proposal: PlanProposal, runbook: Runbook) -> None:
     """Use the kit's SAS if there is no identity, unless this machine lacks that secret."""
     if proposal.has("storage_identity") or "storage_sas" in proposal.given:
         return
@@ -88,5 +90,5 @@ def _add_storage(kit: Kit, proposal: Proposal, runbook: Runbook) -> None:
     except DrError as error:
         proposal.warnings.append(f"The kit's storage_sas isn't used: {error.message}")
     else:
-        proposal.found["storage_sas"] = sas
+        proposal.found_inputs["storage_sas"] = sas
         proposal.sources["storage_sas"] = _FROM_KIT

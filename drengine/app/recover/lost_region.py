@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from drengine.app.recover.consumers_at_risk import label_of
 from drengine.app.recover.coverage import instances_by_hsm
-from drengine.app.recover.options import FAIL_OVER, AzureState, LostHsm, Way
+from drengine.app.recover.options import FAIL_OVER, AzureState, LostHsm, RecoveryOption
 from drengine.app.recover.questions import Questions
 from drengine.app.recover.read_azure import read_orphaned_groups
 from drengine.app.recover.reader import AzureReader
@@ -35,12 +35,12 @@ class RegionLoss:
     groups: tuple[str, ...] | None = ()
 
     @property
-    def ways(self) -> tuple[Way, ...]:
+    def options(self) -> tuple[RecoveryOption, ...]:
         """The failover as the only recovery option; empty if no group has its primary there."""
         if self.groups == ():
             return ()
         title = f"keep the HSM, and move the failover groups out of {self.region}"
-        return (Way(FAIL_OVER, title, keeps_name=True),)
+        return (RecoveryOption(FAIL_OVER, title, keeps_name=True),)
 
     def describe(self) -> Iterator[str]:
         """Yield sentences that name every resource in the region, because each needs its owner."""

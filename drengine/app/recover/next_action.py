@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 
-from drengine.app.status.recoveries import Kind, KnownRun, runs_of_incident
+from drengine.app.status.recoveries import IncidentRunKind, KnownRun, runs_of_incident
 from drengine.model.known_inputs import as_names
 
 
@@ -21,7 +21,7 @@ class Health(Enum):
     LOST = auto()
 
 
-class Action(Enum):
+class NextAction(Enum):
     """What `recover` does next."""
 
     COMPARE_WAYS = auto()
@@ -40,21 +40,21 @@ def current_runs(runs: Sequence[KnownRun], hsm: str) -> list[KnownRun]:
     """
     oldest_first = sorted(runs, key=lambda run: run.created_ms)
     for run in reversed(oldest_first):
-        is_recovery = run.kind in (Kind.CATCH_UP, Kind.RECOVERY)
+        is_recovery = run.kind in (IncidentRunKind.CATCH_UP, IncidentRunKind.RECOVERY)
         if is_recovery and hsm in (run.source, run.target) and not run.is_abandoned:
             return runs_of_incident(oldest_first, run)
     return []
 
 
-def unswitched(runs: Sequence[KnownRun]) -> list[Mapping[str, str]]:
+def pending_late_switches(runs: Sequence[KnownRun]) -> list[Mapping[str, str]]:
     """Return the inputs for the late instances that no run has tried to switch."""
-    tried = {run.source for run in runs if run.kind is Kind.LATE_SWITCH}
+    tried = {run.source for run in runs if run.kind is IncidentRunKind.LATE_SWITCH}
     return [inputs for source, inputs in runs[0].late.items() if source not in tried]
 
 
 def instances_to_switch(runs: Sequence[KnownRun]) -> set[str]:
     """Return the lower-case names of the late instances whose run hasn't ended yet."""
-    ended = {run.source for run in runs if run.kind is Kind.LATE_SWITCH and run.is_over}
+    ended = {run.source for run in runs if run.kind is IncidentRunKind.LATE_SWITCH and run.is_over}
     names = set()
     for source, inputs in runs[0].late.items():
         if source not in ended:
@@ -63,25 +63,27 @@ def instances_to_switch(runs: Sequence[KnownRun]) -> set[str]:
     return names
 
 
-def next_action(runs: Sequence[KnownRun], hsm: str, health: Health | None, now_ms: int) -> Action:
+def next_action(
+    runs: Sequence[KnownRun], hsm: str, health: Health | None, now_ms: int
+) -> NextAction:
     """Return what to do after the runs from `current_runs`. No follow-up run is started twice.
 
     Parameters:
         health: the state of the HSM that the recovery put into service; None until it is read.
     """
     if not runs or _is_past_incident(runs, hsm, health, now_ms):
-        return Action.COMPARE_WAYS
+        return NextAction.COMPARE_WAYS
     if runs[0].is_over and health is None:
-        return Action.READ_HEALTH
+        return NextAction.READ_HEALTH
     if not all(run.is_here for run in runs):
-        return Action.IMPORT
+        return NextAction.IMPORT
     if not all(run.is_over for run in runs):
-        return Action.RESUME
-    if any(run.kind is Kind.PROTECTION for run in runs):
-        return Action.REPORT
-    if unswitched(runs):
-        return Action.SWITCH_LATE
-    return Action.PROTECT
+        return NextAction.RESUME
+    if any(run.kind is IncidentRunKind.PROTECTION for run in runs):
+        return NextAction.REPORT
+    if pending_late_switches(runs):
+        return NextAction.SWITCH_LATE
+    return NextAction.PROTECT
 
 
 def _is_past_incident(
@@ -93,7 +95,7 @@ def _is_past_incident(
         return True
     if not first.is_over:
         return False
-    if first.kind is Kind.CATCH_UP:
+    if first.kind is IncidentRunKind.CATCH_UP:
         return True  # the takeover comes next
     if health in (Health.LOST, Health.NEW_OUTAGE):
         return True  # the auto-heal deadline is running, so this comes before any open run

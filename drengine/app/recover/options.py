@@ -10,11 +10,11 @@ from dataclasses import dataclass, field, replace
 
 from drengine.actions.lookup.target import RUN_TAG
 from drengine.app.recover.backups import Backup
-from drengine.app.recover.coverage import Coverage, refine_by_standby
+from drengine.app.recover.coverage import KeyCoverage, refine_by_standby
 from drengine.app.recover.stranded import Stranded
 from drengine.model.cloud import Consumer, DeletedHsm, HsmDeletion, HsmResource, find_named
 from drengine.model.consumers import MANAGED_INSTANCE
-from drengine.model.findings import counted, named
+from drengine.model.findings import format_count, format_names
 from drengine.model.ids import region_key
 from drengine.model.key_state import Cause, HasKey, KeyState
 from drengine.model.key_users import KeyUsers
@@ -33,7 +33,7 @@ TRIAGE = "tde-inaccessible-triage"
 REPOINT = "sqlmi-repoint"
 PROTECT = "mhsm-protect-again"
 
-WAYS = (UNDELETE, TAKE_OVER, CATCH_UP, REBUILD, FAIL_OVER, TRIAGE)
+OPTION_RUNBOOKS = (UNDELETE, TAKE_OVER, CATCH_UP, REBUILD, FAIL_OVER, TRIAGE)
 
 SWITCH_CONSUMERS = "switch_consumers"
 """The input with which a run switches every consumer as soon as the keys are verified."""
@@ -263,15 +263,18 @@ class LostHsm:
             return f"{state}, and answers, but its region {self.lost_region} is lost"
         if self.locked_out:
             return (
-                f"{state}, and answers, but databases are inaccessible on {named(self.locked_out)}"
+                f"{state}, and answers, but databases are inaccessible on"
+                f" {format_names(self.locked_out)}"
             )
         if self.refused:
-            return f"{state}, and answers, but {named(self.refused)} can no longer use the key"
+            return (
+                f"{state}, and answers, but {format_names(self.refused)} can no longer use the key"
+            )
         return f"{state}, and answers"
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class RecoveryOption:
     """A recovery option: one runbook that can recover the HSM, and what it would restore.
 
     Attributes:
@@ -288,7 +291,7 @@ class Way:
     title: str
     why_not: str = ""
     is_checked: bool = True
-    coverage: Coverage = field(default_factory=Coverage)
+    coverage: KeyCoverage = field(default_factory=KeyCoverage)
     keeps_name: bool = False
     is_alternative: bool = False
     is_reachable: bool = True
@@ -372,7 +375,7 @@ def hsms_created_by(azure: AzureState, runs: Collection[str]) -> dict[str, str]:
     return {run: name for run, name in tagged.items() if run in runs}
 
 
-def candidates(azure: AzureState) -> dict[str, str]:
+def lost_hsm_candidates(azure: AzureState) -> dict[str, str]:
     """Return the HSMs that seem to be lost, and why; those that instances use come first.
 
     A purged HSM that no instance uses is included only if no used or recoverable one is found,
@@ -408,17 +411,19 @@ def _each_candidate(azure: AzureState) -> Iterator[tuple[str, str]]:
         if hsm.name.lower() in azure.unresponsive:
             yield hsm.name, _with_user_count(azure, hsm.name, "listed, and does not answer")
         elif instances := azure.locked_out.get(hsm.name.lower()):
-            yield hsm.name, f"answers, but databases are inaccessible on {named(instances)}"
+            yield hsm.name, f"answers, but databases are inaccessible on {format_names(instances)}"
 
 
 def _with_user_count(azure: AzureState, name: str, why: str) -> str:
     count = len(azure.used.get(name.lower(), ()))
-    return f"{why}; {counted(count, 'instance uses', 'instances use')} its keys" if count else why
+    return (
+        f"{why}; {format_count(count, 'instance uses', 'instances use')} its keys" if count else why
+    )
 
 
-def ways_back(
+def list_options(
     lost: LostHsm, *, is_written_off: bool = False, is_region_lost: bool = False
-) -> tuple[Way, ...]:
+) -> tuple[RecoveryOption, ...]:
     """Return every recovery option that is worth showing, possible or not, the quickest first.
 
     Parameters:
@@ -426,19 +431,21 @@ def ways_back(
         is_region_lost: the user confirmed that the instances in its region are lost, too.
     """
     if lost.needs_triage and not lost.is_being_deleted:
-        return (Way(TRIAGE, "find out why its databases miss their key, and give it back"),)
+        return (
+            RecoveryOption(TRIAGE, "find out why its databases miss their key, and give it back"),
+        )
     rebuild = _rebuild_option(lost, is_written_off=is_written_off)
     quicker = (_undelete_option(lost), *_takeover_options(lost, rebuild))
     if not is_region_lost:
         return (*quicker, rebuild)
-    fail_over = Way(
+    fail_over = RecoveryOption(
         FAIL_OVER, "rebuild it in another region, and move any failover groups", rebuild.why_not
     )
     why_not = rebuild.why_not or "instances were lost with it"
     return (*quicker, fail_over, replace(rebuild, why_not=why_not))
 
 
-def _undelete_option(lost: LostHsm) -> Way:
+def _undelete_option(lost: LostHsm) -> RecoveryOption:
     if lost.why_unknown:
         why_not = lost.why_unknown
     elif lost.live is not None:
@@ -448,10 +455,10 @@ def _undelete_option(lost: LostHsm) -> Way:
     else:
         why_not = ""
     title = "undelete it, with its name, keys and roles"
-    return Way(UNDELETE, title, why_not, is_checked=not lost.why_unknown)
+    return RecoveryOption(UNDELETE, title, why_not, is_checked=not lost.why_unknown)
 
 
-def _takeover_options(lost: LostHsm, rebuild: Way) -> tuple[Way, ...]:
+def _takeover_options(lost: LostHsm, rebuild: RecoveryOption) -> tuple[RecoveryOption, ...]:
     """Return the takeover, if there is a standby. It is possible for a soft-deleted HSM, too."""
     if lost.standby is None:
         return ()
@@ -464,15 +471,15 @@ def _takeover_options(lost: LostHsm, rebuild: Way) -> tuple[Way, ...]:
             f"switch to {lost.standby.name}, the standby of its predecessor {standby.source}, with"
             f" the keys of {standby.refreshed_at}"
         )
-        return (Way(TAKE_OVER, title, why_not, is_alternative=True),)
+        return (RecoveryOption(TAKE_OVER, title, why_not, is_alternative=True),)
     verb = "switch what is left" if lost.is_taken_over else "switch"
     title = f"{verb} to its standby {lost.standby.name}, with the keys of {standby.refreshed_at}"
-    return (Way(TAKE_OVER, title, why_not),)
+    return (RecoveryOption(TAKE_OVER, title, why_not),)
 
 
 def with_old_name(
-    options: Sequence[Way], lost: LostHsm, target: str, *, is_available: bool
-) -> tuple[Way, ...]:
+    options: Sequence[RecoveryOption], lost: LostHsm, target: str, *, is_available: bool
+) -> tuple[RecoveryOption, ...]:
     """Return the recovery options, with a rebuild under the old name if that is possible.
 
     Parameters:
@@ -495,15 +502,15 @@ def with_old_name(
 
 
 def with_coverage(
-    options: Sequence[Way],
+    options: Sequence[RecoveryOption],
     lost: LostHsm,
-    on_standby: Coverage,
+    on_standby: KeyCoverage,
     backup: Backup | None,
-    in_backup: Coverage,
+    in_backup: KeyCoverage,
     *,
     standby_users: Sequence[str] = (),
     wants_catch_up: bool = False,
-) -> tuple[Way, ...]:
+) -> tuple[RecoveryOption, ...]:
     """Return the recovery options with the keys that each one lacks.
 
     If the backup may have a key that the standby lacks, restoring it there is an option, too.
@@ -522,9 +529,11 @@ def with_coverage(
                 f"restore {backup.folder} into its standby {lost.standby.name} (no quorum is"
                 " needed), then switch to it"
             )
-            why_not = f"the standby is in use by {named(standby_users)}" if standby_users else ""
-            catch_up = Way(CATCH_UP, title, why_not, coverage=in_backup)
-    compared: list[Way] = []
+            why_not = (
+                f"the standby is in use by {format_names(standby_users)}" if standby_users else ""
+            )
+            catch_up = RecoveryOption(CATCH_UP, title, why_not, coverage=in_backup)
+    compared: list[RecoveryOption] = []
     for option in options:
         if option.runbook == TAKE_OVER:
             compared.append(replace(option, coverage=on_standby))
@@ -537,7 +546,7 @@ def with_coverage(
     return tuple(compared)
 
 
-def with_unreachable_standby(options: Sequence[Way]) -> tuple[Way, ...]:
+def with_unreachable_standby(options: Sequence[RecoveryOption]) -> tuple[RecoveryOption, ...]:
     """Mark the options that need the standby. They stay possible: the network may be repaired."""
     note = "the standby can't be reached from this machine"
     return tuple(
@@ -548,16 +557,16 @@ def with_unreachable_standby(options: Sequence[Way]) -> tuple[Way, ...]:
     )
 
 
-def best_way(options: Sequence[Way]) -> Way:
+def best_option(options: Sequence[RecoveryOption]) -> RecoveryOption:
     """Return the option that can start and restores the most keys in use; the first if tied."""
 
-    def rank(option: Way) -> tuple[object, ...]:
+    def rank(option: RecoveryOption) -> tuple[object, ...]:
         return not option.coverage.has_source, not option.is_reachable, option.coverage.rank
 
     return min(options, key=rank)
 
 
-def _rebuild_option(lost: LostHsm, *, is_written_off: bool) -> Way:
+def _rebuild_option(lost: LostHsm, *, is_written_off: bool) -> RecoveryOption:
     if lost.deleted is not None:
         why_not = "it can still be undeleted, which is quicker"
     elif lost.live is None:
@@ -568,4 +577,4 @@ def _rebuild_option(lost: LostHsm, *, is_written_off: bool) -> Way:
         why_not = "no one has confirmed that it is permanently lost"
     else:
         why_not = ""
-    return Way(REBUILD, "rebuild it from its backup, under a new name", why_not)
+    return RecoveryOption(REBUILD, "rebuild it from its backup, under a new name", why_not)

@@ -8,9 +8,9 @@ from typing import Final
 
 from drengine.app.kit.identity import read_identity
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.runbooks import InUse
-from drengine.app.recover.find_options import Situation
-from drengine.app.recover.options import CATCH_UP, SWITCH_CONSUMERS, TAKE_OVER, Way
+from drengine.app.kit.runbooks import RunbookInUse
+from drengine.app.recover.find_options import RecoverySituation
+from drengine.app.recover.options import CATCH_UP, SWITCH_CONSUMERS, TAKE_OVER, RecoveryOption
 from drengine.errors import DrError
 from drengine.kit.people import custodians
 from drengine.kit.version import OPERATOR
@@ -23,7 +23,9 @@ _SWITCH_GATE: Final = "approve-switch"
 _ONLY_IF_LATE: Final = "${inputs.found_late}"
 
 
-def people_for(situation: Situation, option: Way, plan: Plan | None = None) -> list[str]:
+def people_for(
+    situation: RecoverySituation, option: RecoveryOption, plan: Plan | None = None
+) -> list[str]:
     """Return the approvers and custodians of a recovery option; without a kit, only their roles.
 
     Parameters:
@@ -56,7 +58,7 @@ def people_for(situation: Situation, option: Way, plan: Plan | None = None) -> l
     return [*dict.fromkeys((*needed, *on_call))]
 
 
-def needs_second_person(situation: Situation, option: Way) -> bool:
+def needs_second_person(situation: RecoverySituation, option: RecoveryOption) -> bool:
     """Return whether the first gate needs one more person, because the user is no operator."""
     kit = situation.kit
     first_gate = next((step.gate for step in steps_of(situation, option) if step.gate), None)
@@ -69,7 +71,7 @@ def needs_second_person(situation: Situation, option: Way) -> bool:
     return first_gate.approvals == 1
 
 
-def steps_of(situation: Situation, option: Way) -> Iterator[Step]:
+def steps_of(situation: RecoverySituation, option: RecoveryOption) -> Iterator[Step]:
     """Yield the steps of an option and its child runbooks, except gates this loss can't reach."""
     has_switched_kind = any(consumer.type in SWITCHED for consumer in situation.consumers)
     changes_address = option.rebuilds and not option.keeps_name and has_switched_kind
@@ -89,7 +91,7 @@ def steps_of(situation: Situation, option: Way) -> Iterator[Step]:
             yield step
 
 
-def _switches_consumers(situation: Situation, used: InUse) -> bool:
+def _switches_consumers(situation: RecoverySituation, used: RunbookInUse) -> bool:
     """Return the value that the input `switch_consumers` will have."""
     if not used.runbook.name_of(SWITCH_CONSUMERS):
         return False

@@ -12,18 +12,22 @@ from typing import Final, TypeVar
 
 from drengine.actions.hsm.create import firewall
 from drengine.actions.hsm.network import is_private_hsm
-from drengine.actions.hsm.policies import requiring
+from drengine.actions.hsm.policies import policies_requiring
 from drengine.app.connect import SignedIn
 from drengine.app.home import Home
-from drengine.app.kit.runbooks import InUse, Runbooks, stands_for
+from drengine.app.kit.runbooks import RunbookInUse, Runbooks, stands_for
 from drengine.app.library import find_document, is_path
 from drengine.app.plans.choose_inventory import choose_inventory
-from drengine.app.plans.from_kit import from_kit, refuse_sas_for_edited_container, replaced_defaults
+from drengine.app.plans.from_kit import (
+    kit_additions,
+    refuse_sas_for_edited_container,
+    replaced_default_warnings,
+)
 from drengine.app.plans.make_plan import PlanRequest
-from drengine.app.recover.compare import Outcome
-from drengine.app.recover.documents import Documents
+from drengine.app.recover.compare import OptionOutcome
+from drengine.app.recover.documents import RecoveryDocuments
 from drengine.app.recover.fill import (
-    Proposal,
+    PlanProposal,
     ask_for_missing,
     fill_catch_up,
     fill_existing_hsm,
@@ -32,15 +36,15 @@ from drengine.app.recover.fill import (
     fill_takeover,
     replace_lost_container,
 )
-from drengine.app.recover.find_options import RecoverRequest, Situation
+from drengine.app.recover.find_options import RecoverRequest, RecoverySituation
 from drengine.app.recover.from_kit import add_inputs, consulted_inventories
 from drengine.app.recover.options import (
     CATCH_UP,
     FAIL_OVER,
+    OPTION_RUNBOOKS,
     PROTECT,
     SWITCH_CONSUMERS,
     TAKE_OVER,
-    WAYS,
 )
 from drengine.app.recover.questions import Questions, check_region, check_values, retry_command
 from drengine.app.recover.reader import AzureReader
@@ -50,14 +54,14 @@ from drengine.errors import DrError, InputError
 from drengine.model.canonical import Json, JsonObject
 from drengine.model.cloud import NewHsm
 from drengine.model.consumers import SWITCHED
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.ids import region_key
 from drengine.model.plan_summary import ComparedOption
 from drengine.model.standby import inherited_standbys, standby_of
 from drengine.model.tags import choose_tags
 from drengine.runbook.inputs import with_own_names
 
-T = TypeVar("T", Proposal, Documents)
+T = TypeVar("T", PlanProposal, RecoveryDocuments)
 
 _STORAGE_INPUTS: Final = ("storage_identity", "storage_sas")
 _ASSUMED_INPUTS: Final = (
@@ -83,7 +87,7 @@ class Recovery:
 
 def plan_request(
     home: Home,
-    situation: Situation,
+    situation: RecoverySituation,
     sign_in: SignIn,
     questions: Questions,
     reporter: Reporter = SILENT,
@@ -149,7 +153,7 @@ def plan_request(
         if "container_url" not in proposal.given:
             refuse_sas_for_edited_container(kit, runbook, inputs)
         consulted = consulted_inventories(proposal, documents)
-        signed = from_kit(kit, runbook, inputs, consulted=consulted)
+        signed = kit_additions(kit, runbook, inputs, consulted=consulted)
     request = PlanRequest(
         used.source, situation.run_class, inputs, kit=signed, ways=_compared_options(situation)
     )
@@ -159,7 +163,7 @@ def plan_request(
 
 def choose_runbook(
     runbooks: Runbooks, name: str, hsm: str, questions: Questions, reporter: Reporter
-) -> InUse:
+) -> RunbookInUse:
     """Return the runbook to plan: the company's own if there is one, else the shipped one.
 
     Raises:
@@ -168,12 +172,12 @@ def choose_runbook(
     try:
         return runbooks.choose(name, reporter)
     except DrError as error:
-        arguments = ["--way", name] if name in WAYS else []
+        arguments = ["--way", name] if name in OPTION_RUNBOOKS else []
         _offer_shipped(error, questions, reporter, hsm, *arguments)
         return Runbooks().find(name)
 
 
-def with_way_file(
+def with_runbook_file(
     request: RecoverRequest, questions: Questions, reporter: Reporter
 ) -> RecoverRequest:
     """If `--way` names a file, return the request for the recovery option that the file replaces.
@@ -181,15 +185,15 @@ def with_way_file(
     Raises:
         DrError: the file can't be used, and the user doesn't want to continue without it.
     """
-    if request.way in WAYS or not is_path(request.way):
+    if request.way in OPTION_RUNBOOKS or not is_path(request.way):
         return request
     try:
         document = find_document(request.way)
-        replaced = stands_for(Runbooks().library.load(document), WAYS)
+        replaced = stands_for(Runbooks().library.load(document), OPTION_RUNBOOKS)
         if not replaced:
             raise InputError(
                 f"{request.way} doesn't extend, copy or run one of the ways to recover an HSM",
-                hint=f"The ways: {', '.join(WAYS)}. 'drengine plan' takes any runbook.",
+                hint=f"The ways: {', '.join(OPTION_RUNBOOKS)}. 'drengine plan' takes any runbook.",
             )
     except DrError as error:
         _offer_shipped(error, questions, reporter, request.hsm)
@@ -209,7 +213,7 @@ def _offer_shipped(
     raise error
 
 
-def prefer_defaults(proposal: Proposal, defaults: JsonObject, *, rebuilds: bool) -> None:
+def prefer_defaults(proposal: PlanProposal, defaults: JsonObject, *, rebuilds: bool) -> None:
     """Set the company's defaults for the inputs that `recover` would otherwise only assume."""
     names: set[str] = set()
     if rebuilds:
@@ -221,11 +225,13 @@ def prefer_defaults(proposal: Proposal, defaults: JsonObject, *, rebuilds: bool)
         names.discard("location")  # that region is lost
     for name, value in defaults.items():
         if name in names and not (proposal.has(name) or proposal.has("adopt")):
-            proposal.found[name] = value
+            proposal.found_inputs[name] = value
             proposal.sources[name] = "your runbook's default"
 
 
-def follow_network_policy(proposal: Proposal, documents: Documents, reader: AzureReader) -> None:
+def follow_network_policy(
+    proposal: PlanProposal, documents: RecoveryDocuments, reader: AzureReader
+) -> None:
     """Set `public_access` to false if that satisfies a policy, and the user chose no network.
 
     If the policies can't be read, nothing changes here: the plan warns about that.
@@ -247,8 +253,8 @@ def follow_network_policy(proposal: Proposal, documents: Documents, reader: Azur
             resource_group=group,
             name=name,
             location=location,
-            tenant=session.where.tenant,
-            admins=(session.where.principal,),
+            tenant=session.identity.tenant,
+            admins=(session.identity.principal,),
             purge_protection=True,
             soft_delete_days=90,
             tags=tags.tags,
@@ -256,14 +262,14 @@ def follow_network_policy(proposal: Proposal, documents: Documents, reader: Azur
         )
         rules = firewall(None, public_access=False, trusted_services=True)
         private = replace(public, public_access=False, network=rules)
-        return await requiring(session.cloud, public, private)
+        return await policies_requiring(session.cloud, public, private)
 
     policy_ids = reader.read(proposal.lost.name, read_policies)
     if not policy_ids:
         return
-    proposal.found["public_access"] = False
+    proposal.found_inputs["public_access"] = False
     proposal.sources["public_access"] = "an Azure Policy denies a public HSM"
-    policy_names = named([policy_id.rpartition("/")[2] for policy_id in policy_ids])
+    policy_names = format_names([policy_id.rpartition("/")[2] for policy_id in policy_ids])
     if inventory and inventory.hsm.get("private_endpoints"):
         consequence = (
             "The run creates private endpoints like the source's, and this machine must use one"
@@ -281,7 +287,9 @@ def follow_network_policy(proposal: Proposal, documents: Documents, reader: Azur
     )
 
 
-def _add_switch_consumers(proposal: Proposal, used: InUse, situation: Situation) -> None:
+def _add_switch_consumers(
+    proposal: PlanProposal, used: RunbookInUse, situation: RecoverySituation
+) -> None:
     """Set the input `switch_consumers`, or say which consumers wait without it."""
     if not used.original.name_of(SWITCH_CONSUMERS) or proposal.has(SWITCH_CONSUMERS):
         return
@@ -289,13 +297,15 @@ def _add_switch_consumers(proposal: Proposal, used: InUse, situation: Situation)
         return  # the company has decided
     is_declared = bool(used.runbook.name_of(SWITCH_CONSUMERS))
     if is_declared and situation.switches_consumers:
-        proposal.found[SWITCH_CONSUMERS] = True
+        proposal.found_inputs[SWITCH_CONSUMERS] = True
         proposal.sources[SWITCH_CONSUMERS] = "you start the run at a terminal"
         return
     waiting = sorted(consumer.name for consumer in situation.consumers if consumer.type in SWITCHED)
     if not waiting or situation.chosen.uses_standby:  # a takeover always switches them
         return
-    delay = f"This run doesn't switch or revalidate {named(waiting)}; {PROTECT} does that later."
+    delay = (
+        f"This run doesn't switch or revalidate {format_names(waiting)}; {PROTECT} does that later."
+    )
     if is_declared:
         advice = (
             f"To do it as soon as the keys are verified, add --input {SWITCH_CONSUMERS}=true."
@@ -306,12 +316,12 @@ def _add_switch_consumers(proposal: Proposal, used: InUse, situation: Situation)
     proposal.warnings.append(f"{delay} {advice}")
 
 
-def _declared_inputs(proposal: Proposal, used: InUse, runbooks: Runbooks) -> JsonObject:
+def _declared_inputs(proposal: PlanProposal, used: RunbookInUse, runbooks: Runbooks) -> JsonObject:
     """Return the inputs that the runbook declares, and warn of values that aren't used."""
     runbook = used.runbook
-    found_inputs = with_own_names(runbook, proposal.found)
+    found_inputs = with_own_names(runbook, proposal.found_inputs)
     user_inputs = with_own_names(runbook, proposal.given)
-    proposal.warnings += replaced_defaults(used.defaults, found_inputs)
+    proposal.warnings += replaced_default_warnings(used.defaults, found_inputs)
     inputs = used.defaults | found_inputs | user_inputs
     undeclared = [name for name in inputs if name not in runbook.inputs]
     for name in undeclared:
@@ -327,19 +337,19 @@ def _declared_inputs(proposal: Proposal, used: InUse, runbooks: Runbooks) -> Jso
 
 def _is_input_of_any_run(name: str, runbooks: Runbooks) -> bool:
     """Return whether a recovery option, the follow-up run or a signed runbook has an input."""
-    runbook_names = (*WAYS, PROTECT, *runbooks.signed)
+    runbook_names = (*OPTION_RUNBOOKS, PROTECT, *runbooks.signed)
     return any(name in runbooks.usable(runbook).runbook.inputs for runbook in runbook_names)
 
 
-def _compared_options(situation: Situation) -> tuple[ComparedOption, ...]:
+def _compared_options(situation: RecoverySituation) -> tuple[ComparedOption, ...]:
     """Return the possible options as the plan records them for its approvers."""
     # Without the time of the loss, no option is known to be in time.
     in_time = {"yes": True if situation.proposal.began else None, "no": False}
     return tuple(
         {
-            "runbook": outcome.way.runbook,
+            "runbook": outcome.option.runbook,
             "title": _title_for_approvers(outcome),
-            "chosen": outcome.way == situation.chosen,
+            "chosen": outcome.option == situation.chosen,
             "keys_back_ms": outcome.key_back_after_ms,
             # An option that leaves an instance without its key isn't in time for that instance.
             "in_time": None if outcome.protectors_missing else in_time.get(outcome.heals),
@@ -348,15 +358,17 @@ def _compared_options(situation: Situation) -> tuple[ComparedOption, ...]:
     )
 
 
-def _title_for_approvers(outcome: Outcome) -> str:
+def _title_for_approvers(outcome: OptionOutcome) -> str:
     """Return an option's title with its drawback: a request may suggest a quicker option."""
     stranded = outcome.at_risk.stranded
     if not stranded:
-        return outcome.way.title
-    return f"{outcome.way.title}, which is expected to leave {named(stranded)} without a key"
+        return outcome.option.title
+    return (
+        f"{outcome.option.title}, which is expected to leave {format_names(stranded)} without a key"
+    )
 
 
-def _earlier_standbys(situation: Situation) -> Iterator[str]:
+def _earlier_standbys(situation: RecoverySituation) -> Iterator[str]:
     """Yield a warning for each standby of a predecessor that isn't offered for a takeover."""
     lost = situation.proposal.lost
     if not situation.chosen.rebuilds:

@@ -118,9 +118,11 @@ def check_values(
     """
     runbooks = runbooks or Runbooks()
     own = [runbooks.usable(name).runbook for name in (*runbooks.signed, *runbooks.given)]
-    shipped = [runbooks.library.shipped(name) for name in (UNDELETE, TRIAGE, FAIL_OVER, REBUILD)]
+    shipped = [
+        runbooks.library.load_shipped(name) for name in (UNDELETE, TRIAGE, FAIL_OVER, REBUILD)
+    ]
     specs = {name: spec for runbook in (*own, *shipped) for name, spec in runbook.inputs.items()}
-    specs[ACCEPT_MISSING] = runbooks.library.shipped(PROTECT).inputs[ACCEPT_MISSING]
+    specs[ACCEPT_MISSING] = runbooks.library.load_shipped(PROTECT).inputs[ACCEPT_MISSING]
     file_inputs = {name for name, spec in specs.items() if spec.type in FILES}
     values = {
         name: value

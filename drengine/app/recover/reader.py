@@ -8,8 +8,8 @@ from typing import TypeVar
 
 from drengine.app.connect import SignedIn, signed_in
 from drengine.app.home import Home
-from drengine.app.recover.documents import Documents
-from drengine.app.recover.fill import Proposal, ReadRestoreOptions
+from drengine.app.recover.documents import RecoveryDocuments
+from drengine.app.recover.fill import PlanProposal, ReadRestoreOptions
 from drengine.app.recover.options import AzureState
 from drengine.app.recover.read_azure import search_losses
 from drengine.app.recover.restore_options import RestoreOptions, read_restore_options
@@ -45,13 +45,13 @@ class AzureReader:
     def search(self) -> AzureState:
         """Search every readable subscription for HSMs that seem to be lost."""
         now_ms = self.home.clock().now_ms()
-        return self.read("", lambda session: search_losses(session.cloud, session.where, now_ms))
+        return self.read("", lambda session: search_losses(session.cloud, session.identity, now_ms))
 
     def restore_options(
         self,
         azure: AzureState,
-        proposal: Proposal,
-        documents: Documents,
+        proposal: PlanProposal,
+        documents: RecoveryDocuments,
         cache: dict[str, RestoreOptions],
     ) -> ReadRestoreOptions:
         """Return a function that finds the backups, and an identity that can access them.

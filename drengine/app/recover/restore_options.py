@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
 from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS
-from drengine.actions.lookup.lineage import doubt_about, list_backups, may_be_first
+from drengine.actions.lookup.lineage import list_backups, may_be_first, why_may_be_empty
 from drengine.actions.lookup.storage import is_shut_out
 from drengine.app.recover.backups import Backup, choose_backup
 from drengine.app.recover.read_azure import read_entries, try_read
@@ -121,7 +121,7 @@ async def read_restore_options(
     chosen = choose_backup(backups, began_ms).backup
     folders = (backup.folder for backup in backups)
     if chosen and may_be_first(name, chosen.folder, folders, lineage):
-        comparing = doubt_about(cloud, StorageTarget(container_url), chosen.folder, relatives)
+        comparing = why_may_be_empty(cloud, StorageTarget(container_url), chosen.folder, relatives)
         doubt = await try_read(comparing, doubt, unread)
     return RestoreOptions(
         container_url=container_url,

@@ -13,17 +13,17 @@ from drengine.actions.consumers.remedy import failback_command, find_remedy
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import OpenWork
 from drengine.app.plans.choose_inventory import ChosenInventory, choose_inventory
-from drengine.app.recover.compare import Loss
-from drengine.app.recover.documents import Documents
-from drengine.app.recover.fill import Proposal
+from drengine.app.recover.compare import AssessedLoss
+from drengine.app.recover.documents import RecoveryDocuments
+from drengine.app.recover.fill import PlanProposal
 from drengine.app.recover.options import (
     REBUILD,
     TAKE_OVER,
     UNDELETE,
     AzureState,
-    Way,
-    candidates,
+    RecoveryOption,
     hsms_created_by,
+    lost_hsm_candidates,
 )
 from drengine.app.recover.questions import retry_command
 from drengine.app.recover.reader import AzureReader
@@ -33,7 +33,7 @@ from drengine.errors import GuardError, InputError
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import find_named
 from drengine.model.consumers import kind_of
-from drengine.model.findings import counted, named
+from drengine.model.findings import format_count, format_names
 from drengine.model.follow_up import protect_command
 from drengine.model.ids import RunId, is_same_id, part_of_id, region_key
 from drengine.model.runbook import RunClass
@@ -47,7 +47,7 @@ _CACHED_KEY: Final = (
 
 
 def refuse_mistyped_name(
-    reader: AzureReader, azure: AzureState, proposal: Proposal, documents: Documents
+    reader: AzureReader, azure: AzureState, proposal: PlanProposal, documents: RecoveryDocuments
 ) -> None:
     """Refuse a name that appears nowhere if another HSM seems to be lost: it is probably a typo.
 
@@ -58,7 +58,7 @@ def refuse_mistyped_name(
     traces = (lost.live, lost.deleted, lost.deletion, lost.why_unknown, azure.users.names)
     if any(traces) or documents.inventories or documents.container_url or proposal.given:
         return
-    if others := candidates(reader.search()):
+    if others := lost_hsm_candidates(reader.search()):
         raise InputError(
             f"{lost.name} is neither listed nor deleted, no instance uses it, and no earlier"
             f" run or inventory names it. These seem to be lost: {', '.join(others)}",
@@ -66,7 +66,9 @@ def refuse_mistyped_name(
         )
 
 
-def refuse_without_safe_option(loss: Loss, options: Sequence[Way], named_runbook: str) -> None:
+def refuse_without_safe_option(
+    loss: AssessedLoss, options: Sequence[RecoveryOption], named_runbook: str
+) -> None:
     """Stop if no option is possible, or if it is not known whether the HSM can be undeleted.
 
     The HSM's subscription may be lost as well, so a user who names another option is not stopped.
@@ -89,7 +91,7 @@ def refuse_without_safe_option(loss: Loss, options: Sequence[Way], named_runbook
         )
 
 
-def _no_option_error(loss: Loss) -> GuardError:
+def _no_option_error(loss: AssessedLoss) -> GuardError:
     """Return the error that says why no recovery option is possible, and what to do instead."""
     azure = loss.azure
     proposal = loss.proposal
@@ -108,7 +110,10 @@ def _no_option_error(loss: Loss) -> GuardError:
             hint += "\nOnly if the HSM is permanently lost in both regions: "
         elif lost.local_instances and lost.live:
             region_command = proposal.retry("--input", f"region={lost.live.location}")
-            hint += f"If its region is lost, with {named(lost.local_instances)}: {region_command}\n"
+            hint += (
+                f"If its region is lost, with {format_names(lost.local_instances)}:"
+                f" {region_command}\n"
+            )
             hint += "If these instances still work, and only the HSM is permanently lost: "
         else:
             hint += "If its region is permanently lost: "
@@ -121,7 +126,7 @@ def _no_option_error(loss: Loss) -> GuardError:
     if azure.left_by_triage or switches:
         lacking_ids = {consumer.id.lower() for consumer, _ in azure.without_key}
         lacking_ids |= {user_id for stranded in loss.stranded for user_id in stranded.ids}
-        count = counted(len(lacking_ids), "consumer lacks its", "consumers lack their")
+        count = format_count(len(lacking_ids), "consumer lacks its", "consumers lack their")
         return GuardError(
             f"{name} {lost.state}, but {count} key; nothing was changed",
             hint="\n".join(
@@ -137,7 +142,7 @@ def _no_option_error(loss: Loss) -> GuardError:
     return _no_known_outage_error(loss, remedies)
 
 
-def _no_known_outage_error(loss: Loss, remedies: Sequence[str]) -> GuardError:
+def _no_known_outage_error(loss: AssessedLoss, remedies: Sequence[str]) -> GuardError:
     """Return the error for an HSM that responds, while no consumer is known to lack its key."""
     azure = loss.azure
     proposal = loss.proposal
@@ -164,19 +169,19 @@ def _no_known_outage_error(loss: Loss, remedies: Sequence[str]) -> GuardError:
     if cached := [
         consumer.name for consumer, state in azure.key_states if state.may_use_cached_key
     ]:
-        unchecked.insert(0, f"the key access of {named(cached)}")
+        unchecked.insert(0, f"the key access of {format_names(cached)}")
         other_advice = f"{_CACHED_KEY} {other_advice}"
     if remedies:
-        count = counted(len(remedies), "consumer may lack its", "consumers may lack their")
+        count = format_count(len(remedies), "consumer may lack its", "consumers may lack their")
         return GuardError(
             f"{name} {lost.state}, but {count} key; nothing was changed. Not checked:"
-            f" {named(unchecked)}",
+            f" {format_names(unchecked)}",
             hint="\n".join((_CHECK_FIRST, *remedies, f"Then: {proposal.retry()}", other_advice)),
         )
     if unchecked:
         return GuardError(
             f"{name} {lost.state}, and nothing that could be read lacks its key; nothing was"
-            f" changed. Not checked: {named(unchecked)}",
+            f" changed. Not checked: {format_names(unchecked)}",
             hint=f"If an application is down, check these first. {other_advice}",
         )
     if lost.standby:
@@ -201,7 +206,7 @@ def describe_remedies(azure: AzureState, hsm: str) -> list[str]:
     return lines
 
 
-def _advise_stranded(loss: Loss, target: str, resource_group: str) -> list[str]:
+def _advise_stranded(loss: AssessedLoss, target: str, resource_group: str) -> list[str]:
     """Return how to switch the consumers on lost predecessors to the target HSM."""
     return [
         advice
@@ -210,7 +215,7 @@ def _advise_stranded(loss: Loss, target: str, resource_group: str) -> list[str]:
     ]
 
 
-def _advise_failback(loss: Loss) -> list[str]:
+def _advise_failback(loss: AssessedLoss) -> list[str]:
     """Return how consumers get their old address back if Azure refuses to switch them."""
     hsm = loss.proposal.lost.live
     old_names = [stranded.hsm for stranded in loss.stranded if stranded.consumers]
@@ -230,7 +235,11 @@ def _advise_failback(loss: Loss) -> list[str]:
 
 
 def refuse_second_rebuild(
-    azure: AzureState, proposal: Proposal, documents: Documents, run_class: RunClass, option: Way
+    azure: AzureState,
+    proposal: PlanProposal,
+    documents: RecoveryDocuments,
+    run_class: RunClass,
+    option: RecoveryOption,
 ) -> None:
     """Refuse to create one more HSM, unless the user named the new HSM.
 
@@ -251,7 +260,7 @@ def refuse_second_rebuild(
 
 
 def _successors(
-    proposal: Proposal, documents: Documents, run_class: RunClass
+    proposal: PlanProposal, documents: RecoveryDocuments, run_class: RunClass
 ) -> Iterator[tuple[RunId, str]]:
     """Yield each finished run that started after the loss, with the HSM that it recovered to."""
     for attempt in documents.attempts:
@@ -260,7 +269,7 @@ def _successors(
             yield attempt.run, attempt.recovered_as
 
 
-def old_name_warnings(loss: Loss, option: Way) -> list[str]:
+def old_name_warnings(loss: AssessedLoss, option: RecoveryOption) -> list[str]:
     """Return a warning if the old name might help, but Azure didn't say whether it's available."""
     proposal, lost = loss.proposal, loss.proposal.lost
     if lost.live or lost.deleted or proposal.names_target or option.keeps_name:
@@ -274,7 +283,7 @@ def old_name_warnings(loss: Loss, option: Way) -> list[str]:
     ]
 
 
-def stranded_warnings(loss: Loss, option: Way) -> list[str]:
+def stranded_warnings(loss: AssessedLoss, option: RecoveryOption) -> list[str]:
     """Return how to switch, after the run, the consumers that an earlier recovery left behind."""
     lost = loss.proposal.lost
     if option.uses_standby and lost.standby:
@@ -293,7 +302,7 @@ def stranded_warnings(loss: Loss, option: Way) -> list[str]:
 
 
 def unsigned_source_warnings(
-    documents: Documents, newest: ChosenInventory | None, resource_id: str
+    documents: RecoveryDocuments, newest: ChosenInventory | None, resource_id: str
 ) -> list[str]:
     """Return a warning for each unsigned resource id or newer inventory that isn't used.
 
@@ -316,8 +325,12 @@ def unsigned_source_warnings(
     return warnings
 
 
-def unfinished_runs(
-    azure: AzureState, proposal: Proposal, documents: Documents, option: Way, run_class: RunClass
+def unfinished_run_warnings(
+    azure: AzureState,
+    proposal: PlanProposal,
+    documents: RecoveryDocuments,
+    option: RecoveryOption,
+    run_class: RunClass,
 ) -> Iterator[str]:
     """Yield a warning for each active run, and for each cancelled run whose HSM can be reused."""
     for run in (attempt.run for attempt in documents.attempts if not attempt.is_over):
@@ -334,7 +347,7 @@ def unfinished_runs(
             )
 
 
-def left_over_databases(azure: AzureState, hsm: str, run_class: RunClass) -> list[str]:
+def left_over_database_warnings(azure: AzureState, hsm: str, run_class: RunClass) -> list[str]:
     """Return a warning if some inaccessible databases are not part of a new outage."""
     databases = azure.inaccessible.get(hsm.lower(), ())
     names = [database.name for database in databases if database.is_left_over]
@@ -342,13 +355,14 @@ def left_over_databases(azure: AzureState, hsm: str, run_class: RunClass) -> lis
         return []
     protect = protect_command(LATEST, run_class)
     warning = (
-        f"Already inaccessible in the last inventory: {named(names)}. Restoring access to the key"
+        f"Already inaccessible in the last inventory: {format_names(names)}. Restoring access to"
+        " the key"
         f" doesn't heal secondary databases that a late recovery has left. Reseed those: {protect}"
     )
     return [warning]
 
 
-def runs_elsewhere(kit: Kit, hsm: str) -> Iterator[str]:
+def other_machine_warnings(kit: Kit, hsm: str) -> Iterator[str]:
     """Yield a warning for each recovery of an HSM that only the kit knows, open or finished."""
     work = OpenWork.read(kit)
     ended = (
@@ -369,8 +383,8 @@ def runs_elsewhere(kit: Kit, hsm: str) -> Iterator[str]:
             yield f"The run {outcome.run} on another machine has recovered it as {outcome.hsms[-1]}"
 
 
-def earlier_recoveries(
-    azure: AzureState, proposal: Proposal, documents: Documents, run_class: RunClass
+def earlier_recovery_warnings(
+    azure: AzureState, proposal: PlanProposal, documents: RecoveryDocuments, run_class: RunClass
 ) -> Iterator[str]:
     """Yield a warning for each rebuild or takeover since the loss."""
     if proposal.lost.is_taken_over and proposal.lost.standby:  # perhaps on another host

@@ -10,7 +10,7 @@ from drengine.azure.ports import Cloud
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, Instance
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.inventory import Inventory
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass
@@ -86,6 +86,7 @@ def advise_switch(
     ):
         if names:
             yield (
-                f"{named(sorted(names))}: still on the lost HSM {stranded.hsm}. To plan the switch:"
+                f"{format_names(sorted(names))}: still on the lost HSM {stranded.hsm}. To plan the"
+                " switch:"
                 f" {command(template, run_class, inputs)}"
             )

@@ -15,7 +15,7 @@ from drengine.kit.signed import untrusted
 from drengine.kit.version import OWNER
 from drengine.model.canonical import canonical, parse_strict, sha256_hex
 from drengine.model.times import utc_seconds
-from drengine.trust.signatures import Signer, signed
+from drengine.trust.signatures import Signer, sign_envelope
 
 HTML: Final = "recovery-plan.html"
 SIGN: Final = "drengine recovery-plan --sign"
@@ -25,7 +25,7 @@ _KIND: Final = "recovery-plan"
 
 
 @dataclass(frozen=True, slots=True)
-class Approval:
+class PlanApproval:
     """An owner's signature under the substance of a plan.
 
     Attributes:
@@ -58,7 +58,7 @@ class Approval:
         return findings
 
 
-def owner_of(kit: Kit, keyid: str) -> str:
+def require_owner(kit: Kit, keyid: str) -> str:
     """Return the name of the owner who has this key.
 
     Raises:
@@ -70,7 +70,7 @@ def owner_of(kit: Kit, keyid: str) -> str:
     raise InputError("only an owner can sign the recovery plan", hint=f"Ask one of: {owners}")
 
 
-def put_approval(kit: Kit, approval: Approval, html: bytes, signer: Signer) -> None:
+def put_approval(kit: Kit, approval: PlanApproval, html: bytes, signer: Signer) -> None:
     """Queue a signed approval for `Kit.flush`, with the plan's substance and its page."""
     manifest = canonical({"kit": kit.id, "substance": approval.substance})
     review = Review(
@@ -82,20 +82,20 @@ def put_approval(kit: Kit, approval: Approval, html: bytes, signer: Signer) -> N
         at_ms=approval.at_ms,
         attached=(HTML, kit.put_object(html)),
     )
-    data = canonical(signed(review.to_bytes(), signer).to_json()) + b"\n"
+    data = canonical(sign_envelope(review.to_bytes(), signer).to_json()) + b"\n"
     kit.put_file(f"{_FOLDER}/{sha256_hex(data)[:16]}.json", data)
 
 
-def last_approval(kit: Kit) -> Approval | None:
+def last_approval(kit: Kit) -> PlanApproval | None:
     """Return the newest approval by someone who was an owner when they signed, or None."""
     return max(_read_approvals(kit), key=lambda approval: approval.at_ms, default=None)
 
 
-def _read_approvals(kit: Kit) -> Iterator[Approval]:
+def _read_approvals(kit: Kit) -> Iterator[PlanApproval]:
     for name in kit.names(_FOLDER):
         try:
             with untrusted():
-                data = kit.unverified(name)
+                data = kit.read_unverified(name)
                 approval = _verify_approval(kit, data) if data else None
                 if data and approval:
                     kit.local.keep(name, data)
@@ -104,7 +104,7 @@ def _read_approvals(kit: Kit) -> Iterator[Approval]:
             kit.skip(name, str(error))
 
 
-def _verify_approval(kit: Kit, data: bytes) -> Approval | None:
+def _verify_approval(kit: Kit, data: bytes) -> PlanApproval | None:
     """Return the approval in a file; None if its signature isn't trusted or its manifest is lost.
 
     Raises:
@@ -128,4 +128,4 @@ def _verify_approval(kit: Kit, data: bytes) -> Approval | None:
     substance = manifest["substance"]
     html = review.attached[1]
     card_outdated = why_words_outdated(kit.chain, substance["card"]["words"])
-    return Approval(review.by, review.at_ms, review.text, substance, html, card_outdated)
+    return PlanApproval(review.by, review.at_ms, review.text, substance, html, card_outdated)

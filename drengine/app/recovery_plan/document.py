@@ -9,28 +9,28 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine import __version__
-from drengine.app.kit.history import CHECK_EVERY_MS, YEAR_MS, History
+from drengine.app.kit.history import CHECK_EVERY_MS, YEAR_MS, HsmHistory
 from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.people import Member, members
-from drengine.app.kit.runbooks import InUse, Runbooks
+from drengine.app.kit.people import KitMember, list_members
+from drengine.app.kit.runbooks import RunbookInUse, Runbooks
 from drengine.app.plans.from_kit import config_for, objectives_for
 from drengine.app.recover.options import FAIL_OVER, PROTECT, REBUILD, TAKE_OVER, UNDELETE
 from drengine.app.recovery_plan.approval import (
     HTML,
-    Approval,
+    PlanApproval,
     last_approval,
-    owner_of,
     put_approval,
+    require_owner,
 )
-from drengine.app.runbooks.show import described
+from drengine.app.runbooks.show import describe_runbook
 from drengine.app.status.card import Card
-from drengine.app.status.command_prefix import prefixed
+from drengine.app.status.command_prefix import add_prefix
 from drengine.app.whatif.daily import last_forecast, with_findings
 from drengine.errors import InputError, InputFileError
 from drengine.evidence.report.key_register import NOTE, KeyRow, key_register, register_csv
 from drengine.evidence.report.pdf import pdf_of, why_no_pdf
-from drengine.evidence.report.readiness import Accepted, HsmReadiness, Todo
+from drengine.evidence.report.readiness import AcceptedFinding, HsmReadiness, Todo
 from drengine.evidence.report.render import render_page
 from drengine.files import replace_file
 from drengine.kit.version import OPERATOR
@@ -71,14 +71,14 @@ class RecoveryPlan:
     substance: dict[str, Any]
     inventory: Inventory
     forecast: Forecast | None
-    ways: Sequence[InUse]
+    ways: Sequence[RunbookInUse]
     drills: Sequence[tuple[int, str]]
     findings: Sequence[Todo] | None
     keys: Sequence[KeyRow]
-    approval: Approval | None
+    approval: PlanApproval | None
     combiners: Sequence[str] = ()
     has_domain_file: bool = False
-    accepted: Sequence[Accepted] = ()
+    accepted: Sequence[AcceptedFinding] = ()
 
     def with_readiness(self, readiness: HsmReadiness) -> RecoveryPlan:
         """Return the plan with the findings and acceptances of a check."""
@@ -95,7 +95,7 @@ class RecoveryPlan:
             version=__version__,
             join=join_command(self.address, words),
             recover="drengine recover",
-            ways=[described(way.runbook, way.children.__getitem__) for way in self.ways],
+            ways=[describe_runbook(way.runbook, way.children.__getitem__) for way in self.ways],
             annex=used_first[:_ANNEX_ROWS],
             key_note=NOTE,
             gaps=[with_remedy(gap) for gap in self.inventory.get("gaps") or ()],
@@ -120,7 +120,7 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
     inventory = newest_inventory(kit, hsm)
     if not inventory:
         raise InputError(f"the kit has no inventory of {hsm} yet", hint="drengine check")
-    history = History.read(kit, hsm)
+    history = HsmHistory.read(kit, hsm)
     runbooks = Runbooks(kit)
     takeover = [TAKE_OVER] if inventory.get("standbys") else []
     names = (UNDELETE, *takeover, REBUILD, FAIL_OVER, PROTECT)
@@ -143,7 +143,7 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
         findings=None,
         keys=key_register(inventory, kit.config.consumers),
         approval=last_approval(kit),
-        combiners=possible_combiners(members(kit)),
+        combiners=possible_combiners(list_members(kit)),
         has_domain_file=kit.content.has_domain_file,
     )
     if history.last is None:
@@ -152,7 +152,7 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
 
 
 def _collect_substance(
-    kit: Kit, hsm: str, inventory: Inventory, ways: dict[str, InUse]
+    kit: Kit, hsm: str, inventory: Inventory, ways: dict[str, RunbookInUse]
 ) -> dict[str, Any]:
     """Return the parts of the plan that an owner's signature covers, by section."""
     objectives = objectives_for(kit, ways[REBUILD].runbook)
@@ -193,7 +193,7 @@ def _people_rows(kit: Kit) -> list[list[Any]]:
     The setting `contacts` replaces the contact of a member, and adds a row for any other name.
     """
     rows: dict[str, list[Any]] = {}
-    for member in members(kit):
+    for member in list_members(kit):
         roles = list(member.roles)
         if member.custodian:
             roles.append("custodian")
@@ -216,7 +216,7 @@ def keep_current(kit: Kit, plan: RecoveryPlan) -> None:
         (loss.state, loss.way, loss.keys_back_ms, loss.left_behind, loss.risks)
         for loss in forecast_rows
     ]
-    findings = sorted(finding.same for finding in plan.findings or ())
+    findings = sorted(finding.identity for finding in plan.findings or ())
     undated_keys = [replace(key, as_of="") for key in plan.keys]
     content = (month, plan.substance, plan.drills, approved_ms, losses, findings, undated_keys)
     digest = sha256_hex(repr(content).encode())[:12]
@@ -240,14 +240,14 @@ def with_approval(kit: Kit, plan: RecoveryPlan, keyid: str, review_by: str) -> R
     if kit.edits:
         hint = "Sign them first with 'drengine init', or undo them."
         raise InputError("drengine.yaml has unsigned changes; nothing was signed", hint=hint)
-    owner = owner_of(kit, keyid)
+    owner = require_owner(kit, keyid)
     findings = plan.findings
     if findings:
         settled_by_signing = ("recovery-plan", "card")
         findings = [
             finding for finding in findings if not finding.rule.startswith(settled_by_signing)
         ]
-    approval = Approval(owner, plan.at_ms, review_by, plan.substance)
+    approval = PlanApproval(owner, plan.at_ms, review_by, plan.substance)
     return replace(plan, approval=approval, findings=findings)
 
 
@@ -291,7 +291,7 @@ def write_card(run: Card | None, plan: RecoveryPlan | None, out: Path, at_ms: in
     """Write a run's card, a plan's emergency card, or both; as PDF if `out` ends in `.pdf`."""
     join = plan and join_command(plan.address, plan.substance["card"]["words"])
     page = render_page(
-        "card.html.j2", card=run, prefixed=prefixed, plan=plan, version=__version__, join=join
+        "card.html.j2", card=run, prefixed=add_prefix, plan=plan, version=__version__, join=join
     )
     content = pdf_of(page, at_ms) if out.suffix.lower() == ".pdf" else page.encode()
     replace_file(out, content, "the card")
@@ -335,7 +335,7 @@ def _split_address(address: str) -> Iterator[str]:
         yield rest
 
 
-def possible_combiners(people: Iterable[Member]) -> list[str]:
+def possible_combiners(people: Iterable[KitMember]) -> list[str]:
     """Return who may combine the custodians' shares, the most suitable first.
 
     The combiner checks the operator's words, and an approver checks the combiner's. So someone

@@ -37,10 +37,10 @@ def description_of(name_or_path: str) -> Description:
     runbook = library.load(document)
     for error in check_children(runbook, library.by_name):
         raise error
-    return described(runbook, library.by_name)
+    return describe_runbook(runbook, library.by_name)
 
 
-def described(runbook: Runbook, load: Load) -> Description:
+def describe_runbook(runbook: Runbook, load: Load) -> Description:
     """Describe a loaded runbook and its children."""
     titles = {name: rule.title for name, rule in REGISTRY.rules.items()}
     return describe(runbook, load, catalogue(), titles)

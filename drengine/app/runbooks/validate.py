@@ -14,7 +14,7 @@ from drengine.model.runbook import Runbook
 from drengine.runbook.check_whole import Load, check_children, check_drill, error_at
 from drengine.runbook.extension_gates import with_children
 from drengine.runbook.loader import check
-from drengine.runbook.yaml import Tree, parse_yaml
+from drengine.runbook.yaml import YamlTree, parse_yaml
 from drengine.shell import command
 
 
@@ -29,7 +29,7 @@ def validate(
         drill: also check that a drill would clean up.
     """
     document = find_document(name_or_path)
-    errors = check(document.text, document.file, catalogue(), Library(catalogue()).shipped)
+    errors = check(document.text, document.file, catalogue(), Library(catalogue()).load_shipped)
     return document.file, errors or _planning_errors(home, document, approvers, drill=drill)
 
 
@@ -66,7 +66,7 @@ def _with_own_children(document: Document, library: Library) -> list[Document]:
     return documents
 
 
-def _empty_placements(tree: Tree) -> Iterator[RunbookError]:
+def _empty_placements(tree: YamlTree) -> Iterator[RunbookError]:
     """Yield an error for each `before` and `after` without a value.
 
     Loading a runbook accepts them, so that signed extensions that have one still load.
@@ -85,7 +85,7 @@ def _impassable_gates(
     runbook: Runbook, load: Load, folder: Path, now_ms: int
 ) -> Iterator[RunbookError]:
     """Yield an error for each gate, also of a child, that a trust folder's people cannot pass."""
-    from drengine.trust.approvers import who_lacks, who_may_approve  # noqa: PLC0415 - loads cryptography
+    from drengine.trust.approvers import describe_missing_approvers, who_may_approve  # noqa: PLC0415 - loads cryptography
     from drengine.trust.register import read_trust  # noqa: PLC0415 - as above
 
     people = who_may_approve(read_trust(folder).register.people, at_ms=now_ms)
@@ -93,7 +93,7 @@ def _impassable_gates(
         for step in parent_or_child.steps:
             if not step.gate:
                 continue
-            why = who_lacks(step.gate, people)
+            why = describe_missing_approvers(step.gate, people)
             if not why or (step.gate.break_glass and people):
                 continue
             hint = command("drengine key trust {} NAME --role ROLE   # a name and role", folder)

@@ -1,6 +1,6 @@
 """Build and sign a run's requests to people, with an operator's key or an unverified person's.
 
-A `Call` lists all the approvals and ceremonies that a root run waits for, and replaces the run's
+A `KitCall` lists all the approvals and ceremonies that a root run waits for, and replaces the run's
 previous one. A person without an operator's key signs it through `UnverifiedSender`.
 """
 
@@ -13,14 +13,14 @@ from typing import Final
 
 from drengine.app.approvers import current_approvers
 from drengine.app.decisions.offline import request_document
-from drengine.app.decisions.question import Question
+from drengine.app.decisions.question import StepQuestion
 from drengine.app.decisions.request import exchange_certificate
 from drengine.app.home import Home
 from drengine.app.kit.identity import Identity, read_identity, save_identity
 from drengine.app.kit.join import request_name
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.messages import call_file, newest_call, open_calls, queue_call
-from drengine.app.kit.people import waiting
+from drengine.app.kit.people import pending_join_requests
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.kit.unsigned_recoveries import newest_call_by, unverified_calls
 from drengine.app.runs.options import KitAccess
@@ -34,10 +34,10 @@ from drengine.errors import DrError, InputFileError, UsageError
 from drengine.files import replace_file
 from drengine.journal.store import JournalStore
 from drengine.kit.call import (
-    Call,
     CeremonyCall,
     GateCall,
-    Stage,
+    KitCall,
+    UnverifiedStage,
     caller_folder,
     sign_unverified_call,
 )
@@ -54,17 +54,17 @@ from drengine.trust.signatures import Signer
 _ASKED_AGAIN: Final = "an unverified person continues the run, whom the approvers must confirm"
 
 
-def call_of(kit: Kit, store: JournalStore, plan: Plan, view: RunView) -> Call:
+def build_call(kit: Kit, store: JournalStore, plan: Plan, view: RunView) -> KitCall:
     """Return the approvals and ceremonies that a root run and its child runs now wait for."""
     title = str(plan.summary.get("title", plan.root.runbook_name))
     gates, ceremonies = (
         tuple(_gate_calls(kit, store, view)),
         tuple(_ceremony_calls(store, plan, view)),
     )
-    return Call(view.root_run, str(plan.run_class), title, gates, ceremonies)
+    return KitCall(view.root_run, str(plan.run_class), title, gates, ceremonies)
 
 
-def announce(kit: Kit, call: Call, signer: Signer) -> None:
+def announce_call(kit: Kit, call: KitCall, signer: Signer) -> None:
     """Sign a run's requests, queue them for the kit, and write them to the exchange folder.
 
     Nothing is written if neither this call nor the previous one asks for anything.
@@ -91,10 +91,10 @@ def close_ended_calls(kit: Kit, store: JournalStore, signer: Signer) -> None:
     for call in open_calls(kit):
         run = RunId(call.run)
         if store.exists(run) and read_run(store, run).root.status.is_over:
-            announce(kit, Call(call.run, call.run_class, call.title), signer)
+            announce_call(kit, KitCall(call.run, call.run_class, call.title), signer)
 
 
-def contacts_for(people: People, call: Call, is_news: Callable[[str], bool]) -> list[str]:
+def describe_contacts(people: People, call: KitCall, is_news: Callable[[str], bool]) -> list[str]:
     """Return a line with the contact of each person who is asked to approve or to attend.
 
     The people who gave no contact share the last line.
@@ -129,13 +129,15 @@ def _gate_calls(kit: Kit, store: JournalStore, view: RunView) -> Iterator[GateCa
     # A run that doesn't follow the kit has its own list of people, but the kit can revoke keys.
     people = []
     for person in current_approvers(store, view.root_run).people:
-        valid_keys = tuple(key for key in person.keys if not kit_people.refuses(key.keyid, now_ms))
+        valid_keys = tuple(
+            key for key in person.keys if not kit_people.why_key_invalid(key.keyid, now_ms)
+        )
         people.append(replace(person, keys=valid_keys))
     # An unread response may still be refused, so a request stays until the journal has recorded it.
     inbox = [signal for signal in view.inbox if signal.kind not in ANSWERS]
     for wait in waits_of(replace(view, approvers=people, inbox=inbox, now_ms=now_ms)):
         if wait.approvals_missing:
-            question = Question(view, wait.run, str(wait.step))
+            question = StepQuestion(view, wait.run, str(wait.step))
             yield GateCall(request_document(question, store), wait.people)
 
 
@@ -175,7 +177,7 @@ def open_personal_key(kit: Kit, access: KitAccess, name: str) -> tuple[Identity,
     created = access.create_key(me, name, problem.message)
     if created is None:
         raise problem
-    namesake = kit.content.people.named(created.name)
+    namesake = kit.content.people.find_person(created.name)
     created = replace(created, name=namesake.name if namesake else created.name, kit=kit.address)
     save_identity(kit.home, created)
     return created, access.open_key(created)
@@ -219,20 +221,20 @@ class UnverifiedSender:
     join_request: bytes
 
     @classmethod
-    def asking_to_join(cls, kit: Kit, me: Identity, signer: Signer) -> UnverifiedSender:
+    def with_join_request(cls, kit: Kit, me: Identity, signer: Signer) -> UnverifiedSender:
         """Return a sender with the person's request to join, and queue one if none is waiting.
 
         A waiting request is reused, so that the person's code stays the same.
         """
-        for request in reversed(waiting(kit)):
+        for request in reversed(pending_join_requests(kit)):
             if request.key.keyid != signer.keyid:
                 continue
-            stored = kit.unverified(request_name(request))
+            stored = kit.read_unverified(request_name(request))
             if stored:
                 kit.local.keep(request_name(request), stored)
                 return cls(signer, stored)
         request = JoinRequest(me.name, me.key, kit.home.clock().now_ms(), (OPERATOR,))
-        data = request.signed(signer)
+        data = request.sign(signer)
         kit.put_file(request_name(read_request(data)), data)
         return cls(signer, data)
 
@@ -241,35 +243,37 @@ class UnverifiedSender:
         """The words that the person reads to the approvers, and later to an owner."""
         return read_request(self.join_request).code
 
-    def last_call(self, kit: Kit, run: str) -> Call | None:
+    def last_call(self, kit: Kit, run: str) -> KitCall | None:
         """Return the newest call that this key has signed for a root run, or None."""
         return newest_call_by(kit, run, self.signer.keyid)
 
     def is_call_damaged(self, kit: Kit, run: str) -> bool:
         """Return whether the kit lacks this key's newest call for a root run."""
         name = next(kit.local.files.names(caller_folder(run, self.signer.keyid)), None)
-        return name is not None and kit.lacks(name)
+        return name is not None and kit.lacks_uploaded_file(name)
 
     def can_call_custodians(self, view: RunView) -> bool:
         """Return whether two people have passed a gate of the run for this key."""
         return any(confirms_operator(step, self.signer.keyid) for step in view.steps)
 
-    def with_stage(self, store: JournalStore, view: RunView, call: Call) -> Call:
+    def with_stage(self, store: JournalStore, view: RunView, call: KitCall) -> KitCall:
         """Return `call` with the run's progress; unchanged until two people confirm this key."""
         if not self.can_call_custodians(view):
             return call
         state = view.root
         if recovery := recovery_of(store, state):
-            stage = Stage.RECOVERED if recovery == state.run else Stage.FOLLOWING_UP
+            stage = (
+                UnverifiedStage.RECOVERED if recovery == state.run else UnverifiedStage.FOLLOWING_UP
+            )
         elif state.status.is_over:
-            stage = Stage.ENDED
+            stage = UnverifiedStage.ENDED
         elif "incident_at" in state.first_record["inputs"]:
-            stage = Stage.RECOVERING
+            stage = UnverifiedStage.RECOVERING
         else:
-            stage = Stage.WORKING
+            stage = UnverifiedStage.WORKING
         return replace(call, stage=stage)
 
-    def announce(self, kit: Kit, store: JournalStore, view: RunView, call: Call) -> None:
+    def announce(self, kit: Kit, store: JournalStore, view: RunView, call: KitCall) -> None:
         """Sign a run's requests, queue them for the kit, and write them to the exchange folder.
 
         Nothing is written if neither this call nor the previous one asks for anything, unless
@@ -292,11 +296,14 @@ class UnverifiedSender:
         """Withdraw this key's requests for runs that have ended; `drengine cancel` opens no key."""
         for call in unverified_calls(kit):
             is_own = call.unverified and call.unverified.keyid == self.signer.keyid
-            seems_open = call.is_open or call.stage in (Stage.RECOVERING, Stage.WORKING)
+            seems_open = call.is_open or call.stage in (
+                UnverifiedStage.RECOVERING,
+                UnverifiedStage.WORKING,
+            )
             if is_own and seems_open and store.exists(RunId(call.run)):
                 view = read_run(store, RunId(call.run))
                 if view.root.status.is_over:
-                    self.announce(kit, store, view, Call(call.run, call.run_class, call.title))
+                    self.announce(kit, store, view, KitCall(call.run, call.run_class, call.title))
 
     def _confirmations(self, store: JournalStore, view: RunView) -> Iterator[JsonObject]:
         """Yield the request and approvals of each gate at which two people confirmed this key."""

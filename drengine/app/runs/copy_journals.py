@@ -67,7 +67,7 @@ class Copier:
         if self._last_request:  # otherwise this process has not driven the run
             self._request(run, 0)
 
-    async def copied(self, state: RunState, seconds: float) -> None:
+    async def wait_until_copied(self, state: RunState, seconds: float) -> None:
         """Wait until the copy contains the run's latest record.
 
         Raises:
@@ -194,7 +194,7 @@ def write_to_folder(copy: JournalCopy, last_seq_by_run: Mapping[RunId, int]) -> 
     Child runs go first, so that the copy has every child record that a parent refers to.
     """
     for run in sorted(last_seq_by_run, key=lambda run: -run.count("/")):
-        copy.bring(run, last_seq_by_run[run])
+        copy.update(run, last_seq_by_run[run])
 
 
 @contextmanager

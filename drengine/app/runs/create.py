@@ -22,13 +22,13 @@ from drengine.app.notify.addresses import read_addresses, store_addresses
 from drengine.app.plans.follow_up import refuse_if_superseded
 from drengine.app.plans.incident import check_incident
 from drengine.app.reporter import SILENT, Reporter
-from drengine.app.runs.give_way import is_follow_up, make_way, step_back
+from drengine.app.runs.give_way import is_follow_up, refuse_during_recovery, resolve_reservations
 from drengine.app.runs.options import Outputs, Start
 from drengine.app.sign_in import USUAL_AUTH, SignIn
-from drengine.app.store import note_store
+from drengine.app.store import claim_run_for_store
 from drengine.engine.chain import refuse_if_handed_over
 from drengine.engine.core.fold import fold
-from drengine.engine.create_run import create_run, targets_of
+from drengine.engine.create_run import create_run, reserved_targets
 from drengine.engine.environment import RunSetup
 from drengine.files import read_file
 from drengine.installation import tool_facts
@@ -144,8 +144,8 @@ def create_or_reserve(
     if is_follow_up(env, plan):
         refuse_if_superseded(store, plan)
     if not store.exists(run):
-        step_back(env)
-        note_store(home, store, run)
+        refuse_during_recovery(env)
+        claim_run_for_store(home, store, run)
 
     # Only a new run takes its approvers from a version of the kit.
     kit_version = None if store.exists(run) else start.kit_version
@@ -157,7 +157,9 @@ def create_or_reserve(
     env = with_standing(env, run, start.standing)
     store.put_document(run, "plan", plan.to_json())
 
-    targets = make_way(env, targets_of(plan, env.load, env.registry.actions), reporter)
+    targets = resolve_reservations(
+        env, reserved_targets(plan, env.load, env.registry.actions), reporter
+    )
     if kit_version:
         # A plan that is refused here may be started again after the kit's people have changed.
         store.claim(run, targets)

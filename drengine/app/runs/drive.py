@@ -29,7 +29,7 @@ from drengine.app.estate_tenant import follow_subscription
 from drengine.app.home import Home
 from drengine.app.kit.run_link import KitLink, domain_input, kit_link
 from drengine.app.library import Library, catalogue
-from drengine.app.notify.notifier import Notifier, notify_of_end, notifying
+from drengine.app.notify.notifier import Notifier, notify_in_background, notify_of_end
 from drengine.app.plans.incident import check_incident
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.runs.copy_journals import Copier, copying
@@ -38,8 +38,8 @@ from drengine.app.runs.holds import refuse_if_held
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
-from drengine.app.status.notices import left_by
-from drengine.app.status.result import Ended, exit_of_evidence
+from drengine.app.status.notices import remaining_changes
+from drengine.app.status.result import RunResult, result_from_evidence
 from drengine.app.status.view import RunView, read_run
 from drengine.app.telemetry.sending import send_missing_spans, sending_telemetry
 from drengine.azure.blocking_calls import run_in_loop
@@ -72,7 +72,7 @@ _PRELOAD: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class DriveResult:
     """The state of a run when `drive` returns.
 
     Parameters:
@@ -85,7 +85,7 @@ class Result:
     view: RunView
     stopped: StopReason | None
     reasons: tuple[str, ...]
-    evidence: Ended | None = None
+    evidence: RunResult | None = None
 
 
 def drive(
@@ -100,7 +100,7 @@ def drive(
     turn: Turn | None = None,
     stop: Stop | None = None,
     reporter: Reporter = SILENT,
-) -> Result:
+) -> DriveResult:
     """Start the run of a plan, or continue a run, and drive it until it stops.
 
     Any thread without a running event loop may call this.
@@ -191,7 +191,7 @@ def drive(
             run_kit.copying(is_stopping, no_copy=outputs.no_copy) if run_kit else nullcontext(),
             _time_stamping(store, plan, outputs.tsa, reporter, is_stopping) as stamper,
             copying(copy, outputs.copy_to, reporter, is_stopping) as copier,
-            notifying(
+            notify_in_background(
                 home,
                 store,
                 plan.run_id,
@@ -215,7 +215,7 @@ def drive(
             copies_to = _copy_destination(outputs, link)
 
             # 6. Sign in, compare the session with the plan, create the run, and start the engine.
-            async def sign_in_and_drive() -> driver.Outcome | None:
+            async def sign_in_and_drive() -> driver.DriverOutcome | None:
                 async with signed_in(
                     home,
                     sign_in,
@@ -226,7 +226,7 @@ def drive(
                     loads=_PRELOAD,
                 ) as session:
                     acts_as = _check_session(
-                        home, store, plan, state_before, session.where, reporter
+                        home, store, plan, state_before, session.identity, reporter
                     )
                     env = make_environment(
                         home,
@@ -283,7 +283,7 @@ def _refuse_changed_tabletop(view: RunView) -> None:
     """
     if view.root.run_class is not RunClass.TABLETOP:
         return
-    if changes := left_by(view, view.root_run):
+    if changes := remaining_changes(view, view.root_run):
         raise GuardError(
             f"continuing {view.root_run}: it is a tabletop, but the earlier version that"
             f" started it really sent requests: {'; '.join(map(str, changes))}. It cannot be"
@@ -372,9 +372,9 @@ async def _wait_for_copies(
 ) -> None:
     """Wait for the run's latest record to reach the kit, and then the folder of `--copy-to`."""
     if run_kit:
-        await run_kit.copied(state)
+        await run_kit.wait_until_copied(state)
     if copier:
-        await copier.copied(state, seconds)
+        await copier.wait_until_copied(state, seconds)
 
 
 def _check_session(
@@ -409,13 +409,13 @@ def _check_session(
 
 
 def _read_result(
-    home: Home, store: JournalStore, run: RunId, outcome: driver.Outcome | None
-) -> Result:
+    home: Home, store: JournalStore, run: RunId, outcome: driver.DriverOutcome | None
+) -> DriveResult:
     view = read_run(store, run, home.clock())
-    evidence = exit_of_evidence(store, view) if view.root.status is RunStatus.FINISHED else None
+    evidence = result_from_evidence(store, view) if view.root.status is RunStatus.FINISHED else None
     if outcome is None:
-        return Result(view, None, tuple(view.root.waiting_for), evidence)
-    return Result(view, outcome.stop_reason, outcome.reasons, evidence)
+        return DriveResult(view, None, tuple(view.root.waiting_for), evidence)
+    return DriveResult(view, outcome.stop_reason, outcome.reasons, evidence)
 
 
 class Stop:

@@ -25,7 +25,7 @@ from drengine.app.reporter import SILENT, Reporter
 from drengine.app.status.home_runs import is_open_here
 from drengine.app.status.view import read_run
 from drengine.engine.core.fold import fold
-from drengine.engine.create_run import targets_of
+from drengine.engine.create_run import reserved_targets
 from drengine.engine.environment import RunSetup
 from drengine.errors import DrError, Locked
 from drengine.evidence.facts.purpose import PROVES_PROTECTION
@@ -37,7 +37,9 @@ from drengine.model.runbook import RunClass, Step
 from drengine.shell import command
 
 
-def make_way(env: RunSetup, targets: Sequence[str], reporter: Reporter = SILENT) -> list[str]:
+def resolve_reservations(
+    env: RunSetup, targets: Sequence[str], reporter: Reporter = SILENT
+) -> list[str]:
     """Return the targets that a run must reserve, after releasing them from runs that give way.
 
     Raises:
@@ -65,7 +67,7 @@ def _claim_for_recovery(env: RunSetup, targets: Sequence[str], reporter: Reporte
             if plan is None:
                 raise
             if is_follow_up(env, plan):
-                pause_for(env, holder, restores_standby=_plan_restores_standby(env))
+                pause_follow_up(env, holder, restores_standby=_plan_restores_standby(env))
                 notice = command(
                     "The run {} gives way to this recovery, and is paused. Its plan is from before"
                     " this incident, so cancel it, and plan a new one after the recovery:"
@@ -98,12 +100,12 @@ def _targets_beside_follow_ups(env: RunSetup, targets: Sequence[str]) -> list[st
         if plan is None or not is_follow_up(env, plan):
             continue
         env.store.release_claims(run, only=sorted(unneeded_standbys(env, plan)))
-        follow_up_targets = targets_of(plan, env.load, env.registry.actions)
+        follow_up_targets = reserved_targets(plan, env.load, env.registry.actions)
         own_targets -= {target for target in follow_up_targets if not target.startswith("hsm:")}
     return sorted(own_targets)
 
 
-def step_back(env: RunSetup) -> None:
+def refuse_during_recovery(env: RunSetup) -> None:
     """Refuse to start a scheduled run while one of its HSMs is being recovered.
 
     Its backup would delay the recovery's restore, and might become the newest backup of an HSM that
@@ -246,7 +248,7 @@ def unneeded_standbys(env: RunSetup, plan: Plan) -> set[str]:
     return standbys - {_hsm_target(plan.root)}
 
 
-def pause_for(env: RunSetup, run: RunId, *, restores_standby: bool) -> None:
+def pause_follow_up(env: RunSetup, run: RunId, *, restores_standby: bool) -> None:
     """Pause a follow-up run, so that the recovery in `env` can take its reservations.
 
     Parameters:

@@ -125,7 +125,7 @@ class _Comparison(NamedTuple):
     origin: dict[str, str]
 
 
-class Holds:
+class FleetHolds:
     """Detects, lists and releases the holds of a fleet. Without the tables there are none."""
 
     def __init__(self, database: PostgresDatabase) -> None:
@@ -217,12 +217,12 @@ class Holds:
         rows = self._query(_LIST, False, OVER) if self.is_readable else ()
         return {row[1]: Hold(*row) for row in rows}
 
-    def released(self) -> list[Hold]:
+    def list_released(self) -> list[Hold]:
         """Return the holds that people have released."""
         rows = self._query(_LIST, True, OVER) if self.is_readable else ()
         return [Hold(*row) for row in rows]
 
-    def refuse(self, folder: Path, run: str, reporter: Reporter) -> None:
+    def refuse_if_held(self, folder: Path, run: str, reporter: Reporter) -> None:
         """Check the database, and raise `GuardError` if a run is held."""
         if self.is_readable is None:
             return
@@ -250,10 +250,10 @@ def refuse_if_held(home: Home, run: str, reporter: Reporter) -> None:
         with closing(
             PostgresDatabase(home.database, home.schema(), home.database_token())
         ) as database:
-            Holds(database).refuse(home.folder, run, reporter)
+            FleetHolds(database).refuse_if_held(home.folder, run, reporter)
 
 
-def hold_of(home: Home, run: str) -> Hold | None:
+def find_hold(home: Home, run: str) -> Hold | None:
     """Return the hold on a run or its root run, or None. Writes nothing.
 
     A hold that `Holds.detect` has yet to record counts, too.
@@ -265,7 +265,7 @@ def hold_of(home: Home, run: str) -> Hold | None:
     with closing(
         PostgresDatabase(home.database, home.schema(), home.database_token(), only_reads=True)
     ) as database:
-        holds = Holds(database)
+        holds = FleetHolds(database)
         return (holds.pending(home.folder) | holds.active()).get(run.partition("/")[0])
 
 

@@ -16,10 +16,10 @@ from drengine.app.kit.messages import newest_call
 from drengine.app.kit.run_approvers import add_own_starters, extend_chain, match_versions
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit
 from drengine.app.reporter import SILENT, Reporter
-from drengine.app.runs.calls import UnverifiedSender, announce, call_of
+from drengine.app.runs.calls import UnverifiedSender, announce_call, build_call
 from drengine.app.runs.create import sign_in_for, stored_plan
 from drengine.app.runs.options import KitAccess
-from drengine.app.runs.transfer import Imported, import_journals
+from drengine.app.runs.transfer import ImportedRun, import_journals
 from drengine.app.runs.with_kit import is_signed_register, open_linked_kit, operator_signer
 from drengine.app.sign_in import SignIn
 from drengine.app.status.planned import runbook_of
@@ -91,7 +91,7 @@ def copy_to_kit(
         elif not is_signed_register(kit, view.root.first_record.get("approvers")):
             reporter.warning("⚠ The run's approvers aren't the kit's, so no one can take it over.")
         copy.update(whole=True)
-        announce(kit, call_of(kit, store, stored_plan(store, run), view), signer)
+        announce_call(kit, build_call(kit, store, stored_plan(store, run), view), signer)
         if not kit.flush() and kit.problem:
             raise kit.problem
         note_signature(store, run, home.clock().now_ms())
@@ -119,13 +119,13 @@ def _announce_unverified_end(
         return False
     if not state.unverified or state.unverified.keyid != me.key.keyid:
         return False
-    UnverifiedSender.asking_to_join(kit, me, access.open_key(me)).close_ended_calls(kit, store)
+    UnverifiedSender.with_join_request(kit, me, access.open_key(me)).close_ended_calls(kit, store)
     if not kit.flush() and kit.problem:
         raise kit.problem
     return True
 
 
-def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) -> Imported:
+def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) -> ImportedRun:
     """Import a run up to a signed head, and record in the kit that this machine continues it.
 
     Raises:

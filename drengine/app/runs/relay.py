@@ -20,7 +20,7 @@ from drengine.app.decisions.signed import submit_signed
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.lock import is_lock
 from drengine.app.kit.messages import (
-    Reply,
+    ReplyKind,
     follow_carried_versions,
     is_call_damaged,
     new_replies,
@@ -33,16 +33,16 @@ from drengine.app.reporter import SILENT
 from drengine.app.run_versions import add_newer_versions
 from drengine.app.runs.calls import (
     UnverifiedSender,
-    announce,
-    call_of,
+    announce_call,
+    build_call,
     close_ended_calls,
-    contacts_for,
+    describe_contacts,
 )
 from drengine.app.status.command_prefix import for_someone_else
-from drengine.app.status.view import Follower, read_run
+from drengine.app.status.view import RunFollower, read_run
 from drengine.errors import DrError, InputError, KitRefused, KitUnavailable, StoreFailed
 from drengine.journal.store import JournalStore
-from drengine.kit.call import Call, CeremonyCall
+from drengine.kit.call import CeremonyCall, KitCall
 from drengine.kit.signed import untrusted
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
@@ -105,11 +105,11 @@ class Relay:
             self._remote_kit, skipped={}, problem=KitUnavailable("it is not read")
         )
         self._folder = exchange_folder(kit.home.folder, plan.run_id)
-        self._follower = Follower(store, plan.run_id)
+        self._follower = RunFollower(store, plan.run_id)
         self._replies = Replies(self._local_kit, store, plan.run_id)
         self._submit_lock = Lock()
-        self._call: Call | None = None
-        self._announced: Call | None = None
+        self._call: KitCall | None = None
+        self._announced: KitCall | None = None
         # The files that were handled for each ceremony. The key None stands for decisions.
         self._seen_replies: dict[CeremonyCall | None, set[str]] = {}
         self._kit_version = 0
@@ -146,21 +146,21 @@ class Relay:
         if self._has_unread_decisions() and call == self._last_call(call.run):
             return
         if self._signer:
-            announce(self._local_kit, call, self._signer)
+            announce_call(self._local_kit, call, self._signer)
         elif self._unverified:
             self._unverified.announce(self._local_kit, self._store, self._follower.view, call)
         else:
             return
         self._announced = call
-        for line in contacts_for(self._local_kit.content.people, call, self._reporter.is_news):
+        for line in describe_contacts(self._local_kit.content.people, call, self._reporter.is_news):
             self._reporter.notice(line)
 
-    def _last_call(self, run: str) -> Call | None:
+    def _last_call(self, run: str) -> KitCall | None:
         if self._unverified:
             return self._unverified.last_call(self._local_kit, run)
         return newest_call(self._local_kit, run)
 
-    def _take_carried_replies(self) -> Call | None:
+    def _take_carried_replies(self) -> KitCall | None:
         """Submit the responses in the exchange folder, and return the run's current requests.
 
         Returns None if the run hasn't started yet.
@@ -178,7 +178,7 @@ class Relay:
             self._call = None
             self._kit_version = version
             self._announced = None  # approvers refuse a file that lacks a removal
-        call = self._call or call_of(self._local_kit, self._store, self._plan, view)
+        call = self._call or build_call(self._local_kit, self._store, self._plan, view)
         self._call = call
         self._warn_if_unanswerable(call)
         if call.is_open and self._folder.is_dir():
@@ -214,9 +214,9 @@ class Relay:
             self._take_kit_replies(call, ceremony)
         self._report_outage()
 
-    def _take_kit_replies(self, call: Call, ceremony: CeremonyCall | None) -> None:
+    def _take_kit_replies(self, call: KitCall, ceremony: CeremonyCall | None) -> None:
         """Submit the kit's new results of a ceremony or, for None, its new decisions."""
-        kind = Reply.CEREMONY_RESULT if ceremony else Reply.DECISION
+        kind = ReplyKind.CEREMONY_RESULT if ceremony else ReplyKind.DECISION
         seen_names = self._seen_replies.setdefault(ceremony, set())
         for name, data in new_replies(self._remote_kit, call.run, kind, set(seen_names)):
             self._follow_versions()  # its signer may just have been removed
@@ -248,7 +248,7 @@ class Relay:
     def _kit_pause(self) -> float:
         return _OUTAGE_SECONDS if self._remote_kit.problem else _KIT_SECONDS
 
-    def _take_file(self, path: Path, call: Call) -> None:
+    def _take_file(self, path: Path, call: KitCall) -> None:
         """Handle a new or changed file of the exchange folder: kit versions, or a response."""
         stat = path.lstat()
         file_version = f"{path}:{stat.st_size}:{stat.st_mtime_ns}"  # it may still be being copied
@@ -288,7 +288,7 @@ class Relay:
         except DrError as error:
             self._report_refusal(name, error)
 
-    def _warn_if_unanswerable(self, call: Call) -> None:
+    def _warn_if_unanswerable(self, call: KitCall) -> None:
         """Warn if no one can approve a gate, or if a request can't reach the people it needs."""
         has_fixed_approvers = KIT_VERSION not in self._follower.view.root.first_record
         if has_fixed_approvers and any(not gate.people for gate in call.gates):
@@ -339,7 +339,7 @@ class Relay:
             thread.join(_WAIT_SECONDS)
 
 
-def _ceremonies_with_certificate(call: Call) -> list[CeremonyCall]:
+def _ceremonies_with_certificate(call: KitCall) -> list[CeremonyCall]:
     return [ceremony for ceremony in call.ceremonies if ceremony.certificate]
 
 

@@ -19,7 +19,7 @@ from drengine.model.records import Head
 from drengine.shell import command
 
 
-class Imported(NamedTuple):
+class ImportedRun(NamedTuple):
     """An imported run, and the command that continues it or shows its report."""
 
     run: RunId
@@ -58,7 +58,7 @@ def export_journals(
 
 def import_journals(
     home: Home, file: Path, take_over: str = "", *, may_lag: bool = False
-) -> Imported:
+) -> ImportedRun:
     """Check an export completely, and import its run.
 
     Parameters:
@@ -79,5 +79,5 @@ def import_journals(
         )
         view = read_run(store, run)
     if view.root.status.is_over:
-        return Imported(run, command("drengine report {}", run))
-    return Imported(run, resume_command(view).text)
+        return ImportedRun(run, command("drengine report {}", run))
+    return ImportedRun(run, resume_command(view).text)

@@ -17,7 +17,7 @@ from drengine.app.kit.config_file import load_config
 from drengine.app.kit.identity import read_identity
 from drengine.app.kit.journals import KitCopy
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import FoundBy, KitOptions
 from drengine.app.kit.run_approvers import DRIVER, add_own_starters, match_versions
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit, note_sender
@@ -73,8 +73,8 @@ def open_linked_kit(
     """
     if link and link.address:
         found_by = FoundBy.FLAG if options.address else FoundBy.RUN
-        options = options.at(options.address or link.address, found_by)
-    with open_kit(home, replace(options, uses_joined=False), sign_in, Use.READ, reporter) as kit:
+        options = options.for_address(options.address or link.address, found_by)
+    with open_kit(home, replace(options, uses_joined=False), sign_in, KitUse.READ, reporter) as kit:
         if link and link.kit_id not in ("", kit.id):
             hint = "Give the run's own kit with --kit ADDRESS."
             raise KitRefused(f"the run belongs to another kit than {kit.address}", hint=hint)
@@ -304,7 +304,7 @@ class RunKit:
         if kit.content.people.signer_in_role(signer.keyid, OPERATOR):
             self._signer = signer
             return
-        self._unverified = sender = UnverifiedSender.asking_to_join(kit, me, signer)
+        self._unverified = sender = UnverifiedSender.with_join_request(kit, me, signer)
         self._warn(
             f"⚠ This key of {me.name} isn't an admitted operator's, so requests are marked as"
             " unverified, and the journal isn't copied to the kit."
@@ -426,7 +426,7 @@ class RunKit:
         if self._copier:
             self._copier.copy_documents(run)
 
-    async def copied(self, state: RunState) -> None:
+    async def wait_until_copied(self, state: RunState) -> None:
         """Wait briefly until the kit has a new intent, unless the copy is already behind."""
         is_sending = state.run in self._runs_with_new_intent
         self._runs_with_new_intent.discard(state.run)
@@ -435,7 +435,7 @@ class RunKit:
         self._copier.raise_if_refused()
         if is_sending and not self._copier.is_behind:
             try:
-                await self._copier.copied(state, _WAIT_SECONDS)
+                await self._copier.wait_until_copied(state, _WAIT_SECONDS)
             except NotCopied:
                 self._copier.fall_behind(f"no response within {_WAIT_SECONDS:.0f} seconds")
 
@@ -450,7 +450,7 @@ class RunKit:
 
         def judge_by_both(doc: object, terms: Terms) -> Judged:
             judged = judge(doc, terms)
-            why_ended = kit.content.people.refuses(judged.keyid, terms.at_ms)
+            why_ended = kit.content.people.why_key_invalid(judged.keyid, terms.at_ms)
             return replace(judged, why=judged.why or why_ended)
 
         return judge_by_both

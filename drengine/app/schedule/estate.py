@@ -32,7 +32,7 @@ REFRESH_ROLES: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Estate:
+class JobEstate:
     """The Azure resources that the scheduled jobs must reach.
 
     Attributes:
@@ -61,12 +61,12 @@ class Estate:
         return False
 
 
-def read_estate(kit: Kit, names: Sequence[str], sign_in: SignIn) -> Estate:
+def read_estate(kit: Kit, names: Sequence[str], sign_in: SignIn) -> JobEstate:
     """Read the estate of an HSM and its standby. Nothing is changed."""
     inventory = previous_inventory(kit, names[0])
     recorded = [Endpoint.from_json(endpoint) for endpoint in inventory.get("endpoints") or ()]
 
-    async def read() -> Estate:
+    async def read() -> JobEstate:
         async with (
             signed_in(kit.home, sign_in, kit.reporter, only_reads=True, hsms=names) as session,
             kit.reporter.reading("reading Azure for the job's roles"),
@@ -80,11 +80,11 @@ def read_estate(kit: Kit, names: Sequence[str], sign_in: SignIn) -> Estate:
                 accounts[url] = await cloud.subscription.storage_account(name) or _raise_not_found(
                     name
                 )
-            users = await find_users(cloud, session.where, names[0], inventory=inventory)
-            suffix = session.where.hsm_suffix
+            users = await find_users(cloud, session.identity, names[0], inventory=inventory)
+            suffix = session.identity.hsm_suffix
             endpoint_ids = hsms[0].private_endpoints
             endpoints = await read_endpoints(cloud, names[0], suffix, endpoint_ids, recorded)
-            return Estate(session.where, hsms, accounts, users, [*endpoints, *recorded])
+            return JobEstate(session.identity, hsms, accounts, users, [*endpoints, *recorded])
 
     return run_in_loop(read())
 
@@ -107,7 +107,7 @@ def _raise_not_found(name: str) -> NoReturn:
     )
 
 
-def hsm_roles(estate: Estate, *, refreshes: bool) -> list[tuple[str, str, str]]:
+def hsm_roles(estate: JobEstate, *, refreshes: bool) -> list[tuple[str, str, str]]:
     """Return the HSM, name and id of each built-in local role that a job needs.
 
     Both HSMs get the same ones, because a refresh replaces the standby's with the source's. Azure
@@ -129,7 +129,7 @@ def _network_ids(endpoints: Sequence[Endpoint]) -> Iterator[str]:
             yield from (endpoint.id, endpoint.subnet, *endpoint.zones, *endpoint.records)
 
 
-def azure_roles(kit: Kit, estate: Estate, *, refreshes: bool) -> Iterator[tuple[str, str]]:
+def azure_roles(kit: Kit, estate: JobEstate, *, refreshes: bool) -> Iterator[tuple[str, str]]:
     """Yield the name and scope of each Azure role that a job needs."""
     config = config_for(kit, estate.hsms[0].name)
     instance_ids = [user.instance.id for user in estate.users.instances]

@@ -10,11 +10,11 @@ from drengine.app.kit.config_file import ConfigFile
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.options import CONFIG_FILE
 from drengine.app.kit.unpack import absolute_reference, notify_addresses
-from drengine.app.notify.addresses import checked_addresses, name_of
+from drengine.app.notify.addresses import address_name, check_addresses
 from drengine.app.notify.attempt import send_now
 from drengine.app.notify.heartbeat import send_heartbeat
-from drengine.app.notify.message import Message, job_message
-from drengine.app.notify.notifier import sending
+from drengine.app.notify.message import Notification, job_message
+from drengine.app.notify.notifier import send_in_background
 from drengine.app.notify.outbox import queue, queue_event
 from drengine.app.notify.send import Address
 from drengine.app.reporter import Reporter
@@ -72,7 +72,7 @@ def queue_overdue(kit: Kit, hsm: str, last_ms: int, lines: Sequence[str]) -> boo
 
 
 def _queue_and_send(
-    home: Home, source: Kit | ConfigFile, message: Message | None, reporter: Reporter
+    home: Home, source: Kit | ConfigFile, message: Notification | None, reporter: Reporter
 ) -> None:
     """Queue a message, and send what is due. If queueing fails, try once to send it directly."""
     addresses: list[Address] = []
@@ -88,16 +88,18 @@ def _queue_and_send(
                 if why:
                     reporter.warning(f"⚠ Not notified: {name}: {why}")
     else:
-        with sending(home, reporter, addresses):
+        with send_in_background(home, reporter, addresses):
             pass
 
 
 def _read_addresses(source: Kit | ConfigFile) -> list[Address]:
     configured = notify_addresses(source)
-    return checked_addresses(configured, Path(CONFIG_FILE)) if configured else []
+    return check_addresses(configured, Path(CONFIG_FILE)) if configured else []
 
 
-def _send_once(home: Home, addresses: Sequence[Address], message: Message) -> list[tuple[str, str]]:
+def _send_once(
+    home: Home, addresses: Sequence[Address], message: Notification
+) -> list[tuple[str, str]]:
     """Send a message now; return each address's name with why it failed, or an empty string."""
     reasons = send_now(addresses, message._asdict(), lab=home.lab is not None)
-    return list(zip(map(name_of, addresses), reasons, strict=True))
+    return list(zip(map(address_name, addresses), reasons, strict=True))

@@ -14,7 +14,7 @@ from drengine.app.kit.results import serving_hsm
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest, make_plan
-from drengine.app.runs.drive import Result, Stop, drive
+from drengine.app.runs.drive import DriveResult, Stop, drive
 from drengine.app.runs.options import Outputs, Start
 from drengine.app.schedule.estate import standby_group
 from drengine.app.schedule.notify import notify_findings
@@ -30,7 +30,7 @@ from drengine.model.runbook import RunClass
 _INITIATOR: Final = "operator:drengine-refresh"
 
 
-def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> Result | None:
+def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> DriveResult | None:
     """Refresh the standby, and send a notification if that fails.
 
     Parameters:
@@ -69,7 +69,7 @@ def _without_edits(kit: Kit) -> Kit:
     return replace(kit, file=replace(kit.file, config=signed))
 
 
-def _refresh(kit: Kit, hsm: str, sign_in: SignIn, stop: Stop) -> Result:
+def _refresh(kit: Kit, hsm: str, sign_in: SignIn, stop: Stop) -> DriveResult:
     """End the interrupted refreshes, then plan and drive a new one.
 
     If an interrupted refresh doesn't end, or a stop is requested, its result is returned instead.
@@ -82,7 +82,7 @@ def _refresh(kit: Kit, hsm: str, sign_in: SignIn, stop: Stop) -> Result:
     home = kit.home
     standby = signed_standby(kit, hsm)
     name = "standing.json"
-    approval_file = kit.local.unpacked("standing", {name: current_standing(kit, hsm).data}) / name
+    approval_file = kit.local.unpack("standing", {name: current_standing(kit, hsm).data}) / name
     outputs = Outputs(no_copy=True)
     drive_run = partial(
         drive, home, sign_in=sign_in, outputs=outputs, stop=stop, reporter=kit.reporter

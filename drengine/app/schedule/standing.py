@@ -75,7 +75,7 @@ def approve_refreshes(
     runbook = _load_refresh_runbook(kit)
     standby = signed_standby(kit, hsm)
     roles = _approver_roles(runbook)
-    person = kit.content.people.named(partial_request.by)
+    person = kit.content.people.find_person(partial_request.by)
     own_roles = person.roles if person else ()
     suitable_roles = [role for role in own_roles if role in roles or not roles]
     if person is None or not suitable_roles:
@@ -145,7 +145,7 @@ def standing_findings(kit: Kit, hsm: str) -> list[Todo]:
 def _read_approvals(kit: Kit, runbook: Runbook, hsm: str) -> Iterator[StoredApproval]:
     """Yield the kit's approvals that have a genuine signature, and keep them on this machine."""
     for name in kit.names(_FOLDER):
-        data = kit.unverified(name)
+        data = kit.read_unverified(name)
         if data is None:
             continue
         try:
@@ -172,7 +172,7 @@ def _verify_approval(kit: Kit, data: bytes, runbook: Runbook, hsm: str) -> Store
 
     source = standing.inputs.get(runbook.name_of("source_hsm"))
     target = standing.inputs.get(runbook.name_of("target_hsm"))
-    if key.refuses(now_ms):
+    if key.why_invalid(now_ms):
         why = f"was signed by {person.name}, who was removed or has a new key"
     elif standing.role not in person.roles or not _gate_accepts_role(runbook, standing.role):
         why = f"was signed by {person.name}, who lacks the role for it"

@@ -25,7 +25,7 @@ from drengine.app.kit.results import serving_hsm
 from drengine.app.kit.storage import is_container
 from drengine.app.kit.unpack import local_path
 from drengine.app.notify.addresses import is_reference
-from drengine.app.schedule.estate import Estate, azure_roles, hsm_roles, read_estate
+from drengine.app.schedule.estate import JobEstate, azure_roles, hsm_roles, read_estate
 from drengine.app.schedule.standing import standing_findings
 from drengine.app.sign_in import SignIn
 from drengine.azure.endpoints import CLOUDS, Endpoints
@@ -98,7 +98,7 @@ def write_schedule(
     return Schedule([*files], render_text("schedule/install.sh.j2", **values, jobs=jobs), notes)
 
 
-def _describe_job(kit: Kit, estate: Estate, kind: str) -> dict[str, Any]:
+def _describe_job(kit: Kit, estate: JobEstate, kind: str) -> dict[str, Any]:
     """Return what the templates need to know of the job `check` or `refresh`."""
     # The first HSM's name, so that the jobs written after a recovery replace the earlier ones.
     name = f"drengine-{kind}-{kit.chain[0].content.config.hsm_name}"
@@ -125,7 +125,7 @@ def _describe_job(kit: Kit, estate: Estate, kind: str) -> dict[str, Any]:
     }
 
 
-def _template_values(kit: Kit, estate: Estate, config: Path, scheduler: str) -> dict[str, Any]:
+def _template_values(kit: Kit, estate: JobEstate, config: Path, scheduler: str) -> dict[str, Any]:
     """Return the values that the templates of all jobs share.
 
     Raises:

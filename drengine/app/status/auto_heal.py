@@ -30,7 +30,7 @@ _NO_DATABASE: Final = "has_no_database"
 
 
 @dataclass(frozen=True, slots=True)
-class KeyBack:
+class AutoHealEstimate:
     """When databases regain access to their key, and when the auto-heal window ends.
 
     Attributes:
@@ -66,14 +66,14 @@ class KeyBack:
         }
 
 
-def planned(
+def estimate_for_plan(
     summary: PlanSummary,
     inputs: JsonObject,
     findings: Any,
     now_ms: int,
     *,
     is_assumed: bool = False,
-) -> KeyBack | None:
+) -> AutoHealEstimate | None:
     """Return the estimate for a plan that is run now; None if no database waits for its key.
 
     Parameters:
@@ -118,7 +118,7 @@ def _has_found_instances(view: RunView) -> bool:
     return any("autoheal_window" in child.first_record["inputs"] for child in children)
 
 
-def expected(view: RunView, now_ms: int) -> KeyBack | None:
+def estimate_for_run(view: RunView, now_ms: int) -> AutoHealEstimate | None:
     """Return the estimate for a run; None if no database waits for its key or the run is over."""
     if view.root.status.is_over or view.rolls_back:
         return None
@@ -149,7 +149,7 @@ def _build_estimate(
     now_ms: int,
     *,
     is_assumed: bool = False,
-) -> KeyBack | None:
+) -> AutoHealEstimate | None:
     """Return the estimate; None if no steps remain, or the window's start or length is unknown."""
     window = inputs.get("autoheal_window")
     lost_ms = _logged_ms(findings, KEY_LOST)
@@ -160,7 +160,7 @@ def _build_estimate(
         return None
     is_upper_bound = not lost_ms and (is_assumed or began_ms == lost_by_ms)
     at_ms = now_ms + sum(leg_ms for _, leg_ms, _ in legs)
-    return KeyBack(at_ms, began_ms + window, legs, is_upper_bound=is_upper_bound)
+    return AutoHealEstimate(at_ms, began_ms + window, legs, is_upper_bound=is_upper_bound)
 
 
 def _logged_ms(findings: Iterable[Mapping[str, Any]], fact: str) -> int | None:
@@ -187,7 +187,7 @@ def _remaining_legs(view: RunView, now_ms: int) -> Iterator[tuple[str, int, str]
         yield path, max(planned_ms - elapsed_ms, 0), who
 
 
-def heal_lines(estimate: KeyBack | None, *, with_people: bool = True) -> list[str]:
+def heal_lines(estimate: AutoHealEstimate | None, *, with_people: bool = True) -> list[str]:
     """Return the estimate as text: the time, whether the deadline is met, and who is needed."""
     if estimate is None:
         return []
@@ -208,7 +208,7 @@ def heal_lines(estimate: KeyBack | None, *, with_people: bool = True) -> list[st
     return lines
 
 
-def deadline_line(estimate: KeyBack, now_ms: int) -> str:
+def deadline_line(estimate: AutoHealEstimate, now_ms: int) -> str:
     """Return the deadline, and whether the estimate meets it."""
     verdict = _format_deadline(estimate, now_ms)
     if estimate.late_ms <= 0 and estimate.is_upper_bound:
@@ -225,14 +225,14 @@ def deadline_line(estimate: KeyBack, now_ms: int) -> str:
 
 def stopped_lines(view: RunView, now_ms: int) -> list[str]:
     """Return a warning that the deadline still applies to a stopped run; empty if there is none."""
-    estimate = expected(view, now_ms)
+    estimate = estimate_for_run(view, now_ms)
     if estimate is None:
         return []
     running = ", and the clock keeps running" if now_ms < estimate.ends_ms else ""
     return [f"⚠ {_format_deadline(estimate, now_ms)}{running}. {KEEP_STILL}."]
 
 
-def _format_deadline(estimate: KeyBack, now_ms: int) -> str:
+def _format_deadline(estimate: AutoHealEstimate, now_ms: int) -> str:
     day, _, time = utc_seconds(estimate.ends_ms).partition("T")
     deadline = f"{time[:5]} UTC"
     if not utc_seconds(now_ms).startswith(day):

@@ -15,13 +15,13 @@ from drengine.app.status.notices import (
     closed_tasks,
     left_out_text,
     rollback_word,
-    stuck,
+    steps_with_excluded_members,
+    stuck_steps,
     why_stuck,
-    with_left_out,
 )
-from drengine.app.status.result import Ended
+from drengine.app.status.result import RunResult
 from drengine.app.status.view import RunView, step_name
-from drengine.engine.core.retry import outage_of
+from drengine.engine.core.retry import current_outage
 from drengine.model.ids import RunId
 from drengine.model.incident import DAILY_CHECK
 from drengine.model.run import (
@@ -96,7 +96,7 @@ UNDO_SYMBOLS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class BoardRow:
     """One row: a step or a child run.
 
     Attributes:
@@ -117,7 +117,7 @@ class Line:
     to_ms: int | None = None
 
 
-def run_word(view: RunView, ended: Ended | None = None) -> tuple[str, str, str]:
+def run_word(view: RunView, ended: RunResult | None = None) -> tuple[str, str, str]:
     """Return the symbol, word and colour of a run; a finished run may still have a bad verdict."""
     status = view.root.status
     if view.is_taken_over:
@@ -134,7 +134,7 @@ def run_word(view: RunView, ended: Ended | None = None) -> tuple[str, str, str]:
         if ended.missed:
             return "⚠", word, "yellow"
         return "✗", word, "red"
-    if status is RunStatus.FINISHED and any(with_left_out(view)):
+    if status is RunStatus.FINISHED and any(steps_with_excluded_members(view)):
         return "⚠", "finished without what people gave up", "yellow"
     if status is RunStatus.FINISHED and ended is not None and ended.caveat:
         word = f"{ended.headline}, {ended.caveat}"
@@ -153,7 +153,7 @@ def why_check_failed(view: RunView) -> tuple[str, ...]:
     is_check = str(view.root.first_record["initiator"]).startswith(f"{DAILY_CHECK}:")
     if not is_check or view.root.status is not RunStatus.CANCELLED:
         return ()
-    return tuple(dict.fromkeys(str(error.get("message", "")) for _, _, error in stuck(view)))
+    return tuple(dict.fromkeys(str(error.get("message", "")) for _, _, error in stuck_steps(view)))
 
 
 def symbol_of(step: StepState) -> tuple[str, str, str]:
@@ -171,12 +171,12 @@ def is_abandoned(view: RunView) -> bool:
     return view.rolls_back or view.root.status in ABANDONED or is_refused
 
 
-def board(view: RunView, now_ms: int) -> Iterator[Line]:
+def board(view: RunView, now_ms: int) -> Iterator[BoardRow]:
     """Yield a row for each step, followed by rows for its child runs."""
     yield from _run_rows(view, view.root_run, now_ms, 0)
 
 
-def phase_board(view: RunView, now_ms: int) -> Iterator[Line]:
+def phase_board(view: RunView, now_ms: int) -> Iterator[BoardRow]:
     """Yield a row for each phase that isn't skipped, each followed by its problem steps."""
     attention_rows = _rows_needing_attention(view, now_ms)
     for phase in phases_of(view):
@@ -193,14 +193,14 @@ def phase_board(view: RunView, now_ms: int) -> Iterator[Line]:
             note = phase.state
         elif not note:
             note = ", ".join(phase.people)
-        yield Line(0, phase.title, symbol, phase.state, colour, took, note)
+        yield BoardRow(0, phase.title, symbol, phase.state, colour, took, note)
         yield from rows
 
 
-def _rows_needing_attention(view: RunView, now_ms: int) -> dict[str, list[Line]]:
+def _rows_needing_attention(view: RunView, now_ms: int) -> dict[str, list[BoardRow]]:
     """Return the rows that show a problem or an undo, by the id of their step in the root run."""
-    rows_by_root_step: dict[str, list[Line]] = {}
-    rows: list[Line] = []
+    rows_by_root_step: dict[str, list[BoardRow]] = {}
+    rows: list[BoardRow] = []
     for line in board(view, now_ms):
         run = RunId(line.run)
         if not line.depth:
@@ -212,7 +212,7 @@ def _rows_needing_attention(view: RunView, now_ms: int) -> dict[str, list[Line]]
     return rows_by_root_step
 
 
-def _run_rows(view: RunView, run: RunId, now_ms: int, depth: int) -> Iterator[Line]:
+def _run_rows(view: RunView, run: RunId, now_ms: int, depth: int) -> Iterator[BoardRow]:
     state = view.states[run]
     for step in state.steps.values():
         yield _step_row(view, run, step, now_ms, depth)
@@ -221,7 +221,7 @@ def _run_rows(view: RunView, run: RunId, now_ms: int, depth: int) -> Iterator[Li
 
 def _child_run_rows(
     view: RunView, run: RunId, step: str, now_ms: int, depth: int
-) -> Iterator[Line]:
+) -> Iterator[BoardRow]:
     """Yield the rows of a step's child runs; if there are many, the healthy ones share a row."""
     rows_per_child = []
     for name, child in view.children_of(run, step):
@@ -236,23 +236,23 @@ def _child_run_rows(
             symbol, word, colour = RUN_SYMBOLS[status]
             healthy = [rows for rows in rows_per_child if _symbols_in(rows) == {symbol}]
             if healthy:
-                yield Line(depth, f"({len(healthy)} of {total})", symbol, word, colour, "", "")
+                yield BoardRow(depth, f"({len(healthy)} of {total})", symbol, word, colour, "", "")
         rows_per_child = [rows for rows in rows_per_child if _symbols_in(rows) not in _GOING_WELL]
     for rows in rows_per_child:
         yield from rows
 
 
-def _symbols_in(rows: list[Line]) -> set[str]:
+def _symbols_in(rows: list[BoardRow]) -> set[str]:
     return {row.symbol for row in rows}
 
 
-def _step_row(view: RunView, run: RunId, step: StepState, now_ms: int, depth: int) -> Line:
+def _step_row(view: RunView, run: RunId, step: StepState, now_ms: int, depth: int) -> BoardRow:
     over_ms = view.states[run].finished_ms or view.root.finished_ms
     now_ms = over_ms or now_ms
     symbol, word, colour = symbol_of(step)
     if step.status.is_waiting and (over_ms or view.rolls_back):
         # The run no longer waits for anyone.
-        return Line(depth, step.id, "⏸", "left undecided", "", "", "", run, step.id)
+        return BoardRow(depth, step.id, "⏸", "left undecided", "", "", "", run, step.id)
     request = view.requests.get((run, step.id), {})
     took = ""
     from_ms = None
@@ -270,7 +270,7 @@ def _step_row(view: RunView, run: RunId, step: StepState, now_ms: int, depth: in
         if not_begun:
             note = f"{not_begun} not begun"
     why_not_sent = view.why_not_sent(run, step.id)
-    outage = None if why_not_sent else outage_of(step)
+    outage = None if why_not_sent else current_outage(step)
     if why_not_sent:
         symbol, word, colour = "⏳", "not sent yet", "yellow"
         note = why_not_sent
@@ -283,7 +283,7 @@ def _step_row(view: RunView, run: RunId, step: StepState, now_ms: int, depth: in
     elif step.status is S.RUNNING and step.polls and step.unread_until_ms and view.owner:
         symbol, word, colour = "⏳", "not known", "yellow"
         note = f"asked again for {spell_ms(max(step.unread_until_ms - now_ms, 0))} at most: {note}"
-    return Line(depth, step.id, symbol, word, colour, took, note, run, step.id, from_ms, to_ms)
+    return BoardRow(depth, step.id, symbol, word, colour, took, note, run, step.id, from_ms, to_ms)
 
 
 def _step_note(step: StepState, request: Any, unread_approvals: int) -> str:
@@ -320,7 +320,7 @@ def _step_note(step: StepState, request: Any, unread_approvals: int) -> str:
             return "; ".join(filter(None, (attempt, "" if is_stale else step.detail)))
 
 
-def _child_run_row(view: RunView, name: str, child: RunState, now_ms: int, depth: int) -> Line:
+def _child_run_row(view: RunView, name: str, child: RunState, now_ms: int, depth: int) -> BoardRow:
     symbol, word, colour = RUN_SYMBOLS[child.status]
     done_steps = sum(step.status.is_done for step in child.steps.values())
     since_ms = child.created_ms
@@ -338,7 +338,9 @@ def _child_run_row(view: RunView, name: str, child: RunState, now_ms: int, depth
         elif open_tasks := [task for task in tasks if task not in closed_tasks(view)]:
             symbol, word, colour = "⚠", "work is left", "yellow"
             note = str(open_tasks[0])
-    return Line(depth, name, symbol, word, colour, took, note, child.run, "", since_ms, ended_ms)
+    return BoardRow(
+        depth, name, symbol, word, colour, took, note, child.run, "", since_ms, ended_ms
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -453,7 +455,7 @@ def _with_children(
 def _phase_state(view: RunView, needed: Sequence[StepState], active: Sequence[StepState]) -> str:
     if all(step.status.is_done for step in needed):
         return "done" if needed else "skipped"
-    if any(step.status.is_stuck and not (view.owner and outage_of(step)) for step in active):
+    if any(step.status.is_stuck and not (view.owner and current_outage(step)) for step in active):
         return "failed"
     if view.root.status.is_over or view.rolls_back:
         if view.rolls_back and any(step.id in view.root.clean_up for step in active):

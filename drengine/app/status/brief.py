@@ -7,10 +7,10 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from drengine.app.status.auto_heal import KEEP_STILL, expected
+from drengine.app.status.auto_heal import KEEP_STILL, estimate_for_run
 from drengine.app.status.notices import left_out_lines
 from drengine.app.status.planned import UNREADABLE
-from drengine.app.status.result import exit_of_evidence
+from drengine.app.status.result import result_from_evidence
 from drengine.app.status.view import RunView
 from drengine.engine.chain import ENGINE
 from drengine.journal.store import JournalStore
@@ -46,7 +46,7 @@ def ending_of(store: JournalStore, view: RunView) -> Ending:
     status = view.root.status
     if status is RunStatus.FINISHED:
         try:
-            ended = exit_of_evidence(store, view)
+            ended = result_from_evidence(store, view)
         except UNREADABLE as error:
             return Ending("finished, verdict unknown", is_good=False, reasons=(str(error),))
         return Ending(ended.headline, ended.code == 0, (*ended.lines(), *left_out_lines(view)))
@@ -65,14 +65,16 @@ def ending_of(store: JournalStore, view: RunView) -> Ending:
 
 def deadline_lines(store: JournalStore, view: RunView) -> list[str]:
     """Return the auto-heal deadline and what to avoid; empty if no database waits for a key."""
-    estimate = expected(view, view.root.created_ms)  # the end of the window depends on no clock
+    estimate = estimate_for_run(
+        view, view.root.created_ms
+    )  # the end of the window depends on no clock
     if estimate is None:
         return []
     of_instances = ""
     with suppress(*UNREADABLE):
         groups = store.get_document(view.root_run, "plan")["root"]["discovery"]["groups"]
         names = [member["name"] for group in groups for member in group["members"]]
-        of_instances = f" of {some_of(names)}" if names else ""
+        of_instances = f" of {abbreviate_names(names)}" if names else ""
     deadline = utc_seconds(estimate.ends_ms)
     return [
         f"The databases{of_instances} heal by themselves only if their key is back by {deadline}.",
@@ -89,7 +91,7 @@ def page_lines(store: JournalStore, view: RunView) -> list[str]:
     return []
 
 
-def some_of(names: Sequence[str]) -> str:
+def abbreviate_names(names: Sequence[str]) -> str:
     """Return as many names as fit into half a line, and how many more there are."""
     end_columns = accumulate(len(name) + 2 for name in names)
     shown_count = max(sum(end <= _NAMES_WIDTH for end in end_columns), 1)

@@ -12,16 +12,16 @@ from typing import Any, Final, NamedTuple
 
 from drengine.app.home import Home
 from drengine.app.status.board import run_word
-from drengine.app.status.brief import deadline_lines, ending_of, page_lines, some_of
+from drengine.app.status.brief import abbreviate_names, deadline_lines, ending_of, page_lines
 from drengine.app.status.next_commands import (
     next_commands,
-    planning_again,
+    replan_command,
     resume_command,
 )
-from drengine.app.status.notices import stuck
+from drengine.app.status.notices import stuck_steps
 from drengine.app.status.planned import runbook_in
 from drengine.app.status.view import RunView, read_run, step_name
-from drengine.app.status.waits import Wait, approver_names, waits_of
+from drengine.app.status.waits import RunWait, approver_names, waits_of
 from drengine.app.store import find_run
 from drengine.ceremony.register.store import read_register
 from drengine.evidence.text import hsm_names, utc
@@ -150,7 +150,7 @@ def _build_run_card(home: Home, store: JournalStore, view: RunView, register: Pa
         warnings += [shorten(reason, _WARNING_WIDTH) for reason in reasons]
     if deadline := deadline_lines(store, view):
         warnings.append(" ".join(deadline))
-    for state, step, error in stuck(view):
+    for state, step, error in stuck_steps(view):
         text = f"{step_name(state.run, step.id)}: {error.get('message', '')}"
         warnings.append(shorten(text, _WARNING_WIDTH))
     next_steps = list(_next_steps(store, view))
@@ -281,10 +281,12 @@ def _request_rows(
             who = wait.who
             people = wait.people
         state = _request_state(view, str(request["step"]))
-        yield CardRow(f"{request['title']}{times}", role_in_words(who), some_of(people), state)
+        yield CardRow(
+            f"{request['title']}{times}", role_in_words(who), abbreviate_names(people), state
+        )
 
 
-def _approvals_by_path(view: RunView) -> dict[str, Wait]:
+def _approvals_by_path(view: RunView) -> dict[str, RunWait]:
     return {
         "/".join((*view.states[wait.run].first_record["path"], wait.step)): wait
         for wait in waits_of(view)
@@ -327,7 +329,7 @@ def _custodian_contacts(plan: Plan, folder: Path | None, now_ms: int) -> Iterato
     domain: Any = plan.root.discovery.get("domain")
     thumbprints = domain.get("custodians", ()) if isinstance(domain, Mapping) else ()
     for thumbprint in thumbprints:
-        custodian = register.of(thumbprint, now_ms)
+        custodian = register.current_enrolment(thumbprint, now_ms)
         if custodian:
             name = custodian.name
             reach = ", ".join(text for text in (custodian.contact, custodian.location) if text)
@@ -370,5 +372,5 @@ def _steps_if_computer_lost(home: Home, view: RunView) -> Iterator[CardStep]:
     )
     yield CardStep(
         "If it is too late, look in Azure at what the run has made. Then plan again:",
-        planning_again(root),
+        replan_command(root),
     )

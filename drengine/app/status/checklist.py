@@ -15,7 +15,7 @@ from typing import Any, Final
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.purpose import PROVES_PROTECTION, PROVES_SEEDING, steps_that
 from drengine.model.canonical import sha256_hex
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.follow_up import (
     ALL_KNOWN,
     CONSUMERS,
@@ -84,7 +84,7 @@ class RunTasks:
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class TaskChange:
     """A status that someone has given a task with `drengine actions`.
 
     Attributes:
@@ -123,7 +123,7 @@ class Task:
     runs: tuple[str, ...]
     status: str = OPEN
     note: str = ""
-    history: tuple[Change, ...] = ()
+    history: tuple[TaskChange, ...] = ()
     listener: LostListener | None = None
     checked_at: str = ""
     closed_as: str = DONE
@@ -136,7 +136,7 @@ class Task:
 
 def checklist_of(
     runs: Sequence[RunTasks],
-    changes: Sequence[Change],
+    changes: Sequence[TaskChange],
     inherited: Sequence[Task] = (),
     later: Sequence[Task] = (),
 ) -> list[Task]:
@@ -167,7 +167,7 @@ def checklist_of(
     )
 
 
-def _apply_changes(task: Task, changes: Sequence[Change]) -> Task:
+def _apply_changes(task: Task, changes: Sequence[TaskChange]) -> Task:
     """Return a task with the status of its last valid change, and with its history.
 
     If the newest change is an invalid closure, an open task is shown as in progress, with the flaw.
@@ -329,10 +329,10 @@ def _close_as_checked(task: Task, kinds: set[str], follow_up: RunTasks) -> Task:
     ]
     if successors:
         closed_as = REPLACED
-        note = f"run {run} lists what is still missing as {named(successors)}"
+        note = f"run {run} lists what is still missing as {format_names(successors)}"
     elif accepted:
         closed_as = ACCEPTED
-        note = f"run {run} has accepted as missing: {named(accepted)}"
+        note = f"run {run} has accepted as missing: {format_names(accepted)}"
     else:
         closed_as = DONE
         note = f"run {run} has checked this since, and found none of it missing"

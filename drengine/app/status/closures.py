@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from drengine.app.home import kit_copy_folder
 from drengine.app.seen_chain import read_files, seen_chain
-from drengine.app.status.checklist import CLOSED, CLOSURES, KEPT_CLOSURES, Change
+from drengine.app.status.checklist import CLOSED, CLOSURES, KEPT_CLOSURES, TaskChange
 from drengine.app.status.planned import UNREADABLE
 from drengine.errors import JournalDamaged
 from drengine.evidence.corrective_actions_store import changed_tasks
@@ -67,16 +67,16 @@ def _is_operator(name: str, chain: Chain) -> bool:
     return any(person.name == name for person in chain[-1].content.people.with_role(OPERATOR))
 
 
-def read_changes(store: JournalStore) -> list[Change]:
+def read_changes(store: JournalStore) -> list[TaskChange]:
     """Return the changes of tasks that were made here or signed anywhere, the oldest first."""
-    signed: dict[str, Change] = {}
+    signed: dict[str, TaskChange] = {}
     for folder in store.home.glob(KEPT_CLOSURES):
         signed |= {change.record: change for change in _signed_changes(store, folder.parents[1])}
     unsigned = [change for change in _local_changes(store) if change.record not in signed]
     return sorted([*signed.values(), *unsigned], key=lambda change: (change.at, change.record))
 
 
-def _signed_changes(store: JournalStore, kit_copy: Path) -> Iterator[Change]:
+def _signed_changes(store: JournalStore, kit_copy: Path) -> Iterator[TaskChange]:
     """Yield the task changes in this machine's copy of a kit, omitting invalid records."""
     chain = seen_chain(kit_copy)
     for name, data in read_files(kit_copy / "files", f"{CLOSURES}/*") if chain else ():
@@ -84,7 +84,7 @@ def _signed_changes(store: JournalStore, kit_copy: Path) -> Iterator[Change]:
             record = verify_record(name, data, chain, _ANY_TIME_MS, by_job=False, with_revoked=True)
             task, run, note = (text(record.body[key]) for key in ("task", "run", "note"))
             status = text(record.body.get("status", CLOSED))
-            change = Change(task, run, utc_text(record.at_ms), status, note, record.by, name)
+            change = TaskChange(task, run, utc_text(record.at_ms), status, note, record.by, name)
             if kit_of_run(store, RunId(run)).id not in ("", chain[-1].kit_id):
                 continue  # the operators of one kit have no say in the incidents of another
             if record.is_revoked:
@@ -95,7 +95,7 @@ def _signed_changes(store: JournalStore, kit_copy: Path) -> Iterator[Change]:
                 yield change
 
 
-def _local_changes(store: JournalStore) -> Iterator[Change]:
+def _local_changes(store: JournalStore) -> Iterator[TaskChange]:
     """Yield the changes that `drengine actions` has stored locally, treating all as unsigned."""
     rows = []
     with suppress(JournalDamaged):  # the tasks show as open; `drengine actions` reports the damage
@@ -108,4 +108,6 @@ def _local_changes(store: JournalStore) -> Iterator[Change]:
             at, status, note = (text(change.get(key)) for key in ("at", "status", "note"))
             is_flawed = needs_signature and status == CLOSED
             flaw = "not signed by a current operator" if is_flawed else ""
-            yield Change(task, run, at, status, note, record=text(change.get("record")), flaw=flaw)
+            yield TaskChange(
+                task, run, at, status, note, record=text(change.get("record")), flaw=flaw
+            )

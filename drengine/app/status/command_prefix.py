@@ -63,7 +63,7 @@ def name_kit_in_plans(address: str) -> None:
     _kit_for_plans[:] = [address] if address else []
 
 
-def prefixed(text: str) -> str:
+def add_prefix(text: str) -> str:
     """Return `text` with each command in it as it must be typed in the person's shell."""
     if _kit_for_plans:
         option = command(" --kit {}", _kit_for_plans)
@@ -79,7 +79,7 @@ def for_someone_else(text: str) -> str:
 
 def as_typed(advised: NextCommand) -> str:
     """Return a command, without its reason, exactly as the person who runs it must type it."""
-    return for_someone_else(advised.text) if advised.typed_by else prefixed(advised.text)
+    return for_someone_else(advised.text) if advised.typed_by else add_prefix(advised.text)
 
 
 def _with_prefix(text: str, prefix: str) -> str:
@@ -116,14 +116,14 @@ def prefixed_json(document: Any) -> Any:
 def _prefix_member(document: Mapping[str, Any], name: str, member: Any) -> Any:
     # Only a wait has `request_argv`. The `argv` of a runbook's command stays as it is.
     if name in ("argv", "request_argv") and "request_argv" in document:
-        return shlex.split(prefixed(shlex.join(member)))
+        return shlex.split(add_prefix(shlex.join(member)))
     return _prefix_commands(member) if name in _MEMBERS_WITH_COMMANDS else prefixed_json(member)
 
 
 def _prefix_commands(member: Any) -> Any:
     """Add the prefix to a text, or to each text in a list."""
     if isinstance(member, str):
-        return prefixed(member)
+        return add_prefix(member)
     if isinstance(member, list | tuple):
         return [_prefix_commands(part) for part in member]
     return prefixed_json(member)

@@ -21,7 +21,7 @@ Source: Azure's retail prices, as Infracost lists them.
 
 
 @dataclass(frozen=True, slots=True)
-class CopyLeft:
+class UnpurgedHsm:
     """An HSM that may still exist, according to the journal of its run.
 
     Attributes:
@@ -39,7 +39,7 @@ class CopyLeft:
         return _PRICE * (max(now_ms - self.since_ms, 0) // HOUR_MS + 1)
 
 
-def copy_left(state: RunState) -> CopyLeft | None:
+def copy_left(state: RunState) -> UnpurgedHsm | None:
     """Return the HSM that a run has created and not purged yet, if there is one."""
     if state.clean_up_until:
         return None  # the HSM holds no key
@@ -71,7 +71,7 @@ def copy_left(state: RunState) -> CopyLeft | None:
     removal = command("drengine resume {}", state.run)
     if not state.rolling_back:
         removal = command("drengine cancel {} --reason TEXT && ", state.run) + removal
-    return CopyLeft(str(inputs.get(unpurged_inputs[0])), holds, since_ms, removal)
+    return UnpurgedHsm(str(inputs.get(unpurged_inputs[0])), holds, since_ms, removal)
 
 
 def copy_lines(state: RunState, now_ms: int) -> list[str]:

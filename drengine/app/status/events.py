@@ -6,9 +6,9 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from drengine.app.status.notices import findings_against, left_out_text, note_text, undone_text
+from drengine.app.status.notices import blocking_findings, left_out_text, note_text, undone_text
 from drengine.app.status.view import RunView, step_name
-from drengine.engine.core.retry import next_step, outage_of
+from drengine.engine.core.retry import current_outage, resume_hint
 from drengine.errors import NotCopied, Waiting
 from drengine.model.ids import RunId
 from drengine.model.incident import NOTED
@@ -139,7 +139,7 @@ class Events:
             self._since_ms = record.at_ms
         wording = _symbol_and_word(record)
         step = str(record.body.get("step") or " ".join(record.body.get("steps", ()))) or "run"
-        outage = outage_of(state.steps[step]) if record.type in _FAILS else None
+        outage = current_outage(state.steps[step]) if record.type in _FAILS else None
         if wording is None or not self._is_new(record, step, is_retried=outage is not None):
             return None
         symbol, word = wording
@@ -215,7 +215,7 @@ _DETAILS: Final = (
 )
 
 
-def in_short(view: RunView, record: Record, event: Event) -> Event | None:
+def condense_event(view: RunView, record: Record, event: Event) -> Event | None:
     """Return an event in its short form, named by its step's title.
 
     Return None if the event is a detail that only `--verbose` shows.
@@ -230,13 +230,13 @@ def in_short(view: RunView, record: Record, event: Event) -> Event | None:
     text = event.text
     runbook = view.runbook(state)
     if runbook and runbook.step(step.id).optional and not state.rolling_back:
-        text = text.partition(f" {next_step(record.run)}")[0]  # the run continues without it
+        text = text.partition(f" {resume_hint(record.run)}")[0]  # the run continues without it
     if runbook and runbook.step(step.id).is_optional_command and not state.rolling_back:
         if step.status.is_stuck:
             return None  # no action is needed; if it is skipped, that event has the cause
         text = text.removesuffix(event.next_poll)  # its own timeout ends sooner
     if record.type in (R.GATE_REQUESTED, R.DELIVERY_REQUESTED):
-        against = (f" ✗ {line}" for line in findings_against(record.body, with_rule=False))
+        against = (f" ✗ {line}" for line in blocking_findings(record.body, with_rule=False))
         text = _WORDS[record.type][1] + "".join(against)
     # Commands take the step's id, and scripts wait for "ID: done".
     name = event.name if title == step.id else f"{title} · {event.name}"
@@ -277,7 +277,7 @@ def _format_elapsed(state: RunState, step: str, record: Record) -> str:
 
 def _format_failure(run: RunId, error: Mapping[str, Any]) -> str:
     message, hint = str(error["message"]), error.get("hint")
-    if not hint or ("patience_ms" in error and hint == next_step(run)):
+    if not hint or ("patience_ms" in error and hint == resume_hint(run)):
         return f": {message}"  # no action is needed while the step is retried
     full_stop = "" if message.rstrip().endswith((".", "!", "?")) else "."
     return f": {message}{full_stop} {hint}"
@@ -293,7 +293,7 @@ def _format_detail(state: RunState, record: Record) -> str:
             name = record.actor.removeprefix("approver:")
             return f" by {name}{', BREAK-GLASS' if body.get('break_glass') else ''}"
         case R.GATE_REQUESTED | R.DELIVERY_REQUESTED:
-            against = "".join(f" ✗ {finding}" for finding in findings_against(body))
+            against = "".join(f" ✗ {finding}" for finding in blocking_findings(body))
             return f": {body.get('ask', '')}{against}"
         case R.RUN_WAITING | R.RUN_STOPPED:
             reasons = "; ".join(str(reason) for reason in body.get("for", ()))

@@ -8,9 +8,9 @@ from dataclasses import replace
 from drengine.app.add_approvers import how_to_add_approvers
 from drengine.app.status.command_prefix import as_typed
 from drengine.app.status.next_commands import next_commands, resume_command
-from drengine.app.status.protection import Stage
+from drengine.app.status.protection import ProtectionStage
 from drengine.app.status.view import RunView
-from drengine.app.status.waits import CEREMONY, Wait, ceremonies_of, waits_of
+from drengine.app.status.waits import CEREMONY, RunWait, ceremonies_of, waits_of
 from drengine.ceremony.documents.spoken import exchange_words
 from drengine.model.known import SignedEstate
 from drengine.model.records import KIT_VERSION
@@ -19,7 +19,7 @@ from drengine.model.runbook import RunClass
 from drengine.shell import NextCommand, next_command
 
 
-def needs(view: RunView) -> list[tuple[str, ...]]:
+def describe_needed(view: RunView) -> list[tuple[str, ...]]:
     """Return a block of lines for each request that people must answer, without duplicates."""
     if view.root.handed_to or view.is_taken_over:
         return []
@@ -69,27 +69,31 @@ def _prefer_recover(view: RunView, advised: NextCommand) -> NextCommand:
     has_kit = view.root.copies_to.startswith(TO_KIT)
     if not (protection and has_kit and view.root.run_class is RunClass.INCIDENT):
         return advised
-    is_due = protection.stage in (Stage.NOT_BEGUN, Stage.INCOMPLETE, Stage.UNKNOWN)
+    is_due = protection.stage in (
+        ProtectionStage.NOT_BEGUN,
+        ProtectionStage.INCOMPLETE,
+        ProtectionStage.UNKNOWN,
+    )
     if is_due and advised.recorded == protection.command and not protection.lacks_only_signature:
         return next_command("drengine recover", why=advised.why)
     return advised
 
 
-def who_types(command: NextCommand) -> str:
+def typed_by_line(command: NextCommand) -> str:
     """Return the line below a wait's headline that says who runs which command."""
     return f"  {command.typed_by} run: {as_typed(command)}"
 
 
-def _wait_lines(view: RunView, wait: Wait) -> tuple[str, ...]:
+def _wait_lines(view: RunView, wait: RunWait) -> tuple[str, ...]:
     lines = [f"⏸ {wait.headline}"]
     if view.exchange_folder and wait.kit_command:
-        lines.append(who_types(wait.kit_command))
+        lines.append(typed_by_line(wait.kit_command))
         if exchange := view.states[wait.run].steps[str(wait.step)].expects.get("exchange"):
             lines += _exchange_word_lines(str(exchange))
     return (*lines, *_too_few_approvers_lines(view, wait))
 
 
-def _too_few_approvers_lines(view: RunView, wait: Wait) -> list[str]:
+def _too_few_approvers_lines(view: RunView, wait: RunWait) -> list[str]:
     """Return how to add approvers to the kit if too few people can approve a gate; else empty."""
     if KIT_VERSION not in view.root.first_record or not view.approvers:
         return []
@@ -110,7 +114,7 @@ def _too_few_approvers_lines(view: RunView, wait: Wait) -> list[str]:
 
 def _upcoming_ceremony_lines(view: RunView) -> Iterator[tuple[str, ...]]:
     """Yield a block of lines for each ceremony that is due later, or must be repeated."""
-    command_lines = [who_types(CEREMONY)] if view.exchange_folder else []
+    command_lines = [typed_by_line(CEREMONY)] if view.exchange_folder else []
     # After a rejection, nobody should be called until the gate asks again.
     is_rejected = any(step.is_rejected for _, step in view.open_steps)
     if view.plan is None:

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from drengine.app.status.protection import Stage
+from drengine.app.status.protection import ProtectionStage
 from drengine.app.status.view import RunView
 from drengine.engine.core.optional_commands import is_own_action
-from drengine.engine.core.retry import outage_of
+from drengine.engine.core.retry import current_outage
 from drengine.engine.core.rollback import must_end_early
 from drengine.engine.core.signals import TRANSCRIPT
 from drengine.evidence.facts.purpose import (
@@ -44,7 +44,7 @@ def next_commands(view: RunView) -> list[NextCommand]:
         return [*_protection_commands(view), *_commands_after_finish(view)]
     if status.is_over:
         return [
-            *adopting(view.root),
+            *adopt_commands(view.root),
             *_new_recovery_commands(view.root),
             *_commands_after_refusal(view),
             *_protection_commands(view),
@@ -58,7 +58,7 @@ def next_commands(view: RunView) -> list[NextCommand]:
     commands = list(_remedy_commands(view))
     for state in view.states.values():
         for step in state.steps.values():
-            if answers := list(answering(view, state.run, step)):
+            if answers := list(answer_commands(view, state.run, step)):
                 commands += [*_late_transcript_commands(view, state.run, step), *answers]
     commands += _script_commands(view)
     commands += [
@@ -138,11 +138,11 @@ def _protection_commands(view: RunView) -> Iterator[NextCommand]:
 
 
 _PROTECTION_REASONS: Final = {
-    Stage.NOT_BEGUN: "restores the protection that the estate had before",
-    Stage.UNDER_WAY: "the run that restores the protection",
-    Stage.INCOMPLETE: "once what is missing is in place, to check again",
-    Stage.SUPERSEDED: "the later recovery",
-    Stage.UNKNOWN: "finds out whether the estate is protected",
+    ProtectionStage.NOT_BEGUN: "restores the protection that the estate had before",
+    ProtectionStage.UNDER_WAY: "the run that restores the protection",
+    ProtectionStage.INCOMPLETE: "once what is missing is in place, to check again",
+    ProtectionStage.SUPERSEDED: "the later recovery",
+    ProtectionStage.UNKNOWN: "finds out whether the estate is protected",
 }
 
 
@@ -180,14 +180,14 @@ _SHELL_CHARACTERS: Final = re.compile(r"[^\w.,:-]+")
 def _new_recovery_commands(state: RunState) -> list[NextCommand]:
     """Return the command for a new plan after an incident's run ended without a recovery."""
     lost_hsm = _lost_hsm(state)
-    if not lost_hsm or state.run_class is not RunClass.INCIDENT or adopting(state):
+    if not lost_hsm or state.run_class is not RunClass.INCIDENT or adopt_commands(state):
         return []
     return [
         next_command("drengine recover --hsm {}", lost_hsm, why="if it is still lost: a new plan")
     ]
 
 
-def planning_again(state: RunState) -> str:
+def replan_command(state: RunState) -> str:
     """Return the command for a new plan with the same purpose and class as a run."""
     runbook = state.first_record["runbook"]["name"]
     class_option = ["--class", state.run_class]
@@ -198,7 +198,7 @@ def planning_again(state: RunState) -> str:
     return command("drengine plan {} {} --inputs FILE --out plan.json", runbook, class_option)
 
 
-def adopting(state: RunState) -> list[NextCommand]:
+def adopt_commands(state: RunState) -> list[NextCommand]:
     """Return the command for a new plan that adopts the HSM that a rebuild has created.
 
     The list is empty for other runs, for a rebuild under the lost HSM's own name, once a restore
@@ -311,7 +311,7 @@ def _resume_reason(view: RunView) -> str:
         return remedy
     if any(_exclude_member_commands(view)):
         return "all others continue; this one, once you have corrected the cause"
-    if any(_is_stuck(step) and not outage_of(step) for step in steps):
+    if any(_is_stuck(step) and not current_outage(step) for step in steps):
         return f"{remedy}. {_wrong_input_advice(view)}"
     return ""
 
@@ -345,7 +345,7 @@ def _wrong_input_advice(view: RunView) -> str:
     return command(text, view.root_run)
 
 
-def answering(view: RunView, run: RunId, step: StepState) -> Iterator[NextCommand]:
+def answer_commands(view: RunView, run: RunId, step: StepState) -> Iterator[NextCommand]:
     """Yield the commands that provide what a step waits for: a decision, a file or a resolution."""
     if not (step.status.is_waiting or step.status.is_stuck):
         return
@@ -395,13 +395,13 @@ def _script_commands(view: RunView) -> Iterator[NextCommand]:
         yield next_command("drengine request {} --out FOLDER", run_and_step, why=why)
 
 
-def delivering(run: RunId, step: str, kind: str) -> NextCommand:
+def command_to_deliver(run: RunId, step: str, kind: str) -> NextCommand:
     """Return the command that submits a delivery: a text for the kind `note`, else a file."""
     text = "drengine deliver {} {} --text TEXT" if kind == "note" else "drengine deliver {} {} FILE"
     return next_command(text, run, step)
 
 
-def attaching(run: RunId, step: str) -> NextCommand:
+def attach_command(run: RunId, step: str) -> NextCommand:
     """Return the command that adds a ceremony's transcript to the delivery of a restore blob."""
     why = "after a ceremony: its transcript.json"
     return next_command("drengine ceremony attach {} {} TRANSCRIPT", run, step, why=why)
@@ -417,7 +417,7 @@ def has_transcript(view: RunView, run: RunId, step: str) -> bool:
 def _delivery_commands(view: RunView, run: RunId, step: str) -> Iterator[NextCommand]:
     kind = str(view.requests.get((run, step), {}).get("kind", ""))
     if kind == "note":
-        yield delivering(run, step, kind)
+        yield command_to_deliver(run, step, kind)
         return
     if view.root.run_class is RunClass.TABLETOP:
         why = "any file, such as notes of the discussion"
@@ -428,8 +428,8 @@ def _delivery_commands(view: RunView, run: RunId, step: str) -> Iterator[NextCom
             "drengine request {} {} --out FOLDER", run, step, why="for the custodians"
         )
     if kind == "restore_blob" and not has_transcript(view, run, step):
-        yield attaching(run, step)
-    yield delivering(run, step, kind)
+        yield attach_command(run, step)
+    yield command_to_deliver(run, step, kind)
 
 
 def rejected_file(view: RunView, run: RunId, gate: StepState) -> str:
@@ -456,7 +456,7 @@ def _late_transcript_commands(view: RunView, run: RunId, gate: StepState) -> Ite
         return
     blob = gate.gate.facts.get("restore-blob") or {}
     if blob.get("step") and not blob.get("made") and not has_transcript(view, run, blob["step"]):
-        yield attaching(run, blob["step"])
+        yield attach_command(run, blob["step"])
 
 
 _SIGNED_ELSEWHERE: Final = (

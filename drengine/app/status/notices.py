@@ -13,11 +13,11 @@ from typing import Any, Final
 
 from drengine.app.status.checklist import DONE
 from drengine.app.status.view import RunView, step_name
-from drengine.engine.core.retry import outage_of
+from drengine.engine.core.retry import current_outage
 from drengine.evidence.facts.purpose import CREATES_HSM
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.ids import RunId
 from drengine.model.incident import NOTED
 from drengine.model.records import Record, Signal
@@ -78,7 +78,7 @@ def not_begun_lines(view: RunView) -> list[str]:
             if step.status is not S.FANNING_OUT:
                 continue
             if count := view.not_begun(run, step):
-                children = counted(count, "child run has", "child runs have")
+                children = format_count(count, "child run has", "child runs have")
                 pronoun = "it" if count == 1 else "them"
                 name = step_name(run, step.id)
                 lines.append(f"· {name}: {children} not begun; 'resume' begins {pronoun}")
@@ -106,24 +106,25 @@ def left_out_text(step: StepState) -> str:
 def left_out_lines(view: RunView) -> list[str]:
     """Return the excluded members of fan-outs, one line for each step."""
     return [
-        f"○ {step_name(run, step.id)}: {left_out_text(step)}" for run, step in with_left_out(view)
+        f"○ {step_name(run, step.id)}: {left_out_text(step)}"
+        for run, step in steps_with_excluded_members(view)
     ]
 
 
-def with_left_out(view: RunView) -> Iterator[tuple[RunId, StepState]]:
+def steps_with_excluded_members(view: RunView) -> Iterator[tuple[RunId, StepState]]:
     """Yield the steps from whose fan-out people excluded members."""
     for run, state in view.states.items():
         yield from ((run, step) for step in state.steps.values() if step.outputs.get(LEFT_OUT))
 
 
-def stuck(view: RunView) -> Iterator[tuple[RunState, StepState, JsonObject]]:
+def stuck_steps(view: RunView) -> Iterator[tuple[RunState, StepState, JsonObject]]:
     """Yield each step that needs a person, with its run and its error."""
     is_abandoned = view.root.status in ABANDONED
     for state in view.states.values():
         if state.status.is_over and not is_abandoned:
             continue  # an excluded child run needs no correction
         for step in state.steps.values():
-            if view.owner is not None and outage_of(step) is not None:
+            if view.owner is not None and current_outage(step) is not None:
                 continue  # the process that drives the run retries the step
             if (step.status.is_stuck or step.undo is UndoStatus.REFUSED) and step.error:
                 # Nothing is to be done for a run that is over.
@@ -211,7 +212,7 @@ def _as_sentence(text: str) -> str:
     return f"{shorten(text, 400).rstrip('.')}."
 
 
-def findings_against(request: Mapping[str, Any], *, with_rule: bool = True) -> list[str]:
+def blocking_findings(request: Mapping[str, Any], *, with_rule: bool = True) -> list[str]:
     """Return the blocking findings of a gate, each on one line, as their text is untrusted."""
     lines = []
     for finding in request.get("findings", ()):
@@ -388,7 +389,7 @@ def closed_tasks(view: RunView) -> dict[str, str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Left:
+class RemainingChange:
     """A step that had an effect, or may have had one, and was not undone."""
 
     run: RunId
@@ -408,10 +409,10 @@ class Left:
         return {"run": self.run, "step": self.step, "title": self.title, "effect": effect}
 
 
-def left_by(view: RunView, top: RunId) -> list[Left]:
+def remaining_changes(view: RunView, top: RunId) -> list[RemainingChange]:
     """Return the changes that a run and its child runs leave in Azure, the oldest first."""
     return [
-        Left(run, step.id, _change_title(view, state, step.id), step.effect)
+        RemainingChange(run, step.id, _change_title(view, state, step.id), step.effect)
         for run, state in view.states.items()
         if run == top or run.startswith(f"{top}/")
         for step in state.steps.values()
@@ -431,7 +432,7 @@ def _change_title(view: RunView, state: RunState, step: str) -> str:
     return definition.title
 
 
-def noted_json(view: RunView) -> dict[str, Any]:
+def notices_json(view: RunView) -> dict[str, Any]:
     """Return the notices in the JSON form of `status` and `run-ended`."""
     undone_rows = [{"run": str(run), "step": step.id} for run, step in undone_steps(view)]
     kept_rows = [
@@ -439,7 +440,7 @@ def noted_json(view: RunView) -> dict[str, Any]:
     ]
     left_out_rows = [
         {"run": str(run), "step": step.id, "members": step.outputs[LEFT_OUT]}
-        for run, step in with_left_out(view)
+        for run, step in steps_with_excluded_members(view)
     ]
     return {
         "handed_to": view.root.handed_to or None,

@@ -68,7 +68,7 @@ def _expression_text(step: Step) -> str:
     return "\n".join(str(part) for part in parts)
 
 
-def limits_of(plan: Plan | None) -> Callable[[RunState, str], int | None]:
+def poll_limits(plan: Plan | None) -> Callable[[RunState, str], int | None]:
     """Return a function that gives the time until which a step is polled without a result.
 
     The function returns None if the plan can't be read: a display must not stop a run.

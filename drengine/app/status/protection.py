@@ -38,7 +38,7 @@ _UNSIGNED: Final = "unsigned-journal"
 _NOT_FOLLOWED: Final = "not-followed"
 
 
-class Stage(StrEnum):
+class ProtectionStage(StrEnum):
     """How far the protection after a recovery has come."""
 
     NOT_BEGUN = "not begun"
@@ -66,7 +66,7 @@ class Protection:
     """
 
     recovery: RunId
-    stage: Stage
+    stage: ProtectionStage
     command: str = ""
     run: str = ""
     found: ProtectionFacts | None = None
@@ -85,7 +85,10 @@ class Protection:
             return self
         follow_up_command = self.command or protect_command(self.recovery, run_class)
         return replace(
-            self, stage=Stage.UNKNOWN, command=follow_up_command, unreadable_run=unreadable_run
+            self,
+            stage=ProtectionStage.UNKNOWN,
+            command=follow_up_command,
+            unreadable_run=unreadable_run,
         )
 
     @property
@@ -96,7 +99,7 @@ class Protection:
     @property
     def is_protected(self) -> bool:
         """Whether the newest follow-up found nothing missing."""
-        return self.stage is Stage.PROTECTED
+        return self.stage is ProtectionStage.PROTECTED
 
     @property
     def missing(self) -> tuple[MissingFacts, ...]:
@@ -110,7 +113,7 @@ class Protection:
             return (MissingFacts(str(self.stage), what, self.command), *last_known)
         if self.found is not None:
             return self.found.missing
-        if self.stage is Stage.UNDER_WAY:
+        if self.stage is ProtectionStage.UNDER_WAY:
             what = f"run {self.run}, which restores the protection, has not finished"
         elif self.run:
             what = f"run {self.run} ended without comparing the estate with its inventory"
@@ -160,7 +163,7 @@ class Protection:
             if missing.id:
                 row["id"] = missing.id
             rows.append(row)
-        return str(Stage.PROTECTED) if self.is_protected else rows
+        return str(ProtectionStage.PROTECTED) if self.is_protected else rows
 
 
 def protection_of(
@@ -182,13 +185,13 @@ def protection_of(
     else:
         first_record = as_first_record(next(store.read(recovery_run)))
         follow_up_command = protect_command(recovery_run, run_class or first_record["class"])
-        protection = Protection(recovery_run, Stage.NOT_BEGUN, follow_up_command)
+        protection = Protection(recovery_run, ProtectionStage.NOT_BEGUN, follow_up_command)
     protection = _with_signature_time(store, protection)
     later_recovery = _later_recovery(store, protection)
     if later_recovery:
         return replace(
             protection,
-            stage=Stage.SUPERSEDED,
+            stage=ProtectionStage.SUPERSEDED,
             command=command("drengine status {}", later_recovery),
             superseded_by=later_recovery,
         )
@@ -242,7 +245,7 @@ def _with_unsigned_journal(store: JournalStore, protection: Protection) -> Prote
     return _with_kit_task(protection, MissingFacts(_UNSIGNED, what, how_to_sign(run, starter.name)))
 
 
-def not_followed(hsm: str) -> MissingFacts:
+def not_followed_task(hsm: str) -> MissingFacts:
     """Return what is missing while the daily check watches another HSM than the recovered one."""
     what = f"the daily check doesn't follow this recovery to {hsm}"
     remedy = f"An owner sets 'hsm' in drengine.yaml to the resource id of {hsm}, and runs:"
@@ -254,7 +257,7 @@ def _with_daily_check(store: JournalStore, protection: Protection) -> Protection
     if protection.unsigned or not is_not_followed(store, protection.recovery):
         return protection
     inputs = as_first_record(next(store.read(protection.recovery)))["inputs"]
-    return _with_kit_task(protection, not_followed(inputs["target_hsm"]))
+    return _with_kit_task(protection, not_followed_task(inputs["target_hsm"]))
 
 
 def _with_kit_task(protection: Protection, task: MissingFacts) -> Protection:
@@ -267,7 +270,7 @@ def _with_kit_task(protection: Protection, task: MissingFacts) -> Protection:
     command_to_run = task.command if protection.is_protected else protection.command
     return Protection(
         protection.recovery,
-        Stage.INCOMPLETE,
+        ProtectionStage.INCOMPLETE,
         command_to_run,
         protection.run,
         comparison,
@@ -309,11 +312,13 @@ def _protection_from_follow_up(store: JournalStore, follow_up: RunState) -> Prot
     run = follow_up.run
     recovery = RunId(follow_up.first_record["inputs"].get(RECOVERY, ""))
     if not follow_up.status.is_over:
-        return Protection(recovery, Stage.UNDER_WAY, command("drengine status {}", run), run)
+        return Protection(
+            recovery, ProtectionStage.UNDER_WAY, command("drengine status {}", run), run
+        )
     follow_up_command = protect_command(recovery, follow_up.run_class, still_unwanted(follow_up))
     comparison = protection_in(follow_up, store.get_object)
     if comparison is None or comparison.at_ms is None:  # cancelled, or its proof was skipped
-        return Protection(recovery, Stage.NOT_BEGUN, follow_up_command, run)
+        return Protection(recovery, ProtectionStage.NOT_BEGUN, follow_up_command, run)
     if comparison.is_protected:
-        return Protection(recovery, Stage.PROTECTED, "", run, comparison)
-    return Protection(recovery, Stage.INCOMPLETE, follow_up_command, run, comparison)
+        return Protection(recovery, ProtectionStage.PROTECTED, "", run, comparison)
+    return Protection(recovery, ProtectionStage.INCOMPLETE, follow_up_command, run, comparison)

@@ -33,7 +33,7 @@ _RECENT_MS: Final = 24 * 3_600_000
 _RECOVERY_PURPOSES: Final = (Purpose.UNDELETE, Purpose.TAKE_OVER, Purpose.CATCH_UP, Purpose.REBUILD)
 
 
-class Kind(Enum):
+class IncidentRunKind(Enum):
     """What a run contributes to an incident."""
 
     CATCH_UP = auto()
@@ -64,7 +64,7 @@ class KnownRun:
     """
 
     run: RunId
-    kind: Kind
+    kind: IncidentRunKind
     runbook: str
     source: str
     target: str
@@ -95,7 +95,10 @@ class KnownRun:
     @property
     def is_recovery(self) -> bool:
         """Whether the run puts an HSM into service, so the estate must be protected again."""
-        return self.kind in (Kind.RECOVERY, Kind.FAILBACK) and self.run_class != RunClass.TABLETOP
+        return (
+            self.kind in (IncidentRunKind.RECOVERY, IncidentRunKind.FAILBACK)
+            and self.run_class != RunClass.TABLETOP
+        )
 
     @property
     def can_supersede(self) -> bool:
@@ -125,7 +128,7 @@ def list_runs(store: JournalStore, naming: str = "") -> list[KnownRun]:
     Parameters:
         naming: read only the runs whose first record contains this HSM name or run id.
     """
-    return [run for run in _read_runs(store, naming) if run.kind is not Kind.UNPROVED]
+    return [run for run in _read_runs(store, naming) if run.kind is not IncidentRunKind.UNPROVED]
 
 
 def attempts_to_recover(store: JournalStore, hsm: str) -> list[KnownRun]:
@@ -170,7 +173,7 @@ def _read_run(store: JournalStore, row: RunRow) -> KnownRun | None:
         source=source,
         target=target,
         created_ms=row.created_at_ms,
-        follows=inputs.get("recovery", "") if kind is Kind.PROTECTION else "",
+        follows=inputs.get("recovery", "") if kind is IncidentRunKind.PROTECTION else "",
         is_over=status.is_over,
         is_abandoned=status.is_over and status is not RunStatus.FINISHED,
         is_cancelled=status is RunStatus.CANCELLED,
@@ -196,7 +199,7 @@ def hsms_in(inputs: Mapping[str, Any]) -> tuple[str, str]:
     return str(inputs.get("source_hsm") or target).lower(), target
 
 
-def _kind_of(store: JournalStore, run: RunId, first_record: FirstRecord) -> Kind | None:
+def _kind_of(store: JournalStore, run: RunId, first_record: FirstRecord) -> IncidentRunKind | None:
     """Return what a run contributes to an incident; None if it is unrelated to incidents."""
     inputs = first_record["inputs"]
     actions = purpose.actions_of(first_record)
@@ -205,15 +208,17 @@ def _kind_of(store: JournalStore, run: RunId, first_record: FirstRecord) -> Kind
         if runbook:
             actions = [step.action for step in runbook.steps]
     if purpose.steps_that(first_record, purpose.PROVES_PROTECTION):
-        return Kind.PROTECTION
+        return IncidentRunKind.PROTECTION
     # A tabletop is continued like any other run, although nothing follows it.
     if purpose.needs_protection(actions, inputs, run_class=""):
-        return Kind.RECOVERY if "incident_at" in inputs else Kind.FAILBACK
+        return IncidentRunKind.RECOVERY if "incident_at" in inputs else IncidentRunKind.FAILBACK
     if purpose.purpose_by(actions, inputs) is Purpose.CATCH_UP:
-        return Kind.CATCH_UP
+        return IncidentRunKind.CATCH_UP
     if "incident_at" in inputs and inputs.get("only_instances"):
-        return Kind.LATE_SWITCH
-    return Kind.UNPROVED if purpose.purpose_of(first_record) in _RECOVERY_PURPOSES else None
+        return IncidentRunKind.LATE_SWITCH
+    return (
+        IncidentRunKind.UNPROVED if purpose.purpose_of(first_record) in _RECOVERY_PURPOSES else None
+    )
 
 
 def recovery_of(store: JournalStore, state: RunState) -> RunId | None:
@@ -224,9 +229,9 @@ def recovery_of(store: JournalStore, state: RunState) -> RunId | None:
     if state.run_class is RunClass.TABLETOP:
         return None
     kind = _kind_of(store, state.run, state.first_record)
-    if kind is Kind.PROTECTION:
+    if kind is IncidentRunKind.PROTECTION:
         return state.first_record["inputs"].get("recovery") or None
-    is_recovery = kind in (Kind.RECOVERY, Kind.FAILBACK)
+    is_recovery = kind in (IncidentRunKind.RECOVERY, IncidentRunKind.FAILBACK)
     return state.run if is_recovery and state.status is RunStatus.FINISHED else None
 
 
@@ -261,7 +266,9 @@ def runs_of_incident(runs: Sequence[KnownRun], recovery: KnownRun) -> list[Known
         if later.can_supersede and supersedes(later, recovery):
             is_superseded = True
         # A run for late instances doesn't name its recovery, so it belongs to the newest one.
-        is_late_switch = later.kind is Kind.LATE_SWITCH and later.target == recovery.target
+        is_late_switch = (
+            later.kind is IncidentRunKind.LATE_SWITCH and later.target == recovery.target
+        )
         if is_late_switch and not is_superseded and _is_same_estate(later, recovery):
             members.append(later)
     members += [run for run in runs if run.follows == recovery.run]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from drengine.app.status.checklist import Task
 from drengine.app.status.notices import lost_listener_lines
-from drengine.app.status.protection import Protection, Stage
+from drengine.app.status.protection import Protection, ProtectionStage
 from drengine.app.status.view import RunView
 from drengine.engine.core.commands import StopReason
 from drengine.errors import DrError
@@ -72,7 +72,7 @@ def _has_unknown_outcome(view: RunView) -> bool:
     return any(step.status is S.UNKNOWN for _, step in view.open_steps)
 
 
-class Ended(NamedTuple):
+class RunResult(NamedTuple):
     """The result of a run that has ended, according to its evidence.
 
     Attributes:
@@ -141,9 +141,9 @@ class Ended(NamedTuple):
     @property
     def is_open(self) -> bool:
         """Whether something is lost, left to do or unprotected."""
-        return bool(self.reservation) or self.protection not in ("", Stage.PROTECTED)
+        return bool(self.reservation) or self.protection not in ("", ProtectionStage.PROTECTED)
 
-    def with_key_count(self, count: KeyCount) -> Ended:
+    def with_key_count(self, count: KeyCount) -> RunResult:
         """Return the result with a later run's key count.
 
         If all consumers now have their key, "RTO not met yet" is reworded, as it no longer holds.
@@ -180,9 +180,9 @@ class Ended(NamedTuple):
         ]
 
 
-def exit_of_evidence(store: JournalStore, view: RunView) -> Ended:
+def result_from_evidence(store: JournalStore, view: RunView) -> RunResult:
     """Return the result of a finished run, with the verdict of its evidence and its exit code."""
-    from drengine.evidence.facts.missed_objectives import missed_of  # noqa: PLC0415 - only at the end
+    from drengine.evidence.facts.missed_objectives import missed_objectives_of  # noqa: PLC0415 - only at the end
     from drengine.evidence.report.outcome import key_count_of, lines_at_end, reservation  # noqa: PLC0415 - only at the end
     from drengine.model.outcome import Reached, Verdict  # noqa: PLC0415 - only at the end
 
@@ -191,11 +191,11 @@ def exit_of_evidence(store: JournalStore, view: RunView) -> Ended:
     is_late = facts.verdict in {Verdict.OBJECTIVE_MISSED, Verdict.FINISHED_LATE}
     verdict = str(facts.verdict)
     if is_met:
-        ended = Ended(0, verdict, unknown=facts.verdict_reasons)
+        ended = RunResult(0, verdict, unknown=facts.verdict_reasons)
     elif is_late:
-        ended = Ended(OBJECTIVE_MISSED, verdict, missed=missed_of(facts))
+        ended = RunResult(OBJECTIVE_MISSED, verdict, missed=missed_objectives_of(facts))
     else:
-        ended = Ended(OBJECTIVE_MISSED, verdict, reasons=facts.verdict_reasons)
+        ended = RunResult(OBJECTIVE_MISSED, verdict, reasons=facts.verdict_reasons)
     ended = ended._replace(
         recovery_ms=facts.rto.actual_ms,
         reservation=reservation(facts),
@@ -219,8 +219,12 @@ def read_facts(store: JournalStore, root: RunId, runs: Iterable[RunId]) -> Evide
 
 
 def _with_protection(
-    store: JournalStore, view: RunView, protection: Protection, facts: EvidenceFacts, ended: Ended
-) -> Ended:
+    store: JournalStore,
+    view: RunView,
+    protection: Protection,
+    facts: EvidenceFacts,
+    ended: RunResult,
+) -> RunResult:
     """Return the result with the times of recovery and protection, and with later changes."""
     from drengine.evidence.report.outcome import (  # noqa: PLC0415 - only at the end
         as_confirmation,
@@ -293,7 +297,7 @@ def _protection_lines(protection: Protection, *, is_out_of_date: bool) -> list[s
     return []
 
 
-def protection_json(view: RunView, ended: Ended | None) -> dict[str, Any]:
+def protection_json(view: RunView, ended: RunResult | None) -> dict[str, Any]:
     """Return the protection, the times until recovery and protection, and the tasks, as JSON."""
     protection = view.protection
     accepted_missing = []
@@ -334,9 +338,9 @@ def _task_json(task: Task) -> dict[str, Any]:
     }
 
 
-def verdict_of(store: JournalStore, view: RunView) -> Ended | None:
+def verdict_of(store: JournalStore, view: RunView) -> RunResult | None:
     """Return the result of a run; None before it has ended, or if its evidence can't be read."""
     if view.root.status.is_over:
         with suppress(DrError, KeyError, TypeError, ValueError):
-            return exit_of_evidence(store, view)
+            return result_from_evidence(store, view)
     return None

@@ -12,18 +12,18 @@ from dataclasses import asdict, dataclass, replace
 from operator import attrgetter
 from typing import Any, Final
 
-from drengine.app.status.auto_heal import expected
+from drengine.app.status.auto_heal import estimate_for_run
 from drengine.app.status.board import phases_of, run_word
 from drengine.app.status.copy_left import copy_json, copy_left, copy_lines
 from drengine.app.status.next_commands import next_commands
-from drengine.app.status.notices import noted_json
-from drengine.app.status.result import Ended, protection_json, verdict_of
-from drengine.app.status.unreached import unreached
-from drengine.app.status.view import Follower, RunView, read_run
-from drengine.app.status.waits import Wait, waits_json, waits_of
+from drengine.app.status.notices import notices_json
+from drengine.app.status.result import RunResult, protection_json, verdict_of
+from drengine.app.status.unreached import unreached_notifications
+from drengine.app.status.view import RunFollower, RunView, read_run
+from drengine.app.status.waits import RunWait, waits_json, waits_of
 from drengine.clock import Clock
 from drengine.engine.core.fold import fold
-from drengine.engine.core.retry import outage_of
+from drengine.engine.core.retry import current_outage
 from drengine.errors import DrError, JournalDamaged
 from drengine.evidence.text import hsm_names
 from drengine.journal.chain import RunRow
@@ -31,7 +31,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import plain
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
-from drengine.model.records import whole
+from drengine.model.records import expand_excerpts
 from drengine.model.run import OVER, RunState, RunStatus, StepState
 
 MOST_JUDGED: Final = 20
@@ -48,7 +48,7 @@ _NOT_JUDGED: Final = "ended; its report has the verdict"
 
 
 def status_json(
-    store: JournalStore, view: RunView, ended: Ended | None, now_ms: int
+    store: JournalStore, view: RunView, ended: RunResult | None, now_ms: int
 ) -> dict[str, Any]:
     """Return the status of a run as JSON.
 
@@ -58,11 +58,13 @@ def status_json(
         **view_json(view, now_ms),
         "verdict": ended and ended.verdict,
         "outcome": list(ended.outcome) if ended else [],
-        "unreached": [asdict(notification) for notification in unreached(store, view.root_run)],
+        "unreached": [
+            asdict(notification) for notification in unreached_notifications(store, view.root_run)
+        ],
         **protection_json(view, ended),
     }
     try:
-        return dict(whole(status, store.get_object))
+        return dict(expand_excerpts(status, store.get_object))
     except (DrError, ValueError):
         return status
 
@@ -97,7 +99,7 @@ def _bad_verdict(store: JournalStore, run: RunId) -> str:
 def view_json(view: RunView, now_ms: int) -> dict[str, Any]:
     """Return a run and its children as the JSON that `status` prints."""
     root = view.root
-    estimate = expected(view, now_ms)
+    estimate = estimate_for_run(view, now_ms)
     runs = [_run_json(view, state) for state in view.states.values()]
     phases = [plain(asdict(phase)) for phase in phases_of(view)]
     commands = [str(command) for command in next_commands(view)]
@@ -116,7 +118,7 @@ def view_json(view: RunView, now_ms: int) -> dict[str, Any]:
         "waiting_for": list(root.waiting_for) if root.status is RunStatus.WAITING else [],
         "copy": copy_json(root, now_ms),
         "auto_heal": estimate.to_json() if estimate else None,
-        **noted_json(view),
+        **notices_json(view),
         "phases": phases,
         "runs": runs,
         "next": commands,
@@ -134,7 +136,7 @@ def _run_json(view: RunView, state: RunState) -> dict[str, Any]:
 
 def _outage_json(step: StepState) -> dict[str, Any] | None:
     """Return the transient error that a step is retrying, since when, and until when."""
-    outage = outage_of(step)
+    outage = current_outage(step)
     if outage is None:
         return None
     return {"for": outage.what, "since_ms": outage.since_ms, "until_ms": outage.until_ms}
@@ -166,7 +168,7 @@ def _step_json(view: RunView, run: Any, step: StepState) -> dict[str, Any]:
 
 
 @dataclass(frozen=True, slots=True)
-class Summary:
+class RunSummary:
     """One line in a list of runs, about a root run and its child runs.
 
     Attributes:
@@ -189,7 +191,7 @@ class Summary:
     owner: str | None = None
     steps_done: int = 0
     steps: int = 0
-    needed: tuple[Wait, ...] = ()
+    needed: tuple[RunWait, ...] = ()
     copy: str = ""
 
     @property
@@ -203,14 +205,14 @@ class Overview:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._followers: dict[RunId, Follower] = {}
-        self._cache: dict[RunId, tuple[int, float, Summary]] = {}
+        self._followers: dict[RunId, RunFollower] = {}
+        self._cache: dict[RunId, tuple[int, float, RunSummary]] = {}
         self._verdicts_left = 0
         self._recoveries: set[RunId] = set()
 
     def read(
         self, store: JournalStore, *, ended: int, with_routine: bool = True
-    ) -> tuple[list[Summary], int]:
+    ) -> tuple[list[RunSummary], int]:
         """Return all open runs and the newest that have ended, and how many are left out.
 
         Incidents come first, then the runs that need someone.
@@ -237,13 +239,13 @@ class Overview:
         }
         return sorted(summaries, key=_urgency), len(ended_rows[ended:])
 
-    def _summary(self, store: JournalStore, row: RunRow, record_count: int) -> Summary:
+    def _summary(self, store: JournalStore, row: RunRow, record_count: int) -> RunSummary:
         """Return a run's summary from the cache, or read it again if it may be out of date."""
         cached_count, cached_at, cached = self._cache.get(row.run, (0, 0.0, None))
         is_fresh = time.monotonic() - cached_at < _FRESH_SECONDS
         if cached and cached_count == record_count and self._can_reuse(cached, is_fresh=is_fresh):
             return cached
-        summary = Summary(
+        summary = RunSummary(
             row.run, row.title, row.run_class, row.created_at_ms, row.status, row.status
         )
         try:
@@ -254,7 +256,7 @@ class Overview:
         self._cache[row.run] = record_count, time.monotonic(), summary
         return summary
 
-    def _can_reuse(self, cached: Summary, *, is_fresh: bool) -> bool:
+    def _can_reuse(self, cached: RunSummary, *, is_fresh: bool) -> bool:
         """Return whether the cached summary of a run without new records can be shown again."""
         is_recovery = cached.run in self._recoveries
         if is_recovery and not self._verdicts_left:
@@ -265,14 +267,16 @@ class Overview:
         is_final = cached.is_over and not is_recovery
         return is_fresh or is_final
 
-    def _read(self, store: JournalStore, listed: Summary) -> Summary:
+    def _read(self, store: JournalStore, listed: RunSummary) -> RunSummary:
         if listed.is_over:
             first_record = as_first_record(next(store.read(listed.run)))
             listed = replace(listed, hsm=hsm_names(first_record["inputs"]))
             return (
                 self._add_verdict(store, listed) if listed.status == RunStatus.FINISHED else listed
             )
-        follower = self._followers.setdefault(listed.run, Follower(store, listed.run, self._clock))
+        follower = self._followers.setdefault(
+            listed.run, RunFollower(store, listed.run, self._clock)
+        )
         follower.store = store
         follower.advance()
         view = follower.view
@@ -291,7 +295,7 @@ class Overview:
             copy=copy_text(view),
         )
 
-    def _add_verdict(self, store: JournalStore, listed: Summary) -> Summary:
+    def _add_verdict(self, store: JournalStore, listed: RunSummary) -> RunSummary:
         """Return a finished run's summary with its verdict, if this read may compute another."""
         if not self._verdicts_left:
             return replace(listed, word=_NOT_JUDGED)
@@ -303,7 +307,7 @@ class Overview:
         return replace(listed, symbol=symbol, word=word, colour=colour)
 
 
-def _urgency(summary: Summary) -> tuple[bool, ...]:
+def _urgency(summary: RunSummary) -> tuple[bool, ...]:
     """Return the sort key: open runs first, among them incidents, then runs that need people."""
     return (
         (True,) if summary.is_over else (False, summary.run_class != "incident", not summary.needed)

@@ -25,7 +25,9 @@ class Unreached:
         return f"Not notified{'' if self.due_ms is None else ' yet'}: {self.to}: {self.why}"
 
 
-def unreached(store: JournalStore, run: str = "", *, with_new: bool = False) -> list[Unreached]:
+def unreached_notifications(
+    store: JournalStore, run: str = "", *, with_new: bool = False
+) -> list[Unreached]:
     """Return the undelivered messages of a run, or of all runs if `run` is empty.
 
     Parameters:

@@ -11,9 +11,9 @@ from typing import Final
 from drengine.app.home import bundle_folder
 from drengine.app.status.checklist import (
     KEPT_CLOSURES,
-    Change,
     RunTasks,
     Task,
+    TaskChange,
     checklist_of,
     task_kinds,
     working_groups,
@@ -58,7 +58,7 @@ from drengine.model.run import WAITS_FOR_COPY, RunState, RunStatus, StepState, m
 from drengine.model.runbook import Runbook, Step
 from drengine.model.times import instant_ms
 from drengine.text import one_line
-from drengine.trust.approvers import Approver, read_unverified
+from drengine.trust.approvers import Approver, read_approver_unverified
 
 
 def step_name(run: RunId, step: str) -> str:
@@ -159,7 +159,7 @@ class RunView:
         if self.root.first_record.get("approvers"):
             with suppress(*UNREADABLE):
                 register = current_register(store, self.root_run, self.root.first_record)
-                self.approvers = [read_unverified(person) for person in register["people"]]
+                self.approvers = [read_approver_unverified(person) for person in register["people"]]
                 self.submitted_by = stored_starters(store, self.root_run)
                 if KIT_VERSION in self.root.first_record and not self.root.status.is_over:
                     from drengine.app.run_versions import custodian_names  # noqa: PLC0415 - loads cryptography
@@ -398,7 +398,7 @@ class RunView:
         return self.root.created_ms
 
 
-class Follower:
+class RunFollower:
     """Keeps a view of a run up to date by reading only the new records.
 
     Parameters:
@@ -499,7 +499,7 @@ class Follower:
     def _tasks_of(self, run: RunId) -> RunTasks:
         view = self.view
         if run != view.root_run:
-            other = Follower(self.store, run)
+            other = RunFollower(self.store, run)
             other._read_own_runs({})
             other._find_unsigned_ticks()
             view = other.view
@@ -508,7 +508,7 @@ class Follower:
         kinds = task_kinds(view.states.values())
         return RunTasks(view.root, view.work_left, ticked, view.reported_listeners, working, kinds)
 
-    def _read_changes(self) -> list[Change]:
+    def _read_changes(self) -> list[TaskChange]:
         home = self.store.home
         if not ((home / corrective_actions_store.FILE).exists() or any(home.glob(KEPT_CLOSURES))):
             return []
@@ -600,13 +600,13 @@ class Follower:
 
 
 def read_run(store: JournalStore, run: RunId, clock: Clock | None = None) -> RunView:
-    """Return the view of a run's root run, with all child runs. See `Follower` for `clock`.
+    """Return the view of a run's root run, with all child runs. See `RunFollower` for `clock`.
 
     Raises:
         JournalError: there is no such run, or a journal is damaged.
     """
     root = root_of(run)
     store.head(root)
-    follower = Follower(store, root, clock)
+    follower = RunFollower(store, root, clock)
     follower.advance()
     return follower.view

@@ -13,9 +13,9 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, NamedTuple
 
-from drengine.app.status.brief import some_of
+from drengine.app.status.brief import abbreviate_names
 from drengine.app.status.next_commands import (
-    answering,
+    answer_commands,
     awaits_output,
     is_paused,
     rejected_file,
@@ -51,7 +51,7 @@ RESTORE_BLOB: Final = "restore_blob"
 
 
 @dataclass(frozen=True, slots=True)
-class Wait:
+class RunWait:
     """Something that people have to do before a run can continue.
 
     Attributes:
@@ -135,10 +135,10 @@ class Wait:
 
 
 def _with_names(who: str, names: Collection[str]) -> str:
-    return f"{who} ({some_of(list(names))})" if names else who
+    return f"{who} ({abbreviate_names(list(names))})" if names else who
 
 
-def waits_of(view: RunView) -> Iterator[Wait]:
+def waits_of(view: RunView) -> Iterator[RunWait]:
     """Yield what a run and its children wait for, without what has already been answered."""
     if view.root.status.is_over or view.root.handed_to or view.is_taken_over:
         return
@@ -146,7 +146,7 @@ def waits_of(view: RunView) -> Iterator[Wait]:
         if is_paused(view, state) and not view.rolls_back:
             title = state.first_record["title"]
             commands = (next_command("drengine continue {}", state.run),)
-            yield Wait(
+            yield RunWait(
                 "pause", state.run, None, title, "The run is paused.", commands, view.newest_ms
             )
         for step in state.steps.values():
@@ -174,19 +174,19 @@ def approver_names(
     return tuple(person.name for person in people)
 
 
-def _request_wait(view: RunView, state: RunState, step: StepState) -> Wait | None:
+def _request_wait(view: RunView, state: RunState, step: StepState) -> RunWait | None:
     """Return the wait for a step's decision, file or resolution; None if it asks for none."""
-    commands = tuple(answering(view, state.run, step))
+    commands = tuple(answer_commands(view, state.run, step))
     if not commands:
         return None
     asking = state.steps[rejected_file(view, state.run, step) or step.id]
     title = view.title(state, asking.id)
     if step.status is S.UNKNOWN:
         needed = "Check whether the step's last request took effect."
-        return Wait("resolution", state.run, step.id, title, needed, commands, step.entered_ms)
+        return RunWait("resolution", state.run, step.id, title, needed, commands, step.entered_ms)
     request: Any = view.requests[state.run, asking.id]
     definition = view.runbook_step(state, asking.id)
-    wait = Wait(
+    wait = RunWait(
         "delivery",
         state.run,
         asking.id,
@@ -205,7 +205,7 @@ def _request_wait(view: RunView, state: RunState, step: StepState) -> Wait | Non
     return _approval_wait(view, wait, asking.gate, request) if asking.gate else wait
 
 
-def _approval_wait(view: RunView, wait: Wait, gate: GateState, request: Any) -> Wait:
+def _approval_wait(view: RunView, wait: RunWait, gate: GateState, request: Any) -> RunWait:
     """Return a wait with the details of its gate: who can approve, and how many are missing."""
     submitted = view.handed_in(wait.run, str(wait.step), "approve")
     approved = {*gate.approvers, *(signal.actor for signal in submitted)}
@@ -240,7 +240,7 @@ def _approval_wait(view: RunView, wait: Wait, gate: GateState, request: Any) -> 
     )
 
 
-def _stopped_step_wait(view: RunView, state: RunState, step: StepState) -> Wait | None:
+def _stopped_step_wait(view: RunView, state: RunState, step: StepState) -> RunWait | None:
     """Return the wait for a step that has stopped; None if people need not do anything for it."""
     if view.rolls_back:
         is_stuck = step.undo is UndoStatus.REFUSED
@@ -252,10 +252,10 @@ def _stopped_step_wait(view: RunView, state: RunState, step: StepState) -> Wait 
     about = (state.run, step.id, view.title(state, step.id), str(why))
     if awaits_output(step) and not view.rolls_back:
         mark_done = next_command("drengine mark-done {} {} --evidence FILE", state.run, step.id)
-        return Wait("scripts", *about, (mark_done,), step.entered_ms)
+        return RunWait("scripts", *about, (mark_done,), step.entered_ms)
     if view.owner:  # the process that drives the run may retry the step
         return None
-    return Wait("correction", *about, (resume_command(view),), step.entered_ms)
+    return RunWait("correction", *about, (resume_command(view),), step.entered_ms)
 
 
 class Ceremony(NamedTuple):

@@ -28,9 +28,9 @@ from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags
 
 from drengine import __version__
-from drengine.app.status.view import Follower, RunView
+from drengine.app.status.view import RunFollower, RunView
 from drengine.app.telemetry import spans
-from drengine.app.telemetry.spans import Measurement, Span, Trace
+from drengine.app.telemetry.spans import Measurement, RunTrace, Span
 from drengine.errors import DrError
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import digest
@@ -110,7 +110,7 @@ class _Session(requests.Session):
         return super().send(request, **options)
 
 
-class Sender:
+class TelemetrySender:
     """Sends the spans and metrics of one run's journals to a collector, until it is closed."""
 
     def __init__(
@@ -131,7 +131,7 @@ class Sender:
         self._sent: dict[str, int] = {}
         self._unstored = 0
         self._unsent_spans: deque[tuple[str, int, list[Span]]] = deque()
-        self._traces: dict[str, Trace] = {}
+        self._traces: dict[str, RunTrace] = {}
         self._parents: dict[str, int] = {}
         self._spans = self._metrics = None
         if url := endpoints.get("traces"):
@@ -192,7 +192,7 @@ class Sender:
         return session
 
     def _work(self) -> None:
-        follower = Follower(self._store, self._run)
+        follower = RunFollower(self._store, self._run)
         is_last = False
         while not is_last:
             is_last = self._closing.wait(_EVERY_SECONDS if self._traces else _FIRST_SECONDS)
@@ -216,7 +216,7 @@ class Sender:
         """Queue the spans that end with a record, and note its measurements."""
         run = record.run
         seq = record.seq
-        outputs = self._traces.setdefault(run, Trace(self._parents)).take(state, record)
+        outputs = self._traces.setdefault(run, RunTrace(self._parents)).take(state, record)
         spans_ended = [output for output in outputs if isinstance(output, Span)]
         if spans_ended and self._spans is not None and seq > self._sent_before.get(run, -1):
             self._unsent_spans.append((run, seq, spans_ended))

@@ -35,9 +35,9 @@ def sending_telemetry(
         reporter.notice(line)
     elif signals := endpoints(os.environ):
         try:
-            from drengine.app.telemetry.export import Sender  # noqa: PLC0415 - loads the library
+            from drengine.app.telemetry.export import TelemetrySender  # noqa: PLC0415 - loads the library
 
-            sender = Sender(store, before, signals, reporter.notice, lab=is_lab)
+            sender = TelemetrySender(store, before, signals, reporter.notice, lab=is_lab)
         except Exception as error:  # noqa: BLE001 - whatever fails here, the recovery continues
             # The error's message is left out, because it may quote a variable with a secret.
             reporter.notice(

@@ -52,7 +52,7 @@ def why_not_sent(environ: Mapping[str, str], *, lab: bool) -> str:
     return ""
 
 
-def for_lab(environ: Mapping[str, str]) -> dict[str, str]:
+def variables_for_lab(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the OpenTelemetry variables that a command in a lab gets.
 
     Headers are credentials, so those for a remote collector are left out.

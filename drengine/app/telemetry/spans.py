@@ -70,8 +70,8 @@ class _Attempt:
 
 
 @dataclass(slots=True)
-class Trace:
-    """Follows the records of one run; each child run has a `Trace` of its own.
+class RunTrace:
+    """Follows the records of one run; each child run has a `RunTrace` of its own.
 
     Attributes:
         parents: child run -> the span of the step that started it; all traces of a run share it.

@@ -12,7 +12,7 @@ from typing import Final
 
 from drengine.app.evidence.readiness import ReadinessRequest, assess_readiness
 from drengine.app.home import Home
-from drengine.app.kit.history import WAY_RULE
+from drengine.app.kit.history import RECOVERY_OPTION_RULE
 from drengine.app.kit.kit import Kit
 from drengine.app.recover.find_options import RecoverRequest
 from drengine.app.recover.options import FAIL_OVER, KEEPING_HSM, REBUILD
@@ -23,7 +23,7 @@ from drengine.errors import InputError
 from drengine.evidence.report.readiness import HsmReadiness, Todo
 from drengine.kit.signed import untrusted
 from drengine.model.canonical import canonical, parse_strict
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.forecast import (
     BLOCKED,
     OPEN,
@@ -82,7 +82,7 @@ def forecast_findings(table: Forecast) -> Iterator[Todo]:
     for row in table.losses:
         advice = f"{row.best_change.rstrip('.')}. {_DETAILS}".removeprefix(". ")
         if _is_finding(row):
-            rule = f"{WAY_RULE}{row.loss.replace(' ', '-')}"
+            rule = f"{RECOVERY_OPTION_RULE}{row.loss.replace(' ', '-')}"
             yield Todo(rule, _summarize_row(row), advice)
         elif row.is_too_slow:
             text = f"if {row.loss}: the keys would take longer than the objective of"
@@ -95,7 +95,7 @@ def forecast_remarks(table: Forecast) -> Iterator[str]:
     for row in (row for row in table.losses if not _is_finding(row)):
         risks = [risk for risk in row.risks if risk not in named_risks]
         if repeated := len(row.risks) - len(risks):
-            risks.append(f"also {counted(repeated, 'risk')} named above")
+            risks.append(f"also {format_count(repeated, 'risk')} named above")
         if row.state == OPEN:  # no other line shows its risks
             named_risks.update(row.risks)
         yield _summarize_row(replace(row, risks=tuple(risks)))

@@ -11,19 +11,19 @@ from typing import Any, Final, NamedTuple, cast
 
 from drengine.app.connect import SignedIn
 from drengine.app.home import Home
-from drengine.app.kit.results import Measured, measured
-from drengine.app.kit.runbooks import InUse
+from drengine.app.kit.results import ActionDurations, read_durations
+from drengine.app.kit.runbooks import RunbookInUse
 from drengine.app.plans.choose_inventory import choose_inventory
 from drengine.app.plans.from_kit import is_of_estate, kit_for_hsm
 from drengine.app.plans.make_plan import Planned, PlanRequest, make_plan
 from drengine.app.plans.marks import unsigned_recovery_warnings
-from drengine.app.recover.compare import Outcome
+from drengine.app.recover.compare import OptionOutcome
 from drengine.app.recover.consumers_at_risk import label_of
 from drengine.app.recover.duration import time_to_key
 from drengine.app.recover.find_options import (
     RecoverRequest,
-    Situation,
-    find_ways,
+    RecoverySituation,
+    find_options,
     named_hsm,
     read_hsm,
 )
@@ -41,7 +41,7 @@ from drengine.errors import AzureError, DrError, InputError
 from drengine.model.canonical import Json
 from drengine.model.cloud import Consumer, HsmResource, find_named
 from drengine.model.consumers import kind_of
-from drengine.model.findings import Finding, Refusal, counted, named
+from drengine.model.findings import Finding, Refusal, format_count, format_names
 from drengine.model.forecast import (
     BLOCKED,
     LOSSES,
@@ -94,7 +94,7 @@ def forecast(
     operator = kit.config.operator_id if kit and is_job else None
     rto = kit.config.objectives.get("rto") if kit else None
     cached_reads: dict[str, Any] = {}
-    durations = measured(kit, hsm.name) if kit else {}
+    durations = read_durations(kit, hsm.name) if kit else {}
     rows = []
     failed_reads = []
     for loss in LOSSES:
@@ -119,10 +119,10 @@ def _find_hsm(reader: AzureReader, request: RecoverRequest) -> tuple[HsmResource
     async def read(session: SignedIn) -> tuple[HsmResource, str]:
         await session.cloud.hsms.locate([name], [resource_id] if resource_id else [])
         if hsm := find_named(await session.cloud.hsms.all(), name):
-            return hsm, session.where.principal
+            return hsm, session.identity.principal
         trace = await session.cloud.hsms.trace(name, resource_id)  # a list may be filtered
         if trace.live:
-            return trace.live, session.where.principal
+            return trace.live, session.identity.principal
         hint = "Check the name. If the HSM is really lost, run: drengine recover"
         if trace.why_unknown:
             raise InputError(f"{name} wasn't found, but may exist: {trace.why_unknown}", hint=hint)
@@ -157,7 +157,7 @@ class _LossPlanner:
     home: Home
     real_sign_in: SignIn
     assumed: AssumedLoss
-    durations: Measured
+    durations: ActionDurations
     failed_reads: FailedReads = field(default_factory=FailedReads)
 
     @property
@@ -183,7 +183,7 @@ class _LossPlanner:
             request, hsm=hsm.id, inputs=inputs, is_attended=True, switches_consumers=True
         )
         try:
-            situation = find_ways(
+            situation = find_options(
                 self.home, request, self.sign_in, cast("Questions", _AssumedAnswers())
             )
         except DrError as error:
@@ -208,10 +208,10 @@ class _LossPlanner:
             proposed = replace(proposed, warnings=(*proposed.warnings, reserved))
         if proposed.state == BLOCKED:
             for number, outcome in enumerate(situation.possible, 1):
-                if outcome.way == situation.chosen:
+                if outcome.option == situation.chosen:
                     continue
-                if self._plan_option(row, replace(situation, chosen=outcome.way)).state == OPEN:
-                    return replace(proposed, other_way=outcome.way.runbook, other_option=number)
+                if self._plan_option(row, replace(situation, chosen=outcome.option)).state == OPEN:
+                    return replace(proposed, other_way=outcome.option.runbook, other_option=number)
         return proposed
 
     def _row_for_surviving_hsm(self, row: LossForecast, request: RecoverRequest) -> LossForecast:
@@ -227,12 +227,12 @@ class _LossPlanner:
         return replace(
             row,
             state=SURVIVES,
-            title=f"the HSM also runs in {named(other_regions)}",
-            way=next((option.runbook for option in loss.ways), ""),
+            title=f"the HSM also runs in {format_names(other_regions)}",
+            way=next((option.runbook for option in loss.options), ""),
             risks=tuple(loss.describe()),
         )
 
-    def _plan_option(self, row: LossForecast, situation: Situation) -> LossForecast:
+    def _plan_option(self, row: LossForecast, situation: RecoverySituation) -> LossForecast:
         """Plan the situation's chosen option, and return the row with the result."""
         option = situation.chosen
         option_forecast = _as_option(situation.expected, situation.consumers)
@@ -261,7 +261,7 @@ class _LossPlanner:
             if name in answers.asked
         ]
         if situation.is_region_lost:
-            lost = named(situation.proposal.lost.local_instances)
+            lost = format_names(situation.proposal.lost.local_instances)
             risks.append(f"these instances need a failover or a geo-restore: {lost}")
         obstacles = self._obstacles(planned)
         if obstacles and recovery.request.inputs.get(SWITCH_CONSUMERS):
@@ -334,7 +334,7 @@ class _LossPlanner:
         return not finding.holds or finding.refusal is Refusal.CERTAIN
 
 
-def _list_gaps(situation: Situation) -> tuple[str, ...]:
+def _list_gaps(situation: RecoverySituation) -> tuple[str, ...]:
     """Return the unchecked scopes of the search for consumers."""
     if situation.documents.inventories:
         return tuple(situation.users.gaps)
@@ -345,8 +345,8 @@ def _list_gaps(situation: Situation) -> tuple[str, ...]:
     return (*situation.users.gaps, no_roles)
 
 
-def _as_option(outcome: Outcome, consumers: Sequence[Consumer]) -> OptionForecast:
-    option = outcome.way
+def _as_option(outcome: OptionOutcome, consumers: Sequence[Consumer]) -> OptionForecast:
+    option = outcome.option
     at_risk = outcome.at_risk
     return OptionForecast(
         way=option.runbook,
@@ -361,7 +361,7 @@ def _as_option(outcome: Outcome, consumers: Sequence[Consumer]) -> OptionForecas
     )
 
 
-def _unconfirmed_keys(outcome: Outcome, consumers: Sequence[Consumer]) -> Iterator[str]:
+def _unconfirmed_keys(outcome: OptionOutcome, consumers: Sequence[Consumer]) -> Iterator[str]:
     """Yield the consumers whose key the option may lack, unless they are named elsewhere."""
     at_risk = outcome.at_risk
     labels = {*at_risk.certain, *at_risk.uncertain}
@@ -371,7 +371,7 @@ def _unconfirmed_keys(outcome: Outcome, consumers: Sequence[Consumer]) -> Iterat
         if label_of(consumer) in labels
     }
     named_users |= {f"SQL managed instance {name}" for name in at_risk.stopped}
-    return (str(key) for key in outcome.way.coverage.unconfirmed if key.user not in named_users)
+    return (str(key) for key in outcome.option.coverage.unconfirmed if key.user not in named_users)
 
 
 class _TimedStep(NamedTuple):
@@ -389,10 +389,10 @@ class _TimedStep(NamedTuple):
 
 def _with_plan(
     row: LossForecast,
-    situation: Situation,
+    situation: RecoverySituation,
     planned: Planned,
     obstacles: Sequence[Finding],
-    durations: Measured,
+    durations: ActionDurations,
     *,
     hsm: HsmResource,
 ) -> LossForecast:
@@ -436,9 +436,11 @@ def _with_plan(
         changes.append(f"{speed_up}: up to {minutes(saved_ms)} sooner")
     unpaired = _instances_without_partner(situation, planned)
     if unpaired:
-        risks.append(f"not recovered, because there is no failover partner: {named(unpaired)}")
+        risks.append(
+            f"not recovered, because there is no failover partner: {format_names(unpaired)}"
+        )
     if row.gaps and not situation.chosen.keeps_hsm:
-        risks.append(f"the search for consumers has {counted(len(row.gaps), 'gap')}")
+        risks.append(f"the search for consumers has {format_count(len(row.gaps), 'gap')}")
 
     measured_ms = sum(step.duration_ms * step.times for step in measured_steps)
     measured_in = sorted({step.measured_in for step in measured_steps})
@@ -463,7 +465,7 @@ def _with_plan(
 
 
 def _largest_saving(
-    situation: Situation, steps: Sequence[_TimedStep], total_ms: int, takeover_ms: int
+    situation: RecoverySituation, steps: Sequence[_TimedStep], total_ms: int, takeover_ms: int
 ) -> tuple[int, str]:
     """Return how much time the best speed-up would save, and the advice to make it."""
     waits_ms = sum(step.duration_ms * (step.times - 1) for step in steps)
@@ -474,7 +476,7 @@ def _largest_saving(
     return max(savings)
 
 
-def _instances_without_partner(situation: Situation, planned: Planned) -> Sequence[str]:
+def _instances_without_partner(situation: RecoverySituation, planned: Planned) -> Sequence[str]:
     """Return the instances in a lost region that can't be failed over, as far as that is known."""
     region: Any = planned.plan.root.discovery.get("lost") or {}
     if "alone" in region:
@@ -499,7 +501,7 @@ def _advise_on_obstacle(obstacle: Finding, hsm: HsmResource) -> str:
     return advice
 
 
-def _action_at(used: InUse, path: str) -> str:
+def _action_at(used: RunbookInUse, path: str) -> str:
     """Return the action of the step at a path such as `parent/step`."""
     *parents, last = path.split("/")
     runbook = used.runbook
@@ -508,7 +510,9 @@ def _action_at(used: InUse, path: str) -> str:
     return runbook.step(last).action
 
 
-def _unrecorded_endpoints(situation: Situation, hsm: HsmResource) -> Iterator[tuple[str, str]]:
+def _unrecorded_endpoints(
+    situation: RecoverySituation, hsm: HsmResource
+) -> Iterator[tuple[str, str]]:
     """Yield a risk and its remedy if no inventory records the HSM's private endpoints."""
     if situation.chosen.uses_standby:
         return

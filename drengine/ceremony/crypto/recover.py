@@ -14,7 +14,12 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from drengine.ceremony.crypto import jwe
 from drengine.ceremony.crypto.certificates import listed_thumbprint, load_certificate, thumbprint_of
 from drengine.ceremony.crypto.jwe import Entropy
-from drengine.ceremony.crypto.shamir import SECRET_BYTES, Share, recover, same_numbers
+from drengine.ceremony.crypto.shamir import (
+    SECRET_BYTES,
+    ShamirShare,
+    groups_with_same_number,
+    recover,
+)
 from drengine.ceremony.documents.domain import WRAPPED_KEY_ID, SealedPart, write_restore_blob
 from drengine.errors import CeremonyError, DomainError, InputFileError, QuorumError, ShareError
 
@@ -36,7 +41,7 @@ class PlainPart:
 
 def open_share(
     domain: SecurityDomain, certificate: Certificate | None, holder: jwe.Unwrapper
-) -> Share:
+) -> ShamirShare:
     """Decrypt one custodian's share. The share's `holder` is its x5t#S256 in the domain file.
 
     Raises:
@@ -59,9 +64,9 @@ def open_share(
     return _open_any_share(domain, x5t_256, holder)
 
 
-def _open_named_share(sealed: SealedShare, holder: jwe.Unwrapper) -> Share:
+def _open_named_share(sealed: SealedShare, holder: jwe.Unwrapper) -> ShamirShare:
     try:
-        return Share.from_bytes(jwe.open_with(sealed.jwe, holder), sealed.x5t_256)
+        return ShamirShare.from_bytes(jwe.open_with(sealed.jwe, holder), sealed.x5t_256)
     except ShareError:
         raise
     except CeremonyError as error:
@@ -75,13 +80,13 @@ def _open_named_share(sealed: SealedShare, holder: jwe.Unwrapper) -> Share:
 
 # Without a certificate, or with a renewed one, no thumbprint leads to the share. The key is then
 # tried on every share.
-def _open_any_share(domain: SecurityDomain, x5t_256: str, holder: jwe.Unwrapper) -> Share:
+def _open_any_share(domain: SecurityDomain, x5t_256: str, holder: jwe.Unwrapper) -> ShamirShare:
     for sealed in domain.shares:
         try:
             plaintext = jwe.open_with(sealed.jwe, holder)
         except CeremonyError:
             continue
-        return Share.from_bytes(plaintext, sealed.x5t_256)
+        return ShamirShare.from_bytes(plaintext, sealed.x5t_256)
     identity = f"x5t#S256 {x5t_256}" if x5t_256 else "no certificate next to it, so no x5t#S256"
     raise ShareError(
         f"the key ({identity}) opens none of the {len(domain.shares)} shares of this security "
@@ -107,7 +112,7 @@ class OpenedDomain:
     twins: tuple[tuple[str, ...], ...]
 
 
-def open_domain(domain: SecurityDomain, shares: Sequence[Share]) -> tuple[PlainPart, ...]:
+def open_domain(domain: SecurityDomain, shares: Sequence[ShamirShare]) -> tuple[PlainPart, ...]:
     """Decrypt every part of the domain; refuse if any of the shares is wrong.
 
     Raises:
@@ -131,7 +136,7 @@ def open_domain(domain: SecurityDomain, shares: Sequence[Share]) -> tuple[PlainP
     return opened.parts
 
 
-def open_with_quorum(domain: SecurityDomain, shares: Sequence[Share]) -> OpenedDomain:
+def open_with_quorum(domain: SecurityDomain, shares: Sequence[ShamirShare]) -> OpenedDomain:
     """Decrypt the domain with any quorum among the shares, and report the shares that don't fit.
 
     Raises:
@@ -144,7 +149,9 @@ def open_with_quorum(domain: SecurityDomain, shares: Sequence[Share]) -> OpenedD
         raise _no_key_error(domain, shares)
     valid_shares = [share for share in shares if share.holder not in recovered.wrong_holders]
     parts = tuple(_open_part(part, recovered.secret) for part in domain.parts)
-    twins = [tuple(share.holder for share in group) for group in same_numbers(valid_shares)]
+    twins = [
+        tuple(share.holder for share in group) for group in groups_with_same_number(valid_shares)
+    ]
     return OpenedDomain(parts=parts, wrong_holders=recovered.wrong_holders, twins=tuple(twins))
 
 
@@ -182,7 +189,7 @@ def _open_part(part: SealedPart, master_key: bytes) -> PlainPart:
     return PlainPart(part.tag, plaintext)
 
 
-def _no_key_error(domain: SecurityDomain, shares: Sequence[Share]) -> CeremonyError:
+def _no_key_error(domain: SecurityDomain, shares: Sequence[ShamirShare]) -> CeremonyError:
     holders = ", ".join(share.holder for share in shares)
     return QuorumError(
         f"the {len(shares)} shares opened, but no {domain.required} of them give a key that "
@@ -211,7 +218,7 @@ def load_exchange_certificate(data: bytes) -> Certificate:
     return certificate
 
 
-def refuse_custodian(exchange: Certificate, custodians: Sequence[str]) -> None:
+def refuse_custodian_certificate(exchange: Certificate, custodians: Sequence[str]) -> None:
     """Refuse a custodian's certificate as the exchange certificate.
 
     That one custodian could decrypt the whole domain from the restore blob.

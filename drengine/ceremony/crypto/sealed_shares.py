@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from drengine.ceremony.crypto.jwe import Entropy, SoftwareKey, open_with, seal_to_key
-from drengine.ceremony.crypto.shamir import Share
+from drengine.ceremony.crypto.shamir import ShamirShare
 from drengine.ceremony.documents.contribution import check_signature
 from drengine.ceremony.documents.encoding import KeyAgreement, encode_base64url, parse_jwe
 from drengine.ceremony.documents.fields import comparable
@@ -55,7 +55,7 @@ def combiner_key_of(request: CeremonyRequest) -> RSAPublicKey:
 
 
 def seal_share(
-    share: Share, request: CeremonyRequest, statement: Statement, entropy: Entropy
+    share: ShamirShare, request: CeremonyRequest, statement: Statement, entropy: Entropy
 ) -> str:
     """Seal a share to the request's combiner; return the compact JWE."""
     key = combiner_key_of(request)
@@ -99,7 +99,7 @@ def check_attestation(attestation: Attestation, request: CeremonyRequest) -> Non
             hint="Ask this custodian to contribute to this ceremony's request.",
         )
     check_person(request, statement.custodian, statement.x5t_256)
-    invited = request.invited(statement.x5t_256)
+    invited = request.find_custodian(statement.x5t_256)
     check_signature(attestation, invited.key if invited else b"")
 
 
@@ -137,7 +137,7 @@ def check_person(request: CeremonyRequest, name: str, x5t_256: str) -> None:
             is enrolled with another certificate.
         CeremonyError: the custodian is the combiner or a witness.
     """
-    invited = request.invited(x5t_256)
+    invited = request.find_custodian(x5t_256)
     if invited is None:
         raise ShareError(
             f"{name!r} holds {x5t_256}, which is not one of the {len(request.custodians)} "
@@ -180,7 +180,9 @@ def check_signing_key(request: CeremonyRequest, name: str, x5t_256: str, key: by
     Raises:
         ShareError: a signing key is enrolled, and no key or a different key was given.
     """
-    invited = request.invited(x5t_256) or request.invited(enrolled_thumbprint(request, name))
+    invited = request.find_custodian(x5t_256) or request.find_custodian(
+        enrolled_thumbprint(request, name)
+    )
     if invited is None or not invited.key or key == invited.key:
         return
     problem = "another signing key was given" if key else "no signing key was given"
@@ -204,7 +206,7 @@ def enrolled_thumbprint(request: CeremonyRequest, name: str) -> str:
 _Stated = TypeVar("_Stated", "Contribution", "Attestation")
 
 
-def find_same(contribution: _Stated, others: Iterable[_Stated]) -> tuple[_Stated, str] | None:
+def find_duplicate(contribution: _Stated, others: Iterable[_Stated]) -> tuple[_Stated, str] | None:
     """Find a contribution, or its attestation, among `others` that comes from the same custodian.
 
     Return that contribution and a phrase that names what the two have in common: certificate, name
@@ -224,11 +226,11 @@ def find_same(contribution: _Stated, others: Iterable[_Stated]) -> tuple[_Stated
 def check_distinct(contributions: Sequence[Contribution]) -> None:
     """Check that no custodian contributes twice."""
     for index, contribution in enumerate(contributions):
-        if duplicate := find_same(contribution, contributions[:index]):
-            raise counted_twice(*duplicate, contribution)
+        if duplicate := find_duplicate(contribution, contributions[:index]):
+            raise duplicate_error(*duplicate, contribution)
 
 
-def counted_twice(
+def duplicate_error(
     earlier: Contribution, common: str, later: Contribution, *, hint: str = ""
 ) -> QuorumError:
     """Return the error for two contributions that have a custodian in common."""
@@ -258,7 +260,7 @@ def drop_command(folder: str, x5t_256: str) -> str:
 
 def open_sealed_share(
     contribution: Contribution, request: CeremonyRequest, private_key: RSAPrivateKey
-) -> Share:
+) -> ShamirShare:
     """Decrypt a contribution's share with the one-time key, which also authenticates its header."""
     check_binding(contribution, request)
     statement = contribution.statement
@@ -273,4 +275,4 @@ def open_sealed_share(
             f"the sealed share of {who} does not open: {error.message}",
             hint="It was changed on its way. Ask this custodian for the file again.",
         ) from None
-    return Share.from_bytes(plaintext, who)
+    return ShamirShare.from_bytes(plaintext, who)

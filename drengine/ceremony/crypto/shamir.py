@@ -24,7 +24,7 @@ _MAX_X: Final = 127
 
 
 @dataclass(frozen=True, slots=True)
-class Share:
+class ShamirShare:
     """One custodian's points: one x, and one value for each byte of the secret.
 
     `holder` identifies the custodian in messages. `values` never appears in a repr.
@@ -35,7 +35,7 @@ class Share:
     values: tuple[int, ...] = field(repr=False)
 
     @classmethod
-    def from_bytes(cls, data: bytes, holder: str) -> Share:
+    def from_bytes(cls, data: bytes, holder: str) -> ShamirShare:
         """Read a share from its little-endian words.
 
         A wrong length, more than one x, or a value outside the field is a `ShareError`.
@@ -71,7 +71,7 @@ class Recovered:
 # Two shares with the same x are never combined, because the interpolation would divide by zero.
 # Trying every quorum identifies a wrong share even if it carries an honest custodian's x.
 def recover(
-    shares: Sequence[Share], required: int, check: Callable[[bytes], bool]
+    shares: Sequence[ShamirShare], required: int, check: Callable[[bytes], bool]
 ) -> Recovered | None:
     """Find the secret that `check` accepts, trying every quorum among the shares.
 
@@ -94,24 +94,24 @@ def recover(
     return None
 
 
-def same_numbers(shares: Sequence[Share]) -> list[tuple[Share, ...]]:
+def groups_with_same_number(shares: Sequence[ShamirShare]) -> list[tuple[ShamirShare, ...]]:
     """Return each group of two or more shares with the same number, ordered by number."""
     numbers = sorted({share.x for share in shares})
     groups = (tuple(share for share in shares if share.x == number) for number in numbers)
     return [group for group in groups if len(group) > 1]
 
 
-def _require_distinct_numbers(shares: Sequence[Share], required: int) -> None:
+def _require_distinct_numbers(shares: Sequence[ShamirShare], required: int) -> None:
     if len(shares) < required:
         raise QuorumError(f"{len(shares)} shares were given, {required} are needed")
     for share in shares:
         if not 0 < share.x <= _MAX_X:
             raise ShareError(f"{share.holder}: the share number {share.x} is not 1..{_MAX_X}")
     if len({share.x for share in shares}) < required:
-        raise _same_share_error(same_numbers(shares)[0])
+        raise _same_share_error(groups_with_same_number(shares)[0])
 
 
-def _same_share_error(group: Sequence[Share]) -> QuorumError:
+def _same_share_error(group: Sequence[ShamirShare]) -> QuorumError:
     return QuorumError(
         f"{' and '.join(share.holder for share in group)} hold the same share "
         f"(number {group[0].x}); a quorum needs different ones",
@@ -120,13 +120,13 @@ def _same_share_error(group: Sequence[Share]) -> QuorumError:
     )
 
 
-def _interpolate_secret(quorum: Sequence[Share]) -> bytes | None:
+def _interpolate_secret(quorum: Sequence[ShamirShare]) -> bytes | None:
     """Return the secret that a quorum gives; None if a value is 256, which is not a byte."""
     values = _values_at(quorum, 0)
     return None if max(values) == PRIME - 1 else bytes(values)
 
 
-def _values_at(quorum: Sequence[Share], x: int) -> tuple[int, ...]:
+def _values_at(quorum: Sequence[ShamirShare], x: int) -> tuple[int, ...]:
     """Evaluate the polynomials through `quorum` at x (Lagrange)."""
     factors = []
     for share in quorum:

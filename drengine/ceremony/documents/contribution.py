@@ -118,7 +118,7 @@ def host_with_gaps(host: str, system: str, gaps: Sequence[str]) -> str:
 
 def read_statement(fields: Fields) -> Statement:
     """Read a statement."""
-    fields.same("text", STATEMENT_TEXT)
+    fields.require_equal("text", STATEMENT_TEXT)
     return Statement(
         ceremony=fields.text("ceremony"),
         run_class=fields.choice("class", CLASSES),
@@ -127,7 +127,7 @@ def read_statement(fields: Fields) -> Statement:
         required=fields.number("required", least=MIN_REQUIRED, most=MAX_CUSTODIANS),
         custodian=fields.text("custodian"),
         x5t_256=fields.thumbprint("x5t_256"),
-        holder=fields.inner("holder", HolderFacts.read),
+        holder=fields.nested("holder", HolderFacts.read),
         host=fields.text("host"),
         key=fields.binary("key", sizes=(0, 32)),
         at_ms=fields.time("at_ms"),
@@ -191,7 +191,7 @@ def parse_contribution(data: bytes) -> Contribution:
         data,
         SHARE_TYPE,
         lambda fields: Contribution(
-            fields.inner("statement", read_statement),
+            fields.nested("statement", read_statement),
             fields.ascii("share"),
             fields.binary("signature", sizes=(0, 64)),
         ),
@@ -207,7 +207,7 @@ def parse_attestation(data: bytes) -> Attestation:
         data,
         ATTESTATION_TYPE,
         lambda fields: Attestation(
-            fields.inner("statement", read_statement),
+            fields.nested("statement", read_statement),
             fields.digest("share_sha256"),
             fields.binary("signature", sizes=(0, 64)),
         ),

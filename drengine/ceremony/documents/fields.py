@@ -99,7 +99,7 @@ def read_object(value: object, where: str, read: Callable[[Fields], _T], inside:
         raise CeremonyError(f"{where} is not an object")
     reader = Fields(value, where, inside)
     parsed = read(reader)
-    if extra := sorted(str(name)[:64] for name in value if name not in reader.known):
+    if extra := sorted(str(name)[:64] for name in value if name not in reader.names_read):
         raise CeremonyError(f"{where} has the unknown member {extra[0]!r}")
     return parsed
 
@@ -114,13 +114,13 @@ class Fields:
         self._members = members
         self._where = where
         self._inside = inside
-        self.known: set[str] = set()
+        self.names_read: set[str] = set()
 
     def raw(self, name: str) -> object:
         """Return a member without checking its type."""
         if name not in self._members:
             raise CeremonyError(f"{self._where} has no member {name!r}")
-        self.known.add(name)
+        self.names_read.add(name)
         return self._members[name]
 
     def _quote_name(self, name: str) -> str:
@@ -189,18 +189,20 @@ class Fields:
             raise CeremonyError(f"{self._quote_name(name)} is not ASCII text")
         return value
 
-    def same(self, name: str, expected: str) -> None:
+    def require_equal(self, name: str, expected: str) -> None:
         """Refuse the member unless it is the expected string."""
         if encoding.text(self.raw(name), self._quote_name(name)) != expected:
             raise CeremonyError(
                 f"{self._quote_name(name)} is not the text that drengine writes there"
             )
 
-    def inner(self, name: str, read: Callable[[Fields], _T]) -> _T:
+    def nested(self, name: str, read: Callable[[Fields], _T]) -> _T:
         """Read a nested object."""
         return read_object(self.raw(name), self._quote_name(name), read, f"{self._inside}{name}.")
 
-    def each(self, name: str, read: Callable[[Fields], _T], *, least: int, most: int) -> list[_T]:
+    def objects(
+        self, name: str, read: Callable[[Fields], _T], *, least: int, most: int
+    ) -> list[_T]:
         """Read a list of objects."""
         raw_objects = encoding.elements(
             self.raw(name), self._quote_name(name), least=least, most=most

@@ -84,7 +84,7 @@ class Enrolment:
 
 
 @dataclass(frozen=True, slots=True)
-class Proof:
+class PossessionProof:
     """Proof that a custodian has their key: they decrypted a challenge, and nothing else.
 
     Attributes:
@@ -159,12 +159,12 @@ def parse_enrolment(data: bytes) -> Enrolment:
 
 
 def _read_enrolment(fields: Fields) -> Enrolment:
-    fields.same("acknowledgement", ACKNOWLEDGEMENT)
+    fields.require_equal("acknowledgement", ACKNOWLEDGEMENT)
     return Enrolment(
         name=fields.text("name"),
         x5t_256=fields.thumbprint("x5t_256"),
         certificate=fields.binary("certificate", sizes=_CERTIFICATE_SIZES),
-        holder=fields.inner("holder", HolderFacts.read),
+        holder=fields.nested("holder", HolderFacts.read),
         location=fields.text("location"),
         contact=fields.text("contact"),
         key=fields.binary("key", sizes=(32,)),
@@ -175,19 +175,19 @@ def _read_enrolment(fields: Fields) -> Enrolment:
     )
 
 
-def parse_proof(data: bytes) -> Proof:
+def parse_proof(data: bytes) -> PossessionProof:
     """Read a proof of possession; its signature is not verified yet."""
     return read_document(
         data, PROOF_TYPE, _read_proof, what="a proof of possession", max_bytes=MAX_DOCUMENT_BYTES
     )
 
 
-def _read_proof(fields: Fields) -> Proof:
-    return Proof(
+def _read_proof(fields: Fields) -> PossessionProof:
+    return PossessionProof(
         x5t_256=fields.thumbprint("x5t_256"),
         nonce=fields.binary("nonce", sizes=(NONCE_BYTES,)),
         challenger=fields.choice("challenger", _CHALLENGERS),
-        holder=fields.inner("holder", HolderFacts.read),
+        holder=fields.nested("holder", HolderFacts.read),
         key=fields.binary("key", sizes=(32,)),
         at_ms=fields.time("at_ms"),
         signature=fields.binary("signature", sizes=(64,)),
@@ -195,26 +195,26 @@ def _read_proof(fields: Fields) -> Proof:
 
 
 @dataclass(frozen=True, slots=True)
-class Register:
+class CustodianRegister:
     """The documents of a register whose signatures verify. Which are valid depends on the time."""
 
     enrolments: tuple[Enrolment, ...] = ()
-    proofs: tuple[Proof, ...] = ()
+    proofs: tuple[PossessionProof, ...] = ()
     challenges: tuple[Challenge, ...] = ()
 
-    def line(self, x5t_256: str, at_ms: int) -> Line:
+    def history(self, x5t_256: str, at_ms: int) -> EnrolmentHistory:
         """Return the history of a certificate's enrolments up to a time."""
-        return line_of(self.entries_of(x5t_256), at_ms=at_ms)
+        return history_of(self.entries_of(x5t_256), at_ms=at_ms)
 
     def entries_of(self, x5t_256: str) -> list[Enrolment]:
         """Return all enrolments of a certificate, valid or not."""
         return [enrolment for enrolment in self.enrolments if enrolment.is_among({x5t_256})]
 
-    def of(self, x5t_256: str, at_ms: int) -> Enrolment | None:
+    def current_enrolment(self, x5t_256: str, at_ms: int) -> Enrolment | None:
         """Return the valid enrolment of a certificate at a time; None if there is none."""
-        return self.line(x5t_256, at_ms).current
+        return self.history(x5t_256, at_ms).current
 
-    def challenge_of(self, proof: Proof) -> Challenge | None:
+    def challenge_of(self, proof: PossessionProof) -> Challenge | None:
         """Return the earliest challenge in the register that a proof answers.
 
         Return None if the proof answers its own challenge, or one that isn't in the register.
@@ -229,7 +229,7 @@ class Register:
         ]
         return min(answered, key=lambda challenge: challenge.at_ms, default=None)
 
-    def proved_ms(self, proof: Proof) -> int | None:
+    def proved_ms(self, proof: PossessionProof) -> int | None:
         """Return the time from which a proof's age is counted.
 
         That is the date of the challenge if someone else issued it, and otherwise the proof's own
@@ -241,16 +241,16 @@ class Register:
         challenge = self.challenge_of(proof)
         return None if challenge is None else challenge.at_ms
 
-    def is_proof_ahead(self, proof: Proof, now_ms: int) -> bool:
+    def is_proof_ahead(self, proof: PossessionProof, now_ms: int) -> bool:
         """Return whether a proof, or the challenge that it answers, is dated after now."""
         return is_ahead(max(proof.at_ms, self.proved_ms(proof) or 0), now_ms)
 
-    def proofs_by(self, enrolment: Enrolment) -> list[Proof]:
+    def proofs_by(self, enrolment: Enrolment) -> list[PossessionProof]:
         """Return the proofs that an enrolment's own signing key signed."""
         prover = (enrolment.x5t_256, enrolment.key)
         return [proof for proof in self.proofs if (proof.x5t_256, proof.key) == prover]
 
-    def last_proof(self, enrolment: Enrolment, now_ms: int) -> Proof | None:
+    def last_proof(self, enrolment: Enrolment, now_ms: int) -> PossessionProof | None:
         """Return the newest valid proof by an enrolment's signing key; None if there is none."""
         valid_proofs = [
             proof
@@ -261,7 +261,7 @@ class Register:
 
     def remarks(self, now_ms: int) -> tuple[str, ...]:
         """Return warnings about documents that are ignored, and about custodians' changed names."""
-        documents: tuple[Enrolment | Proof | Challenge, ...]
+        documents: tuple[Enrolment | PossessionProof | Challenge, ...]
         documents = (*self.enrolments, *self.proofs, *self.challenges)
         dated_ahead = [
             f"{document.file} is dated {utc_seconds(document.at_ms)}, after this machine's clock: "
@@ -282,18 +282,18 @@ class Register:
             *without_challenge,
         )
 
-    def _histories(self, now_ms: int) -> Iterator[tuple[str, Line]]:
+    def _histories(self, now_ms: int) -> Iterator[tuple[str, EnrolmentHistory]]:
         for x5t_256 in dict.fromkeys(enrolment.x5t_256 for enrolment in self.enrolments):
-            yield x5t_256, self.line(x5t_256, now_ms)
+            yield x5t_256, self.history(x5t_256, now_ms)
 
     def _describe_conflicts(self, now_ms: int) -> Iterator[str]:
         for x5t_256, history in self._histories(now_ms):
             if history.conflicting:
-                yield contested(x5t_256, history)
+                yield describe_conflict(x5t_256, history)
 
     def _describe_name_changes(self, now_ms: int) -> Iterator[str]:
         for x5t_256, history in self._histories(now_ms):
-            for before, after in history.renamed:
+            for before, after in history.name_changes:
                 yield (
                     f"{x5t_256} is enrolled for {after.name!r} ({after.file}), before for "
                     f"{before.name!r} ({before.file}): the same signing key, or one that it "
@@ -301,7 +301,7 @@ class Register:
                 )
 
 
-def contested(x5t_256: str, history: Line) -> str:
+def describe_conflict(x5t_256: str, history: EnrolmentHistory) -> str:
     """Describe a conflict between enrolments of one certificate, and how to resolve it."""
     return (
         f"{x5t_256} is enrolled with two signing keys, and the first has not signed for the "
@@ -311,7 +311,7 @@ def contested(x5t_256: str, history: Line) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class EnrolmentHistory:
     """The enrolments of one certificate.
 
     Attributes:
@@ -342,7 +342,7 @@ class Line:
         return ", ".join(enrolment.file for enrolment in (*self.accepted, *self.conflicting))
 
     @property
-    def renamed(self) -> tuple[tuple[Enrolment, Enrolment], ...]:
+    def name_changes(self) -> tuple[tuple[Enrolment, Enrolment], ...]:
         """The pairs of consecutive accepted enrolments between which the name changed."""
         return tuple(
             (before, after)
@@ -360,7 +360,7 @@ class Line:
         return frozenset(keys)
 
 
-def line_of(entries: Iterable[Enrolment], *, at_ms: int) -> Line:
+def history_of(entries: Iterable[Enrolment], *, at_ms: int) -> EnrolmentHistory:
     """Sort one certificate's enrolments into accepted and conflicting ones.
 
     Enrolments dated after `at_ms` are ignored.
@@ -375,7 +375,7 @@ def line_of(entries: Iterable[Enrolment], *, at_ms: int) -> Line:
             accepted.append(enrolment)
         else:
             conflicting.append(enrolment)
-    return Line(tuple(accepted), tuple(conflicting))
+    return EnrolmentHistory(tuple(accepted), tuple(conflicting))
 
 
 def is_ahead(at_ms: int, now_ms: int) -> bool:

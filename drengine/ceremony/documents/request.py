@@ -27,7 +27,7 @@ _KEY_SIZES: Final = range(400, 600)
 
 
 @dataclass(frozen=True, slots=True)
-class Invited:
+class InvitedCustodian:
     """A custodian who may contribute.
 
     Attributes:
@@ -60,7 +60,7 @@ class CeremonyRequest:
     exchange_subject: str
     domain_sha256: str
     required: int
-    custodians: tuple[Invited, ...]
+    custodians: tuple[InvitedCustodian, ...]
     combiner: str
     combiner_host: str
     combiner_key: bytes = field(repr=False)
@@ -91,7 +91,7 @@ class CeremonyRequest:
         """The x5t#S256 of the custodians who aren't enrolled and may use any name."""
         return tuple(custodian.x5t_256 for custodian in self.custodians if not custodian.key)
 
-    def invited(self, x5t_256: str) -> Invited | None:
+    def find_custodian(self, x5t_256: str) -> InvitedCustodian | None:
         """Return the custodian with this certificate; None if the certificate isn't invited."""
         for custodian in self.custodians:
             if custodian.x5t_256 == x5t_256:
@@ -129,7 +129,7 @@ def parse_request(data: bytes) -> CeremonyRequest:
 
 
 def _read_request(fields: Fields) -> CeremonyRequest:
-    custodians = fields.each(
+    custodians = fields.objects(
         "custodians", _read_custodian, least=MIN_CUSTODIANS, most=MAX_CUSTODIANS
     )
     return CeremonyRequest(
@@ -144,7 +144,7 @@ def _read_request(fields: Fields) -> CeremonyRequest:
         domain_sha256=fields.digest("domain_sha256"),
         required=fields.number("required", least=MIN_REQUIRED, most=len(custodians)),
         custodians=tuple(custodians),
-        **fields.inner("combiner", _read_combiner),
+        **fields.nested("combiner", _read_combiner),
         witnesses=fields.texts("witnesses", most=_MAX_WITNESSES),
         opened_ms=fields.time("opened_ms"),
         expires_ms=fields.time("expires_ms"),
@@ -162,8 +162,8 @@ def _read_combiner(fields: Fields) -> dict[str, Any]:
     }
 
 
-def _read_custodian(fields: Fields) -> Invited:
-    return Invited(
+def _read_custodian(fields: Fields) -> InvitedCustodian:
+    return InvitedCustodian(
         fields.thumbprint("x5t_256"),
         fields.text("name", empty=True),
         fields.binary("key", sizes=(0, 32)),
@@ -191,11 +191,11 @@ def check_request(request: CeremonyRequest) -> None:
         raise CeremonyError("the request is valid for no time at all, or for more than seven days")
 
 
-def _check_distinct(custodians: Sequence[Invited]) -> None:
+def _check_distinct(custodians: Sequence[InvitedCustodian]) -> None:
     """Check that each certificate, name and signing key is listed once."""
     for index, later in enumerate(custodians):
         for earlier in custodians[:index]:
-            common = in_common(earlier, later)
+            common = shared_identity(earlier, later)
             if common is not None:
                 raise QuorumError(
                     f"the request lists {common} twice: {earlier.x5t_256} ({earlier.name!r}) and "
@@ -205,7 +205,7 @@ def _check_distinct(custodians: Sequence[Invited]) -> None:
                 )
 
 
-def in_common(first: Invited, second: Invited) -> str | None:
+def shared_identity(first: InvitedCustodian, second: InvitedCustodian) -> str | None:
     """Return a phrase for what shows two custodians to be one person; None if nothing does."""
     if first.x5t_256 == second.x5t_256:
         return "one custodian"

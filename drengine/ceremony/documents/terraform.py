@@ -35,7 +35,7 @@ _SAVE_AGAIN_HINT: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Embedded:
+class EmbeddedDomain:
     """A security domain in one of Terraform's files.
 
     Attributes:
@@ -53,7 +53,7 @@ def is_terraform(data: bytes) -> bool:
     return _TERRAFORM_MARKERS.search(utf8_bytes(data)) is not None
 
 
-def embedded_domains(data: bytes) -> list[Embedded]:
+def embedded_domains(data: bytes) -> list[EmbeddedDomain]:
     """Return the different security domains in a state, `show -json` or `output -json`.
 
     Raises:
@@ -75,7 +75,7 @@ def embedded_domains(data: bytes) -> list[Embedded]:
             "reading Terraform's file: the state is encrypted",
             hint="Save the output of 'tofu show -json', and use that file.",
         )
-    unique: dict[bytes, Embedded] = {}
+    unique: dict[bytes, EmbeddedDomain] = {}
     for domain in domains:
         unique.setdefault(domain.data, domain)  # an output usually repeats a resource's attribute
     name_counts = Counter(domain.name for domain in unique.values())
@@ -89,7 +89,9 @@ def embedded_domains(data: bytes) -> list[Embedded]:
     return uniquely_named
 
 
-def preferred(domains: Sequence[Embedded], hsm: str, sha256: str = "") -> Embedded | None:
+def select_embedded_domain(
+    domains: Sequence[EmbeddedDomain], hsm: str, sha256: str = ""
+) -> EmbeddedDomain | None:
     """Choose a domain by its digest, else by its HSM, else because it is the only possible one.
 
     Return None if no domain fits, or if several fit equally well.
@@ -109,13 +111,13 @@ def preferred(domains: Sequence[Embedded], hsm: str, sha256: str = "") -> Embedd
     return candidates[0] if len(candidates) == 1 else None
 
 
-def _domains_in_resources(node: object) -> Iterator[Embedded]:
+def _domains_in_resources(node: object) -> Iterator[EmbeddedDomain]:
     if isinstance(node, dict):
         if data := _domain_bytes(node.get(_ATTRIBUTE)):
             name = node.get("name")
             hsm = _sanitize_name(name) if isinstance(name, str) else ""
             if hsm:
-                yield Embedded(hsm, hsm, data)
+                yield EmbeddedDomain(hsm, hsm, data)
         node = list(node.values())
     if isinstance(node, list):
         for child in node:
@@ -132,9 +134,9 @@ def _find_outputs(document: object) -> object:
     return values.get("outputs") if isinstance(values, dict) else None
 
 
-def _domains_in_outputs(node: object, path: tuple[str, ...]) -> Iterator[Embedded]:
+def _domains_in_outputs(node: object, path: tuple[str, ...]) -> Iterator[EmbeddedDomain]:
     if data := _domain_bytes(node):
-        yield Embedded(_sanitize_name(".".join(path)) or "output", "", data)
+        yield EmbeddedDomain(_sanitize_name(".".join(path)) or "output", "", data)
     elif isinstance(node, dict | list):
         children = node.items() if isinstance(node, dict) else enumerate(node)
         for key, child in children:
@@ -158,7 +160,7 @@ def _sanitize_name(name: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Managed:
+class ManagedResource:
     """An Azure resource in a Terraform state.
 
     Attributes:
@@ -172,7 +174,7 @@ class Managed:
     grant: str = ""
 
 
-def managed_resources(data: bytes) -> list[Managed]:
+def managed_resources(data: bytes) -> list[ManagedResource]:
     """Return the Azure resources in a state, or in `show -json` of a state or a saved plan.
 
     Raises:
@@ -225,7 +227,7 @@ def _resources_in_state(resources: Any) -> Iterator[tuple[str, str, Any]]:
                 yield block + index, resource["type"], instance.get("attributes") or {}
 
 
-def _to_azure_resource(address: str, kind: str, attributes: Any) -> Managed | None:
+def _to_azure_resource(address: str, kind: str, attributes: Any) -> ManagedResource | None:
     """Return a resource if it is an Azure resource with a printable Azure id; otherwise None."""
     resource_id = attributes.get("id")
     if not _AZURE_RESOURCE_TYPE.fullmatch(kind):
@@ -239,7 +241,7 @@ def _to_azure_resource(address: str, kind: str, attributes: Any) -> Managed | No
     grant = "/".join(guids) if all(map(_GUID.fullmatch, guids)) else ""
     if not (address + resource_id).isprintable():
         return None
-    return Managed(address, kind, resource_id, grant)
+    return ManagedResource(address, kind, resource_id, grant)
 
 
 def hcl(value: object) -> str:

@@ -46,7 +46,7 @@ TOOL: Final = "drengine"
 """The actor of the entries that drengine writes itself."""
 
 
-class Draft(NamedTuple):
+class DraftEntry(NamedTuple):
     """A transcript entry that is not written yet; `actor` is the name of the person who acted."""
 
     kind: str
@@ -54,13 +54,13 @@ class Draft(NamedTuple):
     body: Mapping[str, Any]
 
 
-def remark(text: str) -> Draft:
+def remark(text: str) -> DraftEntry:
     """Return an entry in which drengine itself notes a deviation from the script."""
-    return Draft("deviation", TOOL, {"text": text})
+    return DraftEntry("deviation", TOOL, {"text": text})
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class TranscriptEntry:
     """One entry of a transcript; `actor` is the name of the person who acted."""
 
     seq: int
@@ -92,17 +92,19 @@ class Room(NamedTuple):
 class Transcript:
     """A growing transcript."""
 
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[TranscriptEntry] = field(default_factory=list)
 
     @property
     def head(self) -> str:
         """The hash of the last entry."""
         return self.entries[-1].sha256 if self.entries else FIRST_PREV
 
-    def append(self, kind: str, actor: str, body: Mapping[str, Any], at_ms: int) -> Entry:
+    def append(self, kind: str, actor: str, body: Mapping[str, Any], at_ms: int) -> TranscriptEntry:
         """Add an entry. Its time is never before that of the last entry, even if `at_ms` is."""
         last_ms = self.entries[-1].at_ms if self.entries else at_ms
-        entry = Entry(len(self.entries), max(at_ms, last_ms), kind, actor, dict(body), self.head)
+        entry = TranscriptEntry(
+            len(self.entries), max(at_ms, last_ms), kind, actor, dict(body), self.head
+        )
         self.entries.append(entry)
         return entry
 
@@ -150,7 +152,7 @@ def _parse_transcript(data: bytes) -> Transcript:
     transcript = Transcript()
 
     def read(fields: Fields) -> None:
-        fields.each("entries", partial(_read_next_entry, transcript), least=1, most=MAX_ENTRIES)
+        fields.objects("entries", partial(_read_next_entry, transcript), least=1, most=MAX_ENTRIES)
         if transcript.head != fields.digest("head"):
             raise CeremonyError("its head is not the hash of its last entry")
 
@@ -168,7 +170,7 @@ def _read_next_entry(transcript: Transcript, fields: Fields) -> None:
     seq = fields.number("seq", least=0, most=MAX_ENTRIES)
     if not isinstance(body, dict):
         raise CeremonyError(f"the body of entry {seq} is not an object")
-    entry = Entry(
+    entry = TranscriptEntry(
         seq,
         fields.time("at_ms"),
         fields.choice("kind", KINDS),
@@ -195,7 +197,7 @@ _MAX_NUMBER: Final = 2**53
 # Custodians sign their contributions before there is a blob. This is signed afterwards, by a key
 # that the request names and that is destroyed together with the one-time key.
 @dataclass(frozen=True, slots=True)
-class Made:
+class BlobProvenance:
     """The signed record of how a restore blob was created; `made` in the transcript.
 
     Attributes:
@@ -233,14 +235,14 @@ class Made:
         return canonical(self.to_json())
 
 
-def read_made(value: object) -> Made:
+def read_provenance(value: object) -> BlobProvenance:
     """Read the `made` object of a `combined` entry; refuse missing and unknown members."""
     return read_object(value, "'made'", _read_provenance, "made.")
 
 
-def _read_provenance(fields: Fields) -> Made:
-    fields.same("type", MADE_TYPE)
-    return Made(
+def _read_provenance(fields: Fields) -> BlobProvenance:
+    fields.require_equal("type", MADE_TYPE)
+    return BlobProvenance(
         request=fields.digest("request"),
         head=fields.digest("head"),
         at_ms=fields.time("at_ms"),
@@ -248,7 +250,7 @@ def _read_provenance(fields: Fields) -> Made:
         blob_size=fields.number("blob_size", least=1, most=_MAX_NUMBER),
         exchange_subject=encoding.text(fields.raw("exchange_subject"), "'made.exchange_subject'"),
         custodians=fields.texts("custodians", most=MAX_CUSTODIANS),
-        misfits=tuple(fields.each("misfits", _read_misfit, least=0, most=MAX_CUSTODIANS)),
+        misfits=tuple(fields.objects("misfits", _read_misfit, least=0, most=MAX_CUSTODIANS)),
         twins=_read_twins(fields.raw("twins")),
         plain_ms=fields.number("plain_ms", least=1, most=_MAX_NUMBER),
         memory_locked=fields.flag("memory_locked"),
@@ -272,7 +274,7 @@ def _read_twins(value: object) -> tuple[tuple[str, ...], ...]:
     )
 
 
-def sentence_of(provenance: Made, request: CeremonyRequest) -> str:
+def describe_exposure(provenance: BlobProvenance, request: CeremonyRequest) -> str:
     """Return a sentence that says where the decrypted domain existed, and for how long."""
     return SENTENCE.format(pid=provenance.pid, host=request.combiner_host, ms=provenance.plain_ms)
 
@@ -280,7 +282,9 @@ def sentence_of(provenance: Made, request: CeremonyRequest) -> str:
 # A verifier rebuilds these entries from the request and the signed record, and compares them word
 # for word. So no one can accuse, omit or excuse a custodian between the signed head and
 # `combined`.
-def entries_of(provenance: Made, signature: bytes, request: CeremonyRequest) -> list[Draft]:
+def combining_entries(
+    provenance: BlobProvenance, signature: bytes, request: CeremonyRequest
+) -> list[DraftEntry]:
     """Return the entries between the signed head and the end of combining."""
     misfits = [remark(f"{reason}; the blob is made without it") for _, reason in provenance.misfits]
     twins = [
@@ -289,7 +293,7 @@ def entries_of(provenance: Made, signature: bytes, request: CeremonyRequest) -> 
     ]
     body = {
         "made": provenance.to_json(),
-        "sentence": sentence_of(provenance, request),
+        "sentence": describe_exposure(provenance, request),
         "signature": encode_base64(signature),
     }
-    return [*misfits, *twins, Draft("combined", request.combiner, body)]
+    return [*misfits, *twins, DraftEntry("combined", request.combiner, body)]

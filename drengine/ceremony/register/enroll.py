@@ -11,12 +11,12 @@ from typing import Any, Final
 
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.fields import require_text
-from drengine.ceremony.documents.register import Enrolment, Proof
+from drengine.ceremony.documents.register import Enrolment, PossessionProof
 from drengine.ceremony.register.store import verified_enrolment, verified_proof
 from drengine.ceremony.workers.messages import KeySource, TokenSource, write_order
 from drengine.ceremony.workers.spawn import ask_holder
 from drengine.files import require_new, write_new
-from drengine.keyfiles.encryption import require_long
+from drengine.keyfiles.encryption import require_long_passphrase
 from drengine.system import CARRIED_MODE
 
 _WORKER: Final = "drengine.ceremony.workers.enroll"
@@ -39,9 +39,9 @@ def make_keys(
     The key files get mode 0600. Existing files and short passphrases are refused beforehand.
     """
     if paths.key is not None and passphrase is not None:
-        require_long(passphrase, "the custodian's key")
+        require_long_passphrase(passphrase, "the custodian's key")
     if signing_passphrase is not None:
-        require_long(signing_passphrase, "the signing key")
+        require_long_passphrase(signing_passphrase, "the signing key")
     for path in (paths.key, paths.certificate, paths.signing):
         if path is not None:
             require_new(path, "a key")
@@ -78,7 +78,7 @@ class Keys:
     earlier: KeySource | None = None
 
 
-def public_half(signing: KeySource) -> bytes:
+def public_signing_key(signing: KeySource) -> bytes:
     """Open a signing key in a worker process, and return its public key."""
     order = {"do": "show", "signing": signing.absolute()}
     return decode_base64(_ask_worker(order, with_token=False)["key"])
@@ -86,7 +86,7 @@ def public_half(signing: KeySource) -> bytes:
 
 def enroll(
     keys: Keys, *, name: str, location: str, contact: str, at_ms: int
-) -> tuple[Enrolment, Proof]:
+) -> tuple[Enrolment, PossessionProof]:
     """Have a worker process decrypt a challenge and sign; return the enrolment and the proof."""
     order = {
         "do": "enroll",
@@ -101,7 +101,7 @@ def enroll(
     )
 
 
-def check(keys: Keys, *, at_ms: int, challenge: bytes | None = None) -> Proof:
+def prove_possession(keys: Keys, *, at_ms: int, challenge: bytes | None = None) -> PossessionProof:
     """Have a worker process prove that the custodian has the key. No share is opened."""
     response = _ask_for_proof(keys, {"do": "check"}, at_ms=at_ms, challenge=challenge)
     return verified_proof(decode_base64(response["proof"]))

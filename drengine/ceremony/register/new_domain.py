@@ -18,12 +18,12 @@ from drengine.ceremony.documents.domain import (
     SecurityDomain,
     parse_security_domain,
 )
-from drengine.ceremony.documents.request import Invited, in_common
+from drengine.ceremony.documents.request import InvitedCustodian, shared_identity
 from drengine.errors import CeremonyError, DomainError, InputFileError, QuorumError
 from drengine.keyfiles import certificates as certificate_formats
 
 if TYPE_CHECKING:
-    from drengine.ceremony.documents.register import Register
+    from drengine.ceremony.documents.register import CustodianRegister
 
 MIN_KEY_BITS: Final = 2048
 
@@ -66,17 +66,17 @@ def check_custodians(
     return der_certificates
 
 
-def _custodian_in_subject(der: bytes) -> Invited:
+def _custodian_in_subject(der: bytes) -> InvitedCustodian:
     """Return the custodian that a certificate names; without a common name, the name is empty."""
     certificate = load_certificate(der)
     subject = subject_of(certificate)
-    return Invited(thumbprint_of(certificate), subject if "CN=" in subject else "")
+    return InvitedCustodian(thumbprint_of(certificate), subject if "CN=" in subject else "")
 
 
-def check_people(custodians: Sequence[Invited]) -> None:
+def check_people(custodians: Sequence[InvitedCustodian]) -> None:
     """Refuse a domain of which one person would hold two shares."""
     for first, second in combinations(custodians, 2):
-        if common := in_common(first, second):
+        if common := shared_identity(first, second):
             raise QuorumError(
                 f"choosing the custodians of a security domain: {first.x5t_256} ({first.name}) and"
                 f" {second.x5t_256} ({second.name}) have {common} in common: one person would hold"
@@ -113,17 +113,17 @@ def check_new_domain(data: bytes, certificates: Sequence[bytes], required: int) 
 
 
 def names_in(
-    register: Register | None, certificates: Sequence[bytes], now_ms: int
-) -> list[Invited]:
+    register: CustodianRegister | None, certificates: Sequence[bytes], now_ms: int
+) -> list[InvitedCustodian]:
     """Look up each certificate's custodian in the register; the name is empty if not enrolled."""
     custodians = []
     for der in certificates:
         x5t_256 = thumbprint_of(load_certificate(der))
-        enrolment = None if register is None else register.of(x5t_256, now_ms)
+        enrolment = None if register is None else register.current_enrolment(x5t_256, now_ms)
         if enrolment is None:
-            custodians.append(Invited(x5t_256))
+            custodians.append(InvitedCustodian(x5t_256))
         else:
-            custodians.append(Invited(x5t_256, enrolment.name, enrolment.key))
+            custodians.append(InvitedCustodian(x5t_256, enrolment.name, enrolment.key))
     return custodians
 
 

@@ -10,8 +10,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from drengine.ceremony.documents.register import Enrolment, Line, Proof, Register
-from drengine.ceremony.documents.request import Invited, in_common
+from drengine.ceremony.documents.register import (
+    CustodianRegister,
+    Enrolment,
+    EnrolmentHistory,
+    PossessionProof,
+)
+from drengine.ceremony.documents.request import InvitedCustodian, shared_identity
 from drengine.model.times import DAY_MS
 
 SAME_PERSON: Final = "same person"
@@ -76,18 +81,23 @@ class Readiness:
         return self.ready - self.required
 
 
-def judge(
-    required: int, custodians: Sequence[str], register: Register, *, now_ms: int, max_days: int
+def judge_readiness(
+    required: int,
+    custodians: Sequence[str],
+    register: CustodianRegister,
+    *,
+    now_ms: int,
+    max_days: int,
 ) -> Readiness:
     """Return whether a domain's quorum can be reached."""
     statuses: list[CustodianStatus] = []
-    people: list[Invited] = []
+    people: list[InvitedCustodian] = []
     for x5t_256 in custodians:
         status = _custodian_status(x5t_256, register, now_ms=now_ms, max_days=max_days)
-        enrolment = register.of(x5t_256, now_ms)
+        enrolment = register.current_enrolment(x5t_256, now_ms)
         if enrolment is not None:
-            person = Invited(x5t_256, enrolment.name, enrolment.key)
-            if any(in_common(person, other) for other in people):
+            person = InvitedCustodian(x5t_256, enrolment.name, enrolment.key)
+            if any(shared_identity(person, other) for other in people):
                 status = replace(status, standing=SAME_PERSON)
             people.append(person)
         statuses.append(status)
@@ -95,9 +105,9 @@ def judge(
 
 
 def _custodian_status(
-    x5t_256: str, register: Register, *, now_ms: int, max_days: int
+    x5t_256: str, register: CustodianRegister, *, now_ms: int, max_days: int
 ) -> CustodianStatus:
-    history = register.line(x5t_256, now_ms)
+    history = register.history(x5t_256, now_ms)
     enrolment = history.current
     if enrolment is None:
         return _status_without_enrolment(x5t_256, register, history)
@@ -124,7 +134,9 @@ def _custodian_status(
     )
 
 
-def _status_without_enrolment(x5t_256: str, register: Register, history: Line) -> CustodianStatus:
+def _status_without_enrolment(
+    x5t_256: str, register: CustodianRegister, history: EnrolmentHistory
+) -> CustodianStatus:
     """Return the status of a certificate that has no valid enrolment."""
     enrolments = register.entries_of(x5t_256)
     if history.conflicting:
@@ -146,13 +158,18 @@ def _status_without_enrolment(x5t_256: str, register: Register, history: Line) -
     )
 
 
-def _age_in_days(register: Register, proof: Proof, now_ms: int) -> int:
+def _age_in_days(register: CustodianRegister, proof: PossessionProof, now_ms: int) -> int:
     proved_ms = register.proved_ms(proof) or 0
     return max(0, (now_ms - proved_ms) // DAY_MS)
 
 
 def _standing(
-    enrolment: Enrolment, register: Register, days: int | None, *, now_ms: int, max_days: int
+    enrolment: Enrolment,
+    register: CustodianRegister,
+    days: int | None,
+    *,
+    now_ms: int,
+    max_days: int,
 ) -> str:
     if days is not None and days <= max_days:
         return "ready"

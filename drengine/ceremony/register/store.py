@@ -17,10 +17,10 @@ from drengine.ceremony.documents.contribution import is_signed_by
 from drengine.ceremony.documents.register import (
     MAX_DOCUMENT_BYTES,
     Challenge,
+    CustodianRegister,
     Enrolment,
-    Proof,
-    Register,
-    contested,
+    PossessionProof,
+    describe_conflict,
     is_ahead,
     parse_challenge,
     parse_enrolment,
@@ -32,7 +32,7 @@ from drengine.model.canonical import sha256_hex
 from drengine.model.times import utc_seconds
 
 if TYPE_CHECKING:
-    from drengine.ceremony.documents.register import Line
+    from drengine.ceremony.documents.register import EnrolmentHistory
 
 _MAX_DOCUMENTS: Final = 2000
 # Anyone must be able to read a register, whatever the umask of the user who adds to it.
@@ -43,7 +43,7 @@ PROOF_PREFIX: Final = "proof-"
 CHALLENGE_PREFIX: Final = "challenge-"
 
 
-def read_register(folder: Path, *, may_be_empty: bool = False) -> Register:
+def read_register(folder: Path, *, may_be_empty: bool = False) -> CustodianRegister:
     """Read a register; every document in it must verify.
 
     Parameters:
@@ -72,7 +72,7 @@ def read_register(folder: Path, *, may_be_empty: bool = False) -> Register:
             ) from None
     if not enrolments and not may_be_empty:
         raise _empty_register_error(folder)
-    return Register(tuple(enrolments), tuple(proofs), tuple(challenges))
+    return CustodianRegister(tuple(enrolments), tuple(proofs), tuple(challenges))
 
 
 def _list_documents(folder: Path, *, may_be_empty: bool) -> list[Path]:
@@ -142,7 +142,7 @@ def verified_enrolment(data: bytes) -> Enrolment:
     return enrolment
 
 
-def verified_proof(data: bytes) -> Proof:
+def verified_proof(data: bytes) -> PossessionProof:
     """Read a proof of possession and check its signature."""
     proof = parse_proof(data)
     if not is_signed_by(proof.key, proof.signature, proof.signed_bytes()):
@@ -152,18 +152,18 @@ def verified_proof(data: bytes) -> Proof:
 
 _PREFIXES: Final[dict[type, str]] = {
     Enrolment: ENROLMENT_PREFIX,
-    Proof: PROOF_PREFIX,
+    PossessionProof: PROOF_PREFIX,
     Challenge: CHALLENGE_PREFIX,
 }
 
 
-def file_name_of(document: Enrolment | Proof | Challenge) -> str:
+def file_name_of(document: Enrolment | PossessionProof | Challenge) -> str:
     """Return a document's file name in a register."""
     short_hash = sha256_hex(document.x5t_256.encode())[:8]
     return f"{_PREFIXES[type(document)]}{short_hash}-{document.at_ms}.json"
 
 
-def add_to_register(folder: Path, document: Enrolment | Proof | Challenge) -> Path:
+def add_to_register(folder: Path, document: Enrolment | PossessionProof | Challenge) -> Path:
     """Write a document into a register, as a new file that everyone may read."""
     try:
         is_new = not folder.exists()
@@ -178,7 +178,7 @@ def add_to_register(folder: Path, document: Enrolment | Proof | Challenge) -> Pa
     return path
 
 
-def time_for(register: Register, now_ms: int) -> int:
+def next_enrolment_ms(register: CustodianRegister, now_ms: int) -> int:
     """Return the time for a new enrolment, which must be after all valid ones.
 
     That is `now_ms`, or slightly later if a machine with a faster clock wrote an enrolment.
@@ -191,7 +191,9 @@ def time_for(register: Register, now_ms: int) -> int:
     return max([now_ms, *(at_ms + 1 for at_ms in valid_times)])
 
 
-def require_open(register: Register, x5t_256: str, now_ms: int, *, another: bool) -> None:
+def require_enrollable(
+    register: CustodianRegister, x5t_256: str, now_ms: int, *, another: bool
+) -> None:
     """Check that a certificate may be enrolled, before any key is created or opened.
 
     Parameters:
@@ -206,7 +208,7 @@ def require_open(register: Register, x5t_256: str, now_ms: int, *, another: bool
         raise _missing_consent_error(current)
 
 
-def require_replaceable(register: Register, x5t_256: str, key: bytes, now_ms: int) -> None:
+def require_replaceable(register: CustodianRegister, x5t_256: str, key: bytes, now_ms: int) -> None:
     """Check that `key` is the enrolled signing key, before its replacement is created.
 
     Raises:
@@ -220,7 +222,7 @@ def require_replaceable(register: Register, x5t_256: str, key: bytes, now_ms: in
         raise _missing_consent_error(current)
 
 
-def require_following(register: Register, enrolment: Enrolment) -> None:
+def require_valid_successor(register: CustodianRegister, enrolment: Enrolment) -> None:
     """Refuse an enrolment unless it is the first, keeps the signing key, or has its consent."""
     history = _history_without_conflict(register, enrolment.x5t_256, enrolment.at_ms, "enrolling")
     if history.current is None:
@@ -230,10 +232,14 @@ def require_following(register: Register, enrolment: Enrolment) -> None:
         raise _missing_consent_error(history.current)
 
 
-def _history_without_conflict(register: Register, x5t_256: str, at_ms: int, activity: str) -> Line:
-    history = register.line(x5t_256, at_ms)
+def _history_without_conflict(
+    register: CustodianRegister, x5t_256: str, at_ms: int, activity: str
+) -> EnrolmentHistory:
+    history = register.history(x5t_256, at_ms)
     if history.conflicting:
-        raise CeremonyError(f"{activity}: {contested(x5t_256, history)}; nothing was written")
+        raise CeremonyError(
+            f"{activity}: {describe_conflict(x5t_256, history)}; nothing was written"
+        )
     return history
 
 
@@ -256,7 +262,7 @@ def _missing_consent_error(current: Enrolment) -> CeremonyError:
     )
 
 
-def require_enrolled(register: Register, x5t_256: str, now_ms: int) -> Enrolment:
+def require_enrolled(register: CustodianRegister, x5t_256: str, now_ms: int) -> Enrolment:
     """Return a certificate's valid enrolment; raise `CeremonyError` if it has none."""
     current = _history_without_conflict(register, x5t_256, now_ms, "checking a key").current
     if current is None:
@@ -268,7 +274,9 @@ def require_enrolled(register: Register, x5t_256: str, now_ms: int) -> Enrolment
     return current
 
 
-def require_counting(register: Register, proof: Proof, now_ms: int) -> None:
+def require_acceptable_proof(
+    register: CustodianRegister, proof: PossessionProof, now_ms: int
+) -> None:
     """Check that a proof would be accepted: its certificate is enrolled with this signing key."""
     enrolled = require_enrolled(register, proof.x5t_256, now_ms)
     if proof.key != enrolled.key:
@@ -280,7 +288,7 @@ def require_counting(register: Register, proof: Proof, now_ms: int) -> None:
         )
 
 
-def require_asked(register: Register, challenge: bytes) -> None:
+def require_registered_challenge(register: CustodianRegister, challenge: bytes) -> None:
     """Refuse a challenge that is not in the register."""
     parsed = parse_challenge(challenge)
     registered = {(stored.commit, stored.x5t_256) for stored in register.challenges}

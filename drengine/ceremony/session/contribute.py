@@ -37,7 +37,7 @@ _WORKER: Final = "drengine.ceremony.workers.contribute"
 
 
 @dataclass(frozen=True, slots=True)
-class Contributed:
+class ContributionReport:
     """A contribution, with how long and how safely its share was decrypted in the worker."""
 
     contribution: Contribution
@@ -46,15 +46,15 @@ class Contributed:
     swap_active: bool | None
 
 
-def as_named(request_bytes: bytes, domain_bytes: bytes) -> bytes:
+def match_requested_format(request_bytes: bytes, domain_bytes: bytes) -> bytes:
     """Return a domain file in the text format that gives it the digest in the request.
 
     The file is returned unchanged if no format does.
     """
-    return with_digest(domain_bytes, parse_request(request_bytes).domain_sha256)
+    return reformat_to_digest(domain_bytes, parse_request(request_bytes).domain_sha256)
 
 
-def with_digest(domain_bytes: bytes, expected: str) -> bytes:
+def reformat_to_digest(domain_bytes: bytes, expected: str) -> bytes:
     """Return a file in the encoding and line ends that give it the expected SHA-256.
 
     The file is returned unchanged if no combination does.
@@ -106,7 +106,7 @@ def require_code(request: CeremonyRequest, typed: str) -> None:
         )
 
 
-def contribute(order: ContributeOrder) -> Contributed:
+def contribute(order: ContributeOrder) -> ContributionReport:
     """Have a worker process open and seal the custodian's share, then check its contribution."""
     require_text(order.custodian, "the custodian's name")
     request = check_request_and_domain(order.request, order.domain, now_ms=order.at_ms)
@@ -123,7 +123,9 @@ def contribute(order: ContributeOrder) -> Contributed:
     contribution = parse_contribution(decode_base64(response["contribution"]))
     check_contribution(contribution, request, now_ms=order.at_ms)
     plain_ms = max(1, (ended_ns - response["since_ns"]) // 1_000_000)
-    return Contributed(contribution, plain_ms, response["memory_locked"], response["swap_active"])
+    return ContributionReport(
+        contribution, plain_ms, response["memory_locked"], response["swap_active"]
+    )
 
 
 def _check_certificate(request: CeremonyRequest, holder: KeySource | TokenSource, name: str) -> str:

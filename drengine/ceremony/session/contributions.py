@@ -12,14 +12,21 @@ from typing import TYPE_CHECKING, Final
 
 from drengine.ceremony.crypto.sealed_shares import (
     check_contribution,
-    counted_twice,
     drop_command,
-    find_same,
+    duplicate_error,
+    find_duplicate,
 )
 from drengine.ceremony.documents.contribution import Contribution, parse_contribution
 from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.request import CeremonyRequest
-from drengine.ceremony.documents.transcript import TOOL, Draft, Room, Transcript, has_room, remark
+from drengine.ceremony.documents.transcript import (
+    TOOL,
+    DraftEntry,
+    Room,
+    Transcript,
+    has_room,
+    remark,
+)
 from drengine.ceremony.session.socket import ATTESTATIONS_NAME, TRANSCRIPT_NAME
 from drengine.errors import CeremonyError, DrError, InputFileError
 from drengine.files import replace_file
@@ -98,7 +105,7 @@ class Contributions:
             "share_sha256": contribution.attestation.share_sha256,
             "reason": reason,
         }
-        self._transcript.note(Draft("dropped", by, body), at_ms=now_ms)
+        self._transcript.note(DraftEntry("dropped", by, body), at_ms=now_ms)
         del self._accepted[statement.x5t_256]
         self._dropped[sha256_hex(contribution.to_bytes())] = f"{by}: {reason}"
         with suppress(OSError):
@@ -106,10 +113,10 @@ class Contributions:
         return statement
 
     def _require_distinct(self, contribution: Contribution) -> None:
-        if duplicate := find_same(contribution, self._accepted.values()):
+        if duplicate := find_duplicate(contribution, self._accepted.values()):
             earlier, common = duplicate
             command = drop_command(str(self._folder), earlier.statement.x5t_256)
-            raise counted_twice(
+            raise duplicate_error(
                 earlier,
                 common,
                 contribution,
@@ -122,7 +129,7 @@ class Contributions:
         attestation = contribution.attestation
         statement = contribution.statement
         body = {"attestation": attestation.to_json()}
-        drafts = [Draft("contributed", statement.custodian, body)]
+        drafts = [DraftEntry("contributed", statement.custodian, body)]
         if not attestation.is_signed:
             drafts.append(remark(f"the contribution of {statement.custodian} is not signed"))
         if not statement.holder.encrypted:
@@ -191,7 +198,7 @@ class TranscriptWriter:
         """Whether the transcript has room only for the closing entries."""
         return not has_room(self._content, len(self._transcript.entries), spare=_RESERVED_ROOM)
 
-    def note(self, *drafts: Draft, at_ms: int) -> None:
+    def note(self, *drafts: DraftEntry, at_ms: int) -> None:
         """Write entries durably: either all of them or none.
 
         If the file was written but could not be synced, readers already see it. The entries are
@@ -235,7 +242,7 @@ class TranscriptWriter:
             self.show("refused", f"{what}: {message}")
             return
         try:
-            self.note(Draft("refused", TOOL, body), at_ms=at_ms)
+            self.note(DraftEntry("refused", TOOL, body), at_ms=at_ms)
         except CeremonyError as write_error:
             self.show("refused", f"{what}: {message}")
             self.show("warning", write_error.message)
@@ -254,7 +261,7 @@ def _serialize_within_limits(transcript: Transcript) -> bytes:
     return content
 
 
-def _format_for_screen(draft: Draft) -> str:
+def _format_for_screen(draft: DraftEntry) -> str:
     body = draft.body
     text = body.get("text") or body.get("message") or body.get("reason") or ""
     if draft.kind == "dropped":

@@ -18,18 +18,24 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from drengine.ceremony.crypto.certificates import subject_of, thumbprint_of
-from drengine.ceremony.crypto.recover import load_exchange_certificate, refuse_custodian
+from drengine.ceremony.crypto.recover import load_exchange_certificate, refuse_custodian_certificate
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.documents.encoding import decode_base64, encode_base64
 from drengine.ceremony.documents.fields import require_text
-from drengine.ceremony.documents.register import contested
+from drengine.ceremony.documents.register import describe_conflict
 from drengine.ceremony.documents.request import (
     CeremonyRequest,
-    Invited,
+    InvitedCustodian,
     check_request,
     parse_request,
 )
-from drengine.ceremony.documents.transcript import Draft, Made, entries_of, remark, sentence_of
+from drengine.ceremony.documents.transcript import (
+    BlobProvenance,
+    DraftEntry,
+    combining_entries,
+    describe_exposure,
+    remark,
+)
 from drengine.ceremony.session.contributions import Contributions, TranscriptWriter
 from drengine.ceremony.session.socket import (
     BLOB_NAME,
@@ -37,10 +43,10 @@ from drengine.ceremony.session.socket import (
     SOCKET_NAME,
     bind_in,
     is_own_user,
-    receive,
-    reply,
+    receive_message,
+    send_message,
 )
-from drengine.ceremony.workers.channel import place_of
+from drengine.ceremony.workers.channel import error_location
 from drengine.ceremony.workers.keeper import KeyProcess
 from drengine.ceremony.workers.messages import JoinOrder
 from drengine.errors import CeremonyError, DrError, InputFileError, InternalError, QuorumError
@@ -48,7 +54,7 @@ from drengine.files import replace_file, write_new
 from drengine.shell import command
 
 if TYPE_CHECKING:
-    from drengine.ceremony.documents.register import Register
+    from drengine.ceremony.documents.register import CustodianRegister
 
 _UNNOTED_CHANGE_MS: Final = 5 * 60_000
 """A change of this machine's clock up to this size isn't noted in the transcript."""
@@ -92,7 +98,7 @@ def make_request(
     *,
     domain: bytes,
     exchange_certificate: bytes,
-    register: Register,
+    register: CustodianRegister,
     combiner_key: bytes,
     combiner_signs: bytes,
     host: str,
@@ -109,7 +115,7 @@ def make_request(
         require_text(name, "target, purpose or a name")
     parsed_domain = parse_security_domain(domain)
     exchange = load_exchange_certificate(exchange_certificate)
-    refuse_custodian(exchange, parsed_domain.custodians)
+    refuse_custodian_certificate(exchange, parsed_domain.custodians)
     request = CeremonyRequest(
         ceremony=f"c-{secrets.token_hex(8)}",
         run_class=occasion.run_class,
@@ -139,7 +145,7 @@ def make_request(
     return request
 
 
-def _check_new_request(request: CeremonyRequest, register: Register, now_ms: int) -> None:
+def _check_new_request(request: CeremonyRequest, register: CustodianRegister, now_ms: int) -> None:
     """Refuse a request that custodians would refuse, before its code can be read aloud."""
     try:
         check_request(request)
@@ -159,11 +165,11 @@ def _check_new_request(request: CeremonyRequest, register: Register, now_ms: int
 
 
 def _register_files_hint(
-    message: str, request: CeremonyRequest, register: Register, now_ms: int
+    message: str, request: CeremonyRequest, register: CustodianRegister, now_ms: int
 ) -> str:
     """Return a hint that lists the register's files for the certificates named in `message`."""
     histories = {
-        custodian.x5t_256: register.line(custodian.x5t_256, now_ms)
+        custodian.x5t_256: register.history(custodian.x5t_256, now_ms)
         for custodian in request.custodians
     }
     files = [
@@ -174,18 +180,20 @@ def _register_files_hint(
     return f" In the register: {'; '.join(files)}." if files else ""
 
 
-def _invite(x5t_256: str, register: Register, now_ms: int) -> Invited:
-    history = register.line(x5t_256, now_ms)
+def _invite(x5t_256: str, register: CustodianRegister, now_ms: int) -> InvitedCustodian:
+    history = register.history(x5t_256, now_ms)
     if history.conflicting:
-        raise QuorumError(f"opening a ceremony: {contested(x5t_256, history)}; nothing was opened")
+        raise QuorumError(
+            f"opening a ceremony: {describe_conflict(x5t_256, history)}; nothing was opened"
+        )
     enrolment = history.current
     if enrolment is None:
-        return Invited(x5t_256)
-    return Invited(x5t_256, enrolment.name, enrolment.key)
+        return InvitedCustodian(x5t_256)
+    return InvitedCustodian(x5t_256, enrolment.name, enrolment.key)
 
 
 def _require_enrolled(
-    request: CeremonyRequest, register: Register, *, accept_unenrolled: bool
+    request: CeremonyRequest, register: CustodianRegister, *, accept_unenrolled: bool
 ) -> None:
     """Refuse another domain's register, and an incident with custodians who aren't enrolled.
 
@@ -221,7 +229,7 @@ def _require_register(request: CeremonyRequest, *, accept_unenrolled: bool) -> N
     )
 
 
-class Session:
+class CeremonySession:
     """An open ceremony.
 
     Parameters:
@@ -298,7 +306,7 @@ class Session:
         body = {"request": self.request.to_json(), "digest": self.request.digest, **self.memory}
         if channel:
             body["channel"] = channel
-        drafts = [Draft("opened", self.request.combiner, body)]
+        drafts = [DraftEntry("opened", self.request.combiner, body)]
         if self.may_be_swapped:
             how = "by the combiner" if channel else "with --accept-swap"
             accepted = f"; accepted {how}" if swap_accepted else ""
@@ -375,12 +383,12 @@ class Session:
                 connection.settimeout(_CLIENT_SECONDS)
                 if not is_own_user(connection):
                     return
-                message = receive(connection)
+                message = receive_message(connection)
             except Exception:  # noqa: BLE001 - whatever it is, it is not a valid message
                 return
             response = self._answer_or_refuse(message)
             try:
-                reply(connection, response)
+                send_message(connection, response)
             except OSError:
                 if "blob" in response:
                     self._transcript.show(
@@ -408,7 +416,8 @@ class Session:
         subject = action if isinstance(action, str) and action in self._handlers else "a message"
         refusal = InternalError(
             f"answering {subject!r}: the session failed with {type(error).__name__} at "
-            f"{place_of(error)}; what was asked for was refused, and the ceremony is open still",
+            f"{error_location(error)}; what was asked for was refused, and the ceremony is open"
+            " still",
             hint="Continue without this one, and report this place.",
         )
         self._transcript.refuse(subject, refusal, at_ms=self._now_ms())
@@ -501,7 +510,7 @@ class Session:
         )
 
     def _finish(
-        self, blob: bytes, provenance: Made, signature: bytes, now_ms: int
+        self, blob: bytes, provenance: BlobProvenance, signature: bytes, now_ms: int
     ) -> dict[str, Any]:
         """Save the blob, record it in the transcript, and only then destroy the one-time key."""
         try:
@@ -509,7 +518,9 @@ class Session:
                 self._transcript.show(
                     "warning", f"{self.blob_path} could not be synced to its disk: copy it now"
                 )
-            self._transcript.note(*entries_of(provenance, signature, self.request), at_ms=now_ms)
+            self._transcript.note(
+                *combining_entries(provenance, signature, self.request), at_ms=now_ms
+            )
         except DrError as error:
             with suppress(OSError):
                 self.blob_path.unlink(missing_ok=True)
@@ -523,7 +534,7 @@ class Session:
         self._transcript.show("combined", f"the blob is in {self.blob_path}")
         return {
             **provenance.to_json(),
-            "sentence": sentence_of(provenance, self.request),
+            "sentence": describe_exposure(provenance, self.request),
             "blob": encode_base64(blob),
             "kept": str(self.blob_path),
             "head": self._transcript.head,
@@ -542,7 +553,7 @@ class Session:
     def _record_deviation(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
         text = require_text(str(message["text"]), "the deviation")
         by = require_text(str(message["by"]), "the name")
-        self._transcript.note(Draft("deviation", by, {"text": text}), at_ms=now_ms)
+        self._transcript.note(DraftEntry("deviation", by, {"text": text}), at_ms=now_ms)
         return self._progress()
 
     def _cancel(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
@@ -563,7 +574,7 @@ class Session:
         body = {"why": outcome, "reason": reason, "one_time_key": "gone with its process"}
         try:
             self._transcript.note(
-                Draft("closed", actor or self.request.combiner, body), at_ms=now_ms
+                DraftEntry("closed", actor or self.request.combiner, body), at_ms=now_ms
             )
         except CeremonyError as write_error:
             self._transcript.show("closed", reason)

@@ -120,7 +120,7 @@ def ask_session(
             with _short_path(folder) as path:
                 connection.connect(path)
             _require_own_user(connection, folder)
-            reply(connection, message)
+            send_message(connection, message)
             connection.shutdown(socket.SHUT_WR)
             response = _read_line(connection)
     except _NOT_LISTENING as error:
@@ -169,7 +169,7 @@ def _require_own_user(connection: socket.socket, folder: Path) -> None:
         )
 
 
-def receive(connection: socket.socket) -> dict[str, Any]:
+def receive_message(connection: socket.socket) -> dict[str, Any]:
     """Read one message."""
     message = json.loads(_read_line(connection))
     if not isinstance(message, dict):
@@ -177,7 +177,7 @@ def receive(connection: socket.socket) -> dict[str, Any]:
     return message
 
 
-def reply(connection: socket.socket, message: dict[str, Any]) -> None:
+def send_message(connection: socket.socket, message: dict[str, Any]) -> None:
     """Send one message."""
     connection.sendall(json.dumps(message).encode("ascii") + b"\n")
 
@@ -203,7 +203,7 @@ _GROUP_AND_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 _NEW_FOLDER_HINT: Final = "Each ceremony has a folder of its own: give a new --session."
 
 
-def require_free(folder: Path) -> None:
+def require_empty_folder(folder: Path) -> None:
     """Refuse a path that exists and is not an empty folder."""
     try:
         is_empty = not any(folder.iterdir())
@@ -218,7 +218,7 @@ def require_free(folder: Path) -> None:
         raise InputFileError(f"opening a ceremony: {folder} is not empty", hint=_NEW_FOLDER_HINT)
 
 
-def take_folder(folder: Path) -> None:
+def prepare_folder(folder: Path) -> None:
     """Create a ceremony's folder, or make this user's existing empty folder private.
 
     Raises:
@@ -241,7 +241,7 @@ def take_folder(folder: Path) -> None:
     require_private(folder)
     # Check again, now that no one else can enter: a file that was put there before would be read
     # as a valid message.
-    require_free(folder)
+    require_empty_folder(folder)
 
 
 def require_private(folder: Path) -> None:

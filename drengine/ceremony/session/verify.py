@@ -10,18 +10,18 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from drengine.ceremony.crypto.sealed_shares import check_attestation, find_same
+from drengine.ceremony.crypto.sealed_shares import check_attestation, find_duplicate
 from drengine.ceremony.documents.contribution import Attestation, is_signed_by, parse_attestation
 from drengine.ceremony.documents.domain import MIN_REQUIRED, inspect_restore_blob
 from drengine.ceremony.documents.encoding import decode_base64
-from drengine.ceremony.documents.register import contested
+from drengine.ceremony.documents.register import describe_conflict
 from drengine.ceremony.documents.request import CeremonyRequest, parse_request
 from drengine.ceremony.documents.transcript import (
-    Entry,
-    Made,
+    BlobProvenance,
     Transcript,
-    entries_of,
-    read_made,
+    TranscriptEntry,
+    combining_entries,
+    read_provenance,
     read_transcript,
 )
 from drengine.errors import DrError, VerificationError
@@ -29,7 +29,7 @@ from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.times import utc_seconds
 
 if TYPE_CHECKING:
-    from drengine.ceremony.documents.register import Register
+    from drengine.ceremony.documents.register import CustodianRegister
 
 _OPENING_KINDS: Final = ("opened", "combined_on_one_machine")
 _UNSIGNED_SUFFIX: Final = " (added after the blob was made, and not signed)"
@@ -37,7 +37,7 @@ _HINT: Final = "Compare the transcript with the paper script and with the combin
 
 
 @dataclass(frozen=True, slots=True)
-class Proven:
+class VerifiedTranscript:
     """The facts in a verified transcript.
 
     Attributes:
@@ -104,7 +104,9 @@ class Proven:
         return document
 
 
-def prove(data: bytes, *, blob: bytes | None = None, register: Register | None = None) -> Proven:
+def prove(
+    data: bytes, *, blob: bytes | None = None, register: CustodianRegister | None = None
+) -> VerifiedTranscript:
     """Verify a transcript and return its facts.
 
     If `blob` is given, it must be the blob that the transcript names. If `register` is given, each
@@ -130,7 +132,7 @@ def prove(data: bytes, *, blob: bytes | None = None, register: Register | None =
 
 
 def require_enrolled_quorum(
-    verified: Proven, register: Register, required: int, now_ms: int
+    verified: VerifiedTranscript, register: CustodianRegister, required: int, now_ms: int
 ) -> None:
     """Refuse a transcript unless a quorum of currently enrolled custodians has signed it.
 
@@ -140,7 +142,7 @@ def require_enrolled_quorum(
     for attestation in verified.attestations:
         if not attestation.is_signed:
             continue
-        enrolment = register.of(attestation.statement.x5t_256, now_ms)
+        enrolment = register.current_enrolment(attestation.statement.x5t_256, now_ms)
         if enrolment is not None and enrolment.key == attestation.statement.key:
             signers.append(attestation)
     needed = max(required, verified.required, MIN_REQUIRED)
@@ -155,7 +157,7 @@ def _verification_error(problem: str) -> VerificationError:
     return VerificationError(f"proving the ceremony transcript: {problem}", hint=_HINT)
 
 
-def _verify_entries(transcript: Transcript) -> Proven:
+def _verify_entries(transcript: Transcript) -> VerifiedTranscript:
     entries = transcript.entries
     if entries[0].kind == "combined_on_one_machine":
         return _verify_one_machine(transcript)
@@ -180,7 +182,7 @@ def _verify_entries(transcript: Transcript) -> Proven:
             signed.append(attestation.statement.custodian)
         else:
             unsigned.append(attestation.statement.custodian)
-    return Proven(
+    return VerifiedTranscript(
         form="contribute",
         run_class=request.run_class,
         outcome=outcome,
@@ -201,12 +203,12 @@ def _verify_entries(transcript: Transcript) -> Proven:
     )
 
 
-def _verify_one_machine(transcript: Transcript) -> Proven:
+def _verify_one_machine(transcript: Transcript) -> VerifiedTranscript:
     first = transcript.entries[0]
     if any(entry.kind != "deviation" for entry in transcript.entries[1:]):
         raise _verification_error("it mixes a combination on one machine with a ceremony")
     body = first.body
-    return Proven(
+    return VerifiedTranscript(
         form="combine",
         run_class=str(body["class"]),
         outcome="combined",
@@ -220,7 +222,9 @@ def _verify_one_machine(transcript: Transcript) -> Proven:
     )
 
 
-def _verify_attestations(entries: Sequence[Entry], request: CeremonyRequest) -> list[Attestation]:
+def _verify_attestations(
+    entries: Sequence[TranscriptEntry], request: CeremonyRequest
+) -> list[Attestation]:
     """Check each contribution in order; return the attestations that were not dropped."""
     attestations: list[Attestation] = []
     for entry in entries:
@@ -231,7 +235,7 @@ def _verify_attestations(entries: Sequence[Entry], request: CeremonyRequest) -> 
         attestation = parse_attestation(canonical(entry.body["attestation"]))
         check_attestation(attestation, request)
         statement = attestation.statement
-        if find_same(attestation, attestations):
+        if find_duplicate(attestation, attestations):
             raise _verification_error(f"entry {entry.seq} counts {statement.custodian} twice")
         if entry.at_ms >= request.expires_ms:
             raise _verification_error(
@@ -241,7 +245,9 @@ def _verify_attestations(entries: Sequence[Entry], request: CeremonyRequest) -> 
     return attestations
 
 
-def _find_dropped_attestation(entry: Entry, attestations: Sequence[Attestation]) -> Attestation:
+def _find_dropped_attestation(
+    entry: TranscriptEntry, attestations: Sequence[Attestation]
+) -> Attestation:
     """Return the attestation whose contribution an entry says was dropped."""
     dropped = (entry.body["x5t_256"], entry.body["share_sha256"])
     for attestation in attestations:
@@ -250,7 +256,7 @@ def _find_dropped_attestation(entry: Entry, attestations: Sequence[Attestation])
     raise _verification_error(f"entry {entry.seq} drops a contribution that is not there")
 
 
-def _verify_outcome(entries: Sequence[Entry], combined: Sequence[Entry]) -> str:
+def _verify_outcome(entries: Sequence[TranscriptEntry], combined: Sequence[TranscriptEntry]) -> str:
     """Check that the ceremony opens, combines and closes in order; return its outcome."""
     closed = [entry for entry in entries if entry.kind == "closed"]
     if len(combined) > 1 or len(closed) > 1:
@@ -272,18 +278,22 @@ def _verify_outcome(entries: Sequence[Entry], combined: Sequence[Entry]) -> str:
     return outcome
 
 
-def _require_only(later_entries: Sequence[Entry], kinds: Sequence[str], event: str) -> None:
+def _require_only(
+    later_entries: Sequence[TranscriptEntry], kinds: Sequence[str], event: str
+) -> None:
     for entry in later_entries:
         if entry.kind not in kinds:
             raise _verification_error(f"entry {entry.seq} ({entry.kind}) comes after {event}")
 
 
-def _verify_provenance(entries: Sequence[Entry], combined: Entry, request: CeremonyRequest) -> Made:
+def _verify_provenance(
+    entries: Sequence[TranscriptEntry], combined: TranscriptEntry, request: CeremonyRequest
+) -> BlobProvenance:
     """Return the record of the blob, after verifying its signature by the request's one-time key.
 
     The entries from the signed head to `combined` must follow from that record, word for word.
     """
-    provenance = read_made(combined.body["made"])
+    provenance = read_provenance(combined.body["made"])
     signature = decode_base64(combined.body["signature"])
     if provenance.request != request.digest or not is_signed_by(
         request.combiner_signs, signature, provenance.signed_bytes()
@@ -300,7 +310,7 @@ def _verify_provenance(entries: Sequence[Entry], combined: Entry, request: Cerem
     at_ms = max(provenance.at_ms, signed_head.at_ms)
     expected = [
         (draft.kind, draft.actor, canonical(draft.body), at_ms)
-        for draft in entries_of(provenance, signature, request)
+        for draft in combining_entries(provenance, signature, request)
     ]
     actual = [
         (entry.kind, entry.actor, canonical(entry.body), entry.at_ms)
@@ -315,7 +325,7 @@ def _verify_provenance(entries: Sequence[Entry], combined: Entry, request: Cerem
 
 
 def _check_shares(
-    provenance: Made, request: CeremonyRequest, attestations: Sequence[Attestation]
+    provenance: BlobProvenance, request: CeremonyRequest, attestations: Sequence[Attestation]
 ) -> None:
     """Check the record of the blob against the contributions.
 
@@ -341,7 +351,7 @@ def _check_shares(
         raise _verification_error("the blob was combined after the request had expired")
 
 
-def _check_blob(verified: Proven, blob: bytes) -> None:
+def _check_blob(verified: VerifiedTranscript, blob: bytes) -> None:
     inspected = inspect_restore_blob(blob)
     if sha256_hex(blob) != verified.blob_sha256:
         raise _verification_error(
@@ -352,14 +362,14 @@ def _check_blob(verified: Proven, blob: bytes) -> None:
         raise _verification_error("the blob was made for another exchange certificate")
 
 
-def _check_register(verified: Proven, register: Register) -> None:
+def _check_register(verified: VerifiedTranscript, register: CustodianRegister) -> None:
     """Compare each signer with the enrolment that was valid when the statement was made.
 
     A custodian who was not enrolled when the ceremony was opened is shown as such, and skipped.
     """
     request = verified.request
     if request is not None and not any(
-        register.line(custodian.x5t_256, request.expires_ms).accepted
+        register.history(custodian.x5t_256, request.expires_ms).accepted
         for custodian in request.custodians
     ):
         raise _verification_error(
@@ -371,23 +381,23 @@ def _check_register(verified: Proven, register: Register) -> None:
             continue
         who = f"{statement.custodian} ({statement.x5t_256})"
         at_ms = _clamp_to_ceremony(verified.request, statement.at_ms)
-        history = register.line(statement.x5t_256, at_ms)
+        history = register.history(statement.x5t_256, at_ms)
         if not history.accepted:
             raise _verification_error(f"{who} was not in the register at {utc_seconds(at_ms)}")
         if history.conflicting:
-            raise _verification_error(contested(statement.x5t_256, history))
+            raise _verification_error(describe_conflict(statement.x5t_256, history))
         if statement.key not in history.keys_at(at_ms):
             raise _verification_error(
                 f"{who} signed with a key that is not the one enrolled at {utc_seconds(at_ms)}"
             )
 
 
-def _was_unenrolled(x5t_256: str, request: CeremonyRequest, register: Register) -> bool:
+def _was_unenrolled(x5t_256: str, request: CeremonyRequest, register: CustodianRegister) -> bool:
     """Return whether a custodian was invited without a key, and indeed had no enrolment then."""
-    invited = request.invited(x5t_256)
+    invited = request.find_custodian(x5t_256)
     if invited is None or invited.key:
         return False
-    enrolments = register.line(x5t_256, request.opened_ms).accepted
+    enrolments = register.history(x5t_256, request.opened_ms).accepted
     return not any(enrolment.at_ms <= request.opened_ms for enrolment in enrolments)
 
 
@@ -398,7 +408,7 @@ def _clamp_to_ceremony(request: CeremonyRequest | None, at_ms: int) -> int:
     return min(max(at_ms, request.opened_ms), request.expires_ms)
 
 
-def _list_deviations(entries: Sequence[Entry]) -> tuple[str, ...]:
+def _list_deviations(entries: Sequence[TranscriptEntry]) -> tuple[str, ...]:
     combined_seq = next((entry.seq for entry in entries if entry.kind == "combined"), len(entries))
     return tuple(
         f"{entry.actor}: {entry.body['text']}{_UNSIGNED_SUFFIX if entry.seq > combined_seq else ''}"
@@ -422,7 +432,7 @@ def _add_reported_gaps(
     return (*remarks, *missing)
 
 
-def _list_dropped(entries: Sequence[Entry]) -> tuple[str, ...]:
+def _list_dropped(entries: Sequence[TranscriptEntry]) -> tuple[str, ...]:
     return tuple(
         f"{entry.body['custodian']} ({entry.body['x5t_256']}) by {entry.actor}: "
         f"{entry.body['reason']}"
@@ -431,7 +441,7 @@ def _list_dropped(entries: Sequence[Entry]) -> tuple[str, ...]:
     )
 
 
-def _list_refusals(entries: Sequence[Entry]) -> tuple[str, ...]:
+def _list_refusals(entries: Sequence[TranscriptEntry]) -> tuple[str, ...]:
     return tuple(
         f"{entry.body['what']}: {entry.body['message']} ({entry.body['code']})"
         for entry in entries

@@ -44,7 +44,7 @@ def offer_channel() -> socket.socket:
     return own_end
 
 
-def take(control: socket.socket, child: int) -> socket.socket | None:
+def accept_channel(control: socket.socket, child: int) -> socket.socket | None:
     """Return the socket that a child sends; None if the child ended without sending one.
 
     Parameters:
@@ -64,7 +64,7 @@ def take(control: socket.socket, child: int) -> socket.socket | None:
     channel.settimeout(control.gettimeout())
     try:
         if sys.platform == "linux":
-            require_unseen(_peer_pid(channel), child)
+            require_untraced(_peer_pid(channel), child)
     except BaseException:
         channel.close()
         raise
@@ -73,7 +73,7 @@ def take(control: socket.socket, child: int) -> socket.socket | None:
 
 # A process that is traced from its start may have its forks traced, too. A tracer of the parent
 # itself is not checked for: it sees every message anyway.
-def require_unseen(worker: int, child: int) -> None:
+def require_untraced(worker: int, child: int) -> None:
     """Check that `worker` is a fork of `child`, and that no other process traces either.
 
     Raises:
@@ -159,7 +159,7 @@ def encode_refusal(error: Exception) -> bytes:
     return write_refusal(error if isinstance(error, DrError) else unexpected_error(error))
 
 
-def place_of(error: BaseException) -> str:
+def error_location(error: BaseException) -> str:
     """Return the file and line that raised an exception, whose text could quote a secret."""
     place = "an unknown place"
     traceback = error.__traceback__
@@ -172,7 +172,8 @@ def place_of(error: BaseException) -> str:
 def unexpected_error(error: Exception) -> InternalError:
     """Return an error that names an unexpected exception's type and location, but not its text."""
     return InternalError(
-        f"the process that opens keys failed with {type(error).__name__} at {place_of(error)}; "
+        f"the process that opens keys failed with {type(error).__name__} at"
+        f" {error_location(error)}; "
         "nothing was made, and its text is withheld because it could quote a secret",
         hint="Report this place. With all keys in one place the blob can also be made with "
         "'az keyvault security-domain restore-blob'.",

@@ -22,7 +22,7 @@ from drengine.ceremony.workers.messages import CombineRequest, CustodianUsed, re
 from drengine.errors import QuorumError, ShareError
 
 if TYPE_CHECKING:
-    from drengine.ceremony.crypto.shamir import Share
+    from drengine.ceremony.crypto.shamir import ShamirShare
     from drengine.ceremony.documents.domain import SecurityDomain
     from drengine.ceremony.workers.hardening import Hardening
 
@@ -36,7 +36,7 @@ def perform(request: CombineRequest, hardening: Hardening) -> dict[str, Any]:
     """Open the quorum's shares, open the domain and make the blob."""
     domain = parse_security_domain(request.domain)
     exchange = recover.load_exchange_certificate(request.exchange_certificate)
-    recover.refuse_custodian(exchange, domain.custodians)
+    recover.refuse_custodian_certificate(exchange, domain.custodians)
     recover.require_quorum(domain, len(request.keys))
     keys = _open_keys(request)
     shares = _open_shares(domain, keys)
@@ -76,8 +76,8 @@ def _open_keys(request: CombineRequest) -> list[CustodianKey]:
     return keys
 
 
-def _open_shares(domain: SecurityDomain, keys: list[CustodianKey]) -> list[Share]:
-    shares: list[Share] = []
+def _open_shares(domain: SecurityDomain, keys: list[CustodianKey]) -> list[ShamirShare]:
+    shares: list[ShamirShare] = []
     key_by_holder: dict[str, CustodianKey] = {}
     for key in keys:
         try:
@@ -95,7 +95,7 @@ def _open_shares(domain: SecurityDomain, keys: list[CustodianKey]) -> list[Share
     return shares
 
 
-def _describe_custodian(key: CustodianKey, share: Share) -> CustodianUsed:
+def _describe_custodian(key: CustodianKey, share: ShamirShare) -> CustodianUsed:
     is_listed = key.certificate is not None and bool(
         listed_thumbprint(key.certificate, {share.holder})
     )

@@ -35,7 +35,7 @@ from drengine.model.canonical import sha256_hex
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from drengine.ceremony.crypto.shamir import Share
+    from drengine.ceremony.crypto.shamir import ShamirShare
     from drengine.ceremony.documents.domain import SecurityDomain
     from drengine.ceremony.documents.request import CeremonyRequest
     from drengine.ceremony.workers.hardening import Hardening
@@ -64,7 +64,7 @@ class _OpenedShares:
         misfits: the reason for each share that does not fit, by x5t#S256.
     """
 
-    shares: list[Share] = field(default_factory=list, repr=False)
+    shares: list[ShamirShare] = field(default_factory=list, repr=False)
     x5t_256_of: dict[str, str] = field(default_factory=dict)
     misfits: dict[str, str] = field(default_factory=dict)
 

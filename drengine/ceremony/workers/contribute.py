@@ -41,7 +41,7 @@ from drengine.model.canonical import sha256_hex
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from drengine.ceremony.crypto.shamir import Share
+    from drengine.ceremony.crypto.shamir import ShamirShare
     from drengine.ceremony.documents.contribution import HolderFacts
     from drengine.ceremony.workers.hardening import Hardening
 
@@ -101,7 +101,7 @@ def _require_encrypted(
 def _seal_and_sign(
     order: ContributeOrder,
     request: CeremonyRequest,
-    share: Share,
+    share: ShamirShare,
     facts: HolderFacts,
     signing_key: Ed25519PrivateKey | None,
 ) -> Contribution:

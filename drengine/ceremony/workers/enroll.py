@@ -27,7 +27,7 @@ from drengine.ceremony.documents.register import (
     NONCE_BYTES,
     Challenge,
     Enrolment,
-    Proof,
+    PossessionProof,
     parse_challenge,
 )
 from drengine.ceremony.workers.channel import serve_once
@@ -35,7 +35,7 @@ from drengine.ceremony.workers.keys import open_signing_key
 from drengine.ceremony.workers.messages import read_order
 from drengine.ceremony.workers.token import open_holder
 from drengine.errors import CeremonyError, ShareError
-from drengine.keyfiles.encryption import lock_key
+from drengine.keyfiles.encryption import encrypt_private_key
 from drengine.model.canonical import sha256_hex
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ def make_keys(order: dict[str, Any]) -> dict[str, str]:
 
 def _private_key_pem(key: rsa.RSAPrivateKey | Ed25519PrivateKey, passphrase: bytes | None) -> bytes:
     if passphrase is not None:
-        return lock_key(key, passphrase)
+        return encrypt_private_key(key, passphrase)
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
@@ -122,7 +122,7 @@ def prove_possession(order: dict[str, Any]) -> dict[str, str]:
             challenge = parse_challenge(order["challenge"])
         nonce = open_challenge(challenge, certificate, holder)
         facts = holder.facts
-    proof = Proof(
+    proof = PossessionProof(
         x5t_256=thumbprint_of(certificate),
         nonce=nonce,
         challenger=challenger,

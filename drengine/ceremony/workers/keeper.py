@@ -25,9 +25,9 @@ from cryptography.hazmat.primitives.serialization import (
 
 from drengine.ceremony.documents.contribution import public_bytes
 from drengine.ceremony.documents.encoding import decode_base64, encode_base64
-from drengine.ceremony.documents.transcript import Made, read_made
+from drengine.ceremony.documents.transcript import BlobProvenance, read_provenance
 from drengine.ceremony.workers import messages, spawn
-from drengine.ceremony.workers.channel import Traced, require_unseen
+from drengine.ceremony.workers.channel import Traced, require_untraced
 from drengine.ceremony.workers.hardening import continue_unseen, harden
 from drengine.ceremony.workers.messages import JoinOrder
 from drengine.errors import CeremonyError, DrError
@@ -92,10 +92,10 @@ def _attempt(line: bytes, private_der: bytes, sign: Callable[[bytes], bytes]) ->
     return json.dumps(response).encode("ascii")
 
 
-def build_provenance(order: JoinOrder, report: dict[str, Any], ended_ns: int) -> Made:
+def build_provenance(order: JoinOrder, report: dict[str, Any], ended_ns: int) -> BlobProvenance:
     """Build the record to sign from the order and the report of the process that combined."""
     blob = decode_base64(report["blob"])
-    return Made(
+    return BlobProvenance(
         request=sha256_hex(order.request),
         head=order.head,
         at_ms=order.now_ms,
@@ -157,17 +157,19 @@ class KeyProcess:
         if sys.platform != "linux":
             return
         try:
-            require_unseen(worker, self._running.pid)
+            require_untraced(worker, self._running.pid)
         except Traced as error:
             problem = f"that would keep the one-time key is not used: {error}"
-            raise spawn.no_answer("opening a ceremony", problem, hint=spawn.UNTRACED) from None
+            raise spawn.no_response_error(
+                "opening a ceremony", problem, hint=spawn.TRACED_HINT
+            ) from None
         except OSError:
             raise self._reap() from None
 
-    def combine(self, order: JoinOrder) -> tuple[bytes, Made, bytes]:
+    def combine(self, order: JoinOrder) -> tuple[bytes, BlobProvenance, bytes]:
         """Create the blob in a new process; return it, its record and the record's signature."""
         if self._running.stdin is None:
-            raise spawn.no_answer("combining", "is not there")
+            raise spawn.no_response_error("combining", "is not there")
         try:
             self._running.stdin.write(messages.write_order(order) + b"\n")
             self._running.stdin.flush()
@@ -176,7 +178,7 @@ class KeyProcess:
         response = self._read()
         return (
             decode_base64(response["blob"]),
-            read_made(response["made"]),
+            read_provenance(response["made"]),
             decode_base64(response["signature"]),
         )
 
@@ -209,4 +211,4 @@ class KeyProcess:
         how = self.how_it_ended()
         self._running.kill()
         self._running.wait()
-        return spawn.no_answer("combining", f"that keeps the one-time key {how}")
+        return spawn.no_response_error("combining", f"that keeps the one-time key {how}")

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import drengine
-from drengine.ceremony.workers.channel import Traced, read_to_end, take
+from drengine.ceremony.workers.channel import Traced, accept_channel, read_to_end
 from drengine.ceremony.workers.hardening import clear_dumpable
 from drengine.ceremony.workers.messages import read_result
 from drengine.errors import CeremonyError
@@ -31,7 +31,7 @@ _TOKEN_ENVIRONMENT: Final = (
     *("USERPROFILE", "APPDATA", "LOCALAPPDATA", "PROGRAMDATA", "PROGRAMFILES", "PROGRAMFILES(X86)"),
 )
 """The variables through which PKCS#11 modules find their configuration; only passed for tokens."""
-UNTRACED: Final = (
+TRACED_HINT: Final = (
     "Find out what that process is, and end it. 'sysctl kernel.yama.ptrace_scope=1' keeps programs "
     "of one user from tracing what they did not start. Then try again."
 )
@@ -87,14 +87,14 @@ def ask_child(
         response, status = ask(start, request, child_environment(with_token=with_token), doing)
     except (TimeoutError, subprocess.TimeoutExpired):
         problem = f"did not answer within {CHILD_SECONDS} seconds and was ended"
-        raise no_answer(doing, problem) from None
+        raise no_response_error(doing, problem) from None
     ended_ns = time.perf_counter_ns()  # the same clock in all processes; CLOCK_MONOTONIC on Linux
     if status != 0:
-        raise no_answer(doing, how_it_ended(status))
+        raise no_response_error(doing, how_it_ended(status))
     try:
         return read_result(response), ended_ns
     except (ValueError, KeyError, TypeError):
-        raise no_answer(doing, "broke off in the middle of its answer") from None
+        raise no_response_error(doing, "broke off in the middle of its answer") from None
 
 
 # On Windows, a pair of sockets would be a TCP connection, which other users' tools can capture.
@@ -110,7 +110,7 @@ def _ask_by_pipes(start: str, request: bytes, env: dict[str, str], doing: str) -
             check=False,
         )
     except OSError as error:
-        raise no_answer(doing, f"could not be started: {error.strerror}") from None
+        raise no_response_error(doing, f"could not be started: {error.strerror}") from None
     json_lines = (line for line in reversed(completed.stdout.splitlines()) if line.startswith(b"{"))
     return next(json_lines, b""), completed.returncode
 
@@ -136,18 +136,18 @@ def _ask_by_socket(
         except TimeoutError:
             raise  # an OSError, but the child is still running
         except Traced as error:
-            raise no_answer(doing, f"was not asked: {error}", hint=UNTRACED) from None
+            raise no_response_error(doing, f"was not asked: {error}", hint=TRACED_HINT) from None
         except PermissionError as error:
-            raise no_answer(doing, f"was not asked: {error}") from None
+            raise no_response_error(doing, f"was not asked: {error}") from None
         except OSError:
-            raise no_answer(doing, how_it_ended(child.wait(CHILD_SECONDS))) from None
+            raise no_response_error(doing, how_it_ended(child.wait(CHILD_SECONDS))) from None
         finally:
             child.kill()
 
 
 def _exchange(child: subprocess.Popen[bytes], control: socket.socket, request: bytes) -> bytes:
     """Send the request when the child is ready for it, and return the response."""
-    channel = take(control, child.pid)
+    channel = accept_channel(control, child.pid)
     if channel is None:  # the child couldn't harden itself, and reports that on standard output
         return child.stdout.read() if child.stdout else b""
     with channel:
@@ -163,7 +163,7 @@ def how_it_ended(returncode: int) -> str:
     return f"ended with status {returncode} before it answered"
 
 
-def no_answer(doing: str, what: str, *, hint: str = "") -> CeremonyError:
+def no_response_error(doing: str, what: str, *, hint: str = "") -> CeremonyError:
     """Return the error for a child that gave no response."""
     return CeremonyError(
         f"{doing}: the process that opens keys {what}; nothing was written",

@@ -93,12 +93,14 @@ def combine_command(
         combined = combine_in_session(session, contributions, out)
         facts = {"form": "contribute", **combined}
         text = session_result_text(combined)
-        return output.result(output_format, "drengine/ceremony-combined/v1", facts, text)
+        return output.print_result(output_format, "drengine/ceremony-combined/v1", facts, text)
     if contributions or one_machine["sd_file"] is None or one_machine["exchange_cert"] is None:
         raise UsageError("--key needs --sd-file and --exchange-cert, and no --contribution")
     report = _combine_on_one_machine(out=out, **one_machine)
     facts = report.to_json()
-    return output.result(output_format, str(facts["schema"]), facts, _one_machine_text(report))
+    return output.print_result(
+        output_format, str(facts["schema"]), facts, _one_machine_text(report)
+    )
 
 
 def _combine_on_one_machine(

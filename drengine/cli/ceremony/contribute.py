@@ -14,16 +14,16 @@ import click
 from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.ceremony import prompts
-from drengine.cli.ceremony.prompts import FILE, STANDARD, holder_options
+from drengine.cli.ceremony.prompts import FILE, STANDARD_STREAM, holder_options
 from drengine.errors import UsageError
 
 if TYPE_CHECKING:
     from drengine.ceremony.documents.request import CeremonyRequest
-    from drengine.ceremony.session.contribute import Contributed
+    from drengine.ceremony.session.contribute import ContributionReport
     from drengine.ceremony.workers.messages import KeySource, TokenSource
 
 
-def sources_of(holder: dict[str, Any]) -> tuple[KeySource | TokenSource, KeySource | None]:
+def read_key_sources(holder: dict[str, Any]) -> tuple[KeySource | TokenSource, KeySource | None]:
     """Return the sources of the custodian key and the signing key, with their passphrases or PIN.
 
     `holder` has the values of `holder_options`. The second source is None without --signing-key.
@@ -122,16 +122,16 @@ def contribute_command(
     from drengine.ceremony.documents.request import MAX_REQUEST_BYTES, parse_request  # noqa: PLC0415 - lazy
     from drengine.ceremony.domain_file import read_domain_file  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.session.contribute import (  # noqa: PLC0415 - lazy for --help
-        as_named,
         check_request_and_domain,
         contribute,
+        match_requested_format,
         require_code,
     )
     from drengine.ceremony.workers.messages import ContributeOrder  # noqa: PLC0415 - lazy
     from drengine.files import require_new  # noqa: PLC0415 - lazy
     from drengine.installation import tool_facts  # noqa: PLC0415 - lazy for --help
 
-    if out != STANDARD:
+    if out != STANDARD_STREAM:
         require_new(out, "the contribution")
     elif output_format == "json":
         raise UsageError("--out - puts the contribution on standard output; give -o json a file")
@@ -140,13 +140,13 @@ def contribute_command(
     request_bytes = prompts.read_message(request, "the ceremony request", MAX_REQUEST_BYTES)
     request_bytes = request_bytes.removesuffix(b"\n")
     domain_file = read_domain_file(sd_file, sha256=parse_request(request_bytes).domain_sha256)
-    domain = as_named(request_bytes, domain_file)
+    domain = match_requested_format(request_bytes, domain_file)
     now_ms = Home.from_environment().clock().now_ms()
     ceremony_request = check_request_and_domain(request_bytes, domain, now_ms=now_ms)
     _show_request(ceremony_request)
     prompts.warn_of_tracing()
     require_code(ceremony_request, prompts.ask_code(code))
-    custodian_key, signing_key = sources_of(holder)
+    custodian_key, signing_key = read_key_sources(holder)
     tool = tool_facts()
     contributed = contribute(
         ContributeOrder(
@@ -164,7 +164,7 @@ def contribute_command(
     )
     content = contributed.contribution.to_bytes()
     prompts.write_message(out, content, "the contribution")
-    prompts.print_code(content, qr_png, terminal=qr)
+    prompts.print_qr_code(content, qr_png, terminal=qr)
     if output_format == "json":
         output.emit("drengine/ceremony-contributed/v1", _contribution_facts(contributed, out))
     else:
@@ -172,7 +172,7 @@ def contribute_command(
     return 0
 
 
-def _contribution_facts(contributed: Contributed, out: Path) -> dict[str, Any]:
+def _contribution_facts(contributed: ContributionReport, out: Path) -> dict[str, Any]:
     """Return the JSON result, which doesn't contain the share."""
     return {
         "out": str(out),
@@ -200,13 +200,13 @@ def _show_request(request: CeremonyRequest) -> None:
         output.talk(line)
 
 
-def _show_contribution(contributed: Contributed, out: Path) -> None:
+def _show_contribution(contributed: ContributionReport, out: Path) -> None:
     plain_ms = contributed.plain_milliseconds
     statement = contributed.contribution.statement
     holder = statement.holder
     key_storage = f"token {holder.token_label!r}" if holder.kind == "pkcs11" else "PEM file"
     signed = "signed" if statement.key else "NOT SIGNED: no signing key was given"
-    destination = "standard output" if out == STANDARD else str(out)
+    destination = "standard output" if out == STANDARD_STREAM else str(out)
     output.talk(f"✓ contribution of {statement.custodian} ({key_storage}, {signed}): {destination}")
     output.talk(
         f"  Your share was plain in one process for {plain_ms} ms at most; that"

@@ -17,7 +17,7 @@ from drengine.app.home import Home
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.ceremony.prompts import FILE
-from drengine.cli.ceremony.register import say_remarks
+from drengine.cli.ceremony.register import warn_of_ignored_entries
 from drengine.cli.options import auth_option
 from drengine.engine.core.retry import poll_delay_ms, status_after_failed_poll
 from drengine.errors import AzureError, GuardError, QuorumError, StepFailed
@@ -97,7 +97,7 @@ def init_domain_command(
             hsm, custodian_certificates, quorum, out, record_path, auth, active_too=active_too
         )
     )
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/domain-created/v1",
         facts,
@@ -124,7 +124,7 @@ def _identify_custodians(
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
 
     register = None if folder is None else read_register(folder)
-    say_remarks(register)
+    warn_of_ignored_entries(register)
     people = names_in(register, certificates, Home.from_environment().clock().now_ms())
     for path, person in zip(paths, people, strict=True):
         output.talk(f"  {path.name}  x5t#S256 {person.x5t_256}  {person.name}".rstrip())

@@ -18,8 +18,8 @@ import click
 from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.ceremony import prompts
-from drengine.cli.ceremony.prompts import FILE, STANDARD, class_option
-from drengine.cli.ceremony.register import say_remarks
+from drengine.cli.ceremony.prompts import FILE, STANDARD_STREAM, class_option
+from drengine.cli.ceremony.register import warn_of_ignored_entries
 from drengine.errors import DrError, GuardError, UsageError
 from drengine.model.times import HOUR_MS
 from drengine.shell import command
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from drengine.ceremony.documents.domain import SecurityDomain
     from drengine.ceremony.documents.request import CeremonyRequest
     from drengine.ceremony.documents.script import Script
-    from drengine.ceremony.session.session import Occasion, Session
+    from drengine.ceremony.session.session import CeremonySession, Occasion
     from drengine.ceremony.workers.keeper import KeyProcess
 
 _MAX_CERTIFICATE_BYTES: Final = 64 * 1024
@@ -122,8 +122,8 @@ def open_command(
     if qr_png is not None:
         require_new(qr_png, "the QR code", option="--qr-png")
     if qr or qr_png is not None:
-        prompts.require_codes("nothing was opened")
-    catch_ends()
+        prompts.require_qr_package("nothing was opened")
+    interrupt_on_termination()
     ceremony = _create_session(
         occasion, session, sd_file, exchange_cert, register, accept_swap=accept_swap
     )
@@ -138,21 +138,21 @@ def open_command(
             _warn_of_swap()
         prompts.warn_of_tracing()
         try:
-            prompts.print_code(ceremony.request.to_bytes(), qr_png, terminal=qr)
+            prompts.print_qr_code(ceremony.request.to_bytes(), qr_png, terminal=qr)
         except DrError as error:  # the ceremony is already announced, and needs no QR code
             output.talk(f"⚠ {error.message}. {error.hint}")
 
     return _serve(ceremony, announce)
 
 
-def catch_ends() -> None:
+def interrupt_on_termination() -> None:
     """Treat SIGTERM and a closed terminal like Ctrl-C, so that the transcript records the end."""
     for signal_number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(signal_number) is not signal.SIG_IGN:  # nohup
             signal.signal(signal_number, _raise_interrupt)
 
 
-def _serve(ceremony: Session, announce: Callable[[], None]) -> int:
+def _serve(ceremony: CeremonySession, announce: Callable[[], None]) -> int:
     """Announce the ceremony and handle its commands until it is closed; return the exit code."""
     try:
         ceremony.serve(announce)
@@ -194,14 +194,14 @@ def _create_session(
     register: Path | None,
     *,
     accept_swap: bool,
-) -> Session:
+) -> CeremonySession:
     """Create the one-time key, the request and the session's folder."""
     from drengine.app.this_host import host_name  # noqa: PLC0415 - lazy for --help
-    from drengine.ceremony.documents.register import Register  # noqa: PLC0415 - lazy for --help
+    from drengine.ceremony.documents.register import CustodianRegister  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.domain_file import read_domain_file  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
-    from drengine.ceremony.session.session import Session, make_request  # noqa: PLC0415 - lazy
-    from drengine.ceremony.session.socket import require_free, take_folder  # noqa: PLC0415 - lazy
+    from drengine.ceremony.session.session import CeremonySession, make_request  # noqa: PLC0415 - lazy
+    from drengine.ceremony.session.socket import prepare_folder, require_empty_folder  # noqa: PLC0415 - lazy
     from drengine.ceremony.workers.keeper import KeyProcess  # noqa: PLC0415 - lazy for --help
     from drengine.files import read_file  # noqa: PLC0415 - lazy for --help
     from drengine.installation import tool_facts  # noqa: PLC0415 - lazy for --help
@@ -210,9 +210,9 @@ def _create_session(
     certificate = read_file(
         exchange_cert, "the exchange certificate", max_bytes=_MAX_CERTIFICATE_BYTES
     )
-    custodian_register = Register() if register is None else read_register(register)
-    say_remarks(custodian_register)
-    require_free(folder)
+    custodian_register = CustodianRegister() if register is None else read_register(register)
+    warn_of_ignored_entries(custodian_register)
+    require_empty_folder(folder)
     clock = Home.from_environment().clock()
     key_process = KeyProcess()
     try:
@@ -228,8 +228,8 @@ def _create_session(
             now_ms=clock.now_ms(),
             tool=tool_facts(),
         )
-        take_folder(folder)  # only now: a refused request leaves no folder
-        return Session(
+        prepare_folder(folder)  # only now: a refused request leaves no folder
+        return CeremonySession(
             folder,
             request,
             key_process,
@@ -265,7 +265,7 @@ def _print_event(kind: str, message: str) -> None:
         output.talk(f"· {kind}: {message}")
 
 
-def _opened_facts(ceremony: Session, folder: Path) -> dict[str, Any]:
+def _opened_facts(ceremony: CeremonySession, folder: Path) -> dict[str, Any]:
     request = ceremony.request
     return {
         "ceremony": request.ceremony,
@@ -324,9 +324,9 @@ def show_command(*, file: Path, png: Path | None, copy: Path | None) -> int:
             raise UsageError("give either --png or --copy, not both")
         prompts.write_message(copy, content, "the message")
         return 0
-    prompts.print_code(content, png, terminal=png is None)
+    prompts.print_qr_code(content, png, terminal=png is None)
     if png is not None:
-        output.say(f"Wrote {'standard output' if png == STANDARD else png}")
+        output.say(f"Wrote {'standard output' if png == STANDARD_STREAM else png}")
     return 0
 
 
@@ -342,7 +342,7 @@ session_option = click.option(
 def add_command(*, session: Path, files: tuple[Path, ...], output_format: str) -> int:
     """Add contributions to the open ceremony; FILE can be '-'."""
     progress = prompts.add_contributions(session, files)
-    return output.result(output_format, _PROGRESS_SCHEMA, progress, _progress_text(progress))
+    return output.print_result(output_format, _PROGRESS_SCHEMA, progress, _progress_text(progress))
 
 
 def _progress_text(progress: dict[str, Any]) -> str:
@@ -366,7 +366,7 @@ def drop_command(*, session: Path, custodian: str, by: str, reason: str, output_
     message = {"do": "drop", "custodian": custodian, "by": by, "reason": reason}
     progress = ask_session(session, message)
     dropped = progress["dropped"]
-    return output.result(
+    return output.print_result(
         output_format,
         _PROGRESS_SCHEMA,
         progress,
@@ -437,9 +437,9 @@ def script_command(
     script = _build_script(domain, runbook, request, register, prompts.chosen_class(run_class))
     html = out.suffix in (".html", ".htm")
     prompts.write_message(out, render_script(script, html=html).encode(), "the script")
-    if output_format == "json" and out != STANDARD:
+    if output_format == "json" and out != STANDARD_STREAM:
         output.emit("drengine/ceremony-script/v1", {"out": str(out), "steps": len(script.steps)})
-    elif out != STANDARD:
+    elif out != STANDARD_STREAM:
         output.say(f"✓ {len(script.steps)} steps: {out}")
     return 0
 
@@ -456,7 +456,7 @@ def _build_script(
         catalogue,
         find_document,
     )
-    from drengine.ceremony.documents.register import Register  # noqa: PLC0415 - lazy for --help
+    from drengine.ceremony.documents.register import CustodianRegister  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.documents.request import MAX_REQUEST_BYTES, parse_request  # noqa: PLC0415
     from drengine.ceremony.documents.script import make_script  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
@@ -465,10 +465,12 @@ def _build_script(
     if request is not None:
         request_bytes = prompts.read_message(request, "the ceremony request", MAX_REQUEST_BYTES)
         open_request = parse_request(request_bytes.removesuffix(b"\n"))
-    custodian_register = Register() if register is None else read_register(register)
-    say_remarks(custodian_register)
+    custodian_register = CustodianRegister() if register is None else read_register(register)
+    warn_of_ignored_entries(custodian_register)
     now_ms = Home.from_environment().clock().now_ms()
-    enrolments = [custodian_register.of(x5t_256, now_ms) for x5t_256 in domain.custodians]
+    enrolments = [
+        custodian_register.current_enrolment(x5t_256, now_ms) for x5t_256 in domain.custodians
+    ]
     names = ["" if enrolment is None else enrolment.name for enrolment in enrolments]
     if open_request is not None:
         names = [custodian.name for custodian in open_request.custodians]

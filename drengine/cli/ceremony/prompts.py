@@ -17,7 +17,7 @@ import click
 from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.options import options
-from drengine.cli.terminal import not_ctrl_v, warn_of_system
+from drengine.cli.terminal import refuse_ctrl_v, warn_of_system
 from drengine.errors import DrError, UsageError
 from drengine.installation import install_command
 from drengine.system import CARRIED_MODE
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from drengine.ceremony.documents.domain import SecurityDomain
 
 MAX_SECRET_BYTES: Final = 64 * 1024
-STANDARD: Final = Path("-")
+STANDARD_STREAM: Final = Path("-")
 FILE: Final = click.Path(path_type=Path)
 
 
@@ -125,7 +125,7 @@ def ask_secret(question: str) -> bytes | None:
     if not sys.stdin.isatty():
         return None
     answer: str = click.prompt(question, hide_input=True, default="", show_default=False, err=True)
-    return os.fsencode(not_ctrl_v(answer)) or None
+    return os.fsencode(refuse_ctrl_v(answer)) or None
 
 
 def ask_code(code: str | None) -> str:
@@ -151,7 +151,7 @@ def read_message(path: Path, what: str, max_bytes: int) -> bytes:
     from drengine.errors import InputFileError  # noqa: PLC0415 - lazy for --help
     from drengine.files import read_file  # noqa: PLC0415 - lazy for --help
 
-    if path != STANDARD:
+    if path != STANDARD_STREAM:
         return read_file(path, what, max_bytes=max_bytes)
     content = sys.stdin.buffer.read(max_bytes + 1)
     if len(content) > max_bytes:
@@ -197,7 +197,7 @@ def write_message(path: Path, content: bytes, what: str) -> None:
     """Write a message to a new file, or to standard output if the path is `-`."""
     from drengine.files import write_new  # noqa: PLC0415 - lazy for --help
 
-    if path == STANDARD:
+    if path == STANDARD_STREAM:
         sys.stdout.buffer.write(content + b"\n")
         sys.stdout.buffer.flush()
         return
@@ -216,7 +216,7 @@ def warn_of_tracing() -> None:
         )
 
 
-def require_codes(consequence: str) -> None:
+def require_qr_package(consequence: str) -> None:
     """Raise `UsageError` if the QR code package is missing; `consequence` ends the message."""
     try:
         from drengine.ceremony.documents import qr  # noqa: F401, PLC0415 - an optional extra
@@ -227,11 +227,11 @@ def require_codes(consequence: str) -> None:
         ) from None
 
 
-def print_code(content: bytes, picture: Path | None, *, terminal: bool) -> None:
+def print_qr_code(content: bytes, picture: Path | None, *, terminal: bool) -> None:
     """Show a message as a QR code, on the terminal (stderr) or as a PNG."""
     if not terminal and picture is None:
         return
-    require_codes("the message itself is written")
+    require_qr_package("the message itself is written")
     from drengine.ceremony.documents import qr  # noqa: PLC0415 - an optional extra
 
     if terminal:

@@ -142,13 +142,13 @@ def ready_command(
 def _print_quorum(sd_file: Path, register: Path, max_days: int, output_format: str) -> int:
     from drengine.ceremony.documents.domain import describe_domain  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.domain_file import read_domain_file  # noqa: PLC0415 - lazy for --help
-    from drengine.ceremony.register.readiness import judge  # noqa: PLC0415 - lazy for --help
+    from drengine.ceremony.register.readiness import judge_readiness  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
 
     domain = describe_domain(read_domain_file(sd_file))
     custodian_register = read_register(register)
     now_ms = Home.from_environment().clock().now_ms()
-    readiness = judge(
+    readiness = judge_readiness(
         domain["required"],
         domain["custodians"],
         custodian_register,
@@ -163,7 +163,9 @@ def _print_quorum(sd_file: Path, register: Path, max_days: int, output_format: s
         "custodians": [asdict(custodian) for custodian in readiness.custodians],
         "remarks": remarks,
     }
-    output.result(output_format, "drengine/ready/v1", facts, *_quorum_lines(readiness, remarks))
+    output.print_result(
+        output_format, "drengine/ready/v1", facts, *_quorum_lines(readiness, remarks)
+    )
     return 0 if readiness.reached else _EXIT_NO_QUORUM
 
 

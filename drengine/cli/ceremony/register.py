@@ -1,4 +1,4 @@
-"""Enroll custodians and check their keys: `ceremony enroll`, `check`, `challenge`."""
+"""Enroll custodians and check their keys: `ceremony enroll`, `prove_possession`, `challenge`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import click
 
 from drengine.app.home import Home
 from drengine.cli import output
-from drengine.cli.ceremony.contribute import sources_of
+from drengine.cli.ceremony.contribute import read_key_sources
 from drengine.cli.ceremony.prompts import (
     FILE,
     ask_secret,
@@ -25,7 +25,7 @@ from drengine.shell import command
 from drengine.system import FOLDER_MODE, IS_WINDOWS
 
 if TYPE_CHECKING:
-    from drengine.ceremony.documents.register import Register
+    from drengine.ceremony.documents.register import CustodianRegister
     from drengine.ceremony.register.enroll import Keys
     from drengine.ceremony.workers.messages import KeySource
 
@@ -79,19 +79,19 @@ def enroll_command(
     """
     from drengine.ceremony.documents.register import ACKNOWLEDGEMENT  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register import store  # noqa: PLC0415 - lazy for --help
-    from drengine.ceremony.register.enroll import enroll, public_half  # noqa: PLC0415 - lazy for --help
+    from drengine.ceremony.register.enroll import enroll, public_signing_key  # noqa: PLC0415 - lazy for --help
 
     output.talk(ACKNOWLEDGEMENT)
     if not acknowledge:
         raise UsageError("you did not accept the duties above", hint="Add --acknowledge.")
     custodian_register = store.read_register(register, may_be_empty=True)
     now_ms = Home.from_environment().clock().now_ms()
-    say_remarks(custodian_register)
+    warn_of_ignored_entries(custodian_register)
     if new_keys is not None and old_signing_key is not None:
         raise UsageError("--new-keys creates a new certificate and cannot replace a signing key")
     if new_keys is None:
         is_unconsented_change = new_signing_key is not None and old_signing_key is None
-        store.require_open(
+        store.require_enrollable(
             custodian_register,
             certificate_thumbprint(holder),
             now_ms,
@@ -105,23 +105,23 @@ def enroll_command(
     holder, old_key = _read_old_signing_key(holder, old_signing_key)
     if old_key is not None and new_signing_key is not None:
         store.require_replaceable(
-            custodian_register, certificate_thumbprint(holder), public_half(old_key), now_ms
+            custodian_register, certificate_thumbprint(holder), public_signing_key(old_key), now_ms
         )
     if new_keys is not None or new_signing_key is not None:
         holder = _create_keys(
             name, new_keys, new_signing_key, holder, without_passphrase=without_passphrase
         )
     keys = replace(read_keys(holder), earlier=old_key)
-    at_ms = store.time_for(custodian_register, now_ms)
+    at_ms = store.next_enrolment_ms(custodian_register, now_ms)
     enrolment, proof = enroll(keys, name=name, location=location, contact=contact, at_ms=at_ms)
-    store.require_following(custodian_register, enrolment)
+    store.require_valid_successor(custodian_register, enrolment)
     if not custodian_register.enrolments:
         output.talk(f"· the first entry of a new register: {register}")
     path = store.add_to_register(register, enrolment)
     store.add_to_register(register, proof)
     key_storage = enrolment.holder
     facts = {"name": name, "x5t_256": enrolment.x5t_256, "enrolment": str(path)}
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/ceremony-enrolled/v1",
         {**facts, "holder": asdict(key_storage)},
@@ -270,7 +270,7 @@ def read_keys(holder: dict[str, Any]) -> Keys:
 
     warn_of_system()
     if holder["signing_key"] is not None:
-        custodian_key, signing_key = sources_of(holder)
+        custodian_key, signing_key = read_key_sources(holder)
         if signing_key is not None:
             return Keys(custodian_key, signing_key)
     raise UsageError("the register is signed: give --signing-key")
@@ -287,24 +287,24 @@ def check_command(
     """Prove that you still have your key, without decrypting anything of the security domain."""
     from drengine.ceremony.documents.register import MAX_DOCUMENT_BYTES  # noqa: PLC0415 - lazy
     from drengine.ceremony.register import store  # noqa: PLC0415 - lazy for --help
-    from drengine.ceremony.register.enroll import check  # noqa: PLC0415 - lazy for --help
+    from drengine.ceremony.register.enroll import prove_possession  # noqa: PLC0415 - lazy for --help
     from drengine.files import read_file  # noqa: PLC0415 - lazy for --help
 
     custodian_register = store.read_register(register)
     now_ms = Home.from_environment().clock().now_ms()
-    say_remarks(custodian_register)
+    warn_of_ignored_entries(custodian_register)
     if x5t_256 := certificate_thumbprint(holder):
         store.require_enrolled(custodian_register, x5t_256, now_ms)
     challenge_bytes = None
     if challenge is not None:
         challenge_bytes = read_file(challenge, "the challenge", max_bytes=MAX_DOCUMENT_BYTES)
-        store.require_asked(custodian_register, challenge_bytes)
-    proof = check(read_keys(holder), at_ms=now_ms, challenge=challenge_bytes)
-    store.require_counting(custodian_register, proof, now_ms)
+        store.require_registered_challenge(custodian_register, challenge_bytes)
+    proof = prove_possession(read_keys(holder), at_ms=now_ms, challenge=challenge_bytes)
+    store.require_acceptable_proof(custodian_register, proof, now_ms)
     path = store.add_to_register(register, proof)
     facts = {"x5t_256": proof.x5t_256, "proof": str(path), "challenged": challenge is not None}
     text = f"✓ the key of {proof.x5t_256} was proved: {path}"
-    return output.result(output_format, "drengine/ceremony-checked/v1", facts, text)
+    return output.print_result(output_format, "drengine/ceremony-checked/v1", facts, text)
 
 
 @click.command("challenge")
@@ -320,9 +320,9 @@ def challenge_command(*, register: Path, custodian: str, output_format: str) -> 
 
     custodian_register = store.read_register(register)
     now_ms = Home.from_environment().clock().now_ms()
-    say_remarks(custodian_register)
+    warn_of_ignored_entries(custodian_register)
     current_by_certificate = {
-        enrolment.x5t_256: custodian_register.of(enrolment.x5t_256, now_ms)
+        enrolment.x5t_256: custodian_register.current_enrolment(enrolment.x5t_256, now_ms)
         for enrolment in custodian_register.enrolments
     }
     current = [enrolment for enrolment in current_by_certificate.values() if enrolment is not None]
@@ -341,7 +341,7 @@ def challenge_command(*, register: Path, custodian: str, output_format: str) -> 
     challenge = seal_challenge(load_certificate(newest.certificate), os.urandom, at_ms=now_ms)
     path = store.add_to_register(register, challenge)
     next_command = command("drengine ceremony check --challenge {}", path)
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/ceremony-challenged/v1",
         {"name": newest.name, "x5t_256": newest.x5t_256, "challenge": str(path)},
@@ -350,7 +350,7 @@ def challenge_command(*, register: Path, custodian: str, output_format: str) -> 
     )
 
 
-def say_remarks(register: Register | None) -> None:
+def warn_of_ignored_entries(register: CustodianRegister | None) -> None:
     """Warn on stderr about each entry of the register that is ignored, with the reason."""
     if register is not None:
         for remark in register.remarks(Home.from_environment().clock().now_ms()):

@@ -15,14 +15,14 @@ from drengine.app.home import Home
 from drengine.ceremony.documents.result import MAX_RESULT_BYTES, RESULT_TYPE, parse_result, type_of
 from drengine.cli import output
 from drengine.cli.ceremony.prompts import FILE, read_domain
-from drengine.cli.ceremony.register import say_remarks
+from drengine.cli.ceremony.register import warn_of_ignored_entries
 from drengine.cli.runs.arguments import find_step, run_argument
 from drengine.errors import DrError, InputFileError
 from drengine.files import read_file, write_new
 from drengine.shell import command
 
 if TYPE_CHECKING:
-    from drengine.ceremony.session.verify import Proven
+    from drengine.ceremony.session.verify import VerifiedTranscript
 
 _MAX_BYTES: Final = 1024 * 1024
 _STATUS_SECONDS: Final = 20.0
@@ -35,7 +35,7 @@ def inspect_command(*, sd_file: Path, output_format: str) -> int:
     """Show the contents of a security-domain file; decrypts nothing."""
     domain = read_domain(sd_file)
     facts = {name: getattr(domain, name) for name in ("sha256", "size_bytes", "required")}
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/ceremony-domain/v1",
         {**facts, "custodians": domain.custodians, "parts": domain.tags},
@@ -71,7 +71,7 @@ def status_command(*, session: Path, output_format: str) -> int:
         ]
     session_facts = {"alive": alive, "session_says": "" if error is None else error.message}
     schema = "drengine/ceremony-status/v1"
-    return output.result(output_format, schema, {**proven.to_json(), **session_facts}, *lines)
+    return output.print_result(output_format, schema, {**proven.to_json(), **session_facts}, *lines)
 
 
 def _probe_session(session: Path) -> tuple[bool | None, DrError | None]:
@@ -114,18 +114,18 @@ def verify_command(
     proven = prove(transcript_bytes, blob=restore_blob, register=custodian_register)
     if blob is not None:
         prove(transcript_bytes, blob=read_file(blob, "the restore blob", max_bytes=_MAX_BYTES))
-    output.result(
+    output.print_result(
         output_format,
         "drengine/ceremony-proof-of-transcript/v1",
         proven.to_json(),
         "✓ the transcript is valid",
         *_transcript_lines(proven),
     )
-    say_remarks(custodian_register)
+    warn_of_ignored_entries(custodian_register)
     return 0
 
 
-def _transcript_lines(proven: Proven) -> Iterator[str]:
+def _transcript_lines(proven: VerifiedTranscript) -> Iterator[str]:
     request = proven.request
     if request is not None:
         yield f"Ceremony:   {request.ceremony} ({proven.run_class}): {proven.outcome}"
@@ -198,7 +198,7 @@ def attach_command(
         next_line += "again, so that the gate shows it with its transcript"
     else:
         next_line += "after a resume, status shows how far"
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/attached/v1",
         {"run": str(run_id), "step": step, "attached": attachments},

@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drengine.app.check.daily import check_estate
-from drengine.app.check.run import Job
+from drengine.app.check.run import CheckJob
 from drengine.app.estate_tenant import follow_hsm
 from drengine.app.incident.index import find_lost_runs
 from drengine.app.kit.history import accept
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import serving_hsm
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.evidence.ready import TO_DO, print_findings
 from drengine.cli.kit.options import kit_options, passphrase_option
-from drengine.cli.kit.person import Person
+from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option, options
 from drengine.cli.runs import foreground
 from drengine.cli.terminal import Terminal
@@ -129,14 +129,14 @@ def check_command(
         if any(job.values()):
             raise UsageError("--accept can't be combined with another task; nothing was recorded")
         return _accept_findings(
-            Person(home, passphrase), kit, sign_in, accepted, note, output_format
+            TerminalPerson(home, passphrase), kit, sign_in, accepted, note, output_format
         )
     if any(job.values()):
-        with open_kit(home, kit, sign_in, Use.UNATTENDED, Terminal(home)) as opened:
+        with open_kit(home, kit, sign_in, KitUse.UNATTENDED, Terminal(home)) as opened:
             sign_in = follow_hsm(sign_in, opened.config.hsm, Terminal(home))
             return _run_job_option(opened, sign_in, job_key, output_format, heartbeat, **job)
     check_result, incidents = check_estate(
-        Job(home, sign_in, _StepReporter(home)), kit, job_key, heartbeat
+        CheckJob(home, sign_in, _StepReporter(home)), kit, job_key, heartbeat
     )
     if output_format == "json":
         extras = {
@@ -166,7 +166,7 @@ class _StepReporter(Terminal):
 
 
 def _accept_findings(
-    person: Person,
+    person: TerminalPerson,
     kit_choice: KitOptions,
     sign_in: SignIn,
     names: Sequence[str],
@@ -174,12 +174,12 @@ def _accept_findings(
     output_format: str,
 ) -> int:
     home = person.home
-    with open_kit(home, kit_choice, sign_in, Use.CHANGE, Terminal(home)) as kit:
-        signer = person.signer(person.joined())
+    with open_kit(home, kit_choice, sign_in, KitUse.CHANGE, Terminal(home)) as kit:
+        signer = person.signer(person.require_identity())
         findings = accept(kit, serving_hsm(kit), names, note.strip(), signer, find_lost_runs(kit))
     document = {"accepted": [finding.to_json() for finding in findings]}
     lines = (f"✓ Accepted: {finding.message}" for finding in findings)
-    return output.result(output_format, "drengine/check-accepted/v1", document, *lines)
+    return output.print_result(output_format, "drengine/check-accepted/v1", document, *lines)
 
 
 def _run_job_option(
@@ -212,7 +212,7 @@ def _run_job_option(
 
 
 def _show_schedule(schedule: Schedule, output_format: str) -> int:
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/schedule/v1",
         {
@@ -241,7 +241,7 @@ def _test_notify(kit: Kit, heartbeat: str, output_format: str) -> int:
         )
     else:
         lines.append("Next: confirm that the message has arrived.")
-    output.result(output_format, "drengine/test-notify/v1", {"addresses": addresses}, *lines)
+    output.print_result(output_format, "drengine/test-notify/v1", {"addresses": addresses}, *lines)
     return StepFailed.exit_code if has_failed else 0
 
 
@@ -254,7 +254,7 @@ def _refresh_standby(kit: Kit, sign_in: SignIn, output_format: str, *, if_due: b
     run_result = refresh_standby(kit, sign_in, stop, if_due=if_due)
     if run_result is None:
         line = "✓ No refresh is due: the standby has every key version that was found in use."
-        return output.result(output_format, "drengine/refresh-due/v1", {"due": False}, line)
+        return output.print_result(output_format, "drengine/refresh-due/v1", {"due": False}, line)
     exit_code = foreground.exit_code(run_result, stop.exit_code)
     with home.open(only_reads=True) as store:
         foreground.show_result(store, run_result, exit_code, output_format)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from drengine.app.home import Home
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import serving_hsm
 from drengine.app.recovery_plan.approval import SIGN
@@ -23,7 +23,7 @@ from drengine.app.recovery_plan.document import (
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options, passphrase_option
-from drengine.cli.kit.person import Person
+from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option
 from drengine.cli.terminal import Terminal
 from drengine.evidence.report.pdf import why_no_pdf
@@ -73,12 +73,12 @@ def recovery_plan_command(
     if review_by and not sign:
         raise click.UsageError("--review-by needs --sign.")
     home = Home.from_environment()
-    person = Person(home, passphrase)
-    use = Use.CHANGE if sign else Use.READ
+    person = TerminalPerson(home, passphrase)
+    use = KitUse.CHANGE if sign else KitUse.READ
     with open_kit(home, kit, SignIn(auth), use, Terminal(home)) as opened:
         plan = read_plan(opened, serving_hsm(opened))
         if sign:
-            me = person.joined()
+            me = person.require_identity()
             review_date = review_by.date().isoformat() if review_by else ""
             plan = with_approval(opened, plan, me.key.keyid, review_date)
             sign_plan(opened, plan, person.signer(me))
@@ -110,4 +110,4 @@ def _show_plan(plan: RecoveryPlan, files: list[Path], output_format: str) -> int
         "review_by": approval and approval.review_by,
         "findings": [finding.to_json() for finding in outdated],
     }
-    return output.result(output_format, "drengine/recovery-plan/v1", document, *lines)
+    return output.print_result(output_format, "drengine/recovery-plan/v1", document, *lines)

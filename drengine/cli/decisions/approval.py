@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drengine import system
-from drengine.app.decisions.approve import Answer, withdraw
+from drengine.app.decisions.approve import GateAnswer, withdraw
 from drengine.app.decisions.offline import (
-    Shown,
+    ShownDecision,
     check_offline_answer,
     describe_signer,
     export_request,
@@ -26,7 +26,7 @@ from drengine.app.decisions.offline import (
 )
 from drengine.app.decisions.question import read_question
 from drengine.app.decisions.signed import submit_signed
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.app.kit.find import find_kit
 from drengine.app.kit.options import KitOptions
@@ -39,7 +39,7 @@ from drengine.cli.decisions.sent import NOT_ACCEPTED
 from drengine.cli.decisions.signer import (
     DEFAULT_VALID,
     check_keys,
-    signer_of,
+    signer_from_options,
     signer_options,
     with_own_key,
 )
@@ -143,10 +143,10 @@ def sign_command(
             role = gate_roles[0]  # the run checks that the signer has it
     kind = "reject" if reject else "approve"
     by = name or home.user
-    answer = Answer(kind, Person(by, role), reason, break_glass)
+    answer = GateAnswer(kind, ActingPerson(by, role), reason, break_glass)
     check_offline_answer(request_file, answer)
 
-    signer = signer_of(**keys)
+    signer = signer_from_options(**keys)
     if signer is None:
         raise InputError("a decision on another machine must be signed", hint="Give --key FILE.")
     at_ms = _signing_time_ms(home, at)
@@ -229,8 +229,8 @@ def withdraw_command(
         question = read_question(home, store, run_id, step)
         if question.state.first_record.get("approvers"):
             name, keys = with_own_key(home, name, keys)
-        person = Person(name or home.user)
-        sent = withdraw(home, store, question, person, reason, lambda: signer_of(**keys))
+        person = ActingPerson(name or home.user)
+        sent = withdraw(home, store, question, person, reason, lambda: signer_from_options(**keys))
         next_command = _next_command(home, store, run_id)
     facts = {"run": run_id, "step": step, "decision": "withdraw", "by": person.name}
     message = f"withdrawal of {run_id} {step} sent as {sent.signal.actor}"
@@ -259,7 +259,7 @@ def show_command(*, file: Path, trust: Path | None, details: bool, output_format
       drengine approval show signed.json --trust trust/
     """
     decision = read_decision(file)
-    if not isinstance(decision, Shown):
+    if not isinstance(decision, ShownDecision):
         return _show_standing(*decision, trust, output_format)
     payload = decision.approval
     signed_by = describe_signer(decision.envelope, payload.asked, payload.by, trust)
@@ -379,11 +379,11 @@ def standing_command(
             name for name, argument in {**required, "--out": out}.items() if not argument
         )
         raise click.UsageError(f"Missing {missing}. With a kit, leave out the HSMs and --out.")
-    standing, keyid = write_standing(home, request, out, lambda: signer_of(**keys))
+    standing, keyid = write_standing(home, request, out, lambda: signer_from_options(**keys))
     until_text = utc_seconds(standing.expires_ms)
     next_command = command("drengine run PLAN --approvers FOLDER --standing {} --no-copy", out)
     facts = {"file": str(out), "by": standing.by, "until": until_text, "keyid": keyid}
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/approval/v1",
         {**facts, **standing.inputs, "next": next_command},
@@ -402,19 +402,19 @@ def _store_standing_in_kit(
     output_format: str,
     keys: dict[str, Any],
 ) -> int:
-    from drengine.app.kit.open import Use, open_kit  # noqa: PLC0415 - only with a kit
+    from drengine.app.kit.open import KitUse, open_kit  # noqa: PLC0415 - only with a kit
     from drengine.app.schedule.standing import approve_refreshes  # noqa: PLC0415 - as above
-    from drengine.cli.kit.person import Person as KeyOwner  # noqa: PLC0415 - as above
+    from drengine.cli.kit.person import TerminalPerson as KeyOwner  # noqa: PLC0415 - as above
 
     person = KeyOwner(home, keys["passphrase"])
-    with open_kit(home, kit_choice, sign_in, Use.CHANGE, Terminal(home)) as kit:
+    with open_kit(home, kit_choice, sign_in, KitUse.CHANGE, Terminal(home)) as kit:
         standing, keyid = approve_refreshes(
             kit,
-            replace(request, by=request.by or person.joined().name),
-            lambda: signer_of(**keys) or person.signer(person.joined()),
+            replace(request, by=request.by or person.require_identity().name),
+            lambda: signer_from_options(**keys) or person.signer(person.require_identity()),
         )
     until_text = utc_seconds(standing.expires_ms)
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/approval/v1",
         {
@@ -434,7 +434,7 @@ def _show_result(
 ) -> int:
     """Print a success and the next command; `where` names the machine for it, if it is another."""
     label = f"Next, {where}" if where else "Next"
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/approval/v1",
         {**facts, "next": next_command},

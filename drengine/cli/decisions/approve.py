@@ -14,10 +14,10 @@ from typing import Any, Final
 
 import click
 
-from drengine.app.decisions.approve import VALID_MS, Answer, check_answer, decide
+from drengine.app.decisions.approve import VALID_MS, GateAnswer, check_answer, decide
 from drengine.app.decisions.offline import RequestFile, long_lists
-from drengine.app.decisions.question import Question, read_question
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.question import StepQuestion, read_question
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.app.status.next_commands import ANSWERS, after_signal
 from drengine.app.status.notices import signal_text
@@ -28,7 +28,7 @@ from drengine.cli.decisions.sent import show_sent
 from drengine.cli.decisions.signer import (
     DEFAULT_VALID,
     check_keys,
-    signer_of,
+    signer_from_options,
     signer_options,
     with_own_key,
 )
@@ -161,9 +161,9 @@ def _dispatch(kind: str, valid_ms: int, *, kit: Any, auth: Any, **params: Any) -
     from drengine.cli.decisions.approve_waiting import Choices, answer_waiting  # noqa: PLC0415
 
     keys = {name: params[name] for name in _KEY_OPTIONS}
-    person = Person(params["name"] or "", params["role"])
+    person = ActingPerson(params["name"] or "", params["role"])
     check_keys(**keys)
-    answer = Answer(kind, person, reason or "", params.get("break_glass", False))
+    answer = GateAnswer(kind, person, reason or "", params.get("break_glass", False))
     choices = Choices(file, params["output_format"], valid_ms, params["details"], **kit_params)
     return answer_waiting(answer, choices, kit, SignIn(auth), keys)
 
@@ -191,7 +191,9 @@ def _decide_local_gate(
         question = read_question(home, store, *find_step(store, run, step))
         if question.state.first_record.get("approvers"):
             name, keys = with_own_key(home, name, keys)
-        answer = Answer(kind, Person(name or home.user, role, simulated), reason, break_glass)
+        answer = GateAnswer(
+            kind, ActingPerson(name or home.user, role, simulated), reason, break_glass
+        )
 
         # Check the answer before anyone confirms it or types a passphrase.
         has_signer = bool(keys["key"] or keys["ssh_key"] or keys["certificate"])
@@ -200,14 +202,16 @@ def _decide_local_gate(
 
         ends_run = kind == "reject" and question.rejection_ends_run
         if output_format == "text":
-            request = RequestFile(question.asked(), question.digested, long_lists(question, store))
+            request = RequestFile(
+                question.approval_request(), question.digested, long_lists(question, store)
+            )
             notes = list(_earlier_answers(question))
             if ends_run:
                 notes.append(_ENDS_RUN_WARNING)
             output.say_wrapped(request_text(request, details=details, notes=notes))
         if not sure:
             confirm(kind, can_ask=output_format == "text" and sys.stdin.isatty())
-        sent = decide(home, store, question, answer, signer_of(**keys), valid_ms)
+        sent = decide(home, store, question, answer, signer_from_options(**keys), valid_ms)
 
     hints = []
     if ends_run and sent.view.owner is None:  # no process drives the run, so a pause is in time
@@ -215,7 +219,7 @@ def _decide_local_gate(
     return show_sent(sent, after_signal(sent.view), output_format, notes=hints)
 
 
-def _earlier_answers(question: Question) -> Iterator[str]:
+def _earlier_answers(question: StepQuestion) -> Iterator[str]:
     """Yield the approvals that the gate already has, and the answers that it hasn't read yet."""
     view = question.view
     gate = question.gate

@@ -18,10 +18,10 @@ from typing import Any, Final
 import click
 
 from drengine.app.decisions import waiting
-from drengine.app.decisions.approve import Answer
-from drengine.app.decisions.offline import check_offline_answer, signed_answer
-from drengine.app.decisions.submit import Person
-from drengine.app.decisions.waiting import OpenGate, Outcome
+from drengine.app.decisions.approve import GateAnswer
+from drengine.app.decisions.offline import check_offline_answer, sign_answer
+from drengine.app.decisions.submit import ActingPerson
+from drengine.app.decisions.waiting import AnswerOutcome, OpenGate
 from drengine.app.home import Home
 from drengine.app.incident.watch import (
     IDLE_MS,
@@ -40,12 +40,12 @@ from drengine.cli import output
 from drengine.cli.asking import show_mistake
 from drengine.cli.decisions.request_text import request_text
 from drengine.cli.decisions.sent import NOT_ACCEPTED
-from drengine.cli.decisions.signer import signer_of
+from drengine.cli.decisions.signer import signer_from_options
 from drengine.cli.kit.options import can_ask
-from drengine.cli.kit.person import Person as KeyOwner
+from drengine.cli.kit.person import TerminalPerson as KeyOwner
 from drengine.cli.terminal import Terminal
 from drengine.errors import GuardError, InputError, KitRefused, KitUnavailable
-from drengine.kit.call import Call
+from drengine.kit.call import KitCall
 from drengine.model.times import SKEW_MS, describe_clock_ahead
 from drengine.system import discard_input, has_input
 from drengine.text import spell_ms
@@ -70,17 +70,18 @@ _OLD_MINUTES: Final = 60
 _MAX_ATTEMPTS: Final = 3
 _POLL_SECONDS: Final = 2.0
 _WITHDRAWN_TEXTS: Final = {
-    Outcome.CLOSED: "· The run no longer waits for this answer. Nothing was signed.",
-    Outcome.CHANGED: "⚠ This request was replaced by a new one. Nothing was signed.",
+    AnswerOutcome.CLOSED: "· The run no longer waits for this answer. Nothing was signed.",
+    AnswerOutcome.CHANGED: "⚠ This request was replaced by a new one. Nothing was signed.",
 }
 _NOUNS: Final = {"approve": "approval", "reject": "rejection"}
 _OUTCOME_TEXTS: Final = {
-    Outcome.WRITTEN: "✓ Your {noun} is signed, but not sent. Give the operator this file: {file}",
-    Outcome.SENT: "· Your {noun} is sent, but the run hasn't taken it up yet. If that lasts, ask"
-    " the operator whether drengine is still running, or has refused it.",
-    Outcome.TAKEN: "✓ The run has accepted your {noun}, and waits for another approver.",
-    Outcome.CLOSED: "✓ Your {noun} is sent, and the run no longer waits at this gate.",
-    Outcome.CHANGED: "⚠ Your {noun} is sent, but the gate asks again: drengine approve",
+    AnswerOutcome.WRITTEN: "✓ Your {noun} is signed, but not sent. Give the operator this file:"
+    " {file}",
+    AnswerOutcome.SENT: "· Your {noun} is sent, but the run hasn't taken it up yet. If that"
+    " lasts, ask the operator whether drengine is still running, or has refused it.",
+    AnswerOutcome.TAKEN: "✓ The run has accepted your {noun}, and waits for another approver.",
+    AnswerOutcome.CLOSED: "✓ Your {noun} is sent, and the run no longer waits at this gate.",
+    AnswerOutcome.CHANGED: "⚠ Your {noun} is sent, but the gate asks again: drengine approve",
 }
 
 
@@ -109,7 +110,7 @@ class Choices:
 class _QuestionEndedError(Exception):
     """The request on the screen was withdrawn or replaced."""
 
-    change: Outcome
+    change: AnswerOutcome
 
 
 class NoAnswerError(InputError):
@@ -117,7 +118,7 @@ class NoAnswerError(InputError):
 
 
 def answer_waiting(
-    intended: Answer,
+    intended: GateAnswer,
     choices: Choices,
     kit_options: KitOptions,
     sign_in: SignIn,
@@ -125,7 +126,7 @@ def answer_waiting(
 ) -> int:
     """Find the gates that wait for this person, and have each one decided; return the exit code."""
     home = Home.from_environment()
-    name = intended.person.name.strip() or KeyOwner(home, None).joined().name
+    name = intended.person.name.strip() or KeyOwner(home, None).require_identity().name
     files = [choices.file] if choices.file else []
     with open_with_files(home, kit_options, sign_in, Terminal(home), files) as kit:
         # The gates are read first, because a request file can bring a newer list of people.
@@ -171,7 +172,7 @@ class _ApproverSession:
 
     kit: Kit
     me: Approver
-    intended: Answer
+    intended: GateAnswer
     choices: Choices
     key: UnlockedKey
     shown: list[OpenGate] = field(default_factory=list)
@@ -185,7 +186,7 @@ class _ApproverSession:
         """
         kit = self.kit
         choices = self.choices
-        person = Person(self.me.name, gate.role_of(self.me, self.intended))
+        person = ActingPerson(self.me.name, gate.role_of(self.me, self.intended))
         intended = replace(self.intended, person=person)
         check_offline_answer(gate.request, intended)
 
@@ -212,16 +213,16 @@ class _ApproverSession:
         except _QuestionEndedError as ended:
             self.shown.pop()  # a paused run withdraws its request, and later sends the same one
             _say("", _WITHDRAWN_TEXTS[ended.change])
-            return NOT_ACCEPTED if ended.change is Outcome.CHANGED else 0
+            return NOT_ACCEPTED if ended.change is AnswerOutcome.CHANGED else 0
 
         # Sign, but only with a key that the kit lists as valid for this person.
         name = self.me.name
         now_ms = kit.home.clock().now_ms()
-        valid_keyids = {key.keyid for key in self.me.keys if not key.refuses(now_ms)}
+        valid_keyids = {key.keyid for key in self.me.keys if not key.why_invalid(now_ms)}
         if signer.keyid not in valid_keyids:
             hint = "Use the key that you joined with, or ask an owner to admit this one."
             raise GuardError(f"the kit has another key for {name}; nothing was signed", hint=hint)
-        envelope = signed_answer(
+        envelope = sign_answer(
             gate.request, answer, signer, at_ms=now_ms, valid_ms=choices.valid_ms
         )
 
@@ -233,9 +234,9 @@ class _ApproverSession:
         else:
             folder = choices.file.parent if choices.file else Path()
             answer_file = str(waiting.write_answer(name, envelope, folder))
-            outcome = Outcome.WRITTEN
+            outcome = AnswerOutcome.WRITTEN
         self._show_outcome(gate, answer, outcome, answer_file)
-        return NOT_ACCEPTED if outcome is Outcome.CHANGED else 0
+        return NOT_ACCEPTED if outcome is AnswerOutcome.CHANGED else 0
 
     def has_answered(self, gate: OpenGate) -> bool:
         """Return whether the kit has an answer by this person that the run can still accept.
@@ -260,11 +261,11 @@ class _ApproverSession:
             return
         self.refresh_person()
         change = waiting.read_change(self.kit, gate, self.me.name)
-        if change in (Outcome.CLOSED, Outcome.CHANGED):
+        if change in (AnswerOutcome.CLOSED, AnswerOutcome.CHANGED):
             raise _QuestionEndedError(change)
 
     def _show_outcome(
-        self, gate: OpenGate, answer: Answer, outcome: Outcome, answer_file: str | None
+        self, gate: OpenGate, answer: GateAnswer, outcome: AnswerOutcome, answer_file: str | None
     ) -> None:
         facts = {
             "request": gate.id,
@@ -278,10 +279,10 @@ class _ApproverSession:
         lines = [_OUTCOME_TEXTS[outcome].format(noun=_NOUNS[answer.kind], file=answer_file)]
         if answer_file and gate.call:
             lines.append("  They save it next to request.json, where the run reads it.")
-        output.result(self.choices.output_format, "drengine/answer/v1", facts, *lines)
+        output.print_result(self.choices.output_format, "drengine/answer/v1", facts, *lines)
 
 
-def _describe_age(call: Call | None, now_ms: int) -> Iterator[str]:
+def _describe_age(call: KitCall | None, now_ms: int) -> Iterator[str]:
     """Yield notes on how old a request is, because a run that was killed can't withdraw it."""
     if call is None:
         return
@@ -304,8 +305,8 @@ def _describe_age(call: Call | None, now_ms: int) -> Iterator[str]:
 
 
 def _ask_for_decision(
-    gate: OpenGate, answer: Answer, prompt: Callable[[str], str]
-) -> Answer | None:
+    gate: OpenGate, answer: GateAnswer, prompt: Callable[[str], str]
+) -> GateAnswer | None:
     """Prompt for the decision and return it; None if the person leaves the request open.
 
     An intended approval can become a rejection, except with break-glass.
@@ -381,7 +382,7 @@ def _key_for_session(kit: Kit, keys: dict[str, Any]) -> UnlockedKey:
 
     def open_signer() -> Signer:
         owner = KeyOwner(kit.home, keys["passphrase"])  # a new one, because it keeps the passphrase
-        return signer_of(**keys) or owner.signer(owner.joined())
+        return signer_from_options(**keys) or owner.signer(owner.require_identity())
 
     if keys["passphrase"] and not keys["passphrase"].startswith("prompt:"):
         # No one could be asked again, and fd:N can be read only once.
@@ -452,7 +453,7 @@ def _match_operator_code(gates: list[OpenGate], code: str, attempt: int = 1) -> 
 
 
 def _describe_other_waits(
-    answered: list[OpenGate], others: list[OpenGate], calls: list[Call]
+    answered: list[OpenGate], others: list[OpenGate], calls: list[KitCall]
 ) -> Iterator[str]:
     """Yield what the open runs are waiting for, without the requests of unverified people."""
     verified_others = [gate for gate in others if not gate.needs_code]
@@ -471,7 +472,7 @@ def _describe_other_waits(
             yield f"The {call.run_class} {call.run} needs its custodians: drengine ceremony"
 
 
-def _suggest_where_to_look(gates: list[OpenGate], calls: list[Call], file: Path | None) -> None:
+def _suggest_where_to_look(gates: list[OpenGate], calls: list[KitCall], file: Path | None) -> None:
     """Print where a request may come from, to a person for whom nothing is waiting."""
     if any(not call.needs_code for call in calls) and not gates:
         _say("The run may ask you soon.")
@@ -504,7 +505,7 @@ def _offer_to_wait(session: _ApproverSession) -> str:
 def _keep_waiting(session: _ApproverSession, run: str) -> int:
     """Have each new request decided, until the run's incident ends or none comes for hours."""
     # The options applied only to the requests that were waiting when the command started.
-    session.intended = Answer("approve", Person(session.me.name))
+    session.intended = GateAnswer("approve", ActingPerson(session.me.name))
     session.choices = replace(
         session.choices, again=False, blob_words="", accept_failed_checks=False
     )
@@ -595,7 +596,11 @@ def _read_answer(
         click.Abort: the input has ended.
     """
     asked_ms = elapsed_ms()
-    click.echo(output.shown(output.fitted(f"{question} ", sys.stderr)), nl=False, err=True)
+    click.echo(
+        output.make_printable(output.fit_to_encoding(f"{question} ", sys.stderr)),
+        nl=False,
+        err=True,
+    )
     while _is_terminal() and not has_input(_POLL_SECONDS):
         check()
         if elapsed_ms() - asked_ms >= timeout_ms:

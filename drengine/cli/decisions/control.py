@@ -16,10 +16,10 @@ from drengine.app.decisions.control import (
     roll_back,
     take_over,
 )
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
-from drengine.app.status.next_commands import adopting, after_signal, resume_command
-from drengine.app.status.notices import Left, left_by, signal_json, signal_text
+from drengine.app.status.next_commands import adopt_commands, after_signal, resume_command
+from drengine.app.status.notices import RemainingChange, remaining_changes, signal_json, signal_text
 from drengine.app.status.view import RunView, read_run
 from drengine.cli import output
 from drengine.cli.asking import confirm
@@ -46,7 +46,7 @@ def pause_command(*, run: str, reason: str, output_format: str) -> int:
     """Pause RUN: it sends nothing new. Operations that run in Azure continue to their end."""
     home = Home.from_environment()
     with home.open() as store:
-        sent = pause_run(home, store, run_to_act_on(store, run), Person(home.user), reason)
+        sent = pause_run(home, store, run_to_act_on(store, run), ActingPerson(home.user), reason)
     return show_sent(sent, after_signal(sent.view), output_format)
 
 
@@ -58,7 +58,7 @@ def continue_command(*, run: str, reason: str, output_format: str) -> int:
     """End the pause of RUN."""
     home = Home.from_environment()
     with home.open() as store:
-        sent = continue_run(home, store, run_to_act_on(store, run), Person(home.user), reason)
+        sent = continue_run(home, store, run_to_act_on(store, run), ActingPerson(home.user), reason)
     return show_sent(sent, after_signal(sent.view), output_format)
 
 
@@ -79,7 +79,7 @@ def cancel_command(*, run: str, reason: str, sure: bool, output_format: str) -> 
     home = Home.from_environment()
     with home.open() as store:
         run_id = run_to_act_on(store, run)
-        person = Person(home.user)
+        person = ActingPerson(home.user)
         refuse_if_taken_over(home, store, run_id)
         if not sure and output_format == "text" and sys.stdin.isatty():
             _confirm_cancel(store, run_id)
@@ -104,7 +104,7 @@ def _confirm_cancel(store: JournalStore, run: RunId) -> None:
         confirm("cancel", can_ask=True)
         return
     output.talk(f"{run} ends for good: it cannot be resumed, and to continue you need a new plan")
-    leftovers = left_by(view, run)
+    leftovers = remaining_changes(view, run)
     for leftover in leftovers:
         output.talk(f"  Stays in Azure: {leftover}")
     if leftovers and not view.rolls_back:
@@ -128,7 +128,7 @@ def _show_cancelled(cancelled: Cancellation, actor: str, output_format: str) -> 
         "left": [leftover.to_json() for leftover in leftovers],
         "ignored": [signal_json(signal) for signal in cancelled.unread],
     }
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/signal/v1",
         facts,
@@ -140,7 +140,7 @@ def _show_cancelled(cancelled: Cancellation, actor: str, output_format: str) -> 
 
 
 def _leftover_lines(
-    leftovers: Sequence[Left], view: RunView, run: RunId, qualifier: str = ""
+    leftovers: Sequence[RemainingChange], view: RunView, run: RunId, qualifier: str = ""
 ) -> tuple[str, ...]:
     """Return what a cancel leaves in Azure, and what would have undone it.
 
@@ -154,7 +154,7 @@ def _leftover_lines(
         lines.append(_ENDS_ROLLBACK if view.rolls_back else _TOO_LATE_TO_ROLL_BACK)
         lines += [
             f"To use this HSM in a new run: {adopt_command.text}"
-            for adopt_command in adopting(view.root)
+            for adopt_command in adopt_commands(view.root)
         ]
     return tuple(lines)
 
@@ -174,7 +174,7 @@ def rollback_command(*, run: str, reason: str, name: str | None, output_format: 
     home = Home.from_environment()
     with home.open() as store:
         run_id = run_to_act_on(store, run)
-        sent, to_undo = roll_back(home, store, run_id, Person(name or home.user), reason)
+        sent, to_undo = roll_back(home, store, run_id, ActingPerson(name or home.user), reason)
     notes = tuple(f"Will be undone, if possible: {change}" for change in to_undo)
     facts = {"to_undo": [change.to_json() for change in to_undo]}
     next_command = after_signal(sent.view)
@@ -195,7 +195,7 @@ def take_over_command(*, run: str, reason: str, output_format: str) -> int:
     home = Home.from_environment()
     with home.open() as store:
         run_id = run_to_act_on(store, run)
-        takeover = take_over(home, store, run_id, Person(home.user), reason, Terminal(home))
+        takeover = take_over(home, store, run_id, ActingPerson(home.user), reason, Terminal(home))
     ended_process = takeover.ended
     next_command = resume_command(takeover.view).text
     facts = {
@@ -209,4 +209,4 @@ def take_over_command(*, run: str, reason: str, output_format: str) -> int:
     if takeover.taken_back_from:
         lines.append(f"  Taken back from {takeover.taken_back_from}")
     lines.append(f"Next: {next_command}")
-    return output.result(output_format, "drengine/take-over/v1", facts, *lines)
+    return output.print_result(output_format, "drengine/take-over/v1", facts, *lines)

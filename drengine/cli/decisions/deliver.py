@@ -9,13 +9,13 @@ import click
 
 from drengine.app.decisions.deliver import RESTORE_BLOB, share_holders, submit_delivery
 from drengine.app.decisions.request import Scripts, waiting_scripts, write_request, write_scripts
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.app.kit.run_link import kit_link
-from drengine.app.status.next_commands import attaching, delivering
+from drengine.app.status.next_commands import attach_command, command_to_deliver
 from drengine.app.status.view import read_run
 from drengine.cli import output
-from drengine.cli.decisions.signer import joined
+from drengine.cli.decisions.signer import joined_identity
 from drengine.cli.runs.arguments import find_step, run_argument
 from drengine.model.ids import root_of
 from drengine.shell import command
@@ -62,11 +62,11 @@ def request_command(*, run: str, step: str, out: Path, output_format: str) -> in
         output.say("If each custodian keeps their own key, the combiner starts with:")
         output.say(f"  {facts['open']}")
         output.say("  Afterwards, attach its transcript before you deliver the blob:")
-        output.say(f"  {attaching(run_id, step)}")
+        output.say(f"  {attach_command(run_id, step)}")
         output.say("If all keys are in one place:")
         output.say(f"  {facts['command']}")
         output.say(f"  {facts['deliver']}")
-    output.say(f"Next: {delivering(run_id, step, facts['kind'])}")
+    output.say(f"Next: {command_to_deliver(run_id, step, facts['kind'])}")
     return 0
 
 
@@ -75,7 +75,7 @@ def _show_scripts(scripts: Sequence[Scripts], files: Sequence[str], output_forma
         command("drengine mark-done {} {} --evidence OUTPUT", script.run, script.step)
         for script in scripts
     ]
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/scripts/v1",
         {"files": files, "next": next_commands},
@@ -138,8 +138,8 @@ def deliver_command(
         run_id, step = find_step(store, run, step)
         me = None
         if not name and kit_link(store, root_of(run_id)):
-            me = joined(home)
-        person = Person(me.name if me else name or home.user)
+            me = joined_identity(home)
+        person = ActingPerson(me.name if me else name or home.user)
         people = {"opened_by": list(custodians)} if custodians else {}
         if register is not None:
             people["holders"] = share_holders(home, store, run_id, register)

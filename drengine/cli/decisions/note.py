@@ -8,10 +8,10 @@ import click
 
 from drengine.actions.deliveries import MAX_FILE_BYTES
 from drengine.app.decisions.note import add_note, describe_times, record_incident_times
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.cli import output
-from drengine.cli.decisions.sent import after_note, show_sent
+from drengine.cli.decisions.sent import command_after_note, show_sent
 from drengine.cli.options import reason_option
 from drengine.cli.runs.arguments import run_argument, run_to_act_on
 from drengine.cli.terminal import Terminal
@@ -51,12 +51,12 @@ def note_command(
     with home.open() as store:
         run_id = root_of(run_to_act_on(store, run))
         sent = add_note(
-            home, store, run_id, Person(name or home.user), text, attached, Terminal(home)
+            home, store, run_id, ActingPerson(name or home.user), text, attached, Terminal(home)
         )
     body = sent.signal.body
     notes = [f"Attached: {file}, SHA-256 {body['sha256']}"] if file is not None else []
     facts = {"text": body["text"], "sha256": body.get("sha256")}
-    return show_sent(sent, after_note(sent.view), output_format, notes=notes, facts=facts)
+    return show_sent(sent, command_after_note(sent.view), output_format, notes=notes, facts=facts)
 
 
 @click.command("incident-time")
@@ -101,10 +101,10 @@ def incident_time_command(
     home = Home.from_environment()
     with home.open() as store:
         run_id = root_of(run_to_act_on(store, run))
-        person = Person(name or home.user)
+        person = ActingPerson(name or home.user)
         sent, times = record_incident_times(
             home, store, run_id, typed_times, person, reason, Terminal(home)
         )
-    next_command = after_note(sent.view)
+    next_command = command_after_note(sent.view)
     how = f"({describe_times(times)})"
     return show_sent(sent, next_command, output_format, kind="incident-time", how=how, facts=times)

@@ -20,7 +20,7 @@ from drengine.app.decisions.override import (
     resolve,
     skip,
 )
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.app.status.next_commands import after_signal
 from drengine.app.status.view import RunView
@@ -62,7 +62,7 @@ def skip_command(*, run: str, step: str, reason: str, name: str | None, output_f
     home = Home.from_environment()
     with home.open() as store:
         run_id, step = find_step(store, run, step)
-        sent, impact = skip(home, store, run_id, step, Person(name or home.user), reason)
+        sent, impact = skip(home, store, run_id, step, ActingPerson(name or home.user), reason)
     next_command = after_signal(sent.view)
     if impact is None:
         return show_sent(sent, next_command, output_format)
@@ -117,7 +117,7 @@ def mark_done_command(
     home = Home.from_environment()
     with home.open() as store:
         run_id, step = find_step(store, run, step)
-        sent = mark_done(home, store, run_id, step, file, Person(name or home.user), reason)
+        sent = mark_done(home, store, run_id, step, file, ActingPerson(name or home.user), reason)
     return show_sent(sent, after_signal(sent.view), output_format, kind="mark-done")
 
 
@@ -159,7 +159,9 @@ def resolve_command(
     with home.open() as store:
         run_id, step = find_step(store, run, step)
         resolution = Resolution(found, reason, named_values("--set", outputs))
-        sent, step_state = resolve(home, store, run_id, step, resolution, Person(name or home.user))
+        sent, step_state = resolve(
+            home, store, run_id, step, resolution, ActingPerson(name or home.user)
+        )
     if output_format == "text":
         output.say(_describe_last_request(step_state))
     outcome = "found" if found else "absent"
@@ -180,7 +182,9 @@ def ask_for_outcomes(home: Home, view: RunView) -> bool:
             output.talk(one_line(heading))
             if resolution := _ask_for_outcome(step):
                 with home.open() as store:
-                    sent, _ = resolve(home, store, run, step.id, resolution, Person(home.user))
+                    sent, _ = resolve(
+                        home, store, run, step.id, resolution, ActingPerson(home.user)
+                    )
                 is_resolved |= sent.ignored is None
     return is_resolved
 

@@ -9,7 +9,7 @@ import click
 from drengine.app.decisions.offline import RequestFile
 from drengine.app.decisions.question import request_lines
 from drengine.cli import output
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.run import SECOND_PERSON
 from drengine.text import one_line
 
@@ -35,13 +35,15 @@ def request_text(
         yield from [*request_lines(shown, "see the warning below")][1:]
         yield f"Request   record {asked.seq}, digest {asked.digest}"
     passed_count = sum(finding["severity"] == "ok" for finding in shown.get("findings", ()))
-    passed = counted(passed_count, "check")
+    passed = format_count(passed_count, "check")
     roles = one_line(" or ".join(shown.get("roles", ()))) or "any approver"
     if shown.get(SECOND_PERSON):
         roles += ", and a second person"
-    needs = f"  Needs {counted(shown.get('approvals', 1), 'approval')} ({roles}). {passed} passed"
+    needs = (
+        f"  Needs {format_count(shown.get('approvals', 1), 'approval')} ({roles}). {passed} passed"
+    )
     if not details:
         needs += "; --details shows everything"
-    lines = [*prose.marked(), *notes, prose.question]
+    lines = [*prose.lines_with_symbols(), *notes, prose.question]
     lines.insert(len(prose.lines), f"{needs}.")
     yield from lines

@@ -17,7 +17,7 @@ NOT_ACCEPTED: Final = 8
 """The exit code for a signal that is recorded, but does not count."""
 
 
-def after_note(view: RunView) -> str:
+def command_after_note(view: RunView) -> str:
     """Return the command that shows a note or an incident time."""
     run = view.root_run
     if view.root.status.is_over:
@@ -74,5 +74,7 @@ def show_sent(
         if output_format == "text":
             output.talk(f"⚠ {kind} will not be accepted: {ignored.why}")
     lines.append(f"Next: {next_command}")
-    output.result(output_format, "drengine/signal/v1", {**document, "next": next_command}, *lines)
+    output.print_result(
+        output_format, "drengine/signal/v1", {**document, "next": next_command}, *lines
+    )
     return exit_code

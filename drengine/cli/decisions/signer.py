@@ -56,7 +56,7 @@ def check_keys(**keys: Any) -> None:
         raise InputError("--certificate needs --certificate-key: a file or a pkcs11: address")
 
 
-def joined(home: Home) -> Identity | None:
+def joined_identity(home: Home) -> Identity | None:
     """Return the person who has joined a kit in this state directory; None if no one has."""
     from drengine.app.kit.identity import read_identity  # noqa: PLC0415 - loads the key formats
 
@@ -72,7 +72,7 @@ def with_own_key(
     """
     if keys["key"] or keys["ssh_key"] or keys["certificate"]:
         return name, keys
-    me = joined(home)
+    me = joined_identity(home)
     if me is None:
         return name, keys
     if (name or me.name).strip().lower() != me.name.lower():
@@ -81,7 +81,7 @@ def with_own_key(
     return me.name, {**keys, key_option: Path(me.key_file)}
 
 
-def signer_of(
+def signer_from_options(
     key: Path | None,
     passphrase: str | None,
     ssh_key: Path | None,
@@ -130,7 +130,7 @@ def _load_ssh_signer(path: Path) -> Signer:
 
 
 def _load_certificate_signer(certificate: Path, key: str) -> Signer:
-    from drengine.trust.keys import given_public  # noqa: PLC0415 - on this path only
+    from drengine.trust.keys import extract_public_key  # noqa: PLC0415 - on this path only
 
-    certificate_text = given_public(read_file(certificate, "the certificate"))
+    certificate_text = extract_public_key(read_file(certificate, "the certificate"))
     return cms_signer(certificate, certificate_text, key)

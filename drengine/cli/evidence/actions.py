@@ -104,7 +104,7 @@ def _format_tasks(tasks: Sequence[dict[str, Any]], classes: Mapping[str, str]) -
     """Yield the manual tasks by run, each with its command on a line of its own."""
     for run in dict.fromkeys(row["run"] for row in tasks):
         label = " (a drill)" if classes.get(run) == RunClass.DRILL else ""
-        yield output.styled(f"Manual tasks of run {run}{label}", bold=True)
+        yield output.apply_style(f"Manual tasks of run {run}{label}", bold=True)
         for task in tasks:
             if task["run"] != run:
                 continue
@@ -237,7 +237,7 @@ def _print_statuses(rows: list[dict[str, Any]], output_format: str) -> int:
 
 def _format_action(row: dict[str, Any]) -> Iterator[str]:
     """Yield the fields of a corrective action or manual task, and then its history."""
-    yield output.styled(row["id"], bold=True) + f"  {row['title']}"
+    yield output.apply_style(row["id"], bold=True) + f"  {row['title']}"
     for name in ("status", "closed_as", "owner", "due", "run", "lesson", "command", "note"):
         if row.get(name):
             yield f"  {name.replace('_', ' '):<9} {one_line(row[name])}"

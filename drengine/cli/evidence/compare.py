@@ -79,7 +79,7 @@ def _format_coverage(
         if row.framework != framework:
             framework = row.framework
             yield ""
-            yield output.styled(framework, bold=True)
+            yield output.apply_style(framework, bold=True)
         mark = "⚠ overdue" if row in overdue else "✓"
         when = "" if row.ms is None else f", {utc(row.ms)[:10]}, {row.run}"
         yield f"  {mark:<9} {row.id:<22} {row.level}{when}"

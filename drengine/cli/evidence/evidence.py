@@ -11,7 +11,13 @@ import click
 from drengine.app.home import Home
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
-from drengine.cli.decisions.signer import check_keys, joined, open_key, signer_of, signer_options
+from drengine.cli.decisions.signer import (
+    check_keys,
+    joined_identity,
+    open_key,
+    signer_from_options,
+    signer_options,
+)
 from drengine.cli.evidence.report import interval_ms
 from drengine.cli.options import auth_option, test_every_option
 from drengine.cli.runs.arguments import run_or_latest, run_to_act_on
@@ -104,7 +110,7 @@ def seal_command(
     member = None
     trust_option = " --trust FOLDER"
     if key is None:  # seal with the key that `drengine join` created
-        member = joined(home)
+        member = joined_identity(home)
         if member is None or member.kind == "ssh":
             raise click.UsageError("Missing option '--key': the key file that seals.")
         key = Path(member.key_file)
@@ -245,7 +251,9 @@ def _add_statement(
 
     check_keys(**key_options)
     request = ReviewRequest(**statement)
-    added = add_review(Home.from_environment(), bundle, request, lambda: signer_of(**key_options))
+    added = add_review(
+        Home.from_environment(), bundle, request, lambda: signer_from_options(**key_options)
+    )
     if output_format == "json":
         facts = {"bundle": str(bundle), "file": added.file, "key": added.keyid}
         return output.emit("drengine/reviewed/v1", facts)

@@ -17,7 +17,7 @@ from drengine.cli import output
 from drengine.cli.options import auth_option
 from drengine.cli.output import output_option
 from drengine.cli.terminal import Terminal
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.inventory import ConsumerEntry
 
 if TYPE_CHECKING:
@@ -79,11 +79,13 @@ def _print_inventory(out: Path, inventory: TakenInventory) -> None:
     all_counts = {"keys": len(key_names), "key_versions": counts["keys"], **other_counts}
     output.say(f"✓ {out}: {format_counts(all_counts)}")
     if unproved := inventory.keys_without_canary:
-        output.say(f"  No canary, so a recovery cannot prove them by use: {named(unproved)}")
+        output.say(f"  No canary, so a recovery cannot prove them by use: {format_names(unproved)}")
     for line in _format_switchability(document.get("consumers") or ()):
         output.say(f"  {line}")
     if searched := document.get("subscriptions"):
-        output.say(f"  Searched for consumers: {named(searched)}; Azure hides what you can't read")
+        output.say(
+            f"  Searched for consumers: {format_names(searched)}; Azure hides what you can't read"
+        )
     output.say(f"  SHA-256 {inventory.sha256}")
     output.say("Next: store it with the backup, outside the HSM's region.")
 

@@ -12,7 +12,7 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.terminal import Terminal
-from drengine.model.findings import counted, named
+from drengine.model.findings import format_count, format_names
 from drengine.text import one_line
 
 if TYPE_CHECKING:
@@ -72,20 +72,20 @@ def accept(
 ) -> int:
     """Record that a person accepts the named findings of an HSM, and return the exit code 0."""
     from drengine.app.evidence.readiness import accept_findings  # noqa: PLC0415 - loads the evidence rules
-    from drengine.cli.kit.person import Person  # noqa: PLC0415 - loads cryptography
+    from drengine.cli.kit.person import TerminalPerson  # noqa: PLC0415 - loads cryptography
 
-    person = Person(Home.from_environment(), passphrase)
+    person = TerminalPerson(Home.from_environment(), passphrase)
     rows = accept_findings(
         person.home,
         names,
         hsm,
         by=by,
         note=note,
-        signer=lambda: person.signer(person.joined()),
+        signer=lambda: person.signer(person.require_identity()),
         kit=kit,
     )
     lines = (f"✓ {row['id']}: {row['title']}" for row in rows)
-    output.result(output_format, "drengine/corrective-actions/v1", {"actions": rows}, *lines)
+    output.print_result(output_format, "drengine/corrective-actions/v1", {"actions": rows}, *lines)
     return 0
 
 
@@ -103,8 +103,8 @@ def print_standby(hsm: str, auth: AuthKind, output_format: str) -> int:
         times = {"refreshed_at": standby.refreshed_at, "unread": list(standby.unread)}
         output.emit("drengine/standby/v1", {**facts, **times, "keys_unread": standby.keys_unread})
     elif standby.lacks:
-        count = counted(len(standby.lacks), "key version")
-        lacking = f"{count} in use or about to be: {named(standby.lacks)}"
+        count = format_count(len(standby.lacks), "key version")
+        lacking = f"{count} in use or about to be: {format_names(standby.lacks)}"
         output.say(f"✗ {standby.name}, refreshed {standby.refreshed_at}, lacks {lacking}")
         output.say("Next: refresh it now: drengine explain mhsm-standby-refresh")
     else:

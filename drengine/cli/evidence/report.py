@@ -20,7 +20,7 @@ from drengine.cli.runs.kit_access import kit_access
 from drengine.cli.terminal import Terminal
 from drengine.errors import VerificationError
 from drengine.evidence.text import protection_sentence
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.outcome import qualify_verdict
 from drengine.shell import command
 
@@ -178,7 +178,7 @@ def verify_command(
     if incident:
         _print_incident(folder, incident)
     if problems:
-        problem_count = counted(len(problems), "problem")
+        problem_count = format_count(len(problems), "problem")
         output.say(f"{folder}: the verification found {problem_count}. Do not rely on it.")
     return exit_code
 
@@ -203,7 +203,9 @@ def _print_incident(folder: Path, check: IncidentCheck) -> None:
 
     if outcome := check.outcome():
         runs = {report.facts.run for report in check.runs.values() if report.facts}
-        output.say(f"✓ {folder}: the evidence of {counted(len(runs), 'run')}, as its report lists")
+        output.say(
+            f"✓ {folder}: the evidence of {format_count(len(runs), 'run')}, as its report lists"
+        )
         output.say("Computed from these runs alone; compare the report with it:")
         output.say(f"  Recovery {outcome.recovery.run}: {outcome.recovery.verdict}")
         if outcome.comparison:
@@ -351,7 +353,7 @@ def _format_break_glass(uses: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     if not uses:
         return
     times = "once" if len(uses) == 1 else f"{len(uses)} times"
-    yield output.styled(f"⚠ BREAK-GLASS was used {times}: one approval was enough", bold=True)
+    yield output.apply_style(f"⚠ BREAK-GLASS was used {times}: one approval was enough", bold=True)
     for use in uses:
         roles = f" of {' or '.join(use['roles'])}" if use["roles"] else ""
         initiator = ", who began the run," if use["by_initiator"] else ""

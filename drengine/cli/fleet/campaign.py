@@ -73,7 +73,7 @@ def start_command(*, file: Path, again: bool, output_format: str) -> int:
         lines += _stopped_lines(stopped.drill.hsm, stopped.run, file)
     next_command = command("drengine fleet campaign report {}", definition.name)
     window = f"from {utc(definition.from_ms)} until {utc(definition.until_ms)}"
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/campaign-started/v1",
         {"campaign": definition.name, "hsms": hsms, "next": next_command},
@@ -108,7 +108,7 @@ def stop_command(*, name: str | None, reason: str, output_format: str) -> int:
         lines.append("Drills that have begun continue, and clean up.")
     else:
         lines = ["· There is no campaign to stop; nothing was changed."]
-    return output.result(
+    return output.print_result(
         output_format,
         "drengine/campaign-stopped/v1",
         {"campaigns": names},
@@ -138,7 +138,7 @@ def report_command(*, name: str, page: Path | None, output_format: str) -> int:
 
         html = render_page("campaign.html.j2", report=report)
         replace_file(page, html.encode(), "the page")
-    output.result(output_format, "drengine/campaign/v1", report, *_report_lines(report))
+    output.print_result(output_format, "drengine/campaign/v1", report, *_report_lines(report))
     return _EXIT_MISSED if any(hsm["is_missed"] for hsm in report["hsms"]) else 0
 
 

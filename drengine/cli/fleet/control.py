@@ -28,7 +28,7 @@ def hold_command(*, reason: str, output_format: str) -> int:
     """
     held = hold_all(Home.from_environment(), reason)
     lines = [f"Held {name}" for name in held] or ["No run or campaign is open."]
-    return output.result(
+    return output.print_result(
         output_format, "drengine/fleet-held/v1", {"held": held}, *lines, _NEXT_LINE
     )
 
@@ -56,7 +56,9 @@ def release_command(
     released = release(Home.from_environment(), names, by, reason)
     lines = [f"✓ Released {name}" for name in released] or ["Nothing is held."]
     facts = {"released": released}
-    return output.result(output_format, "drengine/fleet-released/v1", facts, *lines, _NEXT_LINE)
+    return output.print_result(
+        output_format, "drengine/fleet-released/v1", facts, *lines, _NEXT_LINE
+    )
 
 
 @click.command("drain")
@@ -77,4 +79,6 @@ def drain_command(*, workers: tuple[str, ...], everyone: bool, output_format: st
     drained = drain(Home.from_environment(), None if everyone else workers)
     lines = [f"Worker {name} leaves its runs and ends." for name in drained]
     lines = lines or ["No worker is running."]
-    return output.result(output_format, "drengine/fleet-drained/v1", {"workers": drained}, *lines)
+    return output.print_result(
+        output_format, "drengine/fleet-drained/v1", {"workers": drained}, *lines
+    )

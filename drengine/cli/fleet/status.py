@@ -13,13 +13,13 @@ import click
 from drengine.app.home import Home
 from drengine.app.runs.holds import ADVICE
 from drengine.app.status.home_runs import routine_summary
-from drengine.app.status.summary import Overview, Summary
+from drengine.app.status.summary import Overview, RunSummary
 from drengine.app.status.view import step_name
 from drengine.cli import output
 from drengine.cli.output import output_option
 from drengine.fleet.board import Board, read_board
 from drengine.fleet.open import NO_WORKER, open_fleet
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.runbook.in_words import role_in_words
 from drengine.shell import command
 from drengine.text import one_line, spell_ms
@@ -45,8 +45,8 @@ def status_command(*, everything: bool, output_format: str) -> int:
         )
         routine = routine_summary(store)
         board = read_board(fleet, store, now_ms, home.folder)
-        released = fleet.holds.released() if everything else []
-    runs = [board.shown(run) for run in summaries]
+        released = fleet.holds.list_released() if everything else []
+    runs = [board.with_fleet_status(run) for run in summaries]
     holds = [*board.holds.values(), *released]
     facts = {
         "workers": [asdict(worker) for worker in board.workers],
@@ -67,10 +67,10 @@ def status_command(*, everything: bool, output_format: str) -> int:
         )
     if routine["count"]:
         lines.append(f"Routine runs: {routine['count']}. drengine status --routine lists them.")
-    return output.result(output_format, "drengine/fleet/v1", facts, *lines)
+    return output.print_result(output_format, "drengine/fleet/v1", facts, *lines)
 
 
-def _run_facts(board: Board, run: Summary) -> dict[str, Any]:
+def _run_facts(board: Board, run: RunSummary) -> dict[str, Any]:
     submission = board.submitted.get(run.run)
     needed = [
         {
@@ -120,7 +120,7 @@ def _fleet_lines(board: Board, *, lab: bool) -> Iterator[str]:
         yield "    Next: drengine fleet release NAME --reason TEXT"
 
 
-def _run_lines(board: Board, runs: Sequence[Summary], now_ms: int) -> Iterator[str]:
+def _run_lines(board: Board, runs: Sequence[RunSummary], now_ms: int) -> Iterator[str]:
     if not runs:
         yield "No run is open."
     for run in runs:
@@ -133,7 +133,7 @@ def _run_lines(board: Board, runs: Sequence[Summary], now_ms: int) -> Iterator[s
             duration = spell_ms(max(now_ms - wait.since_ms, 0))
             yield f"    Needed: {role_in_words(wait.who)}, for {duration}: {one_line(wait.title)}"
         if hidden_waits := run.needed[_MAX_WAITS_SHOWN:]:
-            yield f"    and for {counted(len(hidden_waits), 'more step')}"
+            yield f"    and for {format_count(len(hidden_waits), 'more step')}"
         if run.needed:
             yield f"    Next: {command('drengine status {}', run.run)}"
         if run.is_over or run.run in board.holds:

@@ -63,4 +63,6 @@ def submit_command(
         reporter=Terminal(home),
     )
     next_line = "Next: drengine fleet status"
-    return output.result(output_format, "drengine/fleet-submitted/v1", {"runs": runs}, next_line)
+    return output.print_result(
+        output_format, "drengine/fleet-submitted/v1", {"runs": runs}, next_line
+    )

@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drengine.app.home import Home
-from drengine.app.init.request import InitRequest, Outcome, Question, Setup
+from drengine.app.init.request import InitOutcome, InitQuestion, InitRequest, Setup
 from drengine.app.kit.identity import read_identity
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.asking import ask, read_or_ask
 from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
-from drengine.cli.kit.person import Person
+from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option, options
 from drengine.cli.terminal import Terminal
 from drengine.errors import UsageError
 from drengine.model.addresses import hsm_name
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.shell import command
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ _estate_options = options(
 
 
 @dataclass(slots=True)
-class _InitUser(Person):
+class _InitUser(TerminalPerson):
     """Implements `app.init.request.User` at a terminal, or with the options of a script.
 
     Attributes:
@@ -79,7 +79,7 @@ class _InitUser(Person):
     can_answer: bool = False
     agrees: bool = False
 
-    def answer(self, questions: Sequence[Question]) -> None:
+    def answer(self, questions: Sequence[InitQuestion]) -> None:
         if self.can_answer:
             for question in questions:
                 default = question.default or ("" if question.is_optional else None)
@@ -98,7 +98,7 @@ class _InitUser(Person):
             hint = "\n".join(["Run it in a terminal, or add:", *lines])
             raise UsageError(f"options are missing: {flags}; nothing was written", hint=hint)
 
-    def check(self, question: Question, given: str) -> None:
+    def check(self, question: InitQuestion, given: str) -> None:
         read_or_ask(given, question.text, question.accept, can_ask=self.can_answer)
 
     def confirm(self, changes: Sequence[str]) -> None:
@@ -146,10 +146,10 @@ def init_command(
     lines = list(_format_outcome(outcome))
     for explanation, command_line in steps:
         lines += [explanation, f"  {command_line}"]
-    return output.result(output_format, "drengine/init/v1", document, *lines)
+    return output.print_result(output_format, "drengine/init/v1", document, *lines)
 
 
-def _next_steps(outcome: Outcome) -> list[tuple[str, str]]:
+def _next_steps(outcome: InitOutcome) -> list[tuple[str, str]]:
     """Return what to do after `init`, as pairs of an explanation and a command."""
     if outcome.result == "proposed":
         return [("Next, a second owner signs:", "drengine people")]
@@ -171,7 +171,7 @@ def _next_steps(outcome: Outcome) -> list[tuple[str, str]]:
     return steps
 
 
-def _next_steps_after_new_kit(outcome: Outcome) -> list[tuple[str, str]]:
+def _next_steps_after_new_kit(outcome: InitOutcome) -> list[tuple[str, str]]:
     """Return what to do after `init --new-kit`, as pairs of an explanation and a command."""
     remove = "Next, remove those who have left, and appoint owners:"
     move = (
@@ -186,7 +186,7 @@ def _next_steps_after_new_kit(outcome: Outcome) -> list[tuple[str, str]]:
     ]
 
 
-def _format_outcome(outcome: Outcome) -> Iterator[str]:
+def _format_outcome(outcome: InitOutcome) -> Iterator[str]:
     config = outcome.config
     counts = outcome.inventory or {}
     nouns = {
@@ -196,7 +196,7 @@ def _format_outcome(outcome: Outcome) -> Iterator[str]:
         "consumers": "other consumer",
     }
     contents = ", ".join(
-        counted(counts[key], noun) for key, noun in nouns.items() if counts.get(key)
+        format_count(counts[key], noun) for key, noun in nouns.items() if counts.get(key)
     )
     rows = {
         "HSM": f"{hsm_name(config['hsm'])}: {contents}".removesuffix(": "),

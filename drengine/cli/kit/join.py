@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drengine.app.ceremony.own_files import remember
+from drengine.app.ceremony.own_files import remember_own_files
 from drengine.app.home import Home
 from drengine.app.keys import public_key_of
 from drengine.app.kit import join
 from drengine.app.kit.identity import Identity, read_identity, save_identity, valid_name
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitUse
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.roles import gates_of, known_roles, typed_roles
+from drengine.app.kit.roles import gates_of, known_roles, parse_roles
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
 from drengine.ceremony.documents.domain import SecurityDomain
@@ -32,7 +32,7 @@ from drengine.cli import output
 from drengine.cli.asking import ask, read_or_ask, show_mistake
 from drengine.cli.kit.opening import open_typed_kit
 from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
-from drengine.cli.kit.person import Person
+from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option, options
 from drengine.cli.terminal import Terminal, warn_of_system
 from drengine.errors import KitRefused, KitUnavailable, ShareError, UsageError
@@ -124,12 +124,12 @@ def join_command(
     home = Home.from_environment()
     asks = can_ask(output_format)
     out = given["out"]
-    person = Person(home, given["passphrase"], keeps_asking=True)
+    person = TerminalPerson(home, given["passphrase"], keeps_asking=True)
     _check_options(given)
     _check_files(given, asks=asks)
     kit_with_address = replace(kit, address=address or kit.address)
     # An operator who follows the emergency card must get through while the kit is down.
-    use = Use.READ if given["key"] and kit.config_path else Use.CHANGE
+    use = KitUse.READ if given["key"] and kit.config_path else KitUse.CHANGE
     kit_context = open_typed_kit(home, kit_with_address, SignIn(auth), use, asks=asks)
     with nullcontext() if out else kit_context as opened:
         if opened and opened.problem and opened.file and opened.address != opened.file.address:
@@ -150,10 +150,10 @@ def join_command(
         if holder := _custodian_key_source(person, given):
             custodian = join.Custodian(holder, given["signing_key"], domain, given["location"])
             request = _with_custody(person, opened, request, custodian, asks=asks)
-            remember(home, **{option: given[option] for option in _REMEMBERED_OPTIONS})
+            remember_own_files(home, **{option: given[option] for option in _REMEMBERED_OPTIONS})
         if domain:
-            remember(home, sd_file=given["sd_file"])
-        signed_request = request.signed(signer)
+            remember_own_files(home, sd_file=given["sd_file"])
+        signed_request = request.sign(signer)
         if opened:
             brings_key = bool(given["key"] or given["ssh_key"])
             is_delivered = _submit(opened, request, signed_request, brings_key=brings_key)
@@ -236,7 +236,7 @@ def _read_roles(kit: Kit | None, typed: Sequence[str], *, asks: bool) -> tuple[s
     allowed_roles = known_roles(gates_of(kit))
     question = "The roles that you expect"
     return read_or_ask(
-        ",".join(typed), question, lambda text: typed_roles([text], allowed_roles), can_ask=asks
+        ",".join(typed), question, lambda text: parse_roles([text], allowed_roles), can_ask=asks
     )
 
 
@@ -245,7 +245,7 @@ def _read_domain(kit: Kit | None, params: dict[str, Any], *, asks: bool) -> Secu
 
     def read(text: str) -> SecurityDomain:
         params["sd_file"] = typed_path(text)
-        return join.shown_domain(kit, params["sd_file"])
+        return join.read_custodian_domain(kit, params["sd_file"])
 
     if not params["sd_file"]:
         return None
@@ -280,7 +280,7 @@ def _read_name_and_contact(
         )
 
     contact = params["contact"]
-    member = kit.content.people.named(name) if kit else None
+    member = kit.content.people.find_person(name) if kit else None
     if contact is None and kit and member:
         contact = kit.content.people.contacts.get(member.name, "")
     if contact is None and asks:
@@ -304,7 +304,7 @@ def _require_acknowledgement(*, is_given: bool, asks: bool) -> None:
     raise UsageError("you did not accept the duties above", hint=hint)
 
 
-def _choose_identity(person: Person, name: str, params: dict[str, Any]) -> Identity:
+def _choose_identity(person: TerminalPerson, name: str, params: dict[str, Any]) -> Identity:
     """Return an unsaved identity with the key that the options name, or else the present key.
 
     A person who has no key yet gets a new one.
@@ -321,22 +321,33 @@ def _choose_identity(person: Person, name: str, params: dict[str, Any]) -> Ident
     return person.with_key(name, params["key"])
 
 
-def _custodian_key_source(person: Person, params: dict[str, Any]) -> KeySource | TokenSource | None:
+def _custodian_key_source(
+    person: TerminalPerson, params: dict[str, Any]
+) -> KeySource | TokenSource | None:
     """Return the token or file with the custodian key; None if the person is no custodian."""
     resolve = SecretResolver(reporter=Terminal(person.home))
     reference = params["custodian_secret"]
     if params["module"]:
-        pin = resolve.whole(reference or "prompt:PIN of the token (one try)").reveal().encode()
+        pin = (
+            resolve.read_untrimmed(reference or "prompt:PIN of the token (one try)")
+            .reveal()
+            .encode()
+        )
         return TokenSource(params["module"], params["token_label"], params["cert"], pin=pin)
     if not params["custodian_key"]:
         return None
     is_new = not (params["signing_key"] or join.signing_key_file(person.home).exists())
-    secret = resolve.whole(reference) if reference else person.passphrase(is_new=is_new)
+    secret = resolve.read_untrimmed(reference) if reference else person.passphrase(is_new=is_new)
     return KeySource(params["custodian_key"], params["cert"], secret.reveal().encode())
 
 
 def _with_custody(
-    person: Person, kit: Kit | None, request: JoinRequest, custodian: join.Custodian, *, asks: bool
+    person: TerminalPerson,
+    kit: Kit | None,
+    request: JoinRequest,
+    custodian: join.Custodian,
+    *,
+    asks: bool,
 ) -> JoinRequest:
     """Add the proof that the person has the custodian key to a request.
 
@@ -420,4 +431,4 @@ def _print_result(
         "key": identity.key_file,
         "admitted": admitted,
     }
-    return output.result(output_format, "drengine/joined/v1", facts, *lines)
+    return output.print_result(output_format, "drengine/joined/v1", facts, *lines)

@@ -9,7 +9,7 @@ from typing import Final
 
 from drengine.app.home import Home
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.storage import kit_address
 from drengine.app.sign_in import SignIn
@@ -22,7 +22,7 @@ _ADDRESS_QUESTION: Final = "The kit's address"
 
 @contextmanager
 def open_typed_kit(
-    home: Home, options: KitOptions, sign_in: SignIn, use: Use, *, asks: bool
+    home: Home, options: KitOptions, sign_in: SignIn, use: KitUse, *, asks: bool
 ) -> Iterator[Kit]:
     """Open a kit as `open_kit` does. If no kit is at the typed address, ask for it again."""
     with ExitStack() as stack:

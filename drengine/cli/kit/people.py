@@ -23,14 +23,14 @@ from drengine.app.kit.identity import create_job_key, job_key_file, read_identit
 from drengine.app.kit.join import submit
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.lock import lock_path, write_lock
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitUse
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.review import changes_to_sign, new_cards_advice
 from drengine.app.kit.roles import (
     gates_of,
     known_roles,
+    parse_roles,
     roles_with_counts,
-    typed_roles,
     unfilled_roles,
 )
 from drengine.app.sign_in import SignIn
@@ -38,7 +38,7 @@ from drengine.cli import output
 from drengine.cli.asking import ask, read_or_ask
 from drengine.cli.kit.opening import open_typed_kit
 from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
-from drengine.cli.kit.person import Person
+from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option, options
 from drengine.errors import InputError, KitUnavailable, UsageError
 from drengine.files import read_file, typed_path
@@ -102,8 +102,8 @@ def people_command(
     """
     home = Home.from_environment()
     asks = can_ask(output_format)
-    person = Person(home, passphrase, keeps_asking=True)
-    use = Use.CHANGE if any(wanted.values()) else Use.READ
+    person = TerminalPerson(home, passphrase, keeps_asking=True)
+    use = KitUse.CHANGE if any(wanted.values()) else KitUse.READ
     if wanted["compromised"] and not wanted["remove"]:
         raise UsageError("--compromised needs --remove NAME")
     require_unambiguous(kit.config_path)
@@ -133,7 +133,7 @@ def people_command(
         lines = list(_format_people(listing))
         if _depends_on_one_owner(opened, listing):
             lines.append(publish.IF_OWNERS_HAVE_LEFT)
-        return output.result(output_format, "drengine/people/v1", listing, *lines)
+        return output.print_result(output_format, "drengine/people/v1", listing, *lines)
 
 
 def _submit_request_file(kit: Kit, typed: str) -> None:
@@ -174,13 +174,13 @@ def _own_owner_name(kit: Kit) -> str:
 
 
 def _apply_options(
-    kit: Kit, person: Person, changes: dict[str, Any], roles: Sequence[str], *, asks: bool
+    kit: Kit, person: TerminalPerson, changes: dict[str, Any], roles: Sequence[str], *, asks: bool
 ) -> None:
     """Make the changes that the options ask for, and sign them as an owner."""
     wishes = _read_wishes(kit, changes, roles, asks=asks)
-    owner = publish.require_owner(kit.content, person.joined().key.keyid)
+    owner = publish.require_owner(kit.content, person.require_identity().key.keyid)
     if changes["withdraw"]:
-        publish.propose(kit, kit.content, person.signer(person.joined()))
+        publish.propose(kit, kit.content, person.signer(person.require_identity()))
         output.talk("✓ You have no open proposal now.")
     if proposal_id := changes["sign"].strip().lower():
         matches = [proposal for proposal in _signable_proposals(kit) if proposal.id == proposal_id]
@@ -199,9 +199,9 @@ def _apply_options(
 
 def _read_wishes(
     kit: Kit, changes: dict[str, Any], roles: Sequence[str], *, asks: bool
-) -> people.Wishes:
+) -> people.PeopleChanges:
     """Return what the options ask for. A mistyped code, name or role is asked again."""
-    requests = people.waiting(kit)
+    requests = people.pending_join_requests(kit)
     held_roles = [role for member in kit.content.people.register.people for role in member.roles]
     droppable = list(dict.fromkeys((*roles, *held_roles)))
 
@@ -212,13 +212,13 @@ def _read_wishes(
         name, _, typed = pair.partition("=")
         if not typed.strip():
             raise UsageError(f"{pair!r} is not NAME=ROLE", hint="For example: ada=database-owner")
-        chosen = typed_roles([typed], known)
+        chosen = parse_roles([typed], known)
         return read_name(name), chosen
 
     def read_each(option: str, question: str, read: Callable[[str], T]) -> list[T]:
         return [read_or_ask(text, question, read, can_ask=asks) for text in changes[option]]
 
-    return people.Wishes(
+    return people.PeopleChanges(
         kit.home.clock().now_ms(),
         admit=[
             read_or_ask(code, "The person's code", _code_reader(requests), can_ask=asks)
@@ -234,25 +234,29 @@ def _read_wishes(
 def _code_reader(requests: Sequence[JoinRequest]) -> Callable[[str], JoinRequest]:
     """Return a function that finds the request with a code, and counts how often it was tried."""
     attempts = count(1)
-    return lambda code: people.with_code(requests, code, next(attempts))
+    return lambda code: people.find_request_by_code(requests, code, next(attempts))
 
 
-def _signable_proposals(kit: Kit) -> list[publish.Proposal]:
+def _signable_proposals(kit: Kit) -> list[publish.VersionProposal]:
     """Return the proposals that a second owner can sign now."""
     proposed = [] if kit.is_held_back else publish.proposals(kit)
     return [*publish.half_signed_proposals(kit), *proposed]
 
 
-def _guide_owner(kit: Kit, person: Person, owner: str, gates: Sequence[Gate]) -> None:
+def _guide_owner(kit: Kit, person: TerminalPerson, owner: str, gates: Sequence[Gate]) -> None:
     """Ask an owner to sign another owner's proposal, and then to admit each person who waits."""
     for proposal in _signable_proposals(kit):
         if proposal.by != owner and _countersign(kit, person, proposal, asks=True):
             break
     if kit.is_held_back:
         return
-    planned = publish.planned_by(kit, owner).people
-    requests = [request for request in people.waiting(kit) if not is_admitted(planned, request)]
-    wishes = people.Wishes(kit.home.clock().now_ms())
+    planned = publish.proposed_content(kit, owner).people
+    requests = [
+        request
+        for request in people.pending_join_requests(kit)
+        if not is_admitted(planned, request)
+    ]
+    wishes = people.PeopleChanges(kit.home.clock().now_ms())
     if requests:
         output.talk(
             fill(f"Roles: {', '.join(roles_with_counts(gates))}", 98, break_on_hyphens=False)
@@ -265,7 +269,7 @@ def _guide_owner(kit: Kit, person: Person, owner: str, gates: Sequence[Gate]) ->
 
 
 def _ask_to_admit(
-    kit: Kit, wishes: people.Wishes, requests: Sequence[JoinRequest], roles: Sequence[str]
+    kit: Kit, wishes: people.PeopleChanges, requests: Sequence[JoinRequest], roles: Sequence[str]
 ) -> None:
     """Ask for the code and roles of one person, and add them to `wishes` unless that is skipped.
 
@@ -286,7 +290,7 @@ def _ask_to_admit(
             suggested_roles = tuple(dict.fromkeys((*suggested_roles, OPERATOR)))
         chosen_roles = ask(
             f"  Roles of {name}",
-            lambda text: () if text.lower() == "none" else typed_roles([text], roles),
+            lambda text: () if text.lower() == "none" else parse_roles([text], roles),
             ",".join(suggested_roles) or "none",
         )
         wishes.roles.append((name, chosen_roles))
@@ -298,28 +302,32 @@ def _confirm_changes(title: str, before: Content, after: Content, *, asks: bool)
     return not asks or click.confirm("Sign these changes?", err=True)
 
 
-def _sign(kit: Kit, person: Person, owner: str, wishes: people.Wishes, *, asks: bool) -> bool:
+def _sign(
+    kit: Kit, person: TerminalPerson, owner: str, wishes: people.PeopleChanges, *, asks: bool
+) -> bool:
     """Sign or propose the changes; return False if nothing changes, or if the owner declines."""
-    planned = publish.planned_by(kit, owner)
+    planned = publish.proposed_content(kit, owner)
     content = wishes.apply(planned)
     if content == planned:
         output.talk("Nothing to change: it is already so, or already proposed.")
         return False
     if not _confirm_changes("Changes:", kit.content, content, asks=asks):
         return False
-    if publish.publish(kit, wishes.apply, person.signer(person.joined())):
+    if publish.publish(kit, wishes.apply, person.signer(person.require_identity())):
         output.talk("⏸ Not in effect yet. A second owner must sign it with: drengine people")
     else:
         output.talk(f"✓ Signed version {kit.version.number}.")
     return True
 
 
-def _countersign(kit: Kit, person: Person, proposal: publish.Proposal, *, asks: bool) -> bool:
+def _countersign(
+    kit: Kit, person: TerminalPerson, proposal: publish.VersionProposal, *, asks: bool
+) -> bool:
     """Sign another owner's proposal; return False if this owner declines."""
-    base = publish.base_of(kit, proposal)
+    base = publish.content_before(kit, proposal)
     if not _confirm_changes(f"{proposal.by} proposes:", base, proposal.version.content, asks=asks):
         return False
-    publish.countersign(kit, proposal, person.signer(person.joined()))
+    publish.countersign(kit, proposal, person.signer(person.require_identity()))
     output.talk(f"✓ Signed version {proposal.version.number}.")
     return True
 
@@ -328,7 +336,7 @@ def _people_json(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
     """Return the kit's people, open requests and proposals, as `-o json` prints them."""
     proposals = [] if kit.problem else _signable_proposals(kit)
     waiting_names = []
-    for request in people.waiting(kit):
+    for request in people.pending_join_requests(kit):
         is_proposed = any(
             is_admitted(proposal.version.content.people, request) for proposal in proposals
         )
@@ -338,21 +346,21 @@ def _people_json(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
         "kit": kit.address,
         "version": kit.version.number,
         "words": kit.version.words,
-        "people": [asdict(member) for member in people.members(kit)],
+        "people": [asdict(member) for member in people.list_members(kit)],
         # Without their codes: an owner must hear those from the people themselves.
         "waiting": list(dict.fromkeys(waiting_names)),
         "need_operator_role": people.starters_without_role(kit),
         "proposals": [_proposal_json(kit, proposal) for proposal in proposals],
     }
-    outdated = [] if kit.problem else people.overtaken(kit)
+    outdated = [] if kit.problem else people.outdated_proposals(kit)
     listing["outdated"] = [_proposal_json(kit, proposal) for proposal in outdated]
     role_advice = [unfilled.text for unfilled in unfilled_roles(kit, gates)]
-    listing["advice"] = [*role_advice, *people.advice(kit.content)]
+    listing["advice"] = [*role_advice, *people.safety_advice(kit.content)]
     return listing
 
 
-def _proposal_json(kit: Kit, proposal: publish.Proposal) -> dict[str, Any]:
-    base = publish.base_of(kit, proposal)
+def _proposal_json(kit: Kit, proposal: publish.VersionProposal) -> dict[str, Any]:
+    base = publish.content_before(kit, proposal)
     changes = changes_to_sign(base, proposal.version.content)
     return {"id": proposal.id, "by": proposal.by, "changes": changes}
 

@@ -24,7 +24,7 @@ from drengine.cli.asking import repeat_until_valid, show_mistake
 from drengine.cli.terminal import Terminal, confirm_passphrase, note_key_storage
 from drengine.errors import InputError, UsageError, Waiting
 from drengine.files import read_file
-from drengine.keyfiles.encryption import require_long
+from drengine.keyfiles.encryption import require_long_passphrase
 from drengine.model.secret import Secret
 from drengine.trust.keys import WrongPassphrase, load_key
 from drengine.trust.signatures import Signer, key_signer, ssh_signer
@@ -38,7 +38,7 @@ _IF_FORGOTTEN: Final = (
 
 
 @dataclass(slots=True)
-class Person:
+class TerminalPerson:
     """The person at this terminal, who is asked for their passphrase once unless they mistype it.
 
     Attributes:
@@ -57,7 +57,9 @@ class Person:
         if self._passphrase is not None:
             return self._passphrase
         if self.reference:
-            self._passphrase = SecretResolver(reporter=Terminal(self.home)).whole(self.reference)
+            self._passphrase = SecretResolver(reporter=Terminal(self.home)).read_untrimmed(
+                self.reference
+            )
         elif is_new:
             self._passphrase = repeat_until_valid(self._choose_passphrase, InputError)
         else:
@@ -76,14 +78,14 @@ class Person:
     def ask_secret(self, question: str) -> Secret:
         """Ask for a passphrase at the terminal; raise `UsageError` if there is no terminal."""
         try:
-            return SecretResolver(reporter=Terminal(self.home)).whole(f"prompt:{question}")
+            return SecretResolver(reporter=Terminal(self.home)).read_untrimmed(f"prompt:{question}")
         except Waiting:
             raise UsageError(
                 "your key needs a passphrase, and there is no terminal to ask for it",
                 hint="Add --passphrase env:NAME, file:PATH or fd:N.",
             ) from None
 
-    def joined(self) -> Identity:
+    def require_identity(self) -> Identity:
         """Return the identity of the person who has joined in this state directory.
 
         Raises:
@@ -109,7 +111,7 @@ class Person:
 
     def with_new_key(self, name: str) -> Identity:
         """Return an unsaved identity with a new key. The earlier key files are renamed."""
-        require_long(self.passphrase(is_new=True).reveal().encode(), "your key")
+        require_long_passphrase(self.passphrase(is_new=True).reveal().encode(), "your key")
         set_keys_aside(self.home)
         return self.with_key(name)
 
@@ -143,7 +145,7 @@ class Person:
 
 
 def offer_new_key(
-    person: Person, previous: Identity | None, name: str, why: str, *, asks: bool
+    person: TerminalPerson, previous: Identity | None, name: str, why: str, *, asks: bool
 ) -> Identity | None:
     """Offer a new key to someone who drives a run and has no key that they can open.
 

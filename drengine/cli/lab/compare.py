@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from drengine.cli import output
-from drengine.cli.lab.settings import estate_option, settings_of
+from drengine.cli.lab.settings import estate_option, parse_settings
 from drengine.errors import InputFileError
 from drengine.files import read_file
 from drengine.text import utf8_bytes
 
 if TYPE_CHECKING:
     from drengine.app.record_answers import RecordedCommand
-    from drengine.drills.answer_differences import Comparison, Difference, Recording
+    from drengine.drills.answer_differences import Difference, LabComparison, Recording
 
 _MOST_BYTES: Final = 300 * 1024 * 1024
 _MOST_REQUESTS: Final = 3
@@ -70,7 +70,7 @@ def compare_command(
     from drengine.drills.answer_differences import compare  # noqa: PLC0415 - for this command only
     from drengine.drills.processes import Terminated  # noqa: PLC0415 - as above
 
-    lab_settings = settings_of(settings)
+    lab_settings = parse_settings(settings)
     recorded = _read_recordings(folder)
     try:
         if other:
@@ -88,7 +88,9 @@ def compare_command(
             f"reading the answers in {folder}: they are nested too deeply"
         ) from None
     schema = "drengine/answer-differences/v1"
-    return output.result(output_format, schema, asdict(comparison), *_format_comparison(comparison))
+    return output.print_result(
+        output_format, schema, asdict(comparison), *_format_comparison(comparison)
+    )
 
 
 def _read_recordings(folder: Path) -> list[_RecordingFile]:
@@ -151,13 +153,16 @@ def _record_lab(
 ) -> list[_RecordingFile]:
     """Repeat the recorded commands in a new lab, and return that lab's recordings."""
     from drengine.drills import repeat_commands  # noqa: PLC0415 - loads the lab
-    from drengine.drills.processes import ends_once  # noqa: PLC0415 - as above
+    from drengine.drills.processes import raise_on_termination  # noqa: PLC0415 - as above
     from drengine.lab import estatefile  # noqa: PLC0415 - as above
 
     kinds_by_file = [repeat_commands.as_repeatable(file.command) for file in recorded]
     needed_kinds = {kind for kinds in kinds_by_file for kind in kinds}
     repeatable = [kind for kind in repeat_commands.Repeatable if kind in needed_kinds]
-    with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-compare-") as temporary:
+    with (
+        raise_on_termination(),
+        tempfile.TemporaryDirectory(prefix="drengine-compare-") as temporary,
+    ):
         folder = Path(temporary)
         answers = folder / "answers"
         if repeatable:
@@ -173,19 +178,19 @@ def _record_drill(
     evidence: Path, answers: Path, estate: Path | None, settings: dict[str, Any] | None
 ) -> None:
     """Run a drill in a new lab, and record the lab's responses in the folder `answers`."""
-    from drengine.cli.lab.drill import silently  # noqa: PLC0415 - as above
+    from drengine.cli.lab.drill import follow_silently  # noqa: PLC0415 - as above
     from drengine.drills import drill  # noqa: PLC0415 - as above
 
     output.talk("Playing a recovery in a lab of its own …")
     request = drill.DrillRequest(evidence, settings=settings, record_answers=answers)
     if estate:
         request = drill.in_estate(request, estate)
-    drill_result = drill.hold(request, drill.Watching(lambda _: None, silently))
+    drill_result = drill.run_drill(request, drill.DrillDisplay(lambda _: None, follow_silently))
     if drill_result.exit_code:
         output.talk(f"⚠ The recovery ended as {drill_result.verdict}; its answers are compared.")
 
 
-def _format_comparison(comparison: Comparison) -> Iterator[str]:
+def _format_comparison(comparison: LabComparison) -> Iterator[str]:
     for difference in comparison.differences:
         separator = ": " if difference.where else ""
         yield f"{difference.kind}{separator}{difference.where}"

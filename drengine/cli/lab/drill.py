@@ -18,7 +18,7 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.status.view import RunView
 from drengine.cli import output
 from drengine.cli.kit.options import can_ask, config_option
-from drengine.cli.lab.settings import estate_option, settings_of
+from drengine.cli.lab.settings import estate_option, parse_settings
 from drengine.cli.options import named_values, record_answers_option
 from drengine.clock import Clock
 from drengine.drills.situations import FULL_RECOVERY, SITUATIONS, list_drills
@@ -138,7 +138,7 @@ def drill_command(
     from drengine.cli.crash import crashes_in  # noqa: PLC0415 - lazy for --help
     from drengine.cli.lab.drill_screen import DrillScreen  # noqa: PLC0415 - as above
     from drengine.drills import drill, watched  # noqa: PLC0415 - as above
-    from drengine.drills.processes import Terminated, ends_once  # noqa: PLC0415 - as above
+    from drengine.drills.processes import Terminated, raise_on_termination  # noqa: PLC0415 - as above
 
     typed_name = name
     name, own_runbooks = _choose_drill(
@@ -156,7 +156,7 @@ def drill_command(
         speed,
         name,
         tsa,
-        settings_of(settings),
+        parse_settings(settings),
         serve=serve,
         protects=not recover_only,
         own=own_runbooks,
@@ -172,16 +172,16 @@ def drill_command(
         verbose=verbose, has_rebuilt=name == FULL_RECOVERY, creates_quickly=creates_quickly
     )
     if quiet:
-        watching = drill.Watching(
-            say=lambda _: None, detail=lambda _: None, follow=silently, pause=_wait_for_enter
+        watching = drill.DrillDisplay(
+            say=lambda _: None, detail=lambda _: None, follow=follow_silently, pause=_wait_for_enter
         )
     else:
-        watching = drill.Watching(
+        watching = drill.DrillDisplay(
             say=screen.say, detail=screen.detail, follow=screen.follow, pause=_wait_for_enter
         )
     try:
-        with crashes_in(request.out), ends_once():
-            result = drill.hold(request, watching)
+        with crashes_in(request.out), raise_on_termination():
+            result = drill.run_drill(request, watching)
     except Terminated as interruption:
         output.talk("Interrupted; everything that the drill started was ended, too.")
         return interruption.exit_code
@@ -257,7 +257,7 @@ def _drill_json(result: DrillResult, code: int) -> dict[str, Any]:
 
 
 @contextmanager
-def silently(view: RunView, clock: Clock) -> Iterator[Callable[[RunState, Record], None]]:
+def follow_silently(view: RunView, clock: Clock) -> Iterator[Callable[[RunState, Record], None]]:
     """Follow a run without showing it."""
     del view, clock
     yield lambda _state, _record: None

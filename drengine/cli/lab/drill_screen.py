@@ -26,8 +26,8 @@ from drengine.drills.drill import (
     Listen,
 )
 from drengine.drills.situations import FULL_RECOVERY, PROTECT_AGAIN
-from drengine.evidence.text import enumerated
-from drengine.model.findings import counted
+from drengine.evidence.text import join_names
+from drengine.model.findings import format_count
 from drengine.model.records import Record, RecordType
 from drengine.model.run import RunState
 from drengine.shell import command
@@ -127,7 +127,7 @@ class DrillScreen:
         symbol, colour = PHASE_SYMBOLS[phase.state]
         at = clock_ms(phase.ended_ms - start_ms) if phase.ended_ms else phase.state
         text = f"{at:8}  {shorten(phase.title, 58):58} {shorten(', '.join(phase.people), 26)}"
-        self._print_progress(f" {output.styled(symbol, fg=colour)} {text.rstrip()}")
+        self._print_progress(f" {output.apply_style(symbol, fg=colour)} {text.rstrip()}")
 
     def _print_progress(self, line: str) -> None:
         if self._printed_rows < _PROGRESS_ROWS:
@@ -163,7 +163,7 @@ class DrillScreen:
             texts = [key_count, *(text for text in texts if text != key_count)]
         keys = f"{result.keys}." if result.keys else ""
         tasks = dict.fromkeys(task for run in runs for task in run.work_left)  # both may list one
-        to_do = f"{counted(len(tasks), 'manual task')}; --verbose lists them." if tasks else ""
+        to_do = f"{format_count(len(tasks), 'manual task')}; --verbose lists them." if tasks else ""
         texts += [f"{keys} {to_do}".strip(), result.measured]
         if self._verbose:
             texts += [f"○ {task}" for task in tasks]
@@ -234,7 +234,7 @@ def _combine_outcomes(recovery: DrillResult, follow_up: DrillResult) -> list[str
     if lines:
         lines[0] = f"When the recovery ended: {lines[0]}"
     if follow_up.reseeded:
-        groups = enumerated(follow_up.reseeded)
+        groups = join_names(follow_up.reseeded)
         lines.append(f"{PROTECT_AGAIN} then created {groups} again and reseeded the secondaries.")
     return [*lines, *follow_up_lines]
 
@@ -300,4 +300,4 @@ def _relative_to_cwd(path: Path) -> Path:
 
 def _count_rows(lines: Sequence[str]) -> int:
     """Return how many rows the lines take on a screen of 100 columns."""
-    return sum(max(math.ceil(len(output.unstyled(line)) / _COLUMNS), 1) for line in lines)
+    return sum(max(math.ceil(len(output.remove_style(line)) / _COLUMNS), 1) for line in lines)

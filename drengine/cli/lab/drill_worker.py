@@ -18,7 +18,7 @@ from threading import Event, Thread
 
 from drengine.app.home import Home
 from drengine.clock import ACTIVITY, Activity
-from drengine.drills.turns import Turns, Wait
+from drengine.drills.turns import IdleReport, Turns
 
 
 def main() -> None:
@@ -29,7 +29,7 @@ def main() -> None:
     busy = Event()
     with os.fdopen(os.dup(1), "w", encoding="ascii", buffering=1) as responses:
 
-        def hand_over(wait: Wait) -> bool:
+        def hand_over(wait: IdleReport) -> bool:
             responses.write(json.dumps({"wait": wait._asdict()}) + "\n")
             if lines.get():
                 return True

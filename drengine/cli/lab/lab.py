@@ -18,9 +18,9 @@ from drengine.app.home import HOME_VARIABLE, Home, default_lab
 from drengine.app.status import command_prefix
 from drengine.cli import output
 from drengine.cli.lab.compare import compare_command
-from drengine.cli.lab.settings import estate_option, settings_of
+from drengine.cli.lab.settings import estate_option, parse_settings
 from drengine.errors import InputError, Locked
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.ids import region_key
 from drengine.shell import command
 
@@ -80,7 +80,7 @@ def up_command(
     """Start the lab. A new lab gets a default set of resources."""
     from drengine.lab import commands, estatefile  # noqa: PLC0415 - loaded by the lab's commands only
 
-    lab_settings = settings_of(settings)
+    lab_settings = parse_settings(settings)
     if fresh and (home / "identity.json").exists():
         _refuse_if_run_is_driven(home)
         if estate is not None:
@@ -145,7 +145,7 @@ def env_command(*, home: Path, output_format: str) -> int:
     lines = [f"export {name}={shlex.quote(value)}" for name, value in sorted(variables.items())]
     facts = {"env": variables, "unset": unset}
     schema = "drengine/lab-env/v1"
-    return output.result(output_format, schema, facts, f"unset {' '.join(unset)}", *lines)
+    return output.print_result(output_format, schema, facts, f"unset {' '.join(unset)}", *lines)
 
 
 @lab.command(
@@ -166,13 +166,13 @@ def exec_command(*, home: Path, person: str | None, words: tuple[str, ...]) -> i
     The commands that it prints also begin with 'drengine lab exec --', so you can paste them
     into the same shell.
     """
-    from drengine.app.telemetry.settings import for_lab  # noqa: PLC0415 - as above
+    from drengine.app.telemetry.settings import variables_for_lab  # noqa: PLC0415 - as above
     from drengine.drills import rehearsal  # noqa: PLC0415 - not for --help
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
     commands.env(home)  # refuses where there is no lab
     variables = {
-        **for_lab(os.environ),
+        **variables_for_lab(os.environ),
         command_prefix.VARIABLE: rehearsal.exec_prefix(home, person),
     }
     if person is not None:
@@ -196,14 +196,14 @@ def log_command(*, home: Path, after: int, effects: bool, counts: bool, output_f
     if counts:
         effect_counts = commands.effects(home, after)
         lines = [f"{count:5} {effect}" for effect, count in effect_counts.items()]
-        return output.result(
+        return output.print_result(
             output_format, "drengine/lab-effects/v1", {"effects": effect_counts}, *lines
         )
     requests = [
         request for request in commands.log(home, after) if not effects or request.get("effect")
     ]
     lines = [_format_request(request) for request in requests]
-    return output.result(output_format, "drengine/lab-log/v1", {"calls": requests}, *lines)
+    return output.print_result(output_format, "drengine/lab-log/v1", {"calls": requests}, *lines)
 
 
 def _format_request(request: dict[str, Any]) -> str:
@@ -233,7 +233,7 @@ def clock_command(
     clock = commands.set_clock(home, speed=speed, advance_seconds=advance)
     at = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(clock["now_ms"] / 1000))
     text = f"{at}, {clock['speed']:g} virtual seconds per second"
-    return output.result(output_format, "drengine/lab-clock/v1", clock, text)
+    return output.print_result(output_format, "drengine/lab-clock/v1", clock, text)
 
 
 @lab.command("disaster", short_help="Cause a disaster.")
@@ -273,7 +273,7 @@ def disaster_command(*, home: Path, kind: str, target: str, output_format: str) 
     lines = [f"{kind}: {disaster.get('hsm') or disaster.get('target')}."]
     if is_lost and output_format == "text":
         lines += _next_lines(home, status)
-    return output.result(output_format, "drengine/lab-disaster/v1", disaster, *lines)
+    return output.print_result(output_format, "drengine/lab-disaster/v1", disaster, *lines)
 
 
 def _next_lines(home: Path, status: dict[str, Any]) -> list[str]:
@@ -354,7 +354,7 @@ def add_fault_command(*, home: Path, words: tuple[str, ...], output_format: str)
 
     fault = commands.add_fault(home, **_parse_fault_rule(words))
     text = f"Fault {fault['id']} ({fault['kind']}) is active."
-    return output.result(output_format, "drengine/lab-fault/v1", fault, text)
+    return output.print_result(output_format, "drengine/lab-fault/v1", fault, text)
 
 
 _INTEGER_MEMBERS = dict.fromkeys(("count", "skip", "seed", "status"), int)
@@ -385,7 +385,9 @@ def fault_names_command(*, output_format: str) -> int:
 
     names = {name: why for name, (why, _) in NAMED.items()}
     lines = [f"{name:24} {why}" for name, why in sorted(names.items())]
-    return output.result(output_format, "drengine/lab-fault-names/v1", {"names": names}, *lines)
+    return output.print_result(
+        output_format, "drengine/lab-fault-names/v1", {"names": names}, *lines
+    )
 
 
 @fault_group.command("list")
@@ -401,7 +403,7 @@ def list_faults_command(*, home: Path, output_format: str) -> int:
         f"  {fault['hit']} of {fault['count'] or 'all'}"
         for fault in faults
     ]
-    return output.result(output_format, "drengine/lab-faults/v1", {"faults": faults}, *lines)
+    return output.print_result(output_format, "drengine/lab-faults/v1", {"faults": faults}, *lines)
 
 
 @fault_group.command("clear")
@@ -412,8 +414,8 @@ def clear_faults_command(*, home: Path, output_format: str) -> int:
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
     count = commands.clear_faults(home)
-    document, text = {"cleared": count}, f"{counted(count, 'fault')} removed."
-    return output.result(output_format, "drengine/lab-faults-cleared/v1", document, text)
+    document, text = {"cleared": count}, f"{format_count(count, 'fault')} removed."
+    return output.print_result(output_format, "drengine/lab-faults-cleared/v1", document, text)
 
 
 lab.add_command(compare_command)

@@ -33,7 +33,7 @@ estate_option = click.option(
 )
 
 
-def settings_of(pairs: tuple[str, ...]) -> dict[str, Any] | None:
+def parse_settings(pairs: tuple[str, ...]) -> dict[str, Any] | None:
     """Return the lab's settings from NAME=VALUE arguments, or None if there are none.
 
     A value is read as JSON only if the setting doesn't accept it as text.
@@ -41,15 +41,15 @@ def settings_of(pairs: tuple[str, ...]) -> dict[str, Any] | None:
     Raises:
         InputError: a setting is unknown, or can't have that value.
     """
-    from drengine.lab.settings import misfit  # noqa: PLC0415 - only where settings are given
+    from drengine.lab.settings import find_setting_error  # noqa: PLC0415 - only where settings are given
 
     settings: dict[str, Any] = {}
     for name, text in named_values("--set", pairs).items():
         settings[name] = text
-        if misfit(name, text):  # `null` stays text if the setting accepts text
+        if find_setting_error(name, text):  # `null` stays text if the setting accepts text
             with suppress(ValueError):
                 settings[name] = json.loads(text)
-        if problem := misfit(name, settings[name]):
+        if problem := find_setting_error(name, settings[name]):
             raise InputError(
                 f"--set {name}={text}: {problem}", hint="'drengine explain lab' lists the settings."
             )

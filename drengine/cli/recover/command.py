@@ -126,17 +126,17 @@ def recover_command(
     run' does. The exit codes are those of 'drengine run'. More: drengine explain recover
     """
     # These modules load Azure's libraries, which --help does not need.
-    from drengine.app.incident.session import Session  # noqa: PLC0415
+    from drengine.app.incident.session import RecoverySession  # noqa: PLC0415
     from drengine.app.plans.from_kit import is_of_estate, kit_for_planning  # noqa: PLC0415
     from drengine.app.recover.find_options import RecoverRequest, named_hsm  # noqa: PLC0415
-    from drengine.app.recover.plan_request import with_way_file  # noqa: PLC0415
+    from drengine.app.recover.plan_request import with_runbook_file  # noqa: PLC0415
     from drengine.app.whatif.daily import last_readiness, with_findings  # noqa: PLC0415
     from drengine.app.whatif.forecast import forecast  # noqa: PLC0415
-    from drengine.cli.runs.write_plan import given_inputs  # noqa: PLC0415
+    from drengine.cli.runs.write_plan import read_input_options  # noqa: PLC0415
 
     operator = _create_operator(**options)
     home = operator.home
-    input_values = given_inputs(inputs_file, inputs, warn=Terminal(home))
+    input_values = read_input_options(inputs_file, inputs, warn=Terminal(home))
     if what_if and (way or operator.starts or operator.has_out):
         raise click.UsageError("--what-if can't be combined with --way, --start or --out.")
     request = RecoverRequest(hsm, way, files, RunClass(run_class), input_values, nearby=(Path(),))
@@ -162,7 +162,7 @@ def recover_command(
             return show_forecast(table, readiness, operator.output_format, verbose=operator.verbose)
 
         # Without --start, only a person with a kit is offered to start. Others get a plan file.
-        request = with_way_file(request, operator.questions, Terminal(home))
+        request = with_runbook_file(request, operator.questions, Terminal(home))
         request = replace(request, is_attended=operator.can_ask and not operator.starts)
         offers_to_start = operator.can_ask and request.kit and not operator.has_out
         if not (operator.starts or offers_to_start):
@@ -173,7 +173,7 @@ def recover_command(
         lost_hsm = named_hsm(request)[0].lower()
         if not lost_hsm:
             raise UsageError("without a kit, --start needs the HSM's name", hint="Add --hsm NAME.")
-        session = Session(
+        session = RecoverySession(
             home=home,
             request=replace(request, switches_consumers=not operator.starts),
             hsm=lost_hsm,

@@ -14,18 +14,18 @@ from pathlib import Path
 import click
 
 from drengine.app.home import Home
-from drengine.app.incident.session import Session
-from drengine.app.incident.wrap_up import final_report
+from drengine.app.incident.session import RecoverySession
+from drengine.app.incident.wrap_up import write_final_report
 from drengine.app.kit.journals import CopyHead
 from drengine.app.kit.kit import Kit
 from drengine.app.plans.make_plan import Planned, make_plan
-from drengine.app.recover.find_options import RecoverRequest, Situation, find_ways
+from drengine.app.recover.find_options import RecoverRequest, RecoverySituation, find_options
 from drengine.app.recover.plan_request import Recovery, plan_request
 from drengine.app.recover.questions import CheckInputs
-from drengine.app.runs.drive import Result, drive
+from drengine.app.runs.drive import DriveResult, drive
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.sign_in import USUAL_AUTH, SignIn
-from drengine.app.status.result import exit_of_evidence
+from drengine.app.status.result import result_from_evidence
 from drengine.app.status.view import read_run
 from drengine.cli import output, streams
 from drengine.cli.decisions.override import ask_for_outcomes
@@ -34,7 +34,7 @@ from drengine.cli.runs.arguments import note_run, run_to_act_on
 from drengine.cli.runs.foreground import StopOnSignals, exit_code, result_json, show_result
 from drengine.cli.runs.kit_journals import confirm_take_over
 from drengine.cli.runs.write_plan import (
-    ask_incident,
+    ask_incident_time,
     next_command,
     plan_warnings,
     save_plan,
@@ -45,11 +45,11 @@ from drengine.cli.terminal import Terminal, typed_words
 from drengine.engine.core.commands import StopReason
 from drengine.errors import GuardError, InputError
 from drengine.model.cloud import HsmResource
-from drengine.model.findings import named
+from drengine.model.findings import format_names
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
 from drengine.shell import command
-from drengine.text import one_line, unquoted
+from drengine.text import one_line, strip_quotes
 
 _NEW_HINT = "To compare the ways regardless of that run, add --new."
 
@@ -108,26 +108,26 @@ class TerminalOperator:
 
     def _find_options(
         self, request: RecoverRequest, *, in_full: bool
-    ) -> tuple[Situation, Recovery]:
+    ) -> tuple[RecoverySituation, Recovery]:
         """Find and print the recovery options, and collect the inputs for the chosen one."""
         questions = self.questions
         terminal = Terminal(self.home)
-        situation = find_ways(self.home, request, self.sign_in, questions, terminal)
+        situation = find_options(self.home, request, self.sign_in, questions, terminal)
         if self.is_text and in_full:
             show.show_situation(situation)
         elif self.is_text:
             show.show_loss(situation)
-        with show.naming_other_ways(situation, is_needed=not in_full):
+        with show.hint_at_other_options(situation, is_needed=not in_full):
             recovery = plan_request(self.home, situation, self.sign_in, questions, terminal)
         if self.is_text and in_full:
             show.show_inputs(recovery)
         return situation, recovery
 
-    def _make_plan(self, request: RecoverRequest) -> tuple[Situation, Recovery, Planned]:
+    def _make_plan(self, request: RecoverRequest) -> tuple[RecoverySituation, Recovery, Planned]:
         """Plan and print the chosen recovery option; save the plan with --verbose or --out."""
         situation, recovery = self._find_options(request, in_full=self.verbose)
         recovery_request = replace(recovery.request, find_run=run_to_act_on)
-        with show.naming_other_ways(situation, is_needed=not self.verbose):
+        with show.hint_at_other_options(situation, is_needed=not self.verbose):
             planned = make_plan(self.home, recovery_request, self.sign_in, Terminal(self.home))
         if self.verbose or self.has_out:
             save_plan(planned.plan, self.out)
@@ -135,7 +135,9 @@ class TerminalOperator:
             self._show_plan(situation, recovery, planned)
         return situation, recovery, planned
 
-    def _show_plan(self, situation: Situation, recovery: Recovery, planned: Planned) -> None:
+    def _show_plan(
+        self, situation: RecoverySituation, recovery: Recovery, planned: Planned
+    ) -> None:
         now_ms = self.home.clock().now_ms()
         if self.verbose:
             show_plan(planned, self.out, self.sign_in.kind or USUAL_AUTH, now_ms)
@@ -163,7 +165,7 @@ class TerminalOperator:
         situation, recovery, planned = self._make_plan(request)
         if self.starts or is_agreed:
             return planned.plan
-        ways = {str(number): outcome.way for number, outcome in enumerate(situation.possible, 1)}
+        ways = {str(number): outcome.option for number, outcome in enumerate(situation.possible, 1)}
         planned_number = str(situation.number)
         despite = " although a check failed" if planned.blocking else ""
         other = "another option's number, or " if len(ways) > 1 else ""
@@ -173,13 +175,13 @@ class TerminalOperator:
         while answer == "d":
             show.show_situation(situation)
             show.show_inputs(recovery)
-            show.say(plan_warnings(planned, self.home.clock().now_ms(), in_full=True))
+            show.print_new_lines(plan_warnings(planned, self.home.clock().now_ms(), in_full=True))
             answer = _ask_choice(question, *choices)
         if answer in ("y", "yes", planned_number):
             return planned.plan
         if answer in ways:
             way = ways[answer]
-            output.forget()  # each option is shown with all its own warnings
+            output.forget_reported()  # each option is shown with all its own warnings
             request = replace(request, way=way.runbook, keeps_name=way.keeps_name)
             return self.choose_plan(request, is_agreed=False)
         self._save_without_starting(planned)
@@ -190,7 +192,7 @@ class TerminalOperator:
         if self.is_text:
             in_full = self.verbose or not sys.stdout.isatty()
             if in_full:
-                show.say([f"Next run: {planned.plan.summary['title']}."])
+                show.print_new_lines([f"Next run: {planned.plan.summary['title']}."])
             show.show_checks(planned, (), self.home.clock().now_ms(), in_full=in_full)
 
     def agrees(self, question: str, *, unattended: bool) -> bool:
@@ -230,7 +232,7 @@ class TerminalOperator:
         output.talk(f"This recovery is open on another machine. {_NEW_HINT}")
         confirm_take_over(self.kit, head, hint)
 
-    def drive(self, run: Plan | RunId) -> Result:
+    def drive(self, run: Plan | RunId) -> DriveResult:
         """Drive a run, and stay while it waits for people."""
         if isinstance(run, Plan):
             run_id = run.run_id
@@ -267,10 +269,10 @@ class TerminalOperator:
         signal.signal(signal.SIGHUP, lambda *_: None)
         # The result is shown after the last run, which can be days away. Applications can't wait.
         if self.is_text and result.evidence:
-            show.say(f"⚠ {line}" for line in result.evidence.listeners)
+            show.print_new_lines(f"⚠ {line}" for line in result.evidence.listeners)
         return result
 
-    def show_end(self, session: Session, *, has_failed: bool = False) -> int:
+    def show_end(self, session: RecoverySession, *, has_failed: bool = False) -> int:
         """Print how the session's recovery ended, and return the exit code.
 
         Parameters:
@@ -289,9 +291,9 @@ class TerminalOperator:
                 view.protection = view.protection.outdated_by(
                     recovery.unreadable_run, recovery.run_class
                 )
-            ended = exit_of_evidence(store, view)
-        result = Result(view, None, (), ended)
-        report = final_report(self.home, session.request.kit, recovery, session.reporter)
+            ended = result_from_evidence(store, view)
+        result = DriveResult(view, None, (), ended)
+        report = write_final_report(self.home, session.request.kit, recovery, session.reporter)
         if self.is_text:
             show.show_end(session, result, report, verbose=self.verbose, has_failed=has_failed)
         else:
@@ -383,7 +385,8 @@ class TerminalQuestions:
     def are_lost_too(self, region: str, instances: Sequence[str]) -> bool:
         """Ask whether to write off the instances in the HSM's region, too."""
         return self.can_ask and click.confirm(
-            f"Are its instances in {region} lost, too ({named(instances)})? Then their failover"
+            f"Are its instances in {region} lost, too ({format_names(instances)})? Then their"
+            " failover"
             " groups leave it; otherwise the run waits for them",
             default=False,
             err=True,
@@ -395,7 +398,7 @@ class TerminalQuestions:
             return ""
         if output.is_news(hsm):
             output.say_wrapped([one_line(f"{hsm} {state}. Azure doesn't show when.")], err=True)
-        return ask_incident(now_ms)
+        return ask_incident_time(now_ms)
 
     def documents_path(self, hsm: str, domain_files: Sequence[str]) -> Path | None:
         """Ask for the HSM's security-domain file or its folder; None if unknown."""
@@ -409,7 +412,7 @@ class TerminalQuestions:
             )
             if not typed.strip():
                 return None
-            path = Path(unquoted(typed)).expanduser()
+            path = Path(strip_quotes(typed)).expanduser()
             if path.exists():
                 return path
             output.talk(f"✗ There is no {path}")
@@ -420,7 +423,7 @@ class TerminalQuestions:
         while self.can_ask:
             question = f"{name}: {description}"
             typed: str = click.prompt(question, default="", show_default=False, err=True)
-            answer = unquoted(typed)
+            answer = strip_quotes(typed)
             if not answer:
                 break
             try:
@@ -447,5 +450,5 @@ class TerminalQuestions:
     def report_unusable(self, files: Sequence[str]) -> bool:
         """List damaged files unless the output is JSON, and return whether they were listed."""
         if self.is_text:
-            output.talk(f"⚠ Not usable: {named(list(files))}")
+            output.talk(f"⚠ Not usable: {format_names(list(files))}")
         return self.is_text

@@ -13,27 +13,27 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine.app.home import bundle_folder
-from drengine.app.incident.session import Session
+from drengine.app.incident.session import RecoverySession
 from drengine.app.incident.summary import describe_open_tasks
 from drengine.app.plans.from_kit import inventory_before_loss
 from drengine.app.plans.make_plan import Planned
-from drengine.app.recover.compare import Outcome, UserSearch, rank_options
-from drengine.app.recover.find_options import Situation
+from drengine.app.recover.compare import OptionOutcome, UserSearch, rank_options
+from drengine.app.recover.find_options import RecoverySituation
 from drengine.app.recover.lost_region import RegionLoss
 from drengine.app.recover.options import PROTECT, TAKE_OVER
 from drengine.app.recover.people import needs_second_person, people_for
 from drengine.app.recover.plan_request import Recovery
-from drengine.app.runs.drive import Result
+from drengine.app.runs.drive import DriveResult
 from drengine.app.status.auto_heal import deadline_line
-from drengine.app.status.brief import some_of
+from drengine.app.status.brief import abbreviate_names
 from drengine.app.status.protection import Protection
-from drengine.app.status.result import Ended
+from drengine.app.status.result import RunResult
 from drengine.cli import output
-from drengine.cli.runs.write_plan import key_back, plan_warnings, show_commands
+from drengine.cli.runs.write_plan import estimate_key_back, plan_warnings, show_commands
 from drengine.cli.terminal import typed_words
 from drengine.errors import DrError
 from drengine.model.consumers import SQL_SERVER
-from drengine.model.findings import counted, named
+from drengine.model.findings import format_count, format_names
 from drengine.model.follow_up import ACCEPT_MISSING
 from drengine.model.ids import is_same_id
 from drengine.model.key_users import with_remedy
@@ -65,7 +65,7 @@ _TASK_WIDTH: Final = 85
 # The summary, for a person at a terminal
 
 
-def say(lines: Iterable[str]) -> None:
+def print_new_lines(lines: Iterable[str]) -> None:
     """Print lines, except the warnings that this command has already printed."""
     output.say_wrapped(
         line for line in map(one_line, lines) if not output.is_repeated_warning(line)
@@ -77,7 +77,7 @@ def continue_command() -> str:
     return command("drengine {}", [word for word in typed_words() if word != "--new"])
 
 
-def show_loss(situation: Situation) -> None:
+def show_loss(situation: RecoverySituation) -> None:
     """Print what happened to the HSM and when, and what the operator must not do."""
     proposal = situation.proposal
     lost = proposal.lost
@@ -94,19 +94,21 @@ def show_loss(situation: Situation) -> None:
     advice = _PAUSE_PIPELINES
     if situation.users.instances or situation.users.gaps:
         advice = f"{_LEAVE_INSTANCES} {advice}"
-    say([advice, *loss_warnings(situation)])
-    ways = (outcome.way for outcome in situation.outcomes)
-    say(f"⚠ Not checked: {way.title}: {way.why_not}" for way in ways if not way.is_checked)
+    print_new_lines([advice, *loss_warnings(situation)])
+    ways = (outcome.option for outcome in situation.outcomes)
+    print_new_lines(
+        f"⚠ Not checked: {way.title}: {way.why_not}" for way in ways if not way.is_checked
+    )
 
 
-def show_option(situation: Situation, planned: Planned, *, has_own_approvers: bool) -> None:
+def show_option(situation: RecoverySituation, planned: Planned, *, has_own_approvers: bool) -> None:
     """Print the planned option: its time, its people, and what can't be undone.
 
     Parameters:
         has_own_approvers: --approvers replaces the kit's people.
     """
     outcome = situation.possible[situation.number - 1]
-    way = outcome.way
+    way = outcome.option
     target = planned.plan.root.inputs.get("target_hsm")
     title = _option_title(situation.number, outcome)
     if target and str(target) not in title:
@@ -117,23 +119,25 @@ def show_option(situation: Situation, planned: Planned, *, has_own_approvers: bo
     needs = f" Needs {', '.join(people)}." if people else ""
     takes = f"Takes {outcome.range_text}"
     if situation.users.found:
-        takes += f" for {counted(situation.users.found, 'known consumer')}"
+        takes += f" for {format_count(situation.users.found, 'known consumer')}"
     if situation.users.gaps:
         more = "more" if situation.users.found else "consumers"
         takes += f" (there may be {more}: see --verbose)"
-    say([f"{title}.", f"{takes}.{needs}", _format_irreversible(planned)])
+    print_new_lines([f"{title}.", f"{takes}.{needs}", _format_irreversible(planned)])
 
 
-def show_risks(situation: Situation, planned: Planned, now_ms: int) -> None:
+def show_risks(situation: RecoverySituation, planned: Planned, now_ms: int) -> None:
     """Print the auto-heal deadline, and who may stay without a key with the planned option."""
     lost = situation.proposal.lost
-    doubts = [*way_doubts(situation.expected)]
+    doubts = [*option_doubts(situation.expected)]
     if situation.is_region_lost and lost.live:
         doubts += RegionLoss(lost.live.location, lost.local_instances).describe()
-    say([*_deadline_lines(situation, planned, now_ms), *(f"⚠ {doubt}" for doubt in doubts)])
+    print_new_lines(
+        [*_deadline_lines(situation, planned, now_ms), *(f"⚠ {doubt}" for doubt in doubts)]
+    )
 
 
-def _may_have_waiting_databases(situation: Situation) -> bool:
+def _may_have_waiting_databases(situation: RecoverySituation) -> bool:
     """Return whether a database may be waiting for the key that the planned option restores."""
     if situation.chosen.only_fails_over:
         return False  # the HSM has served all the time
@@ -141,10 +145,10 @@ def _may_have_waiting_databases(situation: Situation) -> bool:
     return has_server or bool(situation.users.instances or situation.users.gaps)
 
 
-def _deadline_lines(situation: Situation, planned: Planned, now_ms: int) -> list[str]:
+def _deadline_lines(situation: RecoverySituation, planned: Planned, now_ms: int) -> list[str]:
     """Return the lines about the auto-heal deadline; none if no database can be waiting."""
     way, lost = situation.chosen, situation.proposal.lost
-    estimate = key_back(planned, now_ms)
+    estimate = estimate_key_back(planned, now_ms)
     findings: Any = chain(*planned.findings.values())
     databases = {
         name for finding in findings for name in (finding.facts or {}).get(INACCESSIBLE, ())
@@ -155,14 +159,14 @@ def _deadline_lines(situation: Situation, planned: Planned, now_ms: int) -> list
     if not estimate or lost.is_unresponsive:
         lines.append("The auto-heal deadline is 30 min after a database becomes inaccessible.")
     if databases:  # their deadline has begun, so the old name adds no risk
-        lines.insert(0, f"Inaccessible now: {some_of(sorted(databases))}.")
+        lines.insert(0, f"Inaccessible now: {abbreviate_names(sorted(databases))}.")
     elif way.rebuilds and way.keeps_name:
         lines.append(_OLD_NAME)
     return lines
 
 
-def _option_title(number: int, outcome: Outcome) -> str:
-    return f"Option {number}: {outcome.way.title[:1].upper()}{outcome.way.title[1:]}"
+def _option_title(number: int, outcome: OptionOutcome) -> str:
+    return f"Option {number}: {outcome.option.title[:1].upper()}{outcome.option.title[1:]}"
 
 
 def _format_irreversible(planned: Planned) -> str:
@@ -180,24 +184,24 @@ def _format_irreversible(planned: Planned) -> str:
     return " ".join((steps, *filter(None, new_hsm_warnings)))
 
 
-def show_other_options(situation: Situation) -> None:
+def show_other_options(situation: RecoverySituation) -> None:
     """Print a line for each option that isn't planned. Choosing one shows it in full."""
     for number, outcome in enumerate(situation.possible, 1):
         if number != situation.number:
             risk = "; not every consumer gets its key" if outcome.at_risk.stranded else ""
-            say([f"{_option_title(number, outcome)} ({outcome.range_text}{risk})."])
+            print_new_lines([f"{_option_title(number, outcome)} ({outcome.range_text}{risk})."])
 
 
 def show_checks(planned: Planned, warnings: Iterable[str], now_ms: int, *, in_full: bool) -> None:
     """Print a plan's warnings, failed checks, unsigned values and commands."""
-    say(f"⚠ {warning}" for warning in warnings)
-    say(plan_warnings(planned, now_ms, in_full=in_full))
+    print_new_lines(f"⚠ {warning}" for warning in warnings)
+    print_new_lines(plan_warnings(planned, now_ms, in_full=in_full))
     show_commands(planned.plan)
 
 
 def show_end(
-    session: Session,
-    recovery: Result,
+    session: RecoverySession,
+    recovery: DriveResult,
     report: Path | None = None,
     *,
     verbose: bool,
@@ -234,7 +238,7 @@ def show_end(
             output.say(line)
 
 
-def _result_lines(session: Session, ended: Ended, *, verbose: bool) -> Iterator[str]:
+def _result_lines(session: RecoverySession, ended: RunResult, *, verbose: bool) -> Iterator[str]:
     """Yield the estate's present state, and then the other results of the recovery run itself."""
     if ended.lasting is not None and not verbose:
         ended = ended._replace(outcome=(), reasons=(), results=(*ended.results, *ended.lasting))
@@ -249,7 +253,7 @@ def _result_lines(session: Session, ended: Ended, *, verbose: bool) -> Iterator[
     yield from earlier
 
 
-def next_steps(session: Session, protection: Protection) -> list[str]:
+def next_steps(session: RecoverySession, protection: Protection) -> list[str]:
     """Return what to do about an estate that isn't protected."""
     again = continue_command()
     kit = session.request.kit
@@ -286,14 +290,14 @@ def _arguments_accepting(item_id: str) -> list[str]:
     return [*words, "--input", f"{ACCEPT_MISSING}={item_id}"]
 
 
-def show_bundles(session: Session, *, offers_sealing: bool = True) -> None:
+def show_bundles(session: RecoverySession, *, offers_sealing: bool = True) -> None:
     """Print whether the evidence of the runs is sealed, or what is wrong with it.
 
     Parameters:
         offers_sealing: False while no operator has signed the journal; a seal wouldn't verify.
     """
     if verified := [run for run, folder in session.bundles.items() if folder]:
-        output.say(f"Sealed and verified: the evidence of {counted(len(verified), 'run')}.")
+        output.say(f"Sealed and verified: the evidence of {format_count(len(verified), 'run')}.")
     for run in session.bundles:
         if run in verified:
             continue
@@ -312,13 +316,13 @@ def show_bundles(session: Session, *, offers_sealing: bool = True) -> None:
 # The full comparison, for --verbose, scripts and JSON
 
 
-def proposal_json(situation: Situation, recovery: Recovery) -> dict[str, Any]:
+def proposal_json(situation: RecoverySituation, recovery: Recovery) -> dict[str, Any]:
     """Return the member `proposal` of the plan's JSON output."""
     proposal, chosen = situation.proposal, situation.chosen
     takeovers = [
         outcome
         for outcome in situation.outcomes
-        if outcome.way.runbook == chosen.runbook == TAKE_OVER
+        if outcome.option.runbook == chosen.runbook == TAKE_OVER
     ]
     failovers = takeovers[0].failovers if takeovers else ()
     ranked = rank_options(situation.outcomes)
@@ -332,12 +336,12 @@ def proposal_json(situation: Situation, recovery: Recovery) -> dict[str, Any]:
         "ways": [_option_json(outcome, ranked) for outcome in situation.outcomes],
         "users": {**asdict(situation.users), "gaps": list(situation.users.gaps)},
         "sources": recovery.sources,
-        "warnings": [*recovery.warnings, *situation.earlier, *failovers],
+        "warnings": [*recovery.warnings, *situation.already_recovered, *failovers],
     }
 
 
-def _option_json(outcome: Outcome, ranked: Sequence[Outcome]) -> dict[str, Any]:
-    way, at_risk = outcome.way, outcome.at_risk
+def _option_json(outcome: OptionOutcome, ranked: Sequence[OptionOutcome]) -> dict[str, Any]:
+    way, at_risk = outcome.option, outcome.at_risk
     return {
         "runbook": way.runbook,
         "title": way.title,
@@ -362,10 +366,12 @@ def _option_json(outcome: Outcome, ranked: Sequence[Outcome]) -> dict[str, Any]:
     }
 
 
-def show_situation(situation: Situation) -> None:
+def show_situation(situation: RecoverySituation) -> None:
     """Print the state of the HSM, its consumers, and each recovery option."""
     proposal = situation.proposal
-    output.say(f"{output.styled(proposal.lost.name, bold=True)} {one_line(proposal.lost.state)}")
+    output.say(
+        f"{output.apply_style(proposal.lost.name, bold=True)} {one_line(proposal.lost.state)}"
+    )
     hsm_subscription = proposal.hsm_subscription
     if hsm_subscription and not is_same_id(hsm_subscription, proposal.subscription):
         output.say(
@@ -381,30 +387,32 @@ def show_situation(situation: Situation) -> None:
         output.say(one_line(f"⚠ There may be more users: {with_remedy(gap)}"))
     if other_gaps := situation.users.gaps[_GAPS_SHOWN:]:
         output.say(
-            f"⚠ The search has {counted(len(other_gaps), 'more gap')}; -o json lists them all"
+            f"⚠ The search has {format_count(len(other_gaps), 'more gap')}; -o json lists them all"
         )
     for outcome in situation.outcomes:
-        way = outcome.way
+        way = outcome.option
         if way.why_not:
             mark = "✗ Not possible" if way.is_checked else "⚠ Not checked"
             output.say_wrapped([one_line(f"{mark}: {way.title}: {way.why_not}")])
             continue
         output.say(f"{'⚠' if outcome.at_risk.stranded else '✓'} Possible: {way.title}")
-        for line in _option_lines(outcome, situation.users, is_repeated=bool(situation.earlier)):
+        for line in _option_lines(
+            outcome, situation.users, is_repeated=bool(situation.already_recovered)
+        ):
             output.say(f"  {one_line(line)}")
     output.say(ASSUMPTION)
     for line in _other_option_commands(situation):
         output.say(line)
 
 
-def _other_option_commands(situation: Situation) -> Iterator[str]:
+def _other_option_commands(situation: RecoverySituation) -> Iterator[str]:
     for outcome in rank_options(situation.outcomes):
-        if outcome.way != situation.chosen:
-            yield f"To plan the other way: {situation.proposal.retry_with(outcome.way)}"
+        if outcome.option != situation.chosen:
+            yield f"To plan the other way: {situation.proposal.retry_with(outcome.option)}"
 
 
 @contextmanager
-def naming_other_ways(situation: Situation, *, is_needed: bool) -> Iterator[None]:
+def hint_at_other_options(situation: RecoverySituation, *, is_needed: bool) -> Iterator[None]:
     """If planning fails and `is_needed`, add the other options' commands to the error's hint."""
     try:
         yield
@@ -414,7 +422,7 @@ def naming_other_ways(situation: Situation, *, is_needed: bool) -> Iterator[None
         raise
 
 
-def loss_warnings(situation: Situation) -> Iterator[str]:
+def loss_warnings(situation: RecoverySituation) -> Iterator[str]:
     """Yield the warnings that apply to every recovery option."""
     began = situation.proposal.began
     began_in_azure, source = situation.proposal.lost.began
@@ -424,18 +432,18 @@ def loss_warnings(situation: Situation) -> Iterator[str]:
             f"⚠ Azure has another time, {utc_seconds(azure_ms)}: {source}. Check yours: the"
             " choice of the backup depends on it"
         )
-    yield from (f"⚠ {warning}" for warning in situation.earlier)
+    yield from (f"⚠ {warning}" for warning in situation.already_recovered)
 
 
 def _consumers_line(users: UserSearch) -> str:
-    searched = counted(users.subscriptions, "subscription")
+    searched = format_count(users.subscriptions, "subscription")
     text = f"Users of its keys: {users.found or 'none'} found in {searched}"
     if not users.whole_tenant:
         text += " and in Resource Graph. The rest of the tenant has not been searched yet"
     return text
 
 
-def _option_lines(outcome: Outcome, users: UserSearch, *, is_repeated: bool) -> Iterator[str]:
+def _option_lines(outcome: OptionOutcome, users: UserSearch, *, is_repeated: bool) -> Iterator[str]:
     """Yield when a recovery option gives the databases their key, and whom it may leave out."""
     missing = outcome.protectors_missing
     if missing and missing == users.instances:
@@ -450,12 +458,12 @@ def _option_lines(outcome: Outcome, users: UserSearch, *, is_repeated: bool) -> 
         yield f"{claim} after {outcome.range_text}, {_HEALS[outcome.heals]}"
     if _covers_everyone(outcome, users):
         yield "Covers all known users of this HSM"
-    yield from way_doubts(outcome)
+    yield from option_doubts(outcome)
 
 
-def _covers_everyone(outcome: Outcome, users: UserSearch) -> bool:
+def _covers_everyone(outcome: OptionOutcome, users: UserSearch) -> bool:
     """Return whether a recovery option is known to give each known consumer its key."""
-    coverage, at_risk = outcome.way.coverage, outcome.at_risk
+    coverage, at_risk = outcome.option.coverage, outcome.at_risk
     if not users.found:
         return False
     if not coverage.has_source or coverage.unconfirmed:
@@ -463,9 +471,9 @@ def _covers_everyone(outcome: Outcome, users: UserSearch) -> bool:
     return not (at_risk.certain or at_risk.uncertain or at_risk.delayed or at_risk.stopped)
 
 
-def way_doubts(outcome: Outcome) -> Iterator[str]:
+def option_doubts(outcome: OptionOutcome) -> Iterator[str]:
     """Yield who is or may be left without a key, and what must still be done afterwards."""
-    coverage, at_risk = outcome.way.coverage, outcome.at_risk
+    coverage, at_risk = outcome.option.coverage, outcome.at_risk
     doubts = {
         "Left without a key": at_risk.certain,
         "Probably left without a key (one user reports a refused switch)": at_risk.probable,
@@ -477,14 +485,14 @@ def way_doubts(outcome: Outcome) -> Iterator[str]:
     if not coverage.has_source:  # no backup was found, or a quicker way made it unnecessary
         del doubts[_UNCONFIRMED]
         yield "No backup has been compared with the keys in use"
-    yield from (f"{doubt}: {named(names)}" for doubt, names in doubts.items() if names)
+    yield from (f"{doubt}: {format_names(names)}" for doubt, names in doubts.items() if names)
     yield from outcome.failovers
 
 
 def show_inputs(recovery: Recovery) -> None:
     """Print where each input comes from, and the warnings about them."""
     output.say()
-    output.say(output.styled("How the inputs were found", bold=True))
+    output.say(output.apply_style("How the inputs were found", bold=True))
     for name, source in recovery.sources.items():
         output.say(f"  {name}: {one_line(source)}")
     for warning in recovery.warnings:

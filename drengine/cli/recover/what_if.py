@@ -29,7 +29,7 @@ def show_forecast(
     """
     document = {"what_if": table.to_json(), "readiness": readiness and readiness.to_json()}
     lines = _format_forecast(table, readiness, verbose)
-    return output.result(output_format, "drengine/what-if/v1", document, *lines)
+    return output.print_result(output_format, "drengine/what-if/v1", document, *lines)
 
 
 def _format_forecast(

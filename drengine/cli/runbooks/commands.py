@@ -69,7 +69,7 @@ def runbooks_command(*, runbook: str | None, output_format: str) -> int:
         rows = [listed_runbook for listed_runbook in runbooks if listed_runbook.shipped is shipped]
         if rows and not shipped:
             output.say()
-            output.say(output.styled("In this folder", bold=True))
+            output.say(output.apply_style("In this folder", bold=True))
         for listed_runbook in rows:
             error = f": {listed_runbook.error}" if listed_runbook.error else ""
             output.say(
@@ -96,7 +96,7 @@ def _print_runbook(runbook: str, output_format: str) -> int:
         wrapper.subsequent_indent = ("", "    ", "        ", "          ")[depth]
         if index and not depth:
             output.say()
-        output.say(output.styled(wrapper.fill(text), bold=not depth))
+        output.say(output.apply_style(wrapper.fill(text), bold=not depth))
     output.talk(
         "\nNext: " + command("drengine runbooks {} -o markdown   # a page to share", runbook)
     )
@@ -149,9 +149,9 @@ def _extension_text(name: str, extends: str) -> str:
     """Return the text of a new runbook that adds steps to the shipped runbook `extends`."""
     from drengine.app.library import Library, catalogue  # noqa: PLC0415 - loads the document model
 
-    last_step = [step for step in Library(catalogue()).shipped(extends).steps if not step.clean_up][
-        -1
-    ]
+    last_step = [
+        step for step in Library(catalogue()).load_shipped(extends).steps if not step.clean_up
+    ][-1]
     text = (template_folder() / "extension.yaml").read_text("utf-8")
     place = last_step.phase or last_step.id
     return text.replace("NAME", name).replace("BASE", extends).replace("PLACE", place)
@@ -229,7 +229,7 @@ def validate_command(
 @output.output_option
 def lint_command(*, files: tuple[str, ...], strict: bool, output_format: str) -> int:
     """Advise how to improve each RUNBOOK: durations, gates, unused inputs, outdated copies."""
-    from drengine.app.library import Library, catalogue, find_document, shipped  # noqa: PLC0415 - loads the document model
+    from drengine.app.library import Library, catalogue, find_document, shipped_runbook_names  # noqa: PLC0415 - loads the document model
     from drengine.runbook.lint import lint  # noqa: PLC0415 - as above
 
     library = Library(catalogue())
@@ -237,7 +237,11 @@ def lint_command(*, files: tuple[str, ...], strict: bool, output_format: str) ->
     for name in files:
         document = find_document(name)
         runbook = library.load(document)
-        original = library.shipped(runbook.origin) if runbook.origin in shipped() else None
+        original = (
+            library.load_shipped(runbook.origin)
+            if runbook.origin in shipped_runbook_names()
+            else None
+        )
         advice_by_file[document.file] = [
             str(suggestion) for suggestion in lint(runbook, catalogue(), original)
         ]

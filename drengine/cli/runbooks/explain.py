@@ -68,7 +68,7 @@ def _action_json(spec: ActionSpec) -> dict[str, Any]:
 
 
 def _format_action(spec: ActionSpec) -> Iterator[str]:
-    yield output.styled(spec.name, bold=True) + f"  {spec.title}"
+    yield output.apply_style(spec.name, bold=True) + f"  {spec.title}"
     yield f"  REST      {spec.rest or 'none'}"
     yield f"  Repeat    {_REPEATS[spec.repeat]}"
     yield f"  Expected  {spell_ms(spec.expected_ms)} ({spec.expected_source})"
@@ -152,7 +152,7 @@ def explain_command(*, code: str, output_format: str) -> int:
     title, body = explanation
     if output_format == "json":
         return output.emit("drengine/explanation/v1", {"code": code, "title": title, "text": body})
-    output.say(output.styled(code, bold=True) + f"  {title}")
+    output.say(output.apply_style(code, bold=True) + f"  {title}")
     for line in textwrap.wrap(body, 96, break_long_words=False, break_on_hyphens=False):
         output.say(f"  {line}")
     return 0

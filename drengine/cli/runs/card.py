@@ -86,9 +86,9 @@ def card_command(
         run_card = card_of_run(home, run_or_plan, register)
     if run_card and run_card.kit.address:
         if kit.address:
-            run_kit = kit.at(kit.address, FoundBy.FLAG)
+            run_kit = kit.for_address(kit.address, FoundBy.FLAG)
         else:
-            run_kit = kit.at(run_card.kit.address, FoundBy.RUN)
+            run_kit = kit.for_address(run_card.kit.address, FoundBy.RUN)
         try:
             recovery_plan = _read_recovery_plan(home, run_kit, auth, run_card.kit.id)
         except DrError as error:  # the page of the run is needed most when something is down
@@ -97,7 +97,7 @@ def card_command(
     if out.suffix.lower() not in (".html", ".htm", ".pdf"):
         output.talk(f"⚠ {out} contains HTML. To open it in a browser, name it FILE.html.")
     facts = {"card": str(out), "run": run_card.run if run_card else ""}
-    return output.result(output_format, "drengine/card/v1", facts, f"✓ {out}")
+    return output.print_result(output_format, "drengine/card/v1", facts, f"✓ {out}")
 
 
 def _read_recovery_plan(

@@ -19,7 +19,7 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.kit.run_view import with_kit
 from drengine.app.plans.routine import is_scheduled_plan
 from drengine.app.runs.create import read_plan_file
-from drengine.app.runs.drive import Result, Stop, drive
+from drengine.app.runs.drive import DriveResult, Stop, drive
 from drengine.app.runs.options import Outputs, Start
 from drengine.app.sign_in import SignIn
 from drengine.app.status.auto_heal import stopped_lines
@@ -33,19 +33,19 @@ from drengine.app.status.notices import (
     lost_listener_lines,
     new_inventories,
     not_begun_lines,
-    noted_json,
+    notices_json,
     uncounted_lines,
     undone_lines,
     work_left_lines,
 )
-from drengine.app.status.result import EXIT_OF, Ended, protection_json
+from drengine.app.status.result import EXIT_OF, RunResult, protection_json
 from drengine.app.status.view import read_run
 from drengine.app.status.waits import waits_json
 from drengine.azure.ports import AuthKind
 from drengine.cli import output
 from drengine.cli.runs.arguments import note_run, run_to_act_on
 from drengine.cli.runs.kit_access import kit_access
-from drengine.cli.screen import against_lines, highlighted, needed_lines
+from drengine.cli.screen import failed_check_lines, highlight_warning, needed_lines
 from drengine.cli.terminal import Terminal, typed_words
 from drengine.engine.core.commands import StopReason
 from drengine.errors import DrError
@@ -190,7 +190,7 @@ def stop_in_worker() -> Iterator[Stop]:
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # as Celery had it
 
 
-def exit_code(result: Result, interrupted: int) -> int:
+def exit_code(result: DriveResult, interrupted: int) -> int:
     """Return the exit code of a result.
 
     Parameters:
@@ -208,11 +208,11 @@ def exit_code(result: Result, interrupted: int) -> int:
     return EXIT_OF[result.stopped]
 
 
-def show_result(store: JournalStore, result: Result, code: int, output_format: str) -> None:
+def show_result(store: JournalStore, result: DriveResult, code: int, output_format: str) -> None:
     """Print the run's status or verdict, what is left to do, and the next commands."""
     view = result.view
     state = view.root
-    ended = result.evidence or Ended(code)
+    ended = result.evidence or RunResult(code)
     if output_format == "json":
         inventories = {"inventories": new_inventories(store, view)}
         output.emit("drengine/run-ended/v1", result_json(result, code) | inventories)
@@ -232,9 +232,9 @@ def show_result(store: JournalStore, result: Result, code: int, output_format: s
     notices += [*undone_lines(view), *uncounted_lines(view)]
     if not state.status.is_over:
         notices += stopped_lines(view, Home.from_environment().clock().now_ms())
-    output.say_wrapped(f"  {highlighted(line)}" for line in notices)
+    output.say_wrapped(f"  {highlight_warning(line)}" for line in notices)
     if not output.is_plain(sys.stdout):  # in a pipe, the progress lines have shown these
-        output.say_wrapped(against_lines(view, verbose=False))
+        output.say_wrapped(failed_check_lines(view, verbose=False))
     output.say_wrapped(needed_lines(view))
     typed = [word for word in typed_words() if word != "--new"]
     started_by = ["drengine", *typed] if typed[:1] == ["recover"] else []
@@ -243,7 +243,7 @@ def show_result(store: JournalStore, result: Result, code: int, output_format: s
         output.say(f"{label} {text}")
 
 
-def _describe_stop(result: Result) -> str:
+def _describe_stop(result: DriveResult) -> str:
     """Return one word that says why a run without a verdict has stopped."""
     if result.stopped in (None, StopReason.NEEDS):  # the reasons say what is needed
         return str(result.view.root.status)
@@ -252,11 +252,11 @@ def _describe_stop(result: Result) -> str:
     return str(result.stopped)
 
 
-def result_json(result: Result, code: int) -> dict[str, Any]:
+def result_json(result: DriveResult, code: int) -> dict[str, Any]:
     """Return a result as `-o json` prints it."""
     view = result.view
     state = view.root
-    ended = result.evidence or Ended(code)
+    ended = result.evidence or RunResult(code)
     stop_reason = str(result.stopped) if result.stopped else None
     return {
         "run": str(state.run),
@@ -273,6 +273,6 @@ def result_json(result: Result, code: int) -> dict[str, Any]:
         "waiting_for": list(result.reasons),
         "head": {"seq": state.head.seq, "sha256": state.head.sha256},
         "exit_code": code,
-        **noted_json(view),
+        **notices_json(view),
         "next": [str(step) for step in next_commands(view)],
     }

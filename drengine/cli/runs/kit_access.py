@@ -25,19 +25,19 @@ def kit_access(
     signers: dict[str, Signer] = {}  # by key id; `recover` drives several runs, and asks once
 
     def open_own_key(identity: Identity) -> Signer:
-        from drengine.cli.kit.person import Person  # noqa: PLC0415 - loads the key formats
+        from drengine.cli.kit.person import TerminalPerson  # noqa: PLC0415 - loads the key formats
 
         if not (passphrase or identity.kind == "ssh" or can_ask(output_format)):
             hint = "Add --passphrase env:NAME, file:PATH or fd:N."
             raise UsageError("your key needs a passphrase", hint=hint)
         if identity.key.keyid not in signers:
-            signers[identity.key.keyid] = Person(home, passphrase).signer(identity)
+            signers[identity.key.keyid] = TerminalPerson(home, passphrase).signer(identity)
         return signers[identity.key.keyid]
 
     def create_key(previous: Identity | None, name: str, why: str) -> Identity | None:
-        from drengine.cli.kit.person import Person, offer_new_key  # noqa: PLC0415 - as above
+        from drengine.cli.kit.person import TerminalPerson, offer_new_key  # noqa: PLC0415 - as above
 
-        person = Person(home, passphrase)
+        person = TerminalPerson(home, passphrase)
         identity = offer_new_key(person, previous, name, why, asks=can_ask(output_format))
         if identity:
             signers[identity.key.keyid] = person.signer(identity)

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import click
 
 from drengine.app.home import Home
-from drengine.app.kit.journals import CopyHead, doubts_about, kit_runs, newest_head
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.journals import CopyHead, kit_runs, newest_head, retired_key_warnings
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.runs.kit_transfer import import_from_kit
 from drengine.app.runs.options import KitAccess
 from drengine.app.sign_in import SignIn
@@ -24,16 +24,16 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from drengine.app.kit.kit import Kit
-    from drengine.app.runs.transfer import Imported
+    from drengine.app.runs.transfer import ImportedRun
     from drengine.app.status.view import RunView
 
 
 def take_from_kit(
     run: str, access: KitAccess, sign_in: SignIn, *, reason: str, typed: str, output_format: str
-) -> Imported | None:
+) -> ImportedRun | None:
     """Import a run after a confirmation; without `run`, list the kit's runs and return None."""
     home = Home.from_environment()
-    with open_kit(home, access.options, sign_in, Use.CHANGE, Terminal(home)) as kit:
+    with open_kit(home, access.options, sign_in, KitUse.CHANGE, Terminal(home)) as kit:
         runs = kit_runs(kit)
         named_run = next((kit_run for kit_run in runs if kit_run.run.lower() == run.lower()), None)
         heads = [newest_head(kit, kit_run) for kit_run in ([named_run] if named_run else runs)]
@@ -47,7 +47,7 @@ def take_from_kit(
         if named_run is None:
             hint = "drengine journal import   # lists the runs in the kit"
             raise InputError(f"'{run}' is neither a file nor a run in the kit", hint=hint)
-        for doubt in doubts_about(kit, heads[0]):
+        for doubt in retired_key_warnings(kit, heads[0]):
             output.talk(f"⚠ {doubt}")
         if not heads[0].is_over:
             _require_confirmation(heads[0], reason, typed, output_format)
@@ -58,7 +58,7 @@ def confirm_take_over(kit: Kit, head: CopyHead, hint: str) -> None:
     """Describe another machine's open run, and raise `InputError` unless its id is typed."""
     for line in (
         *_format_copy(head).splitlines(),
-        *(f"⚠ {doubt}" for doubt in doubts_about(kit, head)),
+        *(f"⚠ {doubt}" for doubt in retired_key_warnings(kit, head)),
     ):
         output.talk(line)
     try:

@@ -32,15 +32,15 @@ def notifications_command(*, send: bool, config: Path | None, output_format: str
     It needs the secrets of the addresses, and exits with 4 if a message is still due. With
     drengine.yaml, it also reports an overdue daily check.
     """
-    from drengine.app.check.pending import pending, send_pending  # noqa: PLC0415 - not for --help
+    from drengine.app.check.pending import list_pending, send_pending  # noqa: PLC0415 - not for --help
 
     home = Home.from_environment()
     sent = send_pending(home, KitOptions(config), Terminal(home)) if send else 0
-    undelivered = pending(home)
+    undelivered = list_pending(home)
     lines = [f"Delivered: {sent}"] if send else []
     lines += [line for message in undelivered for line in (message.title, f"  ⚠ {message}")]
     is_due = any(message.due_ms for message in undelivered)
     lines.append("Next: drengine notifications --send" if is_due else "No message is waiting.")
     facts = {"sent": sent, "unreached": [asdict(message) for message in undelivered]}
-    output.result(output_format, "drengine/notifications/v1", facts, *lines)
+    output.print_result(output_format, "drengine/notifications/v1", facts, *lines)
     return 4 if send and is_due else 0

@@ -113,14 +113,16 @@ def plan_command(
       drengine plan mhsm-full-recovery --class drill --input target_hsm=contoso-dr2 ...
     """
     from drengine.app.plans.from_kit import kit_for_planning, with_kit  # noqa: PLC0415
-    from drengine.cli.runs.write_plan import typed_request, write_plan  # noqa: PLC0415 - loads Azure's libraries
+    from drengine.cli.runs.write_plan import request_from_arguments, write_plan  # noqa: PLC0415 - loads Azure's libraries
 
     home = Home.from_environment()
     asks = output_format != "json"
     sign_in = SignIn(auth)
     kit = replace(kit, uses_joined=False)  # a script that plans without a kit keeps doing so
     with kit_for_planning(home, None if no_kit else kit, sign_in, Terminal(home)) as opened:
-        request = typed_request(home, runbook, RunClass(run_class), inputs_file, inputs, asks=asks)
+        request = request_from_arguments(
+            home, runbook, RunClass(run_class), inputs_file, inputs, asks=asks
+        )
         if opened:
             request = with_kit(opened, request, use_shipped=shipped_runbook)
         estate_hsm = opened.config.hsm if opened and request.kit else ""

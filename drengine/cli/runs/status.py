@@ -16,24 +16,30 @@ from drengine.app.home import Home, default_lab
 from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.run_view import with_kit
-from drengine.app.runs.holds import ADVICE, hold_of
+from drengine.app.runs.holds import ADVICE, find_hold
 from drengine.app.status.home_runs import open_incidents, routine_summary
 from drengine.app.status.recoveries import list_runs
-from drengine.app.status.result import EXIT_OF, Ended, exit_of_evidence, stop_reason_of, verdict_of
+from drengine.app.status.result import (
+    EXIT_OF,
+    RunResult,
+    result_from_evidence,
+    stop_reason_of,
+    verdict_of,
+)
 from drengine.app.status.summary import (
     MOST_JUDGED,
     remarks_on,
     status_json,
 )
-from drengine.app.status.unreached import unreached, unreached_lines
-from drengine.app.status.view import Follower, RunView, read_run
+from drengine.app.status.unreached import unreached_lines, unreached_notifications
+from drengine.app.status.view import RunFollower, RunView, read_run
 from drengine.app.store import LATEST, find_run
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options
 from drengine.cli.options import record_answers_option
 from drengine.cli.progress import RunLines, live_board
 from drengine.cli.runs.arguments import latest_to_show, run_or_latest
-from drengine.cli.screen import ending, in_red, render, screen
+from drengine.cli.screen import footer_lines, in_red, render, screen
 from drengine.engine.core.commands import StopReason
 from drengine.errors import InputError
 from drengine.journal.chain import RunRow
@@ -44,7 +50,7 @@ from drengine.shell import command
 from drengine.text import one_line
 
 if TYPE_CHECKING:
-    from drengine.cli.runs.status_incidents import Estate
+    from drengine.cli.runs.status_incidents import IncidentOverview
 
 _WIDE: Final = 240
 _NO_ESTATE: Final[dict[str, Any]] = {
@@ -118,19 +124,19 @@ def status_command(
 
 def _open_estate(
     home: Home, store: JournalStore | None, options: KitOptions, stack: ExitStack
-) -> Estate | None:
+) -> IncidentOverview | None:
     """Start reading the incidents and the last check; None without a kit or a recovery."""
     if not (candidate_kits(home, options) or (store and list_runs(store))):
         return None
-    from drengine.cli.runs.status_incidents import Estate  # noqa: PLC0415 - loads cryptography
+    from drengine.cli.runs.status_incidents import IncidentOverview  # noqa: PLC0415 - loads cryptography
 
-    return Estate(home, options, stack)
+    return IncidentOverview(home, options, stack)
 
 
 def _report_run(
     home: Home,
     own_store: JournalStore | None,
-    estate: Estate | None,
+    estate: IncidentOverview | None,
     run: str,
     *,
     is_text: bool,
@@ -160,7 +166,7 @@ def _report_run(
     view = index.view(run_id, home.clock()) if index else read_run(store, run_id, home.clock())
     ended = verdict_of(store, view) if view.root.status is RunStatus.FINISHED else None
     incidents = open_incidents(own_store, besides=view.root_run) if own_store else []
-    hold = hold_of(home, view.root_run)
+    hold = find_hold(home, view.root_run)
     if not is_text:
         facts = status_json(store, view, ended, now_ms)
         if is_elsewhere:
@@ -204,7 +210,9 @@ def _has_run(store: JournalStore | None, run: str) -> bool:
 
 def _report_undelivered(store: JournalStore, run: str, *, is_text: bool) -> dict[str, Any]:
     """Report the undelivered notifications of a run and those of no run; all if `run` is empty."""
-    messages = [message for message in unreached(store) if not run or message.run in (run, "")]
+    messages = [
+        message for message in unreached_notifications(store) if not run or message.run in (run, "")
+    ]
     if is_text and messages:
         output.say_wrapped(unreached_lines(messages))
     return {"unreached": [asdict(message) for message in messages]} if messages else {}
@@ -232,7 +240,7 @@ def _report_only_routine(home: Home, store: JournalStore, *, is_text: bool) -> d
     return {"home": store.location, "runs": [], "newest_routine": _row_json(newest[0])}
 
 
-def _print_run(home: Home, view: RunView, ended: Ended | None, *, verbose: bool) -> None:
+def _print_run(home: Home, view: RunView, ended: RunResult | None, *, verbose: bool) -> None:
     output.say_wrapped(render(view, home.clock().now_ms(), _screen_width(), ended, verbose=verbose))
 
 
@@ -254,10 +262,10 @@ def watch_command(*, run: str, verbose: bool, through_waits: bool, every: float)
     home = Home.from_environment()
     with home.open(only_reads=True) as store:
         run = latest_to_show(store, for_person=False).run if run == LATEST else run
-        follower = Follower(store, find_run(store, run), home.clock())
+        follower = RunFollower(store, find_run(store, run), home.clock())
         follower.advance()
         if follower.view.root.status is RunStatus.FINISHED:
-            ended = exit_of_evidence(store, follower.view)
+            ended = result_from_evidence(store, follower.view)
             _print_run(home, follower.view, ended, verbose=verbose)
             if candidate_kits(home, KitOptions()):
                 advice = command("To ask the kit: drengine status {}", follower.view.root_run)
@@ -279,7 +287,7 @@ def watch_command(*, run: str, verbose: bool, through_waits: bool, every: float)
 
 
 def _follow_until_stopped(
-    follower: Follower,
+    follower: RunFollower,
     offer: Callable[[], None],
     show: Callable[[RunState, Record], None],
     every: float,
@@ -312,14 +320,14 @@ def _exit_code_if_stopped(view: RunView, *, through_waits: bool) -> int | None:
     return EXIT_OF[reason]
 
 
-def _print_ending(follower: Follower, code: int, *, verbose: bool) -> int:
+def _print_ending(follower: RunFollower, code: int, *, verbose: bool) -> int:
     """Print the next steps, and return `code`; for a finished run, its evidence's exit code."""
     view = follower.view
     if view.root.status is RunStatus.FINISHED:
-        ended = exit_of_evidence(follower.store, view)
+        ended = result_from_evidence(follower.store, view)
         code = ended.code
         output.say_wrapped(ended.verdict_lines())
-    output.say_wrapped(ending(view, verbose=verbose))
+    output.say_wrapped(footer_lines(view, verbose=verbose))
     return code
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from drengine.app.check import estate_status
 from drengine.app.home import Home
 from drengine.app.incident.index import Index, open_index
-from drengine.app.incident.summary import current, summarize_incidents
+from drengine.app.incident.summary import current_incidents, summarize_incidents
 from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.open import describe_kit
 from drengine.app.kit.options import KitOptions
@@ -23,7 +23,7 @@ from drengine.model.ids import RunId
 _SECONDS_BEFORE_OWN_RUN: Final = 1.5
 
 
-class Estate:
+class IncidentOverview:
     """The incidents and the last check of an estate.
 
     The kits are read in the background, so that a slow kit can't hide a run of this machine.
@@ -79,7 +79,7 @@ class Estate:
         summaries = summarize_incidents(index)
         if status.unknown and (summaries or status.last_check):
             output.say("As far as this machine knows:")
-        shown = summaries if every else current(summaries, self._home.clock().now_ms())
+        shown = summaries if every else current_incidents(summaries, self._home.clock().now_ms())
         for summary in shown:
             is_shown = index.incident_of(shown_run) is summary.incident
             has_next = is_shown and not index.is_elsewhere(RunId(shown_run))

@@ -14,10 +14,10 @@ import click
 
 from drengine.app.connect import other_subscriptions
 from drengine.app.decisions.prose.request import describe_finding, names_in
-from drengine.app.decisions.prose.wording import environment_of
+from drengine.app.decisions.prose.wording import describe_environment
 from drengine.app.home import Home
-from drengine.app.library import find_document, shipped
-from drengine.app.plans.incident import passed_ms, typed_incident, with_utc_date
+from drengine.app.library import find_document, shipped_runbook_names
+from drengine.app.plans.incident import parse_incident_time, rto_overrun_ms, with_utc_date
 from drengine.app.plans.inputs_file import read_inputs
 from drengine.app.plans.make_plan import (
     Planned,
@@ -37,7 +37,7 @@ from drengine.cli.terminal import Terminal
 from drengine.errors import InputError
 from drengine.files import replace_file
 from drengine.model.canonical import Json, JsonObject, canonical
-from drengine.model.findings import Finding, Findings, Refusal, named
+from drengine.model.findings import Finding, Findings, Refusal, format_names
 from drengine.model.follow_up import ACCEPT_MISSING, with_item_id
 from drengine.model.known import KIT
 from drengine.model.marks import marks_in, summarize_marks
@@ -98,7 +98,7 @@ def save_plan(plan: Plan, out: Path) -> None:
     replace_file(out, canonical(plan.to_json()) + b"\n", "the plan")
 
 
-def typed_request(
+def request_from_arguments(
     home: Home,
     name: str,
     run_class: RunClass,
@@ -114,17 +114,19 @@ def typed_request(
     """
     document = find_document(name)  # read only once: it may be a pipe
     runbook, _ = load_runbook(document)
-    inputs = given_inputs(file, pairs, runbook)
+    inputs = read_input_options(file, pairs, runbook)
     asks = asks and run_class is not RunClass.TABLETOP
     if asks and lacks_incident_time(runbook, inputs):
-        incident_at = ask_incident(home.clock().now_ms())
+        incident_at = ask_incident_time(home.clock().now_ms())
         if incident_at:
             inputs = with_own_names(runbook, inputs) | {runbook.name_of("incident_at"): incident_at}
-    source = name if name in shipped() else document  # a kit may have its own for that name
+    source = (
+        name if name in shipped_runbook_names() else document
+    )  # a kit may have its own for that name
     return PlanRequest(source, run_class, inputs, find_run=run_to_act_on)
 
 
-def given_inputs(
+def read_input_options(
     file: Path | None,
     pairs: Sequence[str],
     runbook: Runbook | None = None,
@@ -139,7 +141,7 @@ def given_inputs(
     return read_inputs(file, named_values("--input", pairs), runbook, warn=warn)
 
 
-def ask_incident(now_ms: int) -> str:
+def ask_incident_time(now_ms: int) -> str:
     """Ask at a terminal when the incident began; empty without a terminal, or if unknown."""
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
         return ""
@@ -154,7 +156,7 @@ def ask_incident(now_ms: int) -> str:
         if not typed.strip():
             return ""
         try:
-            return typed_incident(with_utc_date(typed, now_ms), now_ms)
+            return parse_incident_time(with_utc_date(typed, now_ms), now_ms)
         except InputError as error:
             output.talk(f"✗ {error.message}")
 
@@ -166,7 +168,7 @@ class _FanOutOfStep(PlannedFanOut):
 def plan_json(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> dict[str, Any]:
     """Return the JSON output for a plan that was written to `out`."""
     plan = planned.plan
-    estimate = key_back(planned, now_ms)
+    estimate = estimate_key_back(planned, now_ms)
     return {
         "plan": str(out),
         "digest": plan.digest,
@@ -208,7 +210,7 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
     if isinstance(backup, Mapping):
         say(f"Backup    {backup.get('folder')}")
     say(f"Expected  {_format_duration_estimate(summary)}")
-    for line in auto_heal.heal_lines(key_back(planned, now_ms)):
+    for line in auto_heal.heal_lines(estimate_key_back(planned, now_ms)):
         say(line)
     for line in _time_warnings(planned, now_ms):
         say(line)
@@ -295,7 +297,7 @@ def _format_finding_briefly(finding: Finding, names: set[str]) -> str:
 def _time_warnings(planned: Planned, now_ms: int, *, in_full: bool = True) -> Iterator[str]:
     if planned.clock_begins_now and in_full:
         yield _clock_warning(planned.plan)
-    if late_ms := passed_ms(planned.plan, now_ms):
+    if late_ms := rto_overrun_ms(planned.plan, now_ms):
         rto_ms = planned.plan.summary["objectives"]["rto_ms"]
         assert rto_ms is not None  # noqa: S101 - without an RTO, none has passed
         rto, late = spell_ms(rto_ms), spell_ms(late_ms)
@@ -325,7 +327,7 @@ def _clock_warning(plan: Plan) -> str:
 
 def format_locks(targets: list[str]) -> str:
     """Return the names of the resources that the run locks; only the first few of many."""
-    names = named([target.rpartition("/")[2].rpartition(":")[2] for target in targets])
+    names = format_names([target.rpartition("/")[2].rpartition(":")[2] for target in targets])
     return f"{names}: no other run can change them until this one ends" if names else "nothing"
 
 
@@ -397,18 +399,18 @@ def _format_input(input_value: object) -> str:
 
 def _print_section(title: str, rows: Sequence[T], format_row: Callable[[T], str]) -> None:
     output.say()
-    output.say(output.styled(title, bold=True) + ("" if rows else ": none"))
+    output.say(output.apply_style(title, bold=True) + ("" if rows else ": none"))
     for row in rows:
         output.say(f"  {format_row(row)}")
 
 
-def key_back(planned: Planned, now_ms: int) -> auto_heal.KeyBack | None:
+def estimate_key_back(planned: Planned, now_ms: int) -> auto_heal.AutoHealEstimate | None:
     """Return when the keys will be back and the auto-heal deadline; None if no database waits."""
     all_findings = [
         finding.to_json() for findings in planned.findings.values() for finding in findings
     ]
     plan, is_assumed = planned.plan, planned.clock_begins_now
-    return auto_heal.planned(
+    return auto_heal.estimate_for_plan(
         plan.summary, plan.root.inputs, all_findings, now_ms, is_assumed=is_assumed
     )
 
@@ -434,7 +436,8 @@ def _format_command(planned_command: PlannedCommand) -> str:
         if name in planned_command
     )
     return (
-        f"{planned_command['step']}: {'; its check: '.join(parts)}{environment_of(planned_command)}"
+        f"{planned_command['step']}:"
+        f" {'; its check: '.join(parts)}{describe_environment(planned_command)}"
     )
 
 
@@ -453,7 +456,7 @@ def _format_gate(gate: PlannedGate) -> str:
 
 def format_fan_out(fan_out: _FanOutOfStep) -> str:
     """Describe the child runs of a step: their items, their parallelism and their duration."""
-    items = named(fan_out["items"]) or "no item"
+    items = format_names(fan_out["items"]) or "no item"
     if "found_by" in fan_out:
         items = f"whatever {fan_out['found_by']['step']} finds"
     duration = ""
@@ -461,7 +464,7 @@ def format_fan_out(fan_out: _FanOutOfStep) -> str:
         duration = f": {spell_ms(fan_out['expected_ms'])} in all"
         if faster := fan_out.get("faster"):
             duration += f" ({spell_ms(faster['expected_ms'])} with {faster['parallel']} at once)"
-    first = named(fan_out.get("first", ()))
+    first = format_names(fan_out.get("first", ()))
     order = f"; the others begin once {first} is done or refused" if first else ""
     most_failures = fan_out["stop_after_failures"]
     if most_failures < MOST:

@@ -26,11 +26,11 @@ from drengine.engine.core.commands import (
 from drengine.engine.core.optional_commands import abandon_record
 from drengine.engine.core.retry import (
     SERVER_ERROR_MS,
+    current_outage,
     error_body,
     next_attempt_ms,
-    next_step,
-    outage_of,
     resolve_hint,
+    resume_hint,
     waited_ms,
 )
 from drengine.engine.core.rollback import (
@@ -46,9 +46,9 @@ from drengine.engine.core.scope import (
     delivery_expectations,
     evaluate_count,
     evaluate_text,
+    expression_scope,
+    fan_out_items,
     first_invalid_gate,
-    items_of,
-    scope_of,
     why_compromised,
     why_not_sending,
 )
@@ -67,7 +67,7 @@ from drengine.model.run import (
     StepState,
     StepStatus,
 )
-from drengine.model.runbook import Runbook, Step, StepKind, leading
+from drengine.model.runbook import Runbook, Step, StepKind, leading_item_names
 from drengine.runbook.expressions import evaluate
 from drengine.shell import command
 
@@ -188,7 +188,7 @@ def decide(
     if why := clean_up_rejection(state):
         return start_clean_up(why)
 
-    run = _RunSnapshot(runbook, part, specs, state, session, now_ms, scope_of(state, part))
+    run = _RunSnapshot(runbook, part, specs, state, session, now_ms, expression_scope(state, part))
     commands: list[Append | StepCommand | RunChild] = []
     wake_times_ms: list[int] = []
     for step in runbook.steps:
@@ -342,7 +342,7 @@ def _decide_checking(run: _RunSnapshot, step: Step, step_state: StepState) -> _S
             code="DR-S001",
             message=f"{run.spec(step).title}: sent {step_state.lost_sends} times,"
             f" each time without an effect; the last time: {step_state.lost_why}",
-            hint=next_step(run.state.run),
+            hint=resume_hint(run.state.run),
             transient=True,
             patience_ms=SERVER_ERROR_MS,
         )
@@ -482,7 +482,7 @@ def _decide_nothing(_run: _RunSnapshot, _step: Step, _step_state: StepState) -> 
 
 def _decide_fanning_out(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
     """Start the next child runs of a fan-out, or end it when all of them have ended."""
-    items = items_of(step, run.scope)
+    items = fan_out_items(step, run.scope)
     names = [str(fan_out_item["name"]) for fan_out_item in items]
     ended = [
         name
@@ -505,7 +505,7 @@ def _decide_fanning_out(run: _RunSnapshot, step: Step, step_state: StepState) ->
     # Canaries go first, and must finish. Children with `first: true` go next, but block no others
     # once they have stopped, or after a resume.
     canaries = _canaries(step, step_state, names)
-    leaders = leading(items)
+    leaders = leading_item_names(items)
     if any(name not in ended for name in canaries):
         wave = canaries
     elif set(leaders) - {*ended, *parked, *started_earlier}:
@@ -727,7 +727,7 @@ def _stop_reason(run: _RunSnapshot) -> StopReason:
         return StopReason.NEEDS
     if run.session.stopping:
         # A step that would be tried again has not failed when its process is asked to end.
-        statuses = {step_state.status for step_state in steps if not outage_of(step_state)}
+        statuses = {step_state.status for step_state in steps if not current_outage(step_state)}
     if StepStatus.FAILED in statuses or StopReason.FAILED in child_reasons:
         return StopReason.FAILED
     if StepStatus.REFUSED in statuses or StopReason.REFUSED in child_reasons:

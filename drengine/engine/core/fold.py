@@ -24,7 +24,7 @@ from drengine.engine.core.lifecycle import (
 from drengine.errors import JournalDamaged
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Operation
-from drengine.model.fast_replace import changed, overwritten
+from drengine.model.fast_replace import copy_with, overwrite_fields
 from drengine.model.findings import warnings_of
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
@@ -86,14 +86,14 @@ def fold(records: Iterable[Record]) -> RunState:
     state: RunState | None = None
     for record in records:
         # Only this loop sees the intermediate states, so they are changed in place.
-        state = fold_one(state, record, overwritten)
+        state = fold_one(state, record, overwrite_fields)
     if state is None:
         raise JournalDamaged("the journal has no record 0", hint=FOREIGN_JOURNAL_HINT)
     return state
 
 
 def fold_one(
-    state: RunState | None, record: Record, apply_changes: ApplyChanges = changed
+    state: RunState | None, record: Record, apply_changes: ApplyChanges = copy_with
 ) -> RunState:
     """Return the state after one more record; `state` is None before record 0.
 
@@ -101,7 +101,7 @@ def fold_one(
         JournalDamaged: as for `fold`.
     """
     try:
-        return begin(record) if state is None else apply(state, record, apply_changes)
+        return initial_state(record) if state is None else apply(state, record, apply_changes)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         # The hashes are valid, so the record was written like this: anyone can recompute hashes.
         raise JournalDamaged(
@@ -111,7 +111,7 @@ def fold_one(
         ) from error
 
 
-def begin(record: Record) -> RunState:
+def initial_state(record: Record) -> RunState:
     """Return the state after record 0.
 
     Raises:
@@ -137,7 +137,7 @@ def begin(record: Record) -> RunState:
     )
 
 
-def apply(state: RunState, record: Record, apply_changes: ApplyChanges = changed) -> RunState:
+def apply(state: RunState, record: Record, apply_changes: ApplyChanges = copy_with) -> RunState:
     """Return the state after one more record.
 
     A step record changes only the step that it names, or the steps of one group. The id of a
@@ -254,13 +254,13 @@ def _step_after_opening(step: StepState, at_ms: int, is_new_start: bool) -> Step
     if step.status in (StepStatus.FAILED, StepStatus.REFUSED) or step.undo is UndoStatus.REFUSED:
         if not is_new_start:
             return step
-        return changed(step, {**changes, "reopened": True, **_NO_FAILURE})
+        return copy_with(step, {**changes, "reopened": True, **_NO_FAILURE})
     status = AFTER_OPENING.get(step.status, step.status)
     if status is step.status and not (step.not_before_ms or changes or step.looks):
         return step  # nothing changes
     if step.status is StepStatus.IN_DOUBT:
         changes["looks"] = 0
-    return changed(step, {**changes, "status": status, "not_before_ms": 0})
+    return copy_with(step, {**changes, "status": status, "not_before_ms": 0})
 
 
 def _on_run_status(state: RunState, body: Body, record: Record) -> Changes:
@@ -288,7 +288,7 @@ def _on_run_rollback(state: RunState, body: Body, record: Record) -> Changes:
     steps = dict(state.steps)
     for step_id, step in state.steps.items():
         if step.status in (StepStatus.FAILED, StepStatus.REFUSED):
-            steps[step_id] = changed(step, {"reopened": True})
+            steps[step_id] = copy_with(step, {"reopened": True})
     changes = _on_run_status(state, body, record)
     return {**changes, "steps": steps, "rolling_back": True, "paused": False}
 

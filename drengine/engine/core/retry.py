@@ -92,7 +92,7 @@ def next_attempt_ms(policy: RetryPolicy, step: StepState) -> int | None:
         return step.entered_ms
     error = step.error or {}
     if "patience_ms" in error:
-        if outage_of(step) is None:
+        if current_outage(step) is None:
             return None
         wait_ms = _USUAL_WAIT_MS
     elif error.get("transient") and step.failures < policy.attempts:
@@ -120,7 +120,7 @@ class StepOutage:
     until_ms: int
 
 
-def outage_of(step: StepState) -> StepOutage | None:
+def current_outage(step: StepState) -> StepOutage | None:
     """Return the outage that a failed step or undo is waiting out.
 
     The result is None if its failure is no outage, or if the outage's time limit is over.
@@ -215,7 +215,7 @@ _DENIAL_CODES: Final = frozenset(
 """Errors that concern one resource or subscription, and say nothing about the others."""
 
 
-def next_step(run: RunId, advice: str = "") -> str:
+def resume_hint(run: RunId, advice: str = "") -> str:
     """Return the advice, or else the general hint for any failure."""
     return advice or command("Remove the cause, then: drengine resume {}", root_of(run))
 
@@ -223,7 +223,7 @@ def next_step(run: RunId, advice: str = "") -> str:
 def findings_hint(run: RunId, findings: Findings) -> str:
     """Return the advice of the blocking findings, or else the general hint for any failure."""
     advice = (finding.advice for finding in findings if not finding.holds)
-    return next_step(run, " ".join(filter(None, advice)))
+    return resume_hint(run, " ".join(filter(None, advice)))
 
 
 def resolve_hint(run: RunId, step: str) -> str:
@@ -286,7 +286,7 @@ def error_body(error: DrError, run: RunId) -> dict[str, Any]:
 
     It always has a hint, because every error that can stop a run must tell the operator what to do.
     """
-    body: dict[str, Any] = {**error.to_json(), "hint": next_step(run, error.hint)}
+    body: dict[str, Any] = {**error.to_json(), "hint": resume_hint(run, error.hint)}
     if isinstance(error, AzureError):
         body["transient"] = error.transient or error.service_code in TRANSIENT_CODES
         body |= patience_field(error.service_code, error.status, transient=error.transient)

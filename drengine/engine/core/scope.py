@@ -13,7 +13,7 @@ from drengine.model.runbook import Delivery, Runbook, Step
 from drengine.runbook.expressions import evaluate, resolve
 
 
-def scope_of(state: RunState, part: PlanPart) -> dict[str, Json]:
+def expression_scope(state: RunState, part: PlanPart) -> dict[str, Json]:
     """Return the inputs, the plan's discoveries, the steps' outputs, and the run's id and class."""
     return {
         "inputs": state.first_record["inputs"],
@@ -26,7 +26,7 @@ def scope_of(state: RunState, part: PlanPart) -> dict[str, Json]:
     }
 
 
-def items_of(step: Step, scope: dict[str, Json]) -> list[dict[str, Json]]:
+def fan_out_items(step: Step, scope: dict[str, Json]) -> list[dict[str, Json]]:
     """Return the items of a fan-out; a step without `foreach` has one, named after the step."""
     if step.foreach is None:
         return [{"name": step.id}]
@@ -106,7 +106,7 @@ def first_invalid_gate(
     This uses only the journal; `engine/context.drifted_gate` also reads the approved facts again. A
     gate that was skipped by its `when` needs no approval.
     """
-    for gate in gates_of(step, runbook):
+    for gate in gates_before(step, runbook):
         step_state = state.steps[gate.id]
         if step_state.status is StepStatus.SKIPPED:
             continue
@@ -126,7 +126,7 @@ def why_compromised(step_state: StepState, state: RunState) -> str:
     return f"{step_state.id} was approved with a key that has since been revoked as compromised"
 
 
-def gates_of(step: Step, runbook: Runbook) -> tuple[Step, ...]:
+def gates_before(step: Step, runbook: Runbook) -> tuple[Step, ...]:
     """Return the gates that a step directly needs; their facts are read again before it sends."""
     return tuple(need for need in map(runbook.step, step.needs) if need.gate is not None)
 

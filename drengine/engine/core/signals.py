@@ -66,7 +66,7 @@ class Reason(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted:
+class AcceptedSignal:
     """The record that an accepted signal becomes.
 
     Attributes:
@@ -79,7 +79,7 @@ class Accepted:
 
 
 @dataclass(frozen=True, slots=True)
-class Ignored:
+class IgnoredSignal:
     """Why a run ignores a signal.
 
     Attributes:
@@ -93,7 +93,7 @@ class Ignored:
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class SignalCheck:
     """The result of checking the signature or the file that came with a signal.
 
     Attributes:
@@ -108,8 +108,8 @@ class Checked:
     parent_rolls_back: bool = False
 
 
-Judgement = Accepted | Ignored
-_NO_OBJECTION: Final = Checked()
+Judgement = AcceptedSignal | IgnoredSignal
+_NO_OBJECTION: Final = SignalCheck()
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,27 +124,29 @@ class _StepSignal:
 
     def accept(
         self, kind: RecordType, /, *before: tuple[RecordType, JsonObject], **body: object
-    ) -> Accepted:
+    ) -> AcceptedSignal:
         """Accept the signal as a record about the step, which follows the records in `before`."""
-        return Accepted(kind, {"step": self.step_state.id, **body}, before)
+        return AcceptedSignal(kind, {"step": self.step_state.id, **body}, before)
 
-    def ignore_for_status(self, *expected: StepStatus) -> Ignored:
+    def ignore_for_status(self, *expected: StepStatus) -> IgnoredSignal:
         """Ignore the signal because the step is not in an expected status, or never can be."""
         kind = self.step.kind if self.step else None
         step_id = self.step_state.id
         if kind in _HUMAN_STEPS and StepStatus.PENDING in expected:
-            return Ignored(_why_only_people(step_id))
+            return IgnoredSignal(_why_only_people(step_id))
         if kind and StepStatus.AWAITING_APPROVAL in expected and kind is not StepKind.GATE:
-            return Ignored(f"step {step_id} is not a gate: it can't be approved or rejected")
+            return IgnoredSignal(f"step {step_id} is not a gate: it can't be approved or rejected")
         if kind is StepKind.GATE and StepStatus.AWAITING_DELIVERY in expected:
-            return Ignored(f"step {step_id} is a gate: it takes an approval, not a delivery")
+            return IgnoredSignal(f"step {step_id} is a gate: it takes an approval, not a delivery")
         allowed = " or ".join(f"'{status}'" for status in expected)
         status = self.step_state.status
-        return Ignored(f"step {step_id} is '{status}'; this is possible only if it is {allowed}")
+        return IgnoredSignal(
+            f"step {step_id} is '{status}'; this is possible only if it is {allowed}"
+        )
 
 
 def judge(
-    signal: Signal, state: RunState, runbook: Runbook | None, checked: Checked = _NO_OBJECTION
+    signal: Signal, state: RunState, runbook: Runbook | None, checked: SignalCheck = _NO_OBJECTION
 ) -> Judgement:
     """Return the record that a signal becomes, or why the run ignores it.
 
@@ -153,22 +155,24 @@ def judge(
         checked: what `engine/inbox` found in the files and signatures.
     """
     if state.status.is_over and signal.kind not in NOTES:
-        return Ignored(f"run {state.run} is {state.status}")
+        return IgnoredSignal(f"run {state.run} is {state.status}")
     is_lab_drill = state.run_class is RunClass.DRILL and state.first_record["cloud"]["lab"] is True
     if signal.actor.startswith("simulated:") and not is_lab_drill:
         why = f"{signal.actor} is simulated by drills; this is not a drill in a lab"
-        return Ignored(why, Reason.NOT_ALLOWED)
+        return IgnoredSignal(why, Reason.NOT_ALLOWED)
     if signal.kind == "note":
         return _judge_note(signal, checked)
     if signal.kind == "incident":
         texts = {name: str(signal.body.get(name, "")) for name in (*TIMES, "why")}
-        return Accepted(RecordType.NOTE, {name: text for name, text in texts.items() if text})
+        return AcceptedSignal(RecordType.NOTE, {name: text for name, text in texts.items() if text})
     if signal.kind in _RUN_SIGNALS:
         return _judge_run_signal(signal, state)
     return _judge_step_signal(signal, state, runbook, checked)
 
 
-def after(state: RunState, runbook: Runbook | None, signal: Signal, checked: Checked) -> RunState:
+def state_after_signal(
+    state: RunState, runbook: Runbook | None, signal: Signal, checked: SignalCheck
+) -> RunState:
     """Return the state that a run will have once it has read a signal in its inbox.
 
     Parameters:
@@ -176,7 +180,7 @@ def after(state: RunState, runbook: Runbook | None, signal: Signal, checked: Che
             and valid ones expire.
     """
     judgement = judge(signal, state, runbook, checked)
-    if isinstance(judgement, Accepted):
+    if isinstance(judgement, AcceptedSignal):
         for kind, body in (*judgement.before, (judgement.type, judgement.body)):
             state = preview(state, Draft(kind, signal.actor, body, signal.at_ms, 0))
     return state
@@ -187,19 +191,19 @@ def in_reading_order(signals: Sequence[Signal]) -> list[Signal]:
     return sorted(signals, key=lambda signal: signal.kind != "attach")
 
 
-def _judge_note(signal: Signal, checked: Checked) -> Judgement:
+def _judge_note(signal: Signal, checked: SignalCheck) -> Judgement:
     """Accept a person's note in any state of the run, because it decides nothing."""
     if checked.refusal:
-        return Ignored(checked.refusal, Reason.NOT_ALLOWED, findings=checked.findings)
+        return IgnoredSignal(checked.refusal, Reason.NOT_ALLOWED, findings=checked.findings)
     note = signal.body
     if "envelope" in note and "envelope" not in checked.record:
-        return Ignored("its signature was not checked", Reason.NOT_ALLOWED)
+        return IgnoredSignal("its signature was not checked", Reason.NOT_ALLOWED)
     # Earlier versions read this record, too: they show a note's `why`, and seal its attachment.
     body = {"why": str(note.get("text", "")), NOTED: signal.at_ms, **checked.record}
     if "sha256" in note:
         body["attached"] = "note"
         body |= {name: note.get(name) for name in ("sha256", "size", "file")}
-    return Accepted(RecordType.NOTE, body)
+    return AcceptedSignal(RecordType.NOTE, body)
 
 
 def _judge_run_signal(signal: Signal, state: RunState) -> Judgement:
@@ -208,51 +212,51 @@ def _judge_run_signal(signal: Signal, state: RunState) -> Judgement:
     if kind == "cancel" and state.must_clean_up:
         kind = "rollback"  # a cancel would leave behind what the run has created
     if kind == "pause" and state.paused:
-        return Ignored(f"{state.run} is paused already", Reason.NO_CHANGE)
+        return IgnoredSignal(f"{state.run} is paused already", Reason.NO_CHANGE)
     if kind == "continue" and not state.paused:
-        return Ignored(f"{state.run} is not paused", Reason.NO_CHANGE)
+        return IgnoredSignal(f"{state.run} is not paused", Reason.NO_CHANGE)
     root = root_of(state.run)
     if kind == "rollback" and state.run != root:
-        return Ignored(
+        return IgnoredSignal(
             f"{state.run} is a child run; only a whole run is rolled back",
             hint=command("drengine rollback {} --reason TEXT", root),
         )
     if kind == "rollback" and state.rolling_back:
-        return Ignored(f"a rollback of {state.run} was asked for already", Reason.NO_CHANGE)
-    return Accepted(_RUN_SIGNALS[kind], {"reason": signal.body.get("reason", "")})
+        return IgnoredSignal(f"a rollback of {state.run} was asked for already", Reason.NO_CHANGE)
+    return AcceptedSignal(_RUN_SIGNALS[kind], {"reason": signal.body.get("reason", "")})
 
 
 def _judge_step_signal(
-    signal: Signal, state: RunState, runbook: Runbook | None, checked: Checked
+    signal: Signal, state: RunState, runbook: Runbook | None, checked: SignalCheck
 ) -> Judgement:
     """Judge a signal that names a step, by the rules for its kind and then by `checked`."""
     step_id = str(signal.body.get("step"))
     step_state = state.steps.get(step_id)
     judge_kind = _JUDGES.get(signal.kind)
     if judge_kind is None:
-        return Ignored(f"{signal.kind!r} is not a kind of signal that this version knows")
+        return IgnoredSignal(f"{signal.kind!r} is not a kind of signal that this version knows")
     if step_state is None:
-        return Ignored(f"run {state.run} has no step '{step_id}'")
+        return IgnoredSignal(f"run {state.run} has no step '{step_id}'")
     if signal.kind in ("skip", "mark") and step_id in state.clean_up:
-        return Ignored(
+        return IgnoredSignal(
             f"{step_id} cleans up: it can't be skipped or marked as done",
             Reason.NOT_ALLOWED,
             command("drengine resume {}   # reads back what was done manually", root_of(state.run)),
         )
     rolls_back = state.rolling_back or checked.parent_rolls_back
     if rolls_back and signal.kind not in _ACCEPTED_IN_ROLLBACK:
-        return Ignored(f"run {root_of(state.run)} is being rolled back: nothing new is begun")
+        return IgnoredSignal(f"run {root_of(state.run)} is being rolled back: nothing new is begun")
 
     steps = runbook.steps if runbook else ()
     step = next((step for step in steps if step.id == step_state.id), None)
     judgement = judge_kind(_StepSignal(signal, state, runbook, step, step_state))
-    if isinstance(judgement, Ignored) and judgement.reason is not Reason.NO_CHANGE:
+    if isinstance(judgement, IgnoredSignal) and judgement.reason is not Reason.NO_CHANGE:
         return judgement
     if checked.refusal:  # a bad signature or file is reported even if nothing would change
-        return Ignored(checked.refusal, Reason.NOT_ALLOWED, findings=checked.findings)
-    if isinstance(judgement, Ignored):
+        return IgnoredSignal(checked.refusal, Reason.NOT_ALLOWED, findings=checked.findings)
+    if isinstance(judgement, IgnoredSignal):
         return judgement
-    return Accepted(judgement.type, {**judgement.body, **checked.record}, judgement.before)
+    return AcceptedSignal(judgement.type, {**judgement.body, **checked.record}, judgement.before)
 
 
 # Gates
@@ -268,7 +272,7 @@ def _judge_decision(incoming: _StepSignal) -> Judgement:
     if incoming.step_state.status is not StepStatus.AWAITING_APPROVAL or gate is None:
         return incoming.ignore_for_status(StepStatus.AWAITING_APPROVAL)
     if (decision.get("request_seq"), decision.get("digest")) != (gate.seq, gate.digest):
-        return Ignored(
+        return IgnoredSignal(
             f"it decides on another request than record {gate.seq}, which gate {step_id} asks now",
             Reason.NOT_ALLOWED,
         )
@@ -279,7 +283,7 @@ def _judge_decision(incoming: _StepSignal) -> Judgement:
     if refusal is not None:
         return refusal
     if is_approval and signal.actor in gate.approvers:
-        return Ignored(f"{signal.actor} approved gate {step_id} already", Reason.NO_CHANGE)
+        return IgnoredSignal(f"{signal.actor} approved gate {step_id} already", Reason.NO_CHANGE)
 
     body: dict[str, Any] = {
         "request_seq": gate.seq,
@@ -310,7 +314,7 @@ def allows_break_glass(step: Step | None) -> bool:
 
 def check_role_and_reason(
     gate: str, roles: Sequence[str], decision: Mapping[str, Any], *, glass: bool
-) -> Ignored | None:
+) -> IgnoredSignal | None:
     """Return why a decision lacks the role or the reason that a gate requires; else None.
 
     A break-glass decision needs a reason instead of a role.
@@ -323,14 +327,14 @@ def check_role_and_reason(
     if decision.get("break_glass") is True:
         if not glass:
             why = f"break-glass: the runbook does not allow it at gate {gate}"
-            return Ignored(why, Reason.NOT_ALLOWED)
+            return IgnoredSignal(why, Reason.NOT_ALLOWED)
         if not str(decision.get("reason", "")).strip():
-            return Ignored("break-glass needs a reason", Reason.NOT_ALLOWED)
+            return IgnoredSignal("break-glass needs a reason", Reason.NOT_ALLOWED)
         return None
     role = str(decision.get("role", ""))
     if not roles or role in roles:
         return None
-    return Ignored(
+    return IgnoredSignal(
         f"gate {gate} asks for {' or '.join(roles)}, not for {role or 'someone without a role'}",
         Reason.NOT_ALLOWED,
         command("Give --as NAME --role {}", roles[0]),
@@ -344,18 +348,18 @@ def _judge_withdrawal(incoming: _StepSignal) -> Judgement:
     actor = incoming.signal.actor
     gate = step_state.gate
     if gate is None or not gate.approvers:
-        return Ignored(f"gate {step_state.id} has no approval to take back")
+        return IgnoredSignal(f"gate {step_state.id} has no approval to take back")
     if step_state.status not in (StepStatus.AWAITING_APPROVAL, StepStatus.SUCCEEDED):
         return incoming.ignore_for_status(StepStatus.AWAITING_APPROVAL, StepStatus.SUCCEEDED)
     if actor not in gate.approvers:
-        return Ignored(
+        return IgnoredSignal(
             f"{actor} did not approve what gate {step_state.id} asks now,"
             f" {', '.join(gate.approvers)[:_MAX_NAMES_LENGTH]} did",
             Reason.NOT_ALLOWED,
             "You can only withdraw your own approval. Use the same --as NAME as when you approved.",
         )
     if begun := _steps_using_approval(incoming.runbook, step_state.id, incoming.state):
-        return Ignored(
+        return IgnoredSignal(
             f"too late: {', '.join(begun)} of {run} has begun with that approval",
             hint=command("drengine pause {}   # then nothing new is sent", root_of(run)),
         )
@@ -397,7 +401,7 @@ def _judge_delivery(incoming: _StepSignal) -> Judgement:
         return incoming.accept(RecordType.DELIVERY_ACCEPTED, outputs=outputs)
     earlier_sha256 = step_state.outputs.get("sha256")
     if step_state.status is StepStatus.SUCCEEDED and earlier_sha256 == sha256:
-        return Ignored(
+        return IgnoredSignal(
             f"this file is delivered for step {step_state.id} already (SHA-256 {sha256})"
         )
     why = f"{incoming.signal.actor} delivered another file in the place of {earlier_sha256}"
@@ -417,7 +421,7 @@ def _judge_attachment(incoming: _StepSignal) -> Judgement:
     if attachment.get("kind") != TRANSCRIPT or "exchange" not in step_state.expects:
         return incoming.ignore_for_status(StepStatus.AWAITING_DELIVERY)
     if any(summary["transcript"] == sha256 for summary in step_state.transcripts.values()):
-        return Ignored(f"this transcript is attached to step {step_state.id} already")
+        return IgnoredSignal(f"this transcript is attached to step {step_state.id} already")
     why = f"{incoming.signal.actor} attached a transcript after the file was delivered"
     return _reopen_delivery(incoming, RecordType.NOTE, why, sha256=sha256)
 
@@ -437,7 +441,7 @@ def _reopen_delivery(
         return incoming.ignore_for_status(StepStatus.AWAITING_DELIVERY)
     open_gates, using_steps = _steps_after_delivery(incoming.runbook, step_state.id, incoming.state)
     if using_steps:
-        return Ignored(
+        return IgnoredSignal(
             f"the file for step {step_state.id} is delivered,"
             f" and in use by: {', '.join(using_steps)}",
             hint=command(
@@ -499,7 +503,7 @@ def _judge_resolution(incoming: _StepSignal) -> Judgement:
     if step_state.status is not StepStatus.UNKNOWN:
         return incoming.ignore_for_status(StepStatus.UNKNOWN)
     if report.get("unknown_seq", step_state.unknown_seq) != step_state.unknown_seq:
-        return Ignored(
+        return IgnoredSignal(
             f"it speaks of the request before record {report['unknown_seq']}; the one whose outcome"
             f" is unknown now is that before record {step_state.unknown_seq}"
         )
@@ -519,17 +523,17 @@ def _judge_skip(incoming: _StepSignal) -> Judgement:
     if step_state.status not in _IDLE_STATUSES:
         return incoming.ignore_for_status(*_IDLE_STATUSES)
     if step is not None and step.kind in _HUMAN_STEPS:
-        return Ignored(_why_only_people(step_state.id), Reason.ATTEMPT)
+        return IgnoredSignal(_why_only_people(step_state.id), Reason.ATTEMPT)
     if step_state.effect is Effect.IN_FLIGHT:
         root = root_of(incoming.state.run)
-        return Ignored(
+        return IgnoredSignal(
             f"the request of {step_state.id} may still be running: its result is not known",
             Reason.NOT_ALLOWED,
             command("drengine resume {}   # checks again and follows it", root),
         )
     open_runs = [child.run for child in step_state.children.values() if not child.status.is_over]
     if open_runs:
-        return Ignored(
+        return IgnoredSignal(
             f"the child runs of {step_state.id} are still open: {', '.join(open_runs)}",
             Reason.NOT_ALLOWED,
             command(
@@ -564,7 +568,7 @@ def _judge_mark_done(incoming: _StepSignal) -> Judgement:
         )
         return replace(ignored, hint=hint)
     if incoming.step is not None and incoming.step.kind in _HUMAN_STEPS:
-        return Ignored(_why_only_people(step_state.id), Reason.ATTEMPT)
+        return IgnoredSignal(_why_only_people(step_state.id), Reason.ATTEMPT)
     body = {"evidence": str(report.get("evidence")), "reason": report.get("reason", "")}
     is_second_person = step_state.marked_by not in ("", incoming.signal.actor)
     has_same_evidence = step_state.marked_evidence == body["evidence"]

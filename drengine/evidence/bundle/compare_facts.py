@@ -79,7 +79,7 @@ def is_this_build(made_by: str | None) -> bool:
     return made_by is None or made_by == build_name()
 
 
-def other_build(made_by: str) -> str:
+def describe_other_build(made_by: str) -> str:
     """Return the start of a note that names the other build that made a file."""
     version = made_by.partition("+")[0][:20]
     if version == drengine.__version__:
@@ -87,7 +87,7 @@ def other_build(made_by: str) -> str:
     return f"Made by drengine {version or '?'}, this is {drengine.__version__}"
 
 
-def as_known_then(facts: EvidenceFacts, stated: Mapping[str, Any]) -> EvidenceFacts:
+def as_known_to_sealer(facts: EvidenceFacts, stated: Mapping[str, Any]) -> EvidenceFacts:
     """Return the facts without the criteria and kinds of deviation unknown to the sealing build.
 
     `stated` is the bundle's `facts.json`. A build that had no field for people's notes listed them
@@ -130,7 +130,7 @@ def _stated_values(stated: Mapping[str, Any], field: str, key: str) -> set[str]:
     return {str(row.get(key)) for row in rows if isinstance(row, Mapping)}
 
 
-def differences_but_prose(stated: Mapping[str, Any], facts: EvidenceFacts) -> list[str]:
+def differences_ignoring_prose(stated: Mapping[str, Any], facts: EvidenceFacts) -> list[str]:
     """Return up to 20 differences from another build's facts, ignoring the fields in `_PROSE`."""
     return differences(*_without_prose({**stated}, facts))
 
@@ -152,7 +152,7 @@ def _without_prose(stated: Any, computed: Any) -> tuple[Any, Any]:
     return stated, json_of(computed)
 
 
-def numbers_then(
+def comparable_numbers(
     stated: Mapping[str, str], computed: Mapping[str, str]
 ) -> tuple[dict[str, str], dict[str, str]]:
     """Return a report's stated and computed numbers, without those that only one build knows."""
@@ -167,7 +167,7 @@ def differences(stated: Mapping[str, Any], computed: Mapping[str, Any]) -> list[
     """Return a line for each place in which two JSON objects differ, for at most 20 places."""
     lines = []
     for where, left, right in _unequal_values("", stated, computed):
-        lines.append(f"{where}: says {shown(left)}, found {shown(right)}")
+        lines.append(f"{where}: says {quote_value(left)}, found {quote_value(right)}")
         if len(lines) == _MAX_DIFFERENCES:
             return [*lines, "and more"]
     return lines
@@ -203,6 +203,6 @@ def _comparable_form(value: Any) -> object:
         return repr(value)
 
 
-def shown(value: object) -> str:
+def quote_value(value: object) -> str:
     """Return a value's `repr`, shortened for a message."""
     return cut(repr(value), _MAX_QUOTED)

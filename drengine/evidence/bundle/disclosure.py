@@ -20,11 +20,11 @@ from drengine.evidence.bundle.layout import (
     PREDICATE,
     is_stamp,
 )
-from drengine.evidence.bundle.merkle import Proofs, content_of, leaf_hash, root_from
+from drengine.evidence.bundle.merkle import AuditPaths, content_of, leaf_hash, root_from
 from drengine.evidence.bundle.seal import VERIFIER
 from drengine.evidence.bundle.verify_folder import FolderCheck
 from drengine.evidence.bundle.verify_timestamps import StampCheck
-from drengine.evidence.report.render import README, disclosure_readme, spaced
+from drengine.evidence.report.render import README, disclosure_readme, format_key_id
 from drengine.files import is_litter, read_bounded, read_file
 from drengine.installation import template_folder
 from drengine.model.canonical import canonical, parse_canonical, parse_line
@@ -62,7 +62,7 @@ def disclose(bundle: Path, profile: str, out: Path, only: Iterable[str] = ()) ->
     record_types = PROFILES[profile]
     missing = set(chosen)
     lines = list(_journal_lines(bundle))
-    proofs = Proofs([leaf_hash(content_of(line)) for _, line in lines])
+    proofs = AuditPaths([leaf_hash(content_of(line)) for _, line in lines])
     records = []
     for index, (run, line) in enumerate(lines):
         doc = parse_canonical(line[:-1])
@@ -75,7 +75,7 @@ def disclose(bundle: Path, profile: str, out: Path, only: Iterable[str] = ()) ->
             is_shown = doc["type"] in record_types
         if is_shown:
             missing.discard(name)
-            path = proofs.of(index)
+            path = proofs.path_of(index)
             records.append({"index": index, "line": line[:-1].decode(), "path": path})
     if missing:
         raise InputError(
@@ -178,7 +178,7 @@ def _require_readme(
     required = (
         predicate["run"],
         f"{_shown_count(doc)} of {doc['size']} ",
-        spaced(envelope.signatures[0].keyid),
+        format_key_id(envelope.signatures[0].keyid),
     )
     if (
         not text.startswith(f"{str(predicate['class']).upper()} ")

@@ -18,7 +18,7 @@ from typing import Final
 
 from drengine.engine.core.fold import fold
 from drengine.errors import InputError
-from drengine.evidence.bundle.layout import FOLDER, SUMS, rows_of, write_sums
+from drengine.evidence.bundle.layout import FOLDER, SUMS, row_documents_of, write_sums
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.facts.purpose import WRITES_INSTRUCTIONS, steps_that
 from drengine.evidence.facts.trace import Load, no_document
@@ -113,7 +113,9 @@ def files_of(
     }
     for chain in sources.records().values():
         for record in chain:
-            files |= {name: sources.load(sha256) for name, sha256 in rows_of(record).items()}
+            files |= {
+                name: sources.load(sha256) for name, sha256 in row_documents_of(record).items()
+            }
     files[FOLDER.plan] = canonical(sources.plan) + b"\n"
     if sources.register is not None:
         files[FOLDER.approvers] = canonical(sources.register) + b"\n"

@@ -31,7 +31,7 @@ SCHEMA: Final = "drengine/hsm-signature/v1"
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class HsmSignRequest:
     """The digest that the recovered HSM is asked to sign, and the key to sign it with.
 
     Attributes:
@@ -53,7 +53,7 @@ class Question:
         return f"keys/{self.key['name']}/{self.key['version']}"
 
 
-def question_of(bundle: Path, named: str) -> Question:
+def prepare_hsm_signature(bundle: Path, named: str) -> HsmSignRequest:
     """Choose the key with which the recovered HSM is to sign a sealed bundle's manifest.
 
     Parameters:
@@ -89,7 +89,7 @@ def question_of(bundle: Path, named: str) -> Question:
     key = max(usable, key=lambda key: key.get("created") or 0)
     algorithm = _signing_algorithm(key)
     target = str(plan.root.inputs.get("target_hsm"))
-    return Question(plan, target, key, algorithm, sha256_hex(manifest), sha256_hex(inventory))
+    return HsmSignRequest(plan, target, key, algorithm, sha256_hex(manifest), sha256_hex(inventory))
 
 
 def _keys_of(inventory: bytes) -> dict[tuple[str, str], KeyEntry]:
@@ -108,7 +108,7 @@ def _signing_algorithm(key: KeyEntry) -> str:
     return ""
 
 
-def keep_signature(bundle: Path, request: Question, signature: bytes) -> bytes:
+def signature_document(bundle: Path, request: HsmSignRequest, signature: bytes) -> bytes:
     """Return the content of `hsm-signature.json`.
 
     Raises:

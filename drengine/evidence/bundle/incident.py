@@ -13,7 +13,7 @@ from typing import Final
 
 from drengine.evidence.bundle.layout import MAX_DOCUMENT_BYTES, SUMS, is_safe_name
 from drengine.evidence.bundle.verify_bundle import BundleReport
-from drengine.evidence.bundle.verify_folder import UNFORESEEN, VerifyReport
+from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS, VerifyReport
 from drengine.files import read_bounded
 from drengine.journal.verify import Problem
 from drengine.model.canonical import canonical, parse_strict, sha256_hex
@@ -34,7 +34,7 @@ class RunEvidence:
 
 
 @dataclass(frozen=True, slots=True)
-class Contents:
+class IncidentContents:
     """The contents of an incident's folder at the time when its report was written.
 
     Attributes:
@@ -56,7 +56,7 @@ def is_incident_folder(folder: Path) -> bool:
     return (folder / CONTENTS).exists() and not (folder / SUMS).exists()
 
 
-def read_contents(folder: Path) -> Contents:
+def read_contents(folder: Path) -> IncidentContents:
     """Read `incident.json`.
 
     Raises:
@@ -67,14 +67,14 @@ def read_contents(folder: Path) -> Contents:
         runs = [RunEvidence(**row) for row in document["runs"]]
         names = [*document["files"].keys(), *(evidence.folder for evidence in runs)]
         is_valid = document["schema"] == SCHEMA and all(map(is_safe_name, names))
-    except (OSError, *UNFORESEEN) as error:
+    except (OSError, *MALFORMED_INPUT_ERRORS) as error:
         raise ValueError(f"can't be read: {error}") from None
     if not (is_valid and runs and PAGE in document["files"]):
         raise ValueError(f"is not a valid {SCHEMA}")
-    return Contents(runs, document["files"])
+    return IncidentContents(runs, document["files"])
 
 
-def file_problems(folder: Path, contents: Contents) -> Iterator[Problem]:
+def file_problems(folder: Path, contents: IncidentContents) -> Iterator[Problem]:
     """Yield the files that were changed, and the evidence that the report doesn't name."""
     for name, sha256 in contents.files.items():
         if not (folder / name).is_file():

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from drengine.evidence.bundle.merkle import Tree, content_of
+from drengine.evidence.bundle.merkle import MerkleTree, content_of
 from drengine.model.canonical import Json, JsonObject, canonical, sha256_hex
 from drengine.model.facts import EvidenceFacts, ObjectiveFacts
 from drengine.model.ids import RunId, run_file_name
@@ -90,7 +90,7 @@ FOLDER: Final = Layout("plan.json", "facts.json", "report.html", "approvers.json
 BUNDLE: Final = Layout("inputs/plan.json", "facts.json", "reports/report.html", APPROVERS, ACTIONS)
 
 
-def is_outside(name: str) -> bool:
+def is_outside_seal(name: str) -> bool:
     """Whether a file is one that the manifest doesn't list: sums, signatures, stamps, reviews."""
     fixed = (SUMS, ATTESTATION, STAMPS, PAE, SIGNATURE, HSM_SIGNATURE)
     return name in fixed or is_stamp(name) or is_review(name)
@@ -108,7 +108,7 @@ def is_stamp(name: str) -> bool:
 
 def merkle_root(journals: Iterable[tuple[str, Iterable[bytes]]]) -> str:
     """Return the root over every record of every journal, journals in order of run ids."""
-    tree = Tree()
+    tree = MerkleTree()
     for _, lines in sorted(journals, key=lambda pair: pair[0]):
         for line in lines:
             tree.add(content_of(line))
@@ -130,7 +130,7 @@ def manifest_of(
         sealed_by: the build that seals the bundle and renders its reports.
     """
     listed: list[Json] = [
-        row_of(name, sha256_hex(files[name]), len(files[name])) for name in sorted(files)
+        manifest_row(name, sha256_hex(files[name]), len(files[name])) for name in sorted(files)
     ]
     doc: dict[str, Json] = {"format": FORMAT, **_run_identity(facts, root), "files": listed}
     doc["previous_bundle"] = previous
@@ -138,7 +138,7 @@ def manifest_of(
     return canonical(doc) + b"\n"
 
 
-def row_of(name: str, sha256: str, size: int) -> dict[str, Json]:
+def manifest_row(name: str, sha256: str, size: int) -> dict[str, Json]:
     """Return the manifest's entry for a file."""
     return {
         "path": name,
@@ -226,12 +226,12 @@ def approvals_of(records: Iterable[Record]) -> dict[str, bytes]:
     files = {}
     for record in records:
         envelope = record.body.get("envelope")
-        if isinstance(envelope, Mapping) and record.type in SIGNED:
+        if isinstance(envelope, Mapping) and record.type in SIGNED_RECORDS:
             files[approval_name(record)] = canonical(envelope) + b"\n"
     return files
 
 
-SIGNED: Final = (R.GATE_APPROVED, R.GATE_REJECTED, R.GATE_VOIDED, R.DELIVERY_ACCEPTED)
+SIGNED_RECORDS: Final = (R.GATE_APPROVED, R.GATE_REJECTED, R.GATE_VOIDED, R.DELIVERY_ACCEPTED)
 """Records that may hold a signed decision."""
 
 
@@ -310,7 +310,7 @@ ENVIRONMENT: Final = "inputs/environment.json"
 FINGERPRINTS: Final = "artifacts/sd/fingerprints.json"
 KEYS_AFTER: Final = "artifacts/keys/inventory.after.json"
 ATTACHED: Final = "artifacts/attached/"
-PAGES: Final = frozenset({"reports/report.pdf", "reports/executive.pdf"})
+PDF_REPORTS: Final = frozenset({"reports/report.pdf", "reports/executive.pdf"})
 """The PDF reports. They are optional, and a verification doesn't render them again."""
 
 _CHECKPOINT: Final = re.compile(r"checkpoints/[0-9]{2,3}\.(?:json|tsr)", re.ASCII)
@@ -356,7 +356,7 @@ def probes_of(record: Record) -> dict[str, bytes]:
     return dict.fromkeys({name, *keys_after}, canonical(evidence) + b"\n")
 
 
-def rows_of(record: Record) -> dict[str, str]:
+def row_documents_of(record: Record) -> dict[str, str]:
     """Return file name -> SHA-256 for the documents that hold a record's long lists in full.
 
     A version of the kit is included too, because the facts name its people.

@@ -27,7 +27,7 @@ def _node(left: bytes, right: bytes) -> bytes:
     return hashlib.sha256(b"\x01" + left + right).digest()
 
 
-class Tree:
+class MerkleTree:
     """A Merkle tree that grows leaf by leaf and keeps only one hash per level.
 
     Leaves are hashed in batches, which is faster than one at a time.
@@ -78,14 +78,14 @@ def _left_size(size: int) -> int:
     return 1 << ((size - 1).bit_length() - 1)
 
 
-class Proofs:
+class AuditPaths:
     """The audit paths of a whole tree; each inner node is computed once for all of them."""
 
     def __init__(self, hashes: Sequence[bytes]) -> None:
         self._hashes = hashes
         self._roots: dict[tuple[int, int], bytes] = {}
 
-    def of(self, index: int) -> list[str]:
+    def path_of(self, index: int) -> list[str]:
         """Return the audit path of a leaf, from the leaf upwards."""
         path: list[str] = []
         begin, end = 0, len(self._hashes)

@@ -18,7 +18,7 @@ from drengine.evidence.bundle.layout import (
     MANIFEST,
     PREDICATE,
     SUMS,
-    is_outside,
+    is_outside_seal,
 )
 from drengine.evidence.bundle.verify_folder import FolderCheck
 from drengine.evidence.bundle.verify_timestamps import StampCheck
@@ -62,7 +62,7 @@ def read_earlier(path: Path, trust: Trust | None) -> EarlierBundle:
         raise ValueError("is not a folder of evidence")
     check = FolderCheck(path, BUNDLE, notes=[])
     check.list_files()
-    with check.sums_beside(is_outside):
+    with check.check_sums_in_background(is_outside_seal):
         manifest_data, attestation, actions = (
             check.document(name) for name in (MANIFEST, ATTESTATION, ACTIONS)
         )

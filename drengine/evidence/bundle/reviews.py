@@ -29,11 +29,11 @@ from drengine.evidence.bundle.verify_folder import FolderCheck
 from drengine.files import read_file, write_new
 from drengine.model.canonical import Json, canonical, parse_line, sha256_hex
 from drengine.model.times import utc_ms, utc_text
-from drengine.trust.approvers import Approver, TrustedKey
+from drengine.trust.approvers import Approver, TrustedPublicKey
 from drengine.trust.check_approval import verify_with
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope, parse_json, read_envelope
-from drengine.trust.register import NAME, Register, not_a_name
-from drengine.trust.signatures import Signer, signed
+from drengine.trust.register import NAME, ApproverRegister, describe_invalid_name
+from drengine.trust.signatures import Signer, sign_envelope
 
 REVIEW: Final = "urn:drengine:review:v1"
 FINDING: Final = "finding"
@@ -76,7 +76,7 @@ class Review:
 
 
 @dataclass(frozen=True, slots=True)
-class FoundReview:
+class CheckedReview:
     """A statement in a bundle, and whether it is trusted.
 
     Attributes:
@@ -133,7 +133,7 @@ def sign_review(bundle: Path, review: Review, attached: bytes, signer: Signer) -
     Raises:
         InputFileError: the key does not sign, or a file cannot be written; none was left there.
     """
-    envelope = signed(review.to_bytes(), signer)
+    envelope = sign_envelope(review.to_bytes(), signer)
     name = _name_of(envelope)
     line = canonical(envelope.to_json()) + b"\n"
     try:
@@ -150,7 +150,7 @@ def _require_valid_text(review: Review) -> None:
     """Raise `InputError` if the name is invalid, or the finding is empty, too long or not UTF-8."""
     if not NAME.fullmatch(review.by):
         raise InputError(
-            f"--as {not_a_name(review.by)}; nothing was signed",
+            f"--as {describe_invalid_name(review.by)}; nothing was signed",
             hint="Give the name that the trust folder has for the key.",
         )
     if review.kind == FINDING and not (review.text.strip() and review.role.strip()):
@@ -245,8 +245,8 @@ def _parse_statement(doc: Any) -> Review:
 
 
 def check_reviews(
-    check: FolderCheck, register: Register, manifest: Mapping[str, Any] | None
-) -> tuple[FoundReview, ...]:
+    check: FolderCheck, register: ApproverRegister, manifest: Mapping[str, Any] | None
+) -> tuple[CheckedReview, ...]:
     """Check every statement next to the seal; problems go to the check.
 
     A key that the trust folder lacks or has revoked is no problem of the bundle: anyone may add
@@ -270,7 +270,7 @@ def check_reviews(
             continue
         if review.attached:
             attached.add(review.attached[0])
-        reviews.append(FoundReview(name, review, envelope.signatures[0].keyid, why))
+        reviews.append(CheckedReview(name, review, envelope.signatures[0].keyid, why))
     for name in review_files:
         if not name.endswith(REVIEW_SUFFIX) and name not in attached:
             check.problem(
@@ -300,7 +300,7 @@ def _require_about_this_bundle(
 
 
 def why_not_trusted(
-    envelope: Envelope, review: Review, register: Register, *, is_simulated: bool
+    envelope: Envelope, review: Review, register: ApproverRegister, *, is_simulated: bool
 ) -> str:
     """Say why the trust folder does not vouch for a statement; empty if it does.
 
@@ -323,10 +323,12 @@ def why_not_trusted(
     return _why_not_counted(person, key, review.at_ms, is_simulated=is_simulated)
 
 
-def _why_not_counted(person: Approver, key: TrustedKey, at_ms: int, *, is_simulated: bool) -> str:
+def _why_not_counted(
+    person: Approver, key: TrustedPublicKey, at_ms: int, *, is_simulated: bool
+) -> str:
     if key.revoked_ms is not None:  # a thief of the key can write any time into a statement
         when = utc_text(key.revoked_ms)
         return f"the key was revoked at {when}, and nothing shows that it signed before"
     if person.simulated and not is_simulated:
         return f"{person.name} is simulated by drills; this is not a drill in a lab"
-    return key.refuses(at_ms)
+    return key.why_invalid(at_ms)

@@ -37,12 +37,12 @@ from drengine.evidence.bundle.layout import (
     merkle_root,
     predicate_of,
     probes_of,
-    rows_of,
+    row_documents_of,
     statement_of,
     write_sums,
 )
 from drengine.evidence.bundle.verify_folder import MAX_FILES
-from drengine.evidence.facts.planned import KIN, PlannedRuns
+from drengine.evidence.facts.planned import CHILD_RECORDS, PlannedRuns
 from drengine.evidence.report.render import README, bundle_readme, reports_of
 from drengine.installation import build_name, template_folder
 from drengine.journal.store import JournalStore
@@ -53,7 +53,7 @@ from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.shell import command
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope
-from drengine.trust.signatures import Signer, signed
+from drengine.trust.signatures import Signer, sign_envelope
 
 VERIFIER: Final = "verify.py"
 """The verifier that ships in every bundle, byte for byte; it imports nothing of drengine."""
@@ -63,7 +63,7 @@ _MISSING_SCHEMA: Final = "drengine/missing/v1"
 
 
 @dataclass(frozen=True, slots=True)
-class Without:
+class LostDocuments:
     """The digests of lost documents that a bundle is sealed without, who declared that, and why.
 
     Such a bundle proves less, so every verification repeats the declaration.
@@ -74,7 +74,7 @@ class Without:
     reason: str = ""
 
 
-NOTHING: Final = Without()
+NO_LOST_DOCUMENTS: Final = LostDocuments()
 """A bundle that lacks nothing."""
 
 
@@ -96,7 +96,7 @@ class SealRequest:
     previous: JsonObject | None = None
     actions: JsonObject | None = None
     checkpoints: Mapping[str, bytes] = field(default_factory=dict)
-    without: Without = NOTHING
+    without: LostDocuments = NO_LOST_DOCUMENTS
     pdf: Collection[str] = ()
 
 
@@ -129,7 +129,7 @@ def seal(store: JournalStore, request: SealRequest) -> Path:
     sums = write_sums({name: sha256_hex(data) for name, data in sealed.items()})
     predicate = predicate_of(facts, root, request.previous)
     digests = (sha256_hex(manifest), sha256_hex(sums))
-    envelope = signed(statement_of(digests, predicate), request.signer)
+    envelope = sign_envelope(statement_of(digests, predicate), request.signer)
     bundle_files = {**sealed, SUMS: sums, **_signature_files(envelope)}
     require_verifiable(request.run, bundle_files)
     return write_files(request.out, bundle_files)
@@ -176,7 +176,7 @@ def _artifact_files(
     for chain in records.values():
         for record in chain:
             probes |= probes_of(record)
-            named |= rows_of(record)
+            named |= row_documents_of(record)
             named[f"{ATTACHED}{attached_of(record)}"] = attached_of(record)
     document_files = {
         name: documents[sha256] for name, sha256 in named.items() if sha256 in documents
@@ -197,7 +197,7 @@ def require_all_children(run: str, plan: Plan, records: Mapping[str, Sequence[Re
     planned = PlannedRuns(plan)
     for chain in sorted(records):
         for record in records[chain]:
-            if record.type in KIN:
+            if record.type in CHILD_RECORDS:
                 list(planned.take(record))  # only the verifier reports problems of single records
     for child, why in planned.problems():
         raise InputError(
@@ -234,14 +234,14 @@ def named_documents(plan: Plan, records: Mapping[str, Sequence[Record]]) -> dict
     named = {inventory_of_plan(plan): "the inventory from before, which the plan names"}
     for run in sorted(records):
         for record in records[run]:
-            for sha256 in (attached_of(record), *rows_of(record).values()):
+            for sha256 in (attached_of(record), *row_documents_of(record).values()):
                 named.setdefault(sha256, f"the document that record {record.seq} of {run} names")
     named.pop("", None)
     return named
 
 
 def read_documents(
-    store: JournalStore, run: str, named: Mapping[str, str], without: Without
+    store: JournalStore, run: str, named: Mapping[str, str], without: LostDocuments
 ) -> dict[str, bytes]:
     """Return SHA-256 -> content for each named document that the store has.
 
@@ -276,7 +276,7 @@ def read_documents(
     return documents
 
 
-def missing_file(named: Mapping[str, str], without: Without) -> dict[str, bytes]:
+def missing_file(named: Mapping[str, str], without: LostDocuments) -> dict[str, bytes]:
     """Return name -> content for `missing.json`; no file if no document is lost."""
     if not without.digests:
         return {}
@@ -285,12 +285,12 @@ def missing_file(named: Mapping[str, str], without: Without) -> dict[str, bytes]
     return {MISSING: canonical(doc) + b"\n"}
 
 
-def read_missing(data: bytes) -> Without:
+def read_missing(data: bytes) -> LostDocuments:
     """Parse `missing.json`; raise `ValueError` unless it has documents, a name and a reason."""
     doc: Any = parse_canonical(data.removesuffix(b"\n"))
     try:
         digests = tuple(str(row["sha256"]) for row in doc["documents"])
-        without = Without(digests, str(doc["by"]), str(doc["reason"]))
+        without = LostDocuments(digests, str(doc["by"]), str(doc["reason"]))
     except (KeyError, TypeError):
         raise ValueError("does not say what is missing") from None
     if doc["schema"] != _MISSING_SCHEMA or not (
@@ -300,7 +300,7 @@ def read_missing(data: bytes) -> Without:
     return without
 
 
-def missing_note(without: Without, named: Collection[str]) -> str:
+def missing_note(without: LostDocuments, named: Collection[str]) -> str:
     """Return the note that tells a verifier which documents are lost, who said so and why."""
     return (
         f"SEALED WITHOUT {len(without.digests)} document(s) that the run names"

@@ -272,7 +272,7 @@ def _next_checkpoint_name(store: JournalStore, root: RunId) -> str:
     return f"{_CHECKPOINT_PREFIX}{number:02}"
 
 
-def kept_checkpoints(store: JournalStore, run: str) -> dict[str, bytes]:
+def stored_checkpoints(store: JournalStore, run: str) -> dict[str, bytes]:
     """Return file name -> content of every checkpoint next to a run's journal."""
     files: dict[str, bytes] = {}
     for name in sorted(store.documents(RunId(run))):

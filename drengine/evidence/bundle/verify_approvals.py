@@ -12,8 +12,14 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from drengine.errors import DrError
-from drengine.evidence.bundle.layout import SIGNED, approval_name, attached_of, probes_of, rows_of
-from drengine.evidence.bundle.merkle import Tree
+from drengine.evidence.bundle.layout import (
+    SIGNED_RECORDS,
+    approval_name,
+    attached_of,
+    probes_of,
+    row_documents_of,
+)
+from drengine.evidence.bundle.merkle import MerkleTree
 from drengine.evidence.bundle.timestamps import EARLY_MS, LATE_MS
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of
@@ -32,7 +38,7 @@ from drengine.model.times import SKEW_MS, utc_seconds
 from drengine.trust.approval import (
     DECISIONS,
     NOTE,
-    Approval,
+    ApprovalStatement,
     Asked,
     Judged,
     Terms,
@@ -40,12 +46,18 @@ from drengine.trust.approval import (
     asked_to_note,
 )
 from drengine.trust.check_approval import judge, terms_of
-from drengine.trust.register import Register
+from drengine.trust.register import ApproverRegister
 
 _SET_BACK_TOLERANCE_MS: Final = 5_000
 _WATCHED: Final = frozenset(
     {
-        *(R.GATE_REQUESTED, R.DELIVERY_REQUESTED, R.STEP_SUCCEEDED, R.CHILD_FINISHED, *SIGNED),
+        *(
+            R.GATE_REQUESTED,
+            R.DELIVERY_REQUESTED,
+            R.STEP_SUCCEEDED,
+            R.CHILD_FINISHED,
+            *SIGNED_RECORDS,
+        ),
         *(R.NOTE, R.STEP_MARKED),
     }
 )
@@ -129,7 +141,8 @@ class BundleWatch:
 
     Attributes:
         register: the trusted approvers, from the verifier's own trust folder.
-        then: digest and content of the register in the bundle, with the roles at the run's start.
+        run_register: digest and content of the register in the bundle, with the roles at the run's
+            start.
         load: returns an attached file by its SHA-256; None if it can't be read.
         trusts_bundle: there is no trust folder, so the keys of a recorded version are trusted.
         newest_version: the newest version of the kit that a chain has recorded and owners signed.
@@ -145,13 +158,13 @@ class BundleWatch:
     """
 
     plan: Plan
-    register: Register
+    register: ApproverRegister
     records_to_check: Mapping[str, set[int]] = field(default_factory=dict)
-    then: tuple[str, Register] | None = None
+    run_register: tuple[str, ApproverRegister] | None = None
     load: Callable[[str], bytes | None] = lambda _: None
     trusts_bundle: bool = False
     newest_version: Version | None = None
-    tree: Tree = field(default_factory=Tree)
+    tree: MerkleTree = field(default_factory=MerkleTree)
     envelopes: dict[str, str] = field(default_factory=dict)
     signers: list[tuple[str, str, str, str]] = field(default_factory=list)
     chains: dict[str, _WatchedChain] = field(default_factory=dict)
@@ -162,12 +175,12 @@ class BundleWatch:
     unregistered: set[str] = field(default_factory=set)
     notes: list[str] = field(default_factory=list)
     set_back_ms: int = 0
-    _cached_register_at_start: Register | None = None
+    _cached_register_at_start: ApproverRegister | None = None
 
     def take(self, record: Record) -> Iterable[str]:
         """Read the next record and return its problems, which the caller must iterate over."""
         self.tree.add(bytes.fromhex(record.sha256))
-        self.artifacts |= rows_of(record)
+        self.artifacts |= row_documents_of(record)
         chain = self.chains.get(record.run)
         if chain is None:
             records_to_check = self.records_to_check.get(record.run, set())
@@ -359,10 +372,12 @@ class BundleWatch:
             return False
         if version := chain.version:
             at_ms = max(record.at_ms, version.at_ms + 1)
-            if version.content.people.refuses(judged.keyid, at_ms):
+            if version.content.people.why_key_invalid(judged.keyid, at_ms):
                 return False
         # The key is checked last, so every other condition holds.
-        return judged.why == (key.refuses(judged.approval.issued_ms) or key.refuses(record.at_ms))
+        return judged.why == (
+            key.why_invalid(judged.approval.issued_ms) or key.why_invalid(record.at_ms)
+        )
 
     def _judge(self, chain: _WatchedChain, envelope: object, terms: Terms) -> Judged:
         if chain.version is None:
@@ -371,12 +386,12 @@ class BundleWatch:
         register = signed if self.trusts_bundle else self.register.as_of(signed)
         return judge_in_version(envelope, terms, chain.version, register)
 
-    def _register_at_start(self, first_record: FirstRecord) -> Register:
+    def _register_at_start(self, first_record: FirstRecord) -> ApproverRegister:
         """Return the approvers with the roles that they had when the run began."""
-        if self.then is None or self.then[0] != first_record.get("approvers"):
+        if self.run_register is None or self.run_register[0] != first_record.get("approvers"):
             return self.register  # `verify_bundle` reports a register that record 0 doesn't name
         if self._cached_register_at_start is None:
-            self._cached_register_at_start = self.register.as_of(self.then[1])
+            self._cached_register_at_start = self.register.as_of(self.run_register[1])
         return self._cached_register_at_start
 
     def _hint_for_unknown_key(self, chain: _WatchedChain, record: Record) -> str:
@@ -385,7 +400,7 @@ class BundleWatch:
         keyid = text(signatures[0].get("keyid")) if signatures else ""
         if self.register.owner_of(keyid) is not None:
             return ""
-        owner = None if self.then is None else self.then[1].owner_of(keyid)
+        owner = None if self.run_register is None else self.run_register[1].owner_of(keyid)
         if owner is not None:
             return (
                 f"; by the run's register it is {owner[0].name}'s: if they left since, enter it"
@@ -399,7 +414,7 @@ class BundleWatch:
         return ""
 
     def _envelope_mismatch(
-        self, judged: Judged, approval: Approval, record: Record, actor: str
+        self, judged: Judged, approval: ApprovalStatement, record: Record, actor: str
     ) -> str:
         """Say if an envelope is of another kind or person than its record, or was used before."""
         if _RECORD_TYPE_BY_DECISION[approval.decision] is not record.type:
@@ -425,7 +440,7 @@ class BundleWatch:
                 request.is_break_glass or record.body.get("break_glass") is True
             )
 
-    def spans(self) -> list[str]:
+    def uncovered_spans(self) -> list[str]:
         """Return a line for each chain whose last records no signature or time stamp covers."""
         lines = []
         for run in sorted(self.chains):
@@ -480,7 +495,10 @@ class BundleWatch:
         return max((chain.last_wall_ms for chain in self.chains.values()), default=0)
 
 
-_RECORD_TYPE_BY_DECISION: Final = {**dict(zip(DECISIONS, SIGNED, strict=True)), NOTE: R.NOTE}
+_RECORD_TYPE_BY_DECISION: Final = {
+    **dict(zip(DECISIONS, SIGNED_RECORDS, strict=True)),
+    NOTE: R.NOTE,
+}
 
 
 def _wall_ms(record: Record) -> int:
@@ -508,7 +526,7 @@ def _what_was_asked(chain: _WatchedChain, request: _Request, seq: int, record: R
     )
 
 
-def _record_mismatch(record: Record, judged: Judged, approval: Approval) -> str:
+def _record_mismatch(record: Record, judged: Judged, approval: ApprovalStatement) -> str:
     """Say how a record contradicts its envelope, since reports show the record; else empty."""
     body = record.body
     if mapping(body.get("page")).get("address") != (judged.page or None):

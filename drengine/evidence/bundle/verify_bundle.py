@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.evidence.bundle.compare_facts import is_this_build, other_build
+from drengine.evidence.bundle.compare_facts import describe_other_build, is_this_build
 from drengine.evidence.bundle.hsm_signature import signature_problem
 from drengine.evidence.bundle.layout import (
     ACTIONS,
@@ -31,7 +31,7 @@ from drengine.evidence.bundle.layout import (
     MAX_DOCUMENT_BYTES,
     MAX_FILE_BYTES,
     PAE,
-    PAGES,
+    PDF_REPORTS,
     REVIEWS,
     SIGNATURE,
     STAMPS,
@@ -39,17 +39,23 @@ from drengine.evidence.bundle.layout import (
     inputs_of,
     inventory_of_plan,
     is_checkpoint,
-    is_outside,
+    is_outside_seal,
     manifest_of,
+    manifest_row,
     predicate_of,
-    row_of,
     statement_of,
 )
 from drengine.evidence.bundle.previous import history_problems
-from drengine.evidence.bundle.reviews import FoundReview, check_reviews
-from drengine.evidence.bundle.seal import MISSING, VERIFIER, Without, missing_note, read_missing
+from drengine.evidence.bundle.reviews import CheckedReview, check_reviews
+from drengine.evidence.bundle.seal import (
+    MISSING,
+    VERIFIER,
+    LostDocuments,
+    missing_note,
+    read_missing,
+)
 from drengine.evidence.bundle.verify_approvals import BundleWatch
-from drengine.evidence.bundle.verify_folder import UNFORESEEN, FolderCheck
+from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS, FolderCheck
 from drengine.evidence.bundle.verify_timestamps import StampCheck
 from drengine.evidence.facts.json_fields import mapping, objects
 from drengine.evidence.report.render import README, bundle_readme, reports_beside
@@ -59,10 +65,10 @@ from drengine.installation import template_folder
 from drengine.journal.verify import Problem
 from drengine.model.canonical import digest, parse_canonical, parse_line, sha256_hex
 from drengine.model.facts import EvidenceFacts
-from drengine.trust.approvers import TrustedKey
+from drengine.trust.approvers import TrustedPublicKey
 from drengine.trust.check_approval import why_not_sealed, why_revoked
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope, parse_json, read_envelope
-from drengine.trust.register import Register, Trust
+from drengine.trust.register import ApproverRegister, Trust
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +95,7 @@ class BundleReport:
     manifest_sha256: str = ""
     sums_sha256: str = ""
     hsm_key: str = ""
-    reviews: tuple[FoundReview, ...] = ()
+    reviews: tuple[CheckedReview, ...] = ()
     sealer: str = ""
 
     @property
@@ -117,7 +123,7 @@ def verify_bundle(
     return _verify(path, trust, others, takes_unsigned=takes_unsigned, has_trust_folder=True)
 
 
-def contradictions(path: Path) -> tuple[Problem, ...]:
+def internal_problems(path: Path) -> tuple[Problem, ...]:
     """Return the problems of a bundle that can be found without a trust folder.
 
     Decisions are checked against the register in the bundle. The sealing key is not checked,
@@ -127,9 +133,9 @@ def contradictions(path: Path) -> tuple[Problem, ...]:
         return (Problem(str(path), "is not a folder of evidence"),)
     try:
         doc = parse_json(read_bounded(path / APPROVERS, MAX_DOCUMENT_BYTES))
-        register = Register.from_json(doc)
-    except (OSError, *UNFORESEEN):
-        register = Register(())  # `_verify` reports a missing or damaged register
+        register = ApproverRegister.from_json(doc)
+    except (OSError, *MALFORMED_INPUT_ERRORS):
+        register = ApproverRegister(())  # `_verify` reports a missing or damaged register
     trust = Trust(register, (), None, path)
     return _verify(path, trust, (), takes_unsigned=True, has_trust_folder=False).problems
 
@@ -149,7 +155,7 @@ def _verify(
     # 1. Compare the files with SHA256SUMS. Meanwhile read the journals once: verify their chains
     # and signed decisions, compute the facts, and compare `facts.json` and the report with them.
     check.list_files()
-    with check.sums_beside(is_outside):
+    with check.check_sums_in_background(is_outside_seal):
         manifest = _read_manifest(check)
         envelope = _read_seal(check)
         watch = _watch_records(check, stamps, trust.register, trusts_bundle=not has_trust_folder)
@@ -168,7 +174,7 @@ def _verify(
             _check_openssl_files(check, envelope)
             if facts is None:
                 _check_signed_digests(check, envelope)
-    check.refuse_without(facts)
+    check.require_facts(facts)
     if watch is not None:
         check.notes += watch.notes
 
@@ -207,7 +213,7 @@ def _verify(
     with _errors_as_problem(check, HSM_SIGNATURE):
         if HSM_SIGNATURE in check.files and watch is not None:
             hsm_key = _check_hsm_signature(check, watch)
-    reviews: tuple[FoundReview, ...] = ()
+    reviews: tuple[CheckedReview, ...] = ()
     with _errors_as_problem(check, REVIEWS):
         reviews = check_reviews(check, trust.register, manifest)
 
@@ -227,7 +233,7 @@ def _verify(
         sealed_by=sealer_keyid,
         signers=tuple(watch.signers) if watch else (),
         stamps=tuple(stamps.stamps),
-        unanchored=tuple(watch.spans()) if watch else (),
+        unanchored=tuple(watch.uncovered_spans()) if watch else (),
         manifest_sha256=check.sums_sha256 and check.digest(MANIFEST),
         sums_sha256=check.sums_sha256,
         hsm_key=hsm_key,
@@ -241,7 +247,7 @@ def _errors_as_problem(check: FolderCheck, place: str) -> Iterator[None]:
     """Report an error that an edited file causes in the block as a problem of `place`."""
     try:
         yield
-    except UNFORESEEN as error:
+    except MALFORMED_INPUT_ERRORS as error:
         check.problem(place, f"cannot be checked: {type(error).__name__} {error}")
 
 
@@ -268,7 +274,7 @@ def _read_manifest(check: FolderCheck) -> dict[str, Any] | None:
     listed = Counter(str(row.get("path")) for row in objects(rows))
     for name in sorted(name for name, times in listed.items() if times > 1):
         check.problem(MANIFEST, f"lists {name[:80]!r} twice")
-    present = {name for name in check.files if not is_outside(name) and name != MANIFEST}
+    present = {name for name in check.files if not is_outside_seal(name) and name != MANIFEST}
     for name in sorted(set(listed) - present):
         check.problem(MANIFEST, f"lists {name[:80]!r}, which is not a file here")
     for name in sorted(present - set(listed)):
@@ -289,7 +295,7 @@ def _read_seal(check: FolderCheck) -> Envelope | None:
 
 
 def _watch_records(
-    check: FolderCheck, stamps: StampCheck, register: Register, *, trusts_bundle: bool
+    check: FolderCheck, stamps: StampCheck, register: ApproverRegister, *, trusts_bundle: bool
 ) -> BundleWatch | None:
     """Make `check` pass every record to a new `BundleWatch`; None if the plan can't be read."""
     records_to_check = stamps.records_to_check()
@@ -308,25 +314,25 @@ def _watch_records(
     return watch
 
 
-def _read_run_register(check: FolderCheck) -> tuple[str, Register] | None:
+def _read_run_register(check: FolderCheck) -> tuple[str, ApproverRegister] | None:
     """Return the digest and the content of the bundle's register; None if absent or unreadable."""
     try:
-        doc = check.optional(APPROVERS)
-        return None if doc is None else (digest(doc), Register.from_json(doc))
-    except UNFORESEEN as error:
+        doc = check.optional_document(APPROVERS)
+        return None if doc is None else (digest(doc), ApproverRegister.from_json(doc))
+    except MALFORMED_INPUT_ERRORS as error:
         check.problem(APPROVERS, f"cannot be read: {error}")
         return None
 
 
-def _read_lost_documents(check: FolderCheck) -> Without:
+def _read_lost_documents(check: FolderCheck) -> LostDocuments:
     """Return the documents that the bundle declares as lost, and tell `check` about them."""
     if MISSING not in check.files:
-        return Without()
+        return LostDocuments()
     try:
         without = read_missing(check.document(MISSING, MAX_ENVELOPE_BYTES) or b"")
     except ValueError as error:
         check.problem(MISSING, str(error))
-        return Without()
+        return LostDocuments()
     check.lost = without.digests
     return without
 
@@ -394,7 +400,7 @@ def _check_register(check: FolderCheck, watch: BundleWatch, facts: EvidenceFacts
         return
     if APPROVERS not in check.files:
         check.problem(APPROVERS, "is missing")
-    elif watch.then is not None and watch.then[0] != facts.approvers:
+    elif watch.run_register is not None and watch.run_register[0] != facts.approvers:
         check.problem(APPROVERS, "is not the register that record 0 names")
     elif watch.newest_version is not None:
         check.notes.append(
@@ -402,8 +408,8 @@ def _check_register(check: FolderCheck, watch: BundleWatch, facts: EvidenceFacts
             f" {watch.newest_version.number}. Each decision was checked with the roles of the"
             " version that was recorded before it, and by the trust folder's keys."
         )
-    elif watch.then is not None and watch.register.digest != facts.approvers:
-        changed = "; ".join(_approver_changes(watch.then[1], watch.register))
+    elif watch.run_register is not None and watch.register.digest != facts.approvers:
+        changed = "; ".join(_approver_changes(watch.run_register[1], watch.register))
         check.notes.append(
             "The trust folder's approvers are not exactly those of the run"
             f" ({changed or 'other people or keys'}). Decisions were checked with the roles and"
@@ -411,7 +417,7 @@ def _check_register(check: FolderCheck, watch: BundleWatch, facts: EvidenceFacts
         )
 
 
-def _approver_changes(at_start: Register, current: Register) -> Iterator[str]:
+def _approver_changes(at_start: ApproverRegister, current: ApproverRegister) -> Iterator[str]:
     """Say who has other roles or accounts now than when the run started."""
     people = {person.name: person for person in current.people}
     for old in at_start.people:
@@ -437,7 +443,7 @@ def _check_derived_files(check: FolderCheck, watch: BundleWatch, facts: Evidence
     digests = {name: sha256 for name, sha256 in digests.items() if not _is_lost(check, name)}
     required = {*digests, *_RENDERED, ACTIONS}
 
-    optional = {*PAGES, MISSING}
+    optional = {*PDF_REPORTS, MISSING}
     optional.update(f"{ATTACHED}{sha256}" for sha256 in watch.attached if sha256)
     if inventory_of_plan(watch.plan):
         optional.add(INVENTORY)
@@ -465,7 +471,9 @@ def _has_own_check(check: FolderCheck, name: str) -> bool:
         return f"{name.removesuffix('.tsr')}.json" in check.files
     if name in (MANIFEST, BUNDLE.plan, BUNDLE.facts, BUNDLE.report):
         return True
-    return name.startswith(("journals/", "approvals/")) or is_checkpoint(name) or is_outside(name)
+    return (
+        name.startswith(("journals/", "approvals/")) or is_checkpoint(name) or is_outside_seal(name)
+    )
 
 
 def _check_document_digests(check: FolderCheck, watch: BundleWatch) -> None:
@@ -495,9 +503,9 @@ def _check_rendered_files(
         )
     if not is_this_build(rendering_build):
         names = ", ".join(_RENDERED)
-        check.notes.append(f"{other_build(rendering_build)}: not compared were {names}.")
+        check.notes.append(f"{describe_other_build(rendering_build)}: not compared were {names}.")
         return
-    reports = reports_beside(facts, check.optional(ACTIONS))
+    reports = reports_beside(facts, check.optional_document(ACTIONS))
     rendered = {
         README: bundle_readme(facts, keyid).encode(),
         VERIFIER: (template_folder() / VERIFIER).read_bytes(),
@@ -508,7 +516,7 @@ def _check_rendered_files(
             continue  # it names the sealing key, which is unknown without a readable seal
         if name in check.files and check.digest(name) != sha256_hex(data):
             check.problem(name, "is not what these journals give")
-    if pdfs := sorted(PAGES & check.files.keys()):
+    if pdfs := sorted(PDF_REPORTS & check.files.keys()):
         check.notes.append(f"Not made again and not compared: {', '.join(pdfs)}.")
 
 
@@ -570,7 +578,7 @@ def _check_manifest_rows(check: FolderCheck, manifest: Mapping[str, Any]) -> Non
         name = str(row.get("path"))
         if name not in check.files:
             continue
-        expected = row_of(name, check.digest(name), check.files[name].stat().st_size)
+        expected = manifest_row(name, check.digest(name), check.files[name].stat().st_size)
         if not is_this_build(check.rendered_by):
             del expected["media"], expected["role"]  # another build may name these differently
         for key in expected:
@@ -625,7 +633,7 @@ def _statement_difference(expected_bytes: bytes, signed_bytes: bytes, *, exactly
     return f"what is signed is not what the journals give: {details or 'its form'}"
 
 
-def _check_named_documents(check: FolderCheck, watch: BundleWatch, without: Without) -> None:
+def _check_named_documents(check: FolderCheck, watch: BundleWatch, without: LostDocuments) -> None:
     """Report each absent document that the plan or a record names by its SHA-256.
 
     A document that the bundle declares as lost gets a note instead.
@@ -652,7 +660,9 @@ def _check_named_documents(check: FolderCheck, watch: BundleWatch, without: With
 # 4. to 6. The time of sealing, later additions, and earlier bundles
 
 
-def _why_key_could_not_seal(key: TrustedKey, stamped_ms: Sequence[int], newest_ms: int) -> str:
+def _why_key_could_not_seal(
+    key: TrustedPublicKey, stamped_ms: Sequence[int], newest_ms: int
+) -> str:
     """Say why the sealing key was revoked or not valid when it sealed; empty if it was valid.
 
     A seal is at least as old as any stamp over it, so the first stamp decides about a revocation.
@@ -660,13 +670,13 @@ def _why_key_could_not_seal(key: TrustedKey, stamped_ms: Sequence[int], newest_m
     """
     if why := why_revoked(key, stamped_ms):
         return why
-    if why := replace(key, revoked_ms=None).refuses(newest_ms):
+    if why := replace(key, revoked_ms=None).why_invalid(newest_ms):
         return f"is sealed at {utc(newest_ms)} or later, but {why}"
     return ""
 
 
 def _note_unstamped_expiry(
-    check: FolderCheck, key: TrustedKey, stamped_ms: Sequence[int], newest_ms: int
+    check: FolderCheck, key: TrustedPublicKey, stamped_ms: Sequence[int], newest_ms: int
 ) -> None:
     """Add a note if the sealing key expires, and no time stamp shows that it sealed before."""
     if key.not_after_ms is None or any(at_ms <= key.not_after_ms for at_ms in stamped_ms):

@@ -21,13 +21,13 @@ from typing import Any, Final, TypeAlias
 
 from drengine.errors import DrError
 from drengine.evidence.bundle.compare_facts import (
-    as_known_then,
+    as_known_to_sealer,
+    comparable_numbers,
+    describe_other_build,
     differences,
-    differences_but_prose,
+    differences_ignoring_prose,
     is_this_build,
-    numbers_then,
-    other_build,
-    shown,
+    quote_value,
 )
 from drengine.evidence.bundle.folder import JOURNALS, facts_bytes
 from drengine.evidence.bundle.layout import (
@@ -42,7 +42,7 @@ from drengine.evidence.bundle.layout import (
     read_sums,
 )
 from drengine.evidence.facts.collect import FactCollector, read_plan
-from drengine.evidence.facts.planned import KIN, PlannedRuns
+from drengine.evidence.facts.planned import CHILD_RECORDS, PlannedRuns
 from drengine.evidence.facts.trace import Load
 from drengine.evidence.report.render import numbers_of, read_numbers, render_html
 from drengine.files import is_litter, read_file
@@ -60,7 +60,7 @@ MAX_FILES: Final = 100_000
 _BLOCK_BYTES: Final = 8 << 20
 """Large, so that the hashing thread seldom needs the interpreter lock."""
 
-UNFORESEEN: Final = (KeyError, TypeError, ValueError, AttributeError, RecursionError)
+MALFORMED_INPUT_ERRORS: Final = (KeyError, TypeError, ValueError, AttributeError, RecursionError)
 """The errors that an edited file can cause. They are listed as problems, not raised."""
 
 _MAX_LITTER_NAMES: Final = 5
@@ -103,9 +103,9 @@ def verify_folder(path: Path) -> VerifyReport:
         return VerifyReport((problem,), (), None, "")
     check = FolderCheck(path)
     check.list_files()
-    with check.sums_beside():
+    with check.check_sums_in_background():
         facts = check.check_journals()
-    check.refuse_without(facts)
+    check.require_facts(facts)
     return VerifyReport(tuple(check.problems), tuple(check.notes), facts, check.sums_sha256)
 
 
@@ -147,7 +147,7 @@ class FolderCheck:
         if not self._has_plain_journals():
             return None
         plan = self.plan
-        register = self.optional(self.layout.approvers)
+        register = self.optional_document(self.layout.approvers)
         follower = (
             None if plan is None else _RecordChecks(plan, self.watch, register, self._load_attached)
         )
@@ -166,7 +166,7 @@ class FolderCheck:
             self._check_report(facts, numbers)
         return facts
 
-    def refuse_without(self, facts: EvidenceFacts | None) -> None:
+    def require_facts(self, facts: EvidenceFacts | None) -> None:
         """Make sure that a folder without facts has a problem, and so never passes."""
         if facts is None and not self.problems:
             self.problem(str(self.folder), "gave no facts, so that nothing was compared")
@@ -248,7 +248,7 @@ class FolderCheck:
             self.files[name] = file
 
     @contextmanager
-    def sums_beside(
+    def check_sums_in_background(
         self, is_outside: Callable[[str], bool] = lambda name: name == SUMS
     ) -> Iterator[None]:
         """Compare the files with SHA256SUMS in a thread, while the `with` block runs.
@@ -357,7 +357,7 @@ class FolderCheck:
             self.problem(self.layout.plan, str(error))
             return None
 
-    def optional(self, name: str) -> Mapping[str, Any] | None:
+    def optional_document(self, name: str) -> Mapping[str, Any] | None:
         """Return an optional JSON document; None if it is absent, or unreadable (a problem)."""
         if name not in self.files:
             return None
@@ -375,7 +375,7 @@ class FolderCheck:
             return follower.collector.facts(measure)
         except DrError as error:
             self.problem(JOURNALS, error.message)
-        except UNFORESEEN as error:
+        except MALFORMED_INPUT_ERRORS as error:
             self.problem(JOURNALS, f"no facts can be made of them: {type(error).__name__} {error}")
         return None
 
@@ -409,8 +409,8 @@ class FolderCheck:
             mismatches = differences(stated, facts.to_json())
             mismatches = mismatches or ["it is not laid out as drengine writes it"]
         else:
-            facts = as_known_then(facts, stated)
-            mismatches = differences_but_prose(stated, facts)
+            facts = as_known_to_sealer(facts, stated)
+            mismatches = differences_ignoring_prose(stated, facts)
         for where in mismatches:
             self.problem(self.layout.facts, f"differs from the journals: {where}")
         return facts
@@ -421,16 +421,17 @@ class FolderCheck:
         expected = numbers_of(facts, made_by)
         if not is_this_build(made_by):
             expected["facts-sha256"] = self._facts_digest or expected["facts-sha256"]
-            stated, expected = numbers_then(stated, expected)
+            stated, expected = comparable_numbers(stated, expected)
         for where in differences(stated, expected):
             self.problem(self.layout.report, f"a number differs from the journals: {where}")
         if not is_this_build(made_by):
             self.notes.append(
-                f"{other_build(made_by)}: of {self.layout.facts} and {self.layout.report} numbers,"
+                f"{describe_other_build(made_by)}: of {self.layout.facts} and {self.layout.report}"
+                " numbers,"
                 " times, ids and people were compared, its text was not."
             )
             return
-        actions = self.optional(self.layout.actions)
+        actions = self.optional_document(self.layout.actions)
         if self.document(self.layout.report) != render_html(facts, actions).encode():
             self.problem(self.layout.report, "is not the page that these journals give")
 
@@ -472,13 +473,13 @@ class _RecordChecks:
                 self._agreement = PlanAgreement(self.plan)
             if record.type in _AGREEMENT_RECORDS:
                 self._add_problems(record, self._agreement.take(record))
-            if record.type in KIN:
+            if record.type in CHILD_RECORDS:
                 self._add_problems(record, self.planned.take(record))
             if self.watch is not None:
                 self._add_problems(record, self.watch(record))
         except DrError as error:
             self._stop(record, error.message)
-        except UNFORESEEN as error:
+        except MALFORMED_INPUT_ERRORS as error:
             self._stop(record, f"record {record.seq}: {type(error).__name__} {error}")
 
     def child_problems(self) -> list[Problem]:
@@ -564,9 +565,9 @@ class PlanAgreement:
 def _first_record_problems(record: Record, plan: Plan) -> Iterator[str]:
     body = as_first_record(record)
     if body.get("plan") != plan.digest:
-        yield f"record 0 names plan {shown(body.get('plan'))}, but the plan is {plan.digest}"
+        yield f"record 0 names plan {quote_value(body.get('plan'))}, but the plan is {plan.digest}"
     if body.get("class") != str(plan.run_class):
-        yield f"record 0 says {shown(body.get('class'))}, the plan is for a {plan.run_class}"
+        yield f"record 0 says {quote_value(body.get('class'))}, the plan is for a {plan.run_class}"
     if body.get("cloud") != plan.cloud.to_json():
         yield "record 0 names another cloud than the plan"
     if body.get("inputs_digest") != digest(body.get("inputs")):
@@ -600,4 +601,4 @@ def _place_problems(record: Record, plan: Plan, steps: Sequence[str]) -> Iterato
     parent = str(body.get("parent"))
     step_run_id = child_id(type(run)(parent), steps[-1])
     if run != step_run_id and not run.startswith(f"{step_run_id}/"):
-        yield f"record 0 places it under {shown(step_run_id)}"
+        yield f"record 0 places it under {quote_value(step_run_id)}"

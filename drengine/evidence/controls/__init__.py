@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine.errors import InternalError
-from drengine.evidence.controls.predicates import FOLLOWING, PREDICATES
+from drengine.evidence.controls.predicates import FOLLOW_UP_PREDICATES, PREDICATES
 from drengine.evidence.facts.corrective_actions import FollowUp
 from drengine.model.facts import EvidenceFacts
 from drengine.runbook.yaml import parse_yaml
@@ -89,7 +89,7 @@ def _read_controls(file: Path) -> list[Control]:
         for row in document["controls"]
     ]
     for control in controls:
-        if unknown := set(control.needs) - PREDICATES.keys() - FOLLOWING.keys():
+        if unknown := set(control.needs) - PREDICATES.keys() - FOLLOW_UP_PREDICATES.keys():
             raise InternalError(f"{file.name}: {control.id} needs {', '.join(sorted(unknown))}")
     return controls
 
@@ -99,7 +99,9 @@ def supports_of(facts: EvidenceFacts, follow_up: FollowUp | None = None) -> tupl
     if follow_up is None:
         follow_up = FollowUp()
     verdicts = {name: predicate(facts) for name, predicate in PREDICATES.items()}
-    verdicts |= {name: predicate(facts, follow_up) for name, predicate in FOLLOWING.items()}
+    verdicts |= {
+        name: predicate(facts, follow_up) for name, predicate in FOLLOW_UP_PREDICATES.items()
+    }
     supports = []
     for control in all_controls():
         conditions = [verdicts[need] for need in control.needs]

@@ -10,14 +10,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from drengine.evidence.facts.corrective_actions import FollowUp, real_deviations
-from drengine.evidence.facts.deviations import off
+from drengine.evidence.facts.corrective_actions import FollowUp, count_real_deviations
+from drengine.evidence.facts.deviations import format_clock_offset
 from drengine.evidence.facts.json_fields import text
 from drengine.evidence.facts.proofs import has_lost_copies
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED, RESTORES
 from drengine.evidence.text import duration, short
 from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.ids import region_key
 from drengine.model.outcome import Holds, Reached
 from drengine.model.run import StepStatus
@@ -157,7 +157,7 @@ def _check_gates_decided(facts: EvidenceFacts) -> Condition:
         return _no(f"gates without a decision: {', '.join(undecided)}")
     break_glass = sum(decision.break_glass for gate in facts.gates for decision in gate.decisions)
     urgent = f", {break_glass} of the approvals by break-glass" if break_glass else ""
-    return _yes(f"{counted(len(facts.gates), 'gate')} decided{urgent}")
+    return _yes(f"{format_count(len(facts.gates), 'gate')} decided{urgent}")
 
 
 def _check_decisions_signed(facts: EvidenceFacts) -> Condition:
@@ -165,7 +165,9 @@ def _check_decisions_signed(facts: EvidenceFacts) -> Condition:
     unsigned = [decision for decision in decisions if not decision.signer]
     if not decisions or unsigned:
         return _no(f"{len(unsigned)} of {len(decisions)} decisions are not signed")
-    return _yes(f"{counted(len(decisions), 'decision')} signed, each over its request in the chain")
+    return _yes(
+        f"{format_count(len(decisions), 'decision')} signed, each over its request in the chain"
+    )
 
 
 def _check_two_people(facts: EvidenceFacts) -> Condition:
@@ -238,7 +240,7 @@ def _check_custody_recorded(facts: EvidenceFacts) -> Condition:
 
 def _check_journal(facts: EvidenceFacts) -> Condition:
     records = sum(run.records for run in facts.runs)
-    return _yes(f"{records} records in {counted(len(facts.runs), 'hash chain')}")
+    return _yes(f"{records} records in {format_count(len(facts.runs), 'hash chain')}")
 
 
 def _check_clock_steady(facts: EvidenceFacts) -> Condition:
@@ -253,13 +255,13 @@ def _check_clock_compared(facts: EvidenceFacts) -> Condition:
         return _no("the host's clock was not compared with a source of time")
     worst_ms = max((clock.ahead_ms for clock in facts.clocks), key=abs)
     if abs(worst_ms) > CLOCK_LIMIT_MS:
-        return _no(f"the host's clock was {off(worst_ms)} the services'")
+        return _no(f"the host's clock was {format_clock_offset(worst_ms)} the services'")
     return _yes(f"the host's clock was within {duration(CLOCK_LIMIT_MS)} of the services'")
 
 
 def _check_deviations_recorded(facts: EvidenceFacts) -> Condition:
-    repeats = ", each repeat counted" if real_deviations(facts) > 1 else ""
-    return _yes(f"{counted(real_deviations(facts), 'deviation')} recorded{repeats}")
+    repeats = ", each repeat counted" if count_real_deviations(facts) > 1 else ""
+    return _yes(f"{format_count(count_real_deviations(facts), 'deviation')} recorded{repeats}")
 
 
 def _check_other_region(facts: EvidenceFacts) -> Condition:
@@ -346,9 +348,9 @@ def _check_actions_tracked(facts: EvidenceFacts, follow_up: FollowUp) -> Conditi
         return _no(f"corrective actions are overdue: {overdue}")
     if follow_up.of_run:
         open_count = sum(not action.is_done for action in follow_up.of_run)
-        actions = counted(len(follow_up.of_run), "corrective action")
+        actions = format_count(len(follow_up.of_run), "corrective action")
         return _yes(f"{actions} of this run tracked, {open_count} open")
-    deviations = real_deviations(facts)
+    deviations = count_real_deviations(facts)
     if deviations:
         return _no(f"{deviations} deviations call for corrective action; none is tracked")
     if follow_up.review is not None:
@@ -356,7 +358,7 @@ def _check_actions_tracked(facts: EvidenceFacts, follow_up: FollowUp) -> Conditi
     return _no("no deviation, and no one recorded that no action is needed")
 
 
-FOLLOWING: Final[Mapping[str, Callable[[EvidenceFacts, FollowUp], Condition]]] = {
+FOLLOW_UP_PREDICATES: Final[Mapping[str, Callable[[EvidenceFacts, FollowUp], Condition]]] = {
     "actions-tracked": _check_actions_tracked
 }
 """Predicates that also depend on what people did after the run."""

@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from drengine.errors import InputError
 from drengine.evidence.facts.deviations import (
+    clock_deviations,
     clocks_of,
     has_unverified_operator,
     level_of,
-    off_clocks,
 )
 from drengine.evidence.facts.json_fields import count, mapping, objects, text, texts
 from drengine.evidence.facts.proofs import (
@@ -35,16 +35,16 @@ from drengine.evidence.facts.proofs import (
     roles_of,
     users_of,
 )
-from drengine.evidence.facts.trace import Load, Trace, no_document
+from drengine.evidence.facts.trace import ChainTrace, Load, no_document
 from drengine.evidence.facts.verdict import (
     ObjectiveStart,
     criteria_of,
     data_age,
     incident_of,
     is_recovery,
-    is_talk,
+    is_talked_through,
     recovery_time,
-    shown_objectives,
+    reported_objectives,
     times_of,
     verdict_of,
 )
@@ -107,7 +107,7 @@ class FactCollector:
     ) -> None:
         self._register, self._load = register, load
         self._plan = plan if isinstance(plan, Plan) else read_plan(plan)
-        self._traces: dict[str, Trace] = {}
+        self._traces: dict[str, ChainTrace] = {}
 
     def take(self, records: Iterable[Record]) -> None:
         """Read the next records; those of one chain must come in order."""
@@ -118,7 +118,7 @@ class FactCollector:
         """Read the next record of one of the chains."""
         trace = self._traces.get(record.run)
         if trace is None:
-            trace = self._traces[record.run] = Trace(self._plan, self._register, self._load)
+            trace = self._traces[record.run] = ChainTrace(self._plan, self._register, self._load)
         trace.take(record)
 
     def facts(self, measure: int = MEASURE) -> EvidenceFacts:
@@ -143,10 +143,10 @@ class FactCollector:
 
         recovers = is_recovery(self._plan, traces)
         criteria = criteria_of(runs, traces, points, recovers=recovers)
-        is_talked = is_talk(traces)
+        is_talked = is_talked_through(traces)
         measured = () if is_talked else (rto, rpo)
         verdict, reasons = verdict_of(runs, criteria, measured, recovers=recovers, measure=measure)
-        rto, rpo = shown_objectives(verdict, rto, rpo, is_talked=is_talked, measure=measure)
+        rto, rpo = reported_objectives(verdict, rto, rpo, is_talked=is_talked, measure=measure)
 
         first_record = root.state.first_record
         root_run = runs[0]
@@ -185,7 +185,7 @@ class FactCollector:
             key_inventory=inventory_of(key_proofs),
             roles=roles_of(proofs_of(ROLES, traces)),
             databases=databases_of(proofs_of(DATABASES, traces)),
-            deviations=deviations_of(traces, off_clocks(clocks)),
+            deviations=deviations_of(traces, clock_deviations(clocks)),
             limits=(),  # they depend on the other facts, and are added below
             approvers=text(first_record.get("approvers")),
             custody=custody_of(self._plan, traces),
@@ -212,7 +212,7 @@ class FactCollector:
         )
         return replace(facts, limits=limits_of(facts))
 
-    def _traces_in_order(self) -> list[Trace]:
+    def _traces_in_order(self) -> list[ChainTrace]:
         """Return the traces by the time of their creation, so that the root run comes first."""
         roots = [run for run in self._traces if "/" not in run]
         if len(roots) != 1:
@@ -224,7 +224,7 @@ class FactCollector:
             self._traces.values(), key=lambda trace: (trace.state.created_ms, trace.state.run)
         )
 
-    def _run_facts(self, traces: Sequence[Trace], measure: int) -> tuple[RunFacts, ...]:
+    def _run_facts(self, traces: Sequence[ChainTrace], measure: int) -> tuple[RunFacts, ...]:
         """Return the facts of each run, with the status that its parent recorded for it."""
         status_by_parent = {
             str(child.run): str(child.status)
@@ -246,23 +246,23 @@ def read_plan(doc: Mapping[str, Any]) -> Plan:
 
 
 def deviations_of(
-    traces: Sequence[Trace], extra: Iterable[DeviationFacts] = ()
+    traces: Sequence[ChainTrace], extra: Iterable[DeviationFacts] = ()
 ) -> tuple[DeviationFacts, ...]:
     """Return the deviations of all chains and `extra`, oldest first, each with its level."""
     deviations = list(extra)
     for trace in traces:
-        deviations += trace.deviations.found
+        deviations += trace.deviations.recorded
     deviations.sort(key=lambda deviation: (deviation.at.at_ms, deviation.run, deviation.seq))
     return tuple(replace(deviation, level=level_of(deviation)) for deviation in deviations)
 
 
-def notes_of(traces: Sequence[Trace]) -> tuple[NoteFacts, ...]:
+def notes_of(traces: Sequence[ChainTrace]) -> tuple[NoteFacts, ...]:
     """Return the notes that people added, in the order in which they wrote them."""
     notes = (note for trace in traces for note in trace.notes)
     return tuple(sorted(notes, key=lambda note: note.at_ms))
 
 
-def changes_left_behind(traces: Sequence[Trace]) -> tuple[LeftFacts, ...]:
+def changes_left_behind(traces: Sequence[ChainTrace]) -> tuple[LeftFacts, ...]:
     """Return the changes that cancelled or rolled-back runs left in the cloud.
 
     If the root run was cancelled or rolled back, the changes of all its children count too.
@@ -277,7 +277,7 @@ def changes_left_behind(traces: Sequence[Trace]) -> tuple[LeftFacts, ...]:
     )
 
 
-def custody_of(plan: Plan, traces: Sequence[Trace]) -> CustodyFacts | None:
+def custody_of(plan: Plan, traces: Sequence[ChainTrace]) -> CustodyFacts | None:
     """Return the custodians of the security domain, and the ceremonies that they held.
 
     Return None if the plan read no security-domain file.
@@ -306,7 +306,7 @@ def source_location_of(plan: Plan) -> str:
     return ""
 
 
-def database_status_changes(traces: Sequence[Trace]) -> tuple[DatabaseLook, ...]:
+def database_status_changes(traces: Sequence[ChainTrace]) -> tuple[DatabaseLook, ...]:
     """Return every observed change of a database's status, oldest first.
 
     A database's status from before the disaster comes first, if it is known, and has no time.
@@ -476,5 +476,5 @@ def _proof_limits(keys: Sequence[KeyFacts], databases: Sequence[DatabaseFacts]) 
     return tuple(limits)
 
 
-def _steps_of(traces: Iterable[Trace]) -> list[StepState]:
+def _steps_of(traces: Iterable[ChainTrace]) -> list[StepState]:
     return [step for trace in traces for step in trace.state.steps.values()]

@@ -64,7 +64,7 @@ class LastTest:
 
 
 @dataclass(frozen=True, slots=True)
-class Since:
+class RecoveryAftermath:
     """The state of the estate after a recovery, when the evidence was written.
 
     Attributes:
@@ -101,7 +101,7 @@ class FollowUp:
     review: NoActionStatement | None = None
     last_test: LastTest | None = None
     next_test: str = ""
-    since: Since | None = None
+    since: RecoveryAftermath | None = None
 
     @property
     def open(self) -> tuple[CorrectiveAction, ...]:
@@ -151,9 +151,9 @@ def follow_up_of(doc: Mapping[str, Any] | None, facts: EvidenceFacts) -> FollowU
     )
 
 
-def _read_aftermath(doc: Mapping[str, Any]) -> Since:
+def _read_aftermath(doc: Mapping[str, Any]) -> RecoveryAftermath:
     closed = {text(row.get("task")): text(row.get("why")) for row in objects(doc.get("closed"))}
-    return Since(
+    return RecoveryAftermath(
         state=text(doc.get("state")),
         lines=texts(doc.get("lines")),
         reservation=text(doc.get("reservation")),
@@ -195,7 +195,7 @@ def _read_review(row: Mapping[str, Any]) -> NoActionStatement:
     return NoActionStatement(*(text(row.get(name)) for name in ("run", "by", "note", "at")))
 
 
-def real_deviations(facts: EvidenceFacts) -> int:
+def count_real_deviations(facts: EvidenceFacts) -> int:
     """Count the deviations that may need a corrective action.
 
     A step that its own condition skipped doesn't count, nor does a jump of a lab's virtual time.

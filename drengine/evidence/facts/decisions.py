@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from drengine.engine.core.scope import gates_of, is_irreversible, scope_of
+from drengine.engine.core.scope import expression_scope, gates_before, is_irreversible
 from drengine.errors import ExpressionError
 from drengine.evidence.facts.json_fields import (
     count,
@@ -121,7 +121,7 @@ class PeopleLog:
             signer=_signer_of(record),
             page=_describe_signing_page(record),
             break_glass=body.get("break_glass") is True,
-            by_initiator=self.deciders.began(record),
+            by_initiator=self.deciders.is_initiator(record),
             standing=_describe_standing_approval(body.get("envelope")),
             operator_unverified=self.deciders.is_operator_unverified,
         )
@@ -213,7 +213,7 @@ class PeopleLog:
         step = self.outline.runbook.step(text(record.body.get("step")))
         if not is_point_of_no_return(step, before, self.outline):
             return
-        needed = gates_of(step, self.outline.runbook)
+        needed = gates_before(step, self.outline.runbook)
         if step.is_unmarked:  # such a step may run although its gate is skipped
             needed = tuple(
                 gate for gate in needed if before.steps[gate.id].status is not StepStatus.SKIPPED
@@ -232,7 +232,7 @@ class PeopleLog:
 def is_point_of_no_return(step: Step, state: RunState, outline: Outline) -> bool:
     """Whether the step cannot be undone in this run; yes if that is not known."""
     try:
-        return is_irreversible(step, scope_of(state, outline.part))
+        return is_irreversible(step, expression_scope(state, outline.part))
     except ExpressionError:
         return True
 
@@ -268,12 +268,12 @@ class Deciders:
         if register is not None and named_digest and digest(register) == named_digest:
             self._owners = _people_by_key(register)
 
-    def follow(self, version_file: bytes) -> None:
+    def use_kit_version(self, version_file: bytes) -> None:
         """Use the people of a version of the kit from now on, unless its file is lost."""
         if version_file:
             self._owners = _people_by_key(register_in(parse_line(version_file)))
 
-    def began(self, record: Record) -> bool | None:
+    def is_initiator(self, record: Record) -> bool | None:
         """Whether the person who made a decision also started the run; None if unknown."""
         if person(record.actor) in map(person, self.starters):
             return True
@@ -286,7 +286,7 @@ class Deciders:
             return None  # the operator could be any of the approvers
         return False
 
-    def set_aside(self, record: Record, request: JsonObject) -> Iterator[str]:
+    def bypassed_rules(self, record: Record, request: JsonObject) -> Iterator[str]:
         """Yield a phrase for each of the gate's rules that a break-glass approval bypassed."""
         required = count(request.get("approvals"))
         if required > 1:
@@ -295,7 +295,7 @@ class Deciders:
         approver = self._owners.get(text(record.body.get("signer")))
         if roles and approver is not None and set(roles).isdisjoint(approver.roles):
             yield f"not {' or '.join(roles)}, as the gate asks"
-        if self.began(record):
+        if self.is_initiator(record):
             yield "began the run"
 
 

@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from drengine.evidence.facts.decisions import Deciders
 from drengine.evidence.facts.json_fields import (
-    dated_answers,
+    clock_offsets_ms,
     error_text,
     findings,
     moment,
@@ -85,7 +85,7 @@ class DeviationLog:
 
     # A placeholder without people, which `Trace` replaces when it has read record 0.
     deciders: Deciders = field(default_factory=lambda: Deciders(cast("FirstRecord", {}), None))
-    found: list[DeviationFacts] = field(default_factory=list)
+    recorded: list[DeviationFacts] = field(default_factory=list)
     _unresolved_by_step: dict[str, list[int]] = field(default_factory=dict)
     _warned: set[tuple[str, str]] = field(default_factory=set)
     _gate_requests: dict[str, JsonObject] = field(default_factory=dict)
@@ -145,7 +145,7 @@ class DeviationLog:
     ) -> None:
         if needs_resolution:
             for name in texts(record.body.get("steps")) or (step,):
-                self._unresolved_by_step.setdefault(name, []).append(len(self.found))
+                self._unresolved_by_step.setdefault(name, []).append(len(self.recorded))
         facts = DeviationFacts(
             kind=kind,
             run=str(record.run),
@@ -156,15 +156,15 @@ class DeviationLog:
             text=wording,
             resolution="",
         )
-        self.found.append(facts)
+        self.recorded.append(facts)
 
     def _resolve(self, step: str, resolution: str, record: Record) -> None:
         """Set the resolution of the step's deviations that have none yet."""
         if record.type is R.STEP_BEGUN and record.body.get("attempt") == 1:
             resolution = f"begun again in record {record.seq}"
         for index in self._unresolved_by_step.pop(step, []):
-            if not self.found[index].resolution:
-                self.found[index] = replace(self.found[index], resolution=resolution)
+            if not self.recorded[index].resolution:
+                self.recorded[index] = replace(self.recorded[index], resolution=resolution)
 
     def _note_reopening(self, before: RunState | None, record: Record) -> None:
         """Note that a new process continued the run, and whether the last one ended abruptly."""
@@ -176,11 +176,13 @@ class DeviationLog:
         self._resolve(_RUN, f"the run was taken up again in record {record.seq}", record)
 
     def _note_approval(self, step: str, record: Record) -> None:
-        if self.deciders.began(record):
+        if self.deciders.is_initiator(record):
             wording = "the person who began the run also approved"
             self._add("own approval", step, record, wording, needs_resolution=False)
         if record.body.get("break_glass") is True:
-            bypassed = "; ".join(self.deciders.set_aside(record, self._gate_requests.get(step, {})))
+            bypassed = "; ".join(
+                self.deciders.bypassed_rules(record, self._gate_requests.get(step, {}))
+            )
             heading = f"BREAK-GLASS by {record.actor} alone"
             if bypassed:
                 heading += f" ({bypassed})"
@@ -370,7 +372,7 @@ class ClockLog:
         if record.type is R.RUN_OPENED:
             self.openings.append(record)
             self._is_new_process = True
-        for ahead_ms in dated_answers(record):
+        for ahead_ms in clock_offsets_ms(record):
             if self._is_new_process:
                 self.per_process.append(ClockFacts(moment(record), 0, ahead_ms))
                 self._is_new_process = False
@@ -406,7 +408,7 @@ def clocks_of(root: ClockLog, logs: Sequence[ClockLog]) -> Iterator[tuple[Record
             yield opening, reduce(_combine_clocks, of_process)
 
 
-def off_clocks(clocks: Sequence[tuple[Record, ClockFacts]]) -> Iterator[DeviationFacts]:
+def clock_deviations(clocks: Sequence[tuple[Record, ClockFacts]]) -> Iterator[DeviationFacts]:
     """Yield a deviation for each host clock whose offset exceeds `CLOCK_LIMIT_MS`."""
     for opening, clock in clocks:
         if abs(clock.ahead_ms) > CLOCK_LIMIT_MS:
@@ -417,13 +419,13 @@ def off_clocks(clocks: Sequence[tuple[Record, ClockFacts]]) -> Iterator[Deviatio
                 seq=opening.seq,
                 at=moment(opening),
                 actor="engine",
-                text=f"the host's clock was {off(clock.ahead_ms)} the services'; at most"
-                f" {duration(CLOCK_LIMIT_MS)} is taken for right",
+                text=f"the host's clock was {format_clock_offset(clock.ahead_ms)} the services';"
+                f" at most {duration(CLOCK_LIMIT_MS)} is taken for right",
                 resolution="",
             )
 
 
-def off(ahead_ms: int) -> str:
+def format_clock_offset(ahead_ms: int) -> str:
     """Return a clock offset in words, such as `2m ahead of` or `2m behind`."""
     direction = "ahead of" if ahead_ms >= 0 else "behind"
     return f"{duration(abs(ahead_ms))} {direction}"

@@ -87,7 +87,7 @@ def requests(record: Record) -> tuple[list[RequestFacts], int]:
     return notable, len(exchanges) - len(notable)
 
 
-def dated_answers(record: Record) -> list[int]:
+def clock_offsets_ms(record: Record) -> list[int]:
     """Return by how many ms the host's clock was ahead of each dated response in a record."""
     offsets = (exchange.get("ahead_ms") for exchange in objects(record.body.get("exchanges")))
     return [ahead_ms for ahead_ms in offsets if type(ahead_ms) is int]

@@ -86,7 +86,7 @@ class Missed:
         }
 
 
-def missed_of(facts: EvidenceFacts) -> tuple[Missed, ...]:
+def missed_objectives_of(facts: EvidenceFacts) -> tuple[Missed, ...]:
     """Return the objectives that a run missed, or for which it has no measurement to show."""
     return tuple(
         _explain_miss(facts, objective)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Final
 
-from drengine.engine.core.scope import items_of
+from drengine.engine.core.scope import fan_out_items
 from drengine.errors import DrError, InputError, RunbookError
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.text import cut
@@ -72,7 +72,7 @@ def _parse_runbook(runbook_text: str, name: str, derived: tuple[DerivedStep, ...
 _NEW_PROCESS: Final = frozenset(
     {R.RUN_OPENED, R.RUN_HANDED_OVER, R.RUN_IMPORTED, R.RUN_CANCELLED, R.NOTE}
 )
-KIN: Final = _NEW_PROCESS | {
+CHILD_RECORDS: Final = _NEW_PROCESS | {
     *(R.RUN_CREATED, R.CHILD_STARTED, R.CHILD_FINISHED, R.GENERATION_ENDED),
     *(R.STEP_BEGUN, R.STEP_MARKED, R.STEP_SUCCEEDED),
 }
@@ -95,7 +95,7 @@ def planned_items(
     if step.foreach and step.foreach.found_by:
         finder, output = step.foreach.found_by
         return list(objects(outputs.get(finder, {}).get(output)))
-    return [*items_of(step, {"inputs": dict(part.inputs), "plan": dict(part.discovery)})]
+    return [*fan_out_items(step, {"inputs": dict(part.inputs), "plan": dict(part.discovery)})]
 
 
 def planned_child(run: str, step: Step, name: str) -> RunId:
@@ -153,7 +153,7 @@ class PlannedRuns:
         self._child_starts: dict[str, _ChildStart] = {}
 
     def take(self, record: Record) -> Iterator[str]:
-        """Yield the problems of the next record. Only the types in `KIN` need to be passed."""
+        """Yield the problems of the next record. Only the types in `CHILD_RECORDS` matter."""
         body = record.body
         if record.seq == 0:
             first_record = as_first_record(record)

@@ -19,7 +19,7 @@ from drengine.errors import DrError
 from drengine.evidence.facts.json_fields import count, flag, mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of_part, planned_child, planned_items
 from drengine.evidence.facts.purpose import PROVES_PROTECTION, steps_that
-from drengine.evidence.facts.trace import StepTrace, Trace
+from drengine.evidence.facts.trace import ChainTrace, StepTrace
 from drengine.model.facts import (
     Criterion,
     DatabaseFacts,
@@ -28,7 +28,7 @@ from drengine.model.facts import (
     KeyInventory,
     RoleContinuity,
 )
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.key_state import HasKey
 from drengine.model.outcome import (
     LOSSES,
@@ -43,7 +43,7 @@ from drengine.model.outcome import (
     UsersFacts,
 )
 from drengine.model.plan import PlanPart
-from drengine.model.records import whole
+from drengine.model.records import expand_excerpts
 from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE, RunState, StepStatus
 from drengine.model.runbook import Step
 from drengine.model.times import instant_ms
@@ -72,7 +72,7 @@ _NOT_PROVED: Final = MissingFacts("proof", "the comparison of the estate with it
 
 
 @dataclass(frozen=True, slots=True)
-class Proof:
+class ProofStep:
     """A step that proves something, with its status and its recorded evidence."""
 
     status: StepStatus
@@ -87,12 +87,12 @@ class Proof:
 # Reading the proofs
 
 
-def proofs_of(action: str, traces: Iterable[Trace]) -> list[Proof]:
+def proofs_of(action: str, traces: Iterable[ChainTrace]) -> list[ProofStep]:
     """Return every step with that action, also in planned children that have no journal."""
     chains = list(traces)
     existing_runs = {str(trace.state.run) for trace in chains}
     proofs = [
-        Proof(trace.state.steps[step.id].status, trace.steps[step.id])
+        ProofStep(trace.state.steps[step.id].status, trace.steps[step.id])
         for trace in chains
         for step in trace.outline.runbook.steps
         if _EQUIVALENT_ACTIONS.get(step.action, step.action) == action
@@ -112,7 +112,7 @@ def proofs_of(action: str, traces: Iterable[Trace]) -> list[Proof]:
     return proofs
 
 
-def _planned_child_runs(trace: Trace, step: Step) -> list[str]:
+def _planned_child_runs(trace: ChainTrace, step: Step) -> list[str]:
     """Return the ids of the child runs that the plan lists for a step."""
     run = str(trace.state.run)
     try:
@@ -122,12 +122,12 @@ def _planned_child_runs(trace: Trace, step: Step) -> list[str]:
     return [planned_child(run, step, text(child.get("name"))) for child in children]
 
 
-def _proof_of_absent_child(trace: Trace, step: Step) -> Proof:
+def _proof_of_absent_child(trace: ChainTrace, step: Step) -> ProofStep:
     """Return the proof of a child without a journal: skipped with its step, or else pending."""
     status = trace.state.steps[step.id].status
     if status is StepStatus.SKIPPED:
-        return Proof(status, trace.steps[step.id])
-    return Proof(StepStatus.PENDING, StepTrace())
+        return ProofStep(status, trace.steps[step.id])
+    return ProofStep(StepStatus.PENDING, StepTrace())
 
 
 def _count_steps(part: PlanPart, action: str) -> int:
@@ -138,14 +138,14 @@ def _count_steps(part: PlanPart, action: str) -> int:
     return own_count + sum(_count_steps(child, action) for child in children)
 
 
-def _evidence_rows(proofs: Sequence[Proof], name: str) -> Iterator[Mapping[str, object]]:
+def _evidence_rows(proofs: Sequence[ProofStep], name: str) -> Iterator[Mapping[str, object]]:
     """Yield the rows of one list in the evidence of the proofs, also failed ones, oldest first."""
     oldest_first = sorted(proofs, key=lambda proof: proof.trace.evidence_ms)
     for proof in oldest_first:
         yield from objects(proof.trace.evidence.get(name))
 
 
-def keys_of(proofs: Sequence[Proof]) -> tuple[KeyFacts, ...]:
+def keys_of(proofs: Sequence[ProofStep]) -> tuple[KeyFacts, ...]:
     """Return the key versions as they were last seen."""
     keys: dict[tuple[str, str], KeyFacts] = {}
     for row in _evidence_rows(proofs, "keys"):
@@ -162,13 +162,13 @@ def keys_of(proofs: Sequence[Proof]) -> tuple[KeyFacts, ...]:
     return tuple(keys.values())
 
 
-def keys_gone(proofs: Sequence[Proof]) -> tuple[str, ...]:
+def keys_gone(proofs: Sequence[ProofStep]) -> tuple[str, ...]:
     """Return the key versions that the inventory has and a newer backup lacks."""
     gone = _evidence_rows(proofs, "gone")
     return tuple(sorted({f"{text(doc.get('name'))}/{text(doc.get('version'))}" for doc in gone}))
 
 
-def inventory_of(proofs: Sequence[Proof]) -> KeyInventory | None:
+def inventory_of(proofs: Sequence[ProofStep]) -> KeyInventory | None:
     """Return the inventory that the keys were compared with; None if no proof names one."""
     for proof in proofs:
         doc = mapping(proof.trace.evidence.get("inventory"))
@@ -177,7 +177,7 @@ def inventory_of(proofs: Sequence[Proof]) -> KeyInventory | None:
     return None
 
 
-def roles_of(proofs: Sequence[Proof]) -> RoleContinuity | None:
+def roles_of(proofs: Sequence[ProofStep]) -> RoleContinuity | None:
     """Return the role assignments as the last proof counted them; None if none did."""
     counted = [proof.trace for proof in proofs if "expected" in proof.trace.evidence]
     if not counted:
@@ -201,7 +201,7 @@ def _format_assignments(listed: object) -> tuple[str, ...]:
     )
 
 
-def databases_of(proofs: Sequence[Proof]) -> tuple[DatabaseFacts, ...]:
+def databases_of(proofs: Sequence[ProofStep]) -> tuple[DatabaseFacts, ...]:
     """Return the databases as they were last seen."""
     databases: dict[tuple[str, str], DatabaseFacts] = {}
     for row in _evidence_rows(proofs, "databases"):
@@ -223,7 +223,7 @@ def _full_name(database: DatabaseFacts) -> str:
     return f"{database.instance}/{database.name}"
 
 
-def _dropped_databases(proofs: Sequence[Proof]) -> list[str]:
+def _dropped_databases(proofs: Sequence[ProofStep]) -> list[str]:
     """Return the databases that were deleted before the plan, as two people confirmed."""
     succeeded = [proof for proof in proofs if proof.status is StepStatus.SUCCEEDED]
     return sorted({text(row.get("name")) for row in _evidence_rows(succeeded, "dropped")})
@@ -232,7 +232,7 @@ def _dropped_databases(proofs: Sequence[Proof]) -> list[str]:
 # Judging the proofs
 
 
-def why_not_proved(proofs: Sequence[Proof]) -> tuple[Holds, str] | None:
+def why_not_proved(proofs: Sequence[ProofStep]) -> tuple[Holds, str] | None:
     """Return the result and the reason for criteria whose proofs are absent or incomplete.
 
     Return None if every proof that the run asks for has succeeded.
@@ -260,7 +260,7 @@ _KEYS_PRESENT: Final = "Every key version of the inventory is there, with the sa
 _KEYS_WORK: Final = "Private keys do their work: canaries were opened or signed"
 
 
-def key_criteria(proofs: Sequence[Proof]) -> tuple[Criterion, ...]:
+def key_criteria(proofs: Sequence[ProofStep]) -> tuple[Criterion, ...]:
     """Judge whether the keys are present (K1) and whether they work (K2)."""
     unproved = why_not_proved(proofs)
     if unproved is None:
@@ -271,7 +271,7 @@ def key_criteria(proofs: Sequence[Proof]) -> tuple[Criterion, ...]:
     return Criterion("K1", _KEYS_PRESENT, *unproved), Criterion("K2", _KEYS_WORK, *unproved)
 
 
-def _judge_keys_present(proofs: Sequence[Proof], keys: Sequence[KeyFacts]) -> Criterion:
+def _judge_keys_present(proofs: Sequence[ProofStep], keys: Sequence[KeyFacts]) -> Criterion:
     statement = _KEYS_PRESENT
     missing_or_changed = [
         f"{key.name}/{key.version}"
@@ -305,7 +305,7 @@ def _judge_keys_work(keys: Sequence[KeyFacts]) -> Criterion:
     return Criterion("K2", _KEYS_WORK, Holds.YES, detail)
 
 
-def role_criteria(proofs: Sequence[Proof]) -> tuple[Criterion, ...]:
+def role_criteria(proofs: Sequence[ProofStep]) -> tuple[Criterion, ...]:
     """Judge whether the role assignments of the inventory are present (R1)."""
     statement = "Every local role assignment of the inventory is there"
     if unproved := why_not_proved(proofs):
@@ -332,7 +332,9 @@ _ROWS_EQUAL: Final = "Rows read back from databases are those written before the
 _SAME_THUMBPRINT: Final = "Databases are protected by the key with the same thumbprint as before"
 
 
-def database_criteria(proofs: Sequence[Proof], *, has_none: bool = False) -> tuple[Criterion, ...]:
+def database_criteria(
+    proofs: Sequence[ProofStep], *, has_none: bool = False
+) -> tuple[Criterion, ...]:
     """Judge whether databases are online (D1), with their rows (D2) and their key (D3).
 
     Parameters:
@@ -413,7 +415,7 @@ def _judge_thumbprints(databases: Sequence[DatabaseFacts]) -> Criterion:
     return Criterion("D3", _SAME_THUMBPRINT, Holds.YES, detail)
 
 
-def lost_copies(proofs: Sequence[Proof]) -> tuple[str, ...]:
+def lost_copies(proofs: Sequence[ProofStep]) -> tuple[str, ...]:
     """Return the secondary databases that needed reseeding when they were last checked."""
     lost: set[str] = set()
     for proof in sorted(proofs, key=lambda proof: proof.trace.evidence_ms):
@@ -436,7 +438,7 @@ def has_checked_consumers(facts: EvidenceFacts) -> bool:
     return any(criterion.id == "C1" for criterion in facts.criteria)
 
 
-def consumer_criteria(proofs: Sequence[Proof]) -> tuple[Criterion, ...]:
+def consumer_criteria(proofs: Sequence[ProofStep]) -> tuple[Criterion, ...]:
     """Judge whether the other consumers use their key (C1); empty if no step proves that."""
     if not proofs:
         return ()
@@ -455,7 +457,7 @@ def consumer_criteria(proofs: Sequence[Proof]) -> tuple[Criterion, ...]:
     return (Criterion("C1", statement, Holds.NO, detail),)
 
 
-def refresh_criteria(traces: Sequence[Trace]) -> tuple[Criterion, ...]:
+def refresh_criteria(traces: Sequence[ChainTrace]) -> tuple[Criterion, ...]:
     """Judge whether a refreshed standby has working keys (S1); empty if the run refreshes none."""
     refreshes = proofs_of("standby.refresh", traces)
     if not refreshes:
@@ -494,11 +496,11 @@ def first_names(names: Sequence[str]) -> str:
 # The search for consumers without a key, and what databases have lost
 
 
-def _succeeded_proofs(action: str, traces: Sequence[Trace]) -> list[Proof]:
+def _succeeded_proofs(action: str, traces: Sequence[ChainTrace]) -> list[ProofStep]:
     return [proof for proof in proofs_of(action, traces) if proof.status is StepStatus.SUCCEEDED]
 
 
-def users_of(traces: Sequence[Trace]) -> UsersFacts | None:
+def users_of(traces: Sequence[ChainTrace]) -> UsersFacts | None:
     """Return what the last search for consumers found; None if no search succeeded.
 
     The consumers that decide the verdict come first.
@@ -541,7 +543,7 @@ def key_count_in(doc: Mapping[str, Any]) -> KeyCount | None:
     return KeyCount(count(doc.get("with_key")), count(doc.get("total")))
 
 
-def user_criteria(traces: Sequence[Trace]) -> tuple[Criterion, ...]:
+def user_criteria(traces: Sequence[ChainTrace]) -> tuple[Criterion, ...]:
     """Judge whether the consumers have their key (U1) and the failover groups a primary (U2).
 
     Return no criteria if the runbook doesn't search for consumers.
@@ -554,9 +556,9 @@ def user_criteria(traces: Sequence[Trace]) -> tuple[Criterion, ...]:
     if unproved or users is None:
         unproved = unproved or (Holds.NOT_SHOWN, "the search recorded no result")
         return Criterion("U1", _HAVE_KEY, *unproved), Criterion("U2", _HAVE_PRIMARY, *unproved)
-    searched = f"{counted(users.subscriptions, 'subscription')} searched"
+    searched = f"{format_count(users.subscriptions, 'subscription')} searched"
     if users.gaps:
-        searched += f", with {counted(len(users.gaps), 'gap')}"
+        searched += f", with {format_count(len(users.gaps), 'gap')}"
     return _judge_consumers_have_key(users, searched), _judge_groups_have_primary(users, searched)
 
 
@@ -578,7 +580,7 @@ def _judge_groups_have_primary(users: UsersFacts, searched: str) -> Criterion:
     return Criterion("U2", _HAVE_PRIMARY, Holds.YES, searched)
 
 
-def has_no_databases(traces: Sequence[Trace]) -> bool:
+def has_no_databases(traces: Sequence[ChainTrace]) -> bool:
     """Whether the HSM protects no database, so that there is none to prove.
 
     An empty plan alone doesn't show that: it may have missed instances that the search finds.
@@ -592,14 +594,14 @@ def has_no_databases(traces: Sequence[Trace]) -> bool:
     )
 
 
-def missing_instances(traces: Sequence[Trace]) -> tuple[str, ...]:
+def missing_instances(traces: Sequence[ChainTrace]) -> tuple[str, ...]:
     """Return the instances of the inventory that the plan didn't find and no one excluded."""
     proofs = proofs_of(DATABASES, traces)
     names = {name for proof in proofs for name in texts(proof.trace.evidence.get(NOT_IN_PLAN))}
     return tuple(sorted(names))
 
 
-def losses_of(traces: Sequence[Trace]) -> tuple[LossFacts, ...]:
+def losses_of(traces: Sequence[ChainTrace]) -> tuple[LossFacts, ...]:
     """Return the settings that databases lost: as read back, or else as a late heal implies."""
     steps = _succeeded_proofs("sql.lost_settings", traces) or _succeeded_proofs(
         "sql.reevaluate", traces
@@ -634,7 +636,7 @@ def protection_in(state: RunState, load: Callable[[str], bytes]) -> ProtectionFa
         return ProtectionFacts(recovery, missing=(_NOT_PROVED,))
     outputs = mapping(proof.outputs)
     with suppress(DrError, ValueError):  # long lists are stored beside the journal
-        outputs = mapping(whole(outputs, load))
+        outputs = mapping(expand_excerpts(outputs, load))
 
     missing = _read_missing_facts(outputs.get("missing"))
     if missing:

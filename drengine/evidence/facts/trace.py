@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from drengine.engine.core.fold import apply, begin
+from drengine.engine.core.fold import apply, initial_state
 from drengine.engine.core.lifecycle import TRIGGERS
 from drengine.errors import JournalDamaged
 from drengine.evidence.facts.decisions import Deciders, PeopleLog, is_point_of_no_return
@@ -46,7 +46,7 @@ from drengine.model.facts import (
 from drengine.model.first_record import as_first_record
 from drengine.model.incident import NOTED, TIMES, NoteFacts, TimeFacts
 from drengine.model.plan import Plan
-from drengine.model.records import Record, is_version_note, whole
+from drengine.model.records import Record, expand_excerpts, is_version_note
 from drengine.model.records import RecordType as R
 from drengine.model.run import NOT_NEEDED, RunState, RunStatus, StepStatus, UndoStatus
 from drengine.model.runbook import Step
@@ -86,14 +86,14 @@ class StepTimer:
     share: Share | None = None
     since_ms: int = 0
 
-    def turn(self, share: Share | None, at_ms: int) -> None:
+    def switch_to(self, share: Share | None, at_ms: int) -> None:
         """Count the time from `at_ms` on towards `share`, or stop counting if it is None."""
         if share is self.share:
             return
-        self.done = list(self.until(at_ms))
+        self.done = list(self.stretches_until(at_ms))
         self.share, self.since_ms = share, at_ms
 
-    def until(self, at_ms: int) -> tuple[Stretch, ...]:
+    def stretches_until(self, at_ms: int) -> tuple[Stretch, ...]:
         """Return the stretches with the open one closed at `at_ms`."""
         if self.share is None or at_ms <= self.since_ms:
             return tuple(self.done)
@@ -191,7 +191,7 @@ def no_document(sha256: str) -> bytes:
     raise JournalDamaged(f"the document {sha256} that the journal names is not stored with it")
 
 
-class Trace:
+class ChainTrace:
     """Follows one chain. Pass its records to `take` in order, and then call `facts`.
 
     Attributes:
@@ -251,7 +251,7 @@ class Trace:
         self.deviations.deciders.starters |= self._state.begun_by
         self.deviations.deciders.is_operator_unverified = self._state.unverified is not None
         if is_version_note(record):
-            self.deviations.deciders.follow(self._load(text(record.body.get("sha256"))))
+            self.deviations.deciders.use_kit_version(self._load(text(record.body.get("sha256"))))
         self.deviations.take(before, record, last)
         self.people.take(before, record)
         self._note_record(record)
@@ -281,7 +281,7 @@ class Trace:
 
     def _fold(self, before: RunState | None, record: Record) -> RunState:
         try:
-            return begin(record) if before is None else apply(before, record)
+            return initial_state(record) if before is None else apply(before, record)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise JournalDamaged(
                 f"run {record.run}: record {record.seq} (`{record.type}`) lacks what it must say:"
@@ -364,7 +364,7 @@ class Trace:
     def _load_evidence(self, record: Record) -> JsonObject:
         """Return a record's evidence, with its long lists loaded from their documents."""
         try:
-            return mapping(whole(mapping(record.body.get("evidence")), self._load))
+            return mapping(expand_excerpts(mapping(record.body.get("evidence")), self._load))
         except (ValueError, TypeError) as error:
             raise JournalDamaged(f"run {record.run}: record {record.seq}: {error}") from error
 
@@ -377,7 +377,7 @@ class Trace:
             names = tuple(state.steps)
         for name in names:
             share = share_of(state.steps[name].status, state.status)
-            self.steps[name].clocking.turn(share, record.at_ms)
+            self.steps[name].clocking.switch_to(share, record.at_ms)
 
     def facts(self, measure: int = MEASURE) -> RunFacts:
         """Return the facts of the records so far, with times measured by version `measure`."""
@@ -423,7 +423,7 @@ class Trace:
     def _step_facts(self, step: Step, until_ms: int, measure: int) -> StepFacts:
         trace = self.steps[step.id]
         state = self.state.steps[step.id]
-        stretches = trace.clocking.until(until_ms)
+        stretches = trace.clocking.stretches_until(until_ms)
         if measure > FIRST_MEASURE:
             stretches = without_idle(stretches, self._idle)
         checkpoint_seq = trace.checkpoint.seq if trace.checkpoint else None

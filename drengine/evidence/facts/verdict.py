@@ -29,7 +29,7 @@ from drengine.evidence.facts.proofs import (
     user_criteria,
     users_of,
 )
-from drengine.evidence.facts.trace import Trace
+from drengine.evidence.facts.trace import ChainTrace
 from drengine.model.facts import (
     FIRST_MEASURE,
     MEASURE,
@@ -40,7 +40,7 @@ from drengine.model.facts import (
     PointOfNoReturn,
     RunFacts,
 )
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.incident import TIMES, TimeFacts
 from drengine.model.outcome import Holds, Reached, UsersFacts, Verdict
 from drengine.model.plan import Plan
@@ -77,7 +77,7 @@ class ObjectiveStart:
         """Whether no one gave the time of the incident, so that the plan's time stands for it."""
         return self.incident is not None and not self.incident.is_named
 
-    def at_ms(self, root: Trace) -> int:
+    def at_ms(self, root: ChainTrace) -> int:
         """Return when the incident began; without one, the time of the run's first record."""
         if self.incident is not None:
             return self.incident.at_ms
@@ -87,7 +87,7 @@ class ObjectiveStart:
                 return incident_ms
         return root.facts().created.at_ms
 
-    def name(self, root: Trace) -> str:
+    def name(self, root: ChainTrace) -> str:
         """Return the report's name for the event at `at_ms`."""
         if self.is_unnamed:
             return "the plan, as no one named the time of the incident"
@@ -98,7 +98,7 @@ class ObjectiveStart:
         return "the beginning of the run"
 
 
-def incident_of(root: Trace, plan: Plan) -> IncidentFacts | None:
+def incident_of(root: ChainTrace, plan: Plan) -> IncidentFacts | None:
     """Return when the incident began; None if the runbook asks for no such time.
 
     If no one gave a time, the input holds the time of the plan. A later note can replace that.
@@ -116,7 +116,7 @@ def incident_of(root: Trace, plan: Plan) -> IncidentFacts | None:
     return IncidentFacts(input_ms, is_named=False)
 
 
-def times_of(root: Trace) -> tuple[TimeFacts, ...]:
+def times_of(root: ChainTrace) -> tuple[TimeFacts, ...]:
     """Return the known times of the incident other than its start, in the order of `TIMES`.
 
     Unless a note says otherwise, the incident was declared when the runbook's first gate was
@@ -140,11 +140,13 @@ def times_of(root: Trace) -> tuple[TimeFacts, ...]:
     return tuple(sorted(times, key=lambda time: order.index(time.what)))
 
 
-def _incident_input(root: Trace) -> int | None:
+def _incident_input(root: ChainTrace) -> int | None:
     return instant_ms(mapping(root.state.first_record.get("inputs")).get("incident_at"))
 
 
-def recovery_time(root: Trace, traces: Sequence[Trace], start: ObjectiveStart) -> ObjectiveFacts:
+def recovery_time(
+    root: ChainTrace, traces: Sequence[ChainTrace], start: ObjectiveStart
+) -> ObjectiveFacts:
     """Measure the RTO: the time until the last database and switched consumer were online.
 
     Without databases it ends with the last proof before the search for consumers. In a runbook
@@ -187,16 +189,19 @@ def _qualify_met(users: UsersFacts | None, start: ObjectiveStart) -> tuple[Reach
     # Earlier releases didn't count the consumers, and their sealed results must not change.
     without_key = users.without_key if users and users.key_count else ()
     if down := [consumer for consumer in without_key if not consumer.is_unknown]:
-        phrase = counted(len(down), "consumer was without its", "consumers were without their")
+        phrase = format_count(len(down), "consumer was without its", "consumers were without their")
         return Reached.NOT_YET, f"{phrase} key when the run ended"
     if start.is_unnamed:
         return Reached.NOT_KNOWN, _INCIDENT_UNNAMED
     if without_key:
-        return Reached.NOT_KNOWN, f"{counted(len(without_key), 'consumer')} could not be checked"
+        return (
+            Reached.NOT_KNOWN,
+            f"{format_count(len(without_key), 'consumer')} could not be checked",
+        )
     return Reached.MET, ""
 
 
-def _last_switched(traces: Sequence[Trace]) -> Moment | None:
+def _last_switched(traces: Sequence[ChainTrace]) -> Moment | None:
     """Return when the last switched consumer was proved; None for a run of an earlier release."""
     users = users_of(traces)
     if users is None or users.key_count is None:
@@ -207,7 +212,7 @@ def _last_switched(traces: Sequence[Trace]) -> Moment | None:
 
 
 def _service_restored(
-    root: Trace, traces: Sequence[Trace], start: ObjectiveStart
+    root: ChainTrace, traces: Sequence[ChainTrace], start: ObjectiveStart
 ) -> tuple[str, Moment | None]:
     """Return the event that ends the recovery time, and when it happened; None if it hasn't."""
     proofs = [proof for proof in proofs_of(DATABASES, traces) if not proof.is_left_out]
@@ -233,7 +238,7 @@ def _service_restored(
     return event, max(ends, key=lambda moment: moment.at_ms, default=None)
 
 
-def _last_proof(traces: Sequence[Trace]) -> tuple[str, Moment] | None:
+def _last_proof(traces: Sequence[ChainTrace]) -> tuple[str, Moment] | None:
     """Return when the keys and their consumers were proved; None if no search has followed.
 
     The search and the closing backup take time, but no service waits for them.
@@ -250,7 +255,7 @@ def _last_proof(traces: Sequence[Trace]) -> tuple[str, Moment] | None:
     return "the last proof of the keys", last
 
 
-def _before_clean_up(root: Trace) -> tuple[str, Moment | None] | None:
+def _before_clean_up(root: ChainTrace) -> tuple[str, Moment | None] | None:
     """Return when the last step before the clean-up ended; None if there is no clean-up."""
     clean_up = root.state.clean_up
     if not clean_up:
@@ -262,7 +267,7 @@ def _before_clean_up(root: Trace) -> tuple[str, Moment | None] | None:
 
 
 def _all_online_since(
-    databases: AbstractSet[tuple[str, str]], traces: Sequence[Trace]
+    databases: AbstractSet[tuple[str, str]], traces: Sequence[ChainTrace]
 ) -> Moment | None:
     """Return since when all the databases have stayed Online; None if they are not all Online."""
     observations = [observation for trace in traces for observation in trace.looks]
@@ -284,7 +289,7 @@ def _all_online_since(
 
 
 def data_age(
-    root: Trace, traces: Sequence[Trace], plan: Plan, start: ObjectiveStart
+    root: ChainTrace, traces: Sequence[ChainTrace], plan: Plan, start: ObjectiveStart
 ) -> ObjectiveFacts:
     """Measure the RPO: the age of the restored backup at the time of the incident.
 
@@ -325,7 +330,7 @@ def data_age(
     return objective
 
 
-def _is_restored(traces: Iterable[Trace]) -> bool | None:
+def _is_restored(traces: Iterable[ChainTrace]) -> bool | None:
     """Whether a restore succeeded; None if no runbook of the run has one."""
     succeeded = [
         trace.state.steps[step.id].status is StepStatus.SUCCEEDED
@@ -336,7 +341,7 @@ def _is_restored(traces: Iterable[Trace]) -> bool | None:
     return any(succeeded) if succeeded else None
 
 
-def shown_objectives(
+def reported_objectives(
     verdict: Verdict, *objectives: ObjectiveFacts, is_talked: bool = False, measure: int = MEASURE
 ) -> tuple[ObjectiveFacts, ...]:
     """Return the objectives without the measurements that a run with this verdict can't claim."""
@@ -368,19 +373,19 @@ def _without_measurement(objective: ObjectiveFacts, why: str) -> ObjectiveFacts:
     return replace(objective, from_ms=None, from_what="a backup that was restored")
 
 
-def _provisional_while_running(root: Trace, reached: Reached) -> Reached:
+def _provisional_while_running(root: ChainTrace, reached: Reached) -> Reached:
     """Return `reached`, or "not yet" if the objective has a target and the run hasn't ended."""
     if root.state.status.is_over or reached is Reached.NO_TARGET:
         return reached
     return Reached.NOT_YET
 
 
-def _target_ms(root: Trace, name: str) -> int | None:
+def _target_ms(root: ChainTrace, name: str) -> int | None:
     target_ms = mapping(root.state.first_record.get("objectives")).get(name)
     return target_ms if isinstance(target_ms, int) else None
 
 
-def _is_lab(root: Trace) -> bool:
+def _is_lab(root: ChainTrace) -> bool:
     return flag(mapping(root.state.first_record.get("cloud")).get("lab")) is True
 
 
@@ -397,7 +402,7 @@ def _compare_with_target(target_ms: int | None, actual_ms: int | None) -> Reache
 
 def criteria_of(
     runs: Sequence[RunFacts],
-    traces: Sequence[Trace],
+    traces: Sequence[ChainTrace],
     points: Sequence[PointOfNoReturn],
     *,
     recovers: bool,
@@ -413,7 +418,7 @@ def criteria_of(
     # The search for consumers is not counted: finding none without a key proves no recovery.
     proof_count = sum(criterion.holds is Holds.YES for criterion in criteria)
     criteria += user_criteria(traces)
-    is_talked = is_talk(traces)
+    is_talked = is_talked_through(traces)
     if is_talked:
         criteria = tuple(
             replace(criterion, holds=Holds.NOT_ASKED, detail=_TABLETOP) for criterion in criteria
@@ -426,24 +431,24 @@ def criteria_of(
     )
 
 
-def is_recovery(plan: Plan, traces: Sequence[Trace]) -> bool:
+def is_recovery(plan: Plan, traces: Sequence[ChainTrace]) -> bool:
     """Whether the plan recovers something, and the run was not just talked through.
 
     Any other run needs no proof. It ends as "finished", never as "recovered".
     """
-    if is_talk(traces):
+    if is_talked_through(traces):
         return False
     if "recovers" in plan.summary:
         return plan.summary["recovers"] is not False
     return earlier_plans.recovers([trace.outline.runbook for trace in traces])
 
 
-def is_talk(traces: Iterable[Trace]) -> bool:
+def is_talked_through(traces: Iterable[ChainTrace]) -> bool:
     """Whether steps of the run were talked through: it proves and measures nothing then."""
     return any(step.is_talked_through for trace in traces for step in trace.state.steps.values())
 
 
-def _started_children(traces: Sequence[Trace]) -> set[str]:
+def _started_children(traces: Sequence[ChainTrace]) -> set[str]:
     """Return the id of every child run that a chain has started."""
     children: set[str] = set()
     for trace in traces:
@@ -478,7 +483,7 @@ def _judge_recovery_proved(proof_count: int, *, recovers: bool, is_talked: bool)
         return Criterion("P1", statement, Holds.NOT_ASKED, NOTHING_RECOVERED)
     if not proof_count:
         return Criterion("P1", statement, Holds.NOT_SHOWN, "no proof in the journal holds")
-    return Criterion("P1", statement, Holds.YES, f"{counted(proof_count, 'kind')} of proof")
+    return Criterion("P1", statement, Holds.YES, f"{format_count(proof_count, 'kind')} of proof")
 
 
 def _judge_points_approved(points: Sequence[PointOfNoReturn]) -> Criterion:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from drengine.evidence.controls import all_controls, supports_of
 from drengine.evidence.facts.corrective_actions import follow_up_of
-from drengine.evidence.report.summary import happened
+from drengine.evidence.report.summary import happenings_of
 from drengine.model.canonical import JsonObject
 from drengine.model.facts import EvidenceFacts, StepFacts
 from drengine.model.outcome import Verdict
@@ -125,7 +125,7 @@ def difference(first: EvidenceFacts, second: EvidenceFacts) -> dict[str, Any]:
         "rpo": [str(first.rpo.reached), str(second.rpo.reached)],
         "rto_ms": [first.rto.actual_ms, second.rto.actual_ms],
         "rpo_ms": [first.rpo.actual_ms, second.rpo.actual_ms],
-        "deviations": [len(happened(first)), len(happened(second))],
+        "deviations": [len(happenings_of(first)), len(happenings_of(second))],
         "criteria": {
             name: [before.get(name), after.get(name)]
             for name in sorted(before | after)
@@ -169,7 +169,7 @@ def trend_of(runs: Sequence[EvidenceFacts]) -> list[dict[str, Any]]:
                 "rto_before_ms": previous_rto_ms,
                 "rpo_ms": facts.rpo.actual_ms,
                 "rpo": str(facts.rpo.reached),
-                "deviations": len(happened(facts)),
+                "deviations": len(happenings_of(facts)),
                 "slowest": {name: step.spent_ms for name, step in slowest},
                 "steps": {name: step.spent_ms for name, step in _steps_by_path(facts).items()},
             }

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from drengine.evidence.facts.corrective_actions import Since
+from drengine.evidence.facts.corrective_actions import RecoveryAftermath
 from drengine.evidence.report.results import (
     consumers_of,
     forced_failovers,
@@ -23,8 +23,8 @@ from drengine.evidence.text import (
     PROTECTED_AGAIN,
     cut,
     duration,
-    enumerated,
     format_database_count,
+    join_names,
     minute,
     protected_as_of,
     protection_details,
@@ -32,10 +32,10 @@ from drengine.evidence.text import (
 )
 from drengine.model.catalogue import COMMANDS
 from drengine.model.facts import EvidenceFacts
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.follow_up import FAILOVER_GROUPS
 from drengine.model.listeners import LostListener
-from drengine.model.outcome import KeyCount, Loss, ProtectionFacts, Verdict, to_reseed
+from drengine.model.outcome import KeyCount, Loss, ProtectionFacts, Verdict, format_reseed_suffix
 from drengine.model.run import StepStatus as S
 
 TOO_LATE: Final = "past the auto-heal window"
@@ -89,8 +89,8 @@ class DatabaseCount(NamedTuple):
     @property
     def remarks(self) -> str:
         """What follows the words "databases online"."""
-        without = f", without {enumerated(self.without)}" if self.without else ""
-        return without + to_reseed(self.to_reseed)
+        without = f", without {join_names(self.without)}" if self.without else ""
+        return without + format_reseed_suffix(self.to_reseed)
 
     def __str__(self) -> str:
         """Return the count with its remarks, such as how many secondaries need reseeding."""
@@ -111,7 +111,7 @@ class Lost(NamedTuple):
     kind: Loss | None = None
 
 
-class Losses(NamedTuple):
+class IncidentLosses(NamedTuple):
     """An incident's losses: the lasting ones, and those that a follow-up run found restored."""
 
     lasting: list[Lost]
@@ -122,31 +122,33 @@ def _removed_by_azure(facts: EvidenceFacts) -> Iterator[Lost]:
     """Yield what Azure removed from databases that were without their key for too long."""
     for kind, (text, summary, noun) in _LOSS_TEXTS.items():
         if names := [loss.name for loss in facts.losses if loss.kind == kind]:
-            count = counted(len(names), noun)
-            yield Lost(text.format(enumerated(names)), summary.format(count), kind)
+            count = format_count(len(names), noun)
+            yield Lost(text.format(join_names(names)), summary.format(count), kind)
 
 
 def losses_of(facts: EvidenceFacts) -> Iterator[Lost]:
     """Yield everything that a run has recorded as lost, the most serious first."""
     if keys := facts.keys_gone:
-        text = f"key versions that the backup lacks: {enumerated(keys)}"
-        yield Lost(text, counted(len(keys), "key version"))
+        text = f"key versions that the backup lacks: {join_names(keys)}"
+        yield Lost(text, format_count(len(keys), "key version"))
     if facts.status == "finished":
         if groups := forced_failovers(facts):
-            text = f"transactions that the old primary had not yet sent, in {enumerated(groups)}"
-            yield Lost(text, f"last transactions of {counted(len(groups), 'failover group')}")
+            text = f"transactions that the old primary had not yet sent, in {join_names(groups)}"
+            yield Lost(text, f"last transactions of {format_count(len(groups), 'failover group')}")
         excluded = left_out(facts) if recovers(facts) else ()
         if excluded:
-            text = f"excluded from the recovery: {enumerated(excluded)}"
-            yield Lost(text, f"{counted(len(excluded), 'resource')} excluded")
+            text = f"excluded from the recovery: {join_names(excluded)}"
+            yield Lost(text, f"{format_count(len(excluded), 'resource')} excluded")
     yield from _removed_by_azure(facts)
 
 
-def incident_losses(runs: Sequence[EvidenceFacts], comparison: ProtectionFacts | None) -> Losses:
+def incident_losses(
+    runs: Sequence[EvidenceFacts], comparison: ProtectionFacts | None
+) -> IncidentLosses:
     """Return the losses of an incident's runs, according to its newest comparison."""
     recorded = dict.fromkeys(loss for facts in runs for loss in losses_of(facts))
     restored = [loss for loss in recorded if _is_restored(loss, comparison)]
-    return Losses([loss for loss in recorded if loss not in restored], restored)
+    return IncidentLosses([loss for loss in recorded if loss not in restored], restored)
 
 
 def _is_restored(loss: Lost, comparison: ProtectionFacts | None) -> bool:
@@ -158,7 +160,7 @@ def _is_restored(loss: Lost, comparison: ProtectionFacts | None) -> bool:
     return not any(missing.kind in kinds or missing.is_whole_comparison for missing in absent)
 
 
-def loss_lines(losses: Losses, recovery: EvidenceFacts) -> Iterator[str]:
+def loss_lines(losses: IncidentLosses, recovery: EvidenceFacts) -> Iterator[str]:
     """Yield a sentence for the lasting losses, and one for those that were restored."""
     if losses.lasting:
         is_late = _missed_auto_heal(recovery) and all(loss.kind for loss in losses.lasting)
@@ -194,7 +196,7 @@ def listener_lines(listeners: Sequence[LostListener]) -> list[str]:
     lines = [_describe_listener(listener) for listener in by_group[:_MOST_LISTENERS]]
     if others := [listener.group for listener in by_group[_MOST_LISTENERS:]]:
         lines.append(
-            f"The same is true of {enumerated(others)}. The manual tasks have the host names."
+            f"The same is true of {join_names(others)}. The manual tasks have the host names."
         )
     return lines
 
@@ -243,12 +245,12 @@ def headline(facts: EvidenceFacts) -> Iterator[str]:
         predicate = (
             "were still without their key" if len(names) > 1 else "was still without its key"
         )
-        parts.append(f"{enumerated(names)} {predicate}")
+        parts.append(f"{join_names(names)} {predicate}")
     if names := [str(consumer) for consumer in without_key if consumer.is_unknown]:
-        parts.append(f"the key of {enumerated(names)} could not be checked")
+        parts.append(f"the key of {join_names(names)} could not be checked")
     if groups := facts.users.without_primary:
         noun = "groups" if len(groups) > 1 else "group"
-        parts.append(f"failover {noun} {enumerated(groups)} had no writable primary")
+        parts.append(f"failover {noun} {join_names(groups)} had no writable primary")
     if not parts:
         return
     # The evidence never changes, so it says when this was true: a later run may have fixed it.
@@ -267,7 +269,7 @@ def _remedy_lines(facts: EvidenceFacts) -> Iterator[str]:
             by_cause.setdefault((consumer.why, consumer.advice), []).append(consumer.name)
     for (why, advice), names in list(by_cause.items())[:_MOST_REMEDIES]:
         remedy = f" What would help: {advice}." if advice else ""
-        who = names[0] if len(names) == 1 else f"each of {enumerated(names)}"
+        who = names[0] if len(names) == 1 else f"each of {join_names(names)}"
         yield f"For {who}: {cut(why, _LONGEST_GAP).rstrip('.')}.{remedy}"
 
 
@@ -275,8 +277,8 @@ def _database_lines(facts: EvidenceFacts) -> Iterator[str]:
     if facts.databases or facts.lost_copies:
         yield f"{count_databases(facts)}."
     if inaccessible := inaccessible_databases(facts):
-        count = counted(len(inaccessible), "database was", "databases were")
-        yield f"{count} still inaccessible when last seen: {enumerated(inaccessible)}."
+        count = format_count(len(inaccessible), "database was", "databases were")
+        yield f"{count} still inaccessible when last seen: {join_names(inaccessible)}."
 
 
 def _missed_auto_heal(facts: EvidenceFacts) -> bool:
@@ -299,7 +301,7 @@ def failed_commands(facts: EvidenceFacts) -> Iterator[str]:
         f'"{step.title}" ({step.id})' if step.title else step.id for step in failed
     )
     if names:
-        yield f"{counted(len(names), 'command')} didn't succeed: {enumerated([*names])}."
+        yield f"{format_count(len(names), 'command')} didn't succeed: {join_names([*names])}."
 
 
 def details(facts: EvidenceFacts) -> Iterator[str]:
@@ -311,8 +313,8 @@ def details(facts: EvidenceFacts) -> Iterator[str]:
     yield from _stopped_consumer_lines(facts)
     yield from failed_commands(facts)
     if missing := facts.missing_instances:
-        yield f"Not checked: {enumerated(missing)}, which the inventory has and the plan lacks."
-    yield from loss_lines(Losses(list(_removed_by_azure(facts)), []), facts)
+        yield f"Not checked: {join_names(missing)}, which the inventory has and the plan lacks."
+    yield from loss_lines(IncidentLosses(list(_removed_by_azure(facts)), []), facts)
     if facts.users and facts.users.gaps:
         gaps = facts.users.gaps
         shown = [cut(gap, _LONGEST_GAP).rstrip(".") for gap in gaps[:_MOST_GAPS]]
@@ -322,7 +324,7 @@ def details(facts: EvidenceFacts) -> Iterator[str]:
 
 def _stopped_consumer_lines(facts: EvidenceFacts) -> Iterator[str]:
     if facts.users and facts.users.stopped:
-        yield f"Stopped, and not counted: {enumerated(facts.users.stopped)}."
+        yield f"Stopped, and not counted: {join_names(facts.users.stopped)}."
 
 
 def lasting_lines(facts: EvidenceFacts) -> Iterator[str]:
@@ -409,7 +411,7 @@ def recovered_sentence(facts: EvidenceFacts) -> str:
     if facts.verdict not in (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED):
         consumers = facts.users.without_key if facts.users else ()
         if names := [str(consumer) for consumer in consumers if not consumer.is_unknown]:
-            return f"The recovery (run {facts.run}) left {enumerated(names)} without a key."
+            return f"The recovery (run {facts.run}) left {join_names(names)} without a key."
         return f"The recovery (run {facts.run}) didn't pass all of its checks."
     if rto.to_ms is None or rto.actual_ms is None or rto.actual_ms < 0:
         return f"Recovered in run {facts.run}."
@@ -435,7 +437,7 @@ def as_confirmation(wording: str, facts: EvidenceFacts, results: Sequence[str]) 
     return wording
 
 
-def summary_then(summary: str, facts: EvidenceFacts, since: Since | None) -> str:
+def summary_then(summary: str, facts: EvidenceFacts, since: RecoveryAftermath | None) -> str:
     """Return a run's summary, marked as past if the report shows a later state beside it."""
     if since is None or not since.lines[1:]:
         return summary
@@ -443,7 +445,7 @@ def summary_then(summary: str, facts: EvidenceFacts, since: Since | None) -> str
     return f"When this run ended: {as_confirmation(summary, facts, since.lines)}"
 
 
-def _without_unchecked_claim(since: Since) -> Since:
+def _without_unchecked_claim(since: RecoveryAftermath) -> RecoveryAftermath:
     """Return a state that says "not protected" only if a comparison found something missing.
 
     A recovery is sealed before its follow-up run begins, and its pages are read long after that.
@@ -455,7 +457,7 @@ def _without_unchecked_claim(since: Since) -> Since:
     return replace(since, state="protection not checked by this run", lines=lines)
 
 
-def both_results(facts: EvidenceFacts, since: Since | None) -> Since:
+def both_results(facts: EvidenceFacts, since: RecoveryAftermath | None) -> RecoveryAftermath:
     """Return the state of protection that a report shows beside the verdict; it may be empty.
 
     Parameters:
@@ -477,4 +479,4 @@ def both_results(facts: EvidenceFacts, since: Since | None) -> Since:
     else:
         state = "not protected"
     listeners = tuple(listener_lines(open_listeners(facts)))
-    return Since(state, own_lines, reservation(facts), {}, listeners, key_count)
+    return RecoveryAftermath(state, own_lines, reservation(facts), {}, listeners, key_count)

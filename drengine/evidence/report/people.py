@@ -8,7 +8,7 @@ from typing import Final
 
 from drengine.evidence.facts.json_fields import is_simulated, person
 from drengine.evidence.report.summary import child_names
-from drengine.evidence.text import enumerated, utc
+from drengine.evidence.text import join_names, utc
 from drengine.model.facts import EvidenceFacts
 
 _LATE_MS: Final = 120_000
@@ -115,7 +115,7 @@ def _marked_done_parts(facts: EvidenceFacts) -> Iterator[Participation]:
                 times.append((mark.at_ms, run.item))
     for (actor, title), times in marked.items():
         subjects = [subject for _, subject in times if subject]
-        where = f", at {enumerated(subjects)}" if subjects else ""
+        where = f", at {join_names(subjects)}" if subjects else ""
         did = f"said that it is done: {title}{where}"
         yield _part(actor, "operator", did, min(times)[0])
 

@@ -1,7 +1,7 @@
 """Describe how ready an HSM is for a recovery: its checks, their findings, and acceptances.
 
-`read_check` reads one check from its journal, `compared` relates it to the previous check, and
-`HsmReadiness` is the result. A gap is something that a check could not read.
+`read_check` reads one check from its journal, `compare_with_previous` relates it to the previous
+check, and `HsmReadiness` is the result. A gap is something that a check could not read.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from drengine.evidence.facts.purpose import (
 )
 from drengine.evidence.text import utc
 from drengine.model.canonical import sha256_hex
-from drengine.model.findings import STOPS, Acceptance, counted, named
+from drengine.model.findings import STOPS, Acceptance, format_count, format_names
 from drengine.model.first_record import as_first_record
 from drengine.model.forecast import Forecast
 from drengine.model.ids import part_of_id
@@ -81,7 +81,7 @@ class Todo:
         return self.rule in (GAP, UNREAD)
 
     @property
-    def same(self) -> tuple[str, str]:
+    def identity(self) -> tuple[str, str]:
         """The key that identifies the finding across checks: without a request's id and time."""
         if self.is_gap:  # an id in a gap's text names a subscription or principal, so it stays
             return self.rule, self.message
@@ -129,7 +129,7 @@ class Acceptable(Todo):
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted:
+class AcceptedFinding:
     """A finding that no longer counts, and is still shown."""
 
     finding: Acceptable
@@ -192,7 +192,7 @@ class Gap:
     @property
     def hidden_names(self) -> str:
         """The names of the hidden resources, for a sentence; empty if there are none."""
-        return named(sorted(resource.rpartition("/")[2] for resource in self.hidden))
+        return format_names(sorted(resource.rpartition("/")[2] for resource in self.hidden))
 
     def accepting_key(self, keys: Collection[str]) -> str | None:
         """Return the key among `keys` that accepts this gap; None if no acceptance covers it.
@@ -212,7 +212,7 @@ class Gap:
 
 
 @dataclass(frozen=True, slots=True)
-class Check:
+class ReadinessCheck:
     """One run of a readiness check.
 
     Attributes:
@@ -226,8 +226,8 @@ class Check:
         has_unknowns: whether a remark or an accepted finding says that something is unchecked.
         kept: the recorded resources that could not be read, with when each was last read.
         unsearched: the recorded consumers in subscriptions that could not be searched completely.
-        open_gaps: what can't be read, accepted or not, as `compared` has tracked it. None until a
-            check has shown what that is.
+        open_gaps: what can't be read, accepted or not, as `compare_with_previous` has tracked it.
+            None until a check has shown what that is.
         subjects: the message of a gap -> the data from which its id is derived; the message of a
             consumer without its key -> the consumer's kind and name.
         exceptions: the losses that "ready" doesn't cover, according to this check's what-if.
@@ -283,11 +283,11 @@ class HsmReadiness:
     """
 
     hsm: str
-    checks: tuple[Check, ...]
+    checks: tuple[ReadinessCheck, ...]
     todo: tuple[Todo, ...]
     replaces: tuple[str, ...] = ()
     remarks: tuple[str, ...] = ()
-    accepted: tuple[Accepted, ...] = ()
+    accepted: tuple[AcceptedFinding, ...] = ()
     what_if: Forecast | None = None
     unknown: tuple[str, ...] = ()
 
@@ -326,7 +326,7 @@ class HsmReadiness:
         return replace(self, todo=tuple(findings))
 
     @property
-    def last(self) -> Check:
+    def last(self) -> ReadinessCheck:
         """The newest check."""
         return self.checks[-1]
 
@@ -334,7 +334,7 @@ class HsmReadiness:
     def headline(self) -> str:
         """The result in one line."""
         if self.todo:
-            answer = counted(len(self.todo), "finding")
+            answer = format_count(len(self.todo), "finding")
             if failing := sum(todo.stops and not todo.is_unknown for todo in self.todo):
                 answer += f", {failing} of them would make a recovery fail"
         else:
@@ -375,7 +375,7 @@ class HsmReadiness:
     def _reservation(self) -> str:
         text = ", as far as it could be checked" if self.last.has_unknowns else ""
         if self.accepted:
-            text += f", with {counted(len(self.accepted), 'accepted finding')}"
+            text += f", with {format_count(len(self.accepted), 'accepted finding')}"
         return text + self.last.exceptions
 
     def to_json(self) -> dict[str, Any]:
@@ -431,10 +431,10 @@ class HsmReadiness:
     def past(self) -> list[tuple[Todo, int]]:
         """The earlier findings that are gone, each with when it was last found; newest first."""
         last_found = {
-            todo.same: (todo, check.at_ms) for check in self.checks for todo in check.todo
+            todo.identity: (todo, check.at_ms) for check in self.checks for todo in check.todo
         }
-        current = {todo.same for todo in self.todo}
-        current |= {accepted.finding.same for accepted in self.accepted}
+        current = {todo.identity for todo in self.todo}
+        current |= {accepted.finding.identity for accepted in self.accepted}
         gone = [row for identity, row in last_found.items() if identity not in current]
         return sorted(gone, key=lambda row: -row[1])
 
@@ -447,7 +447,7 @@ def is_check(records: Iterable[Record]) -> bool:
     return purpose_of(first_record) is Purpose.CHECK and not is_tabletop
 
 
-def read_check(records: Iterable[Record]) -> Check:
+def read_check(records: Iterable[Record]) -> ReadinessCheck:
     """Return the result of a check from its journal.
 
     A check that didn't reach its end gets a finding that says why it stopped.
@@ -497,7 +497,7 @@ def read_check(records: Iterable[Record]) -> Check:
     if stop_reason:
         todo.append(stopped_check(stop_reason, stop_advice))
     created = as_first_record(first)
-    return Check(
+    return ReadinessCheck(
         run=str(first.run),
         hsm=str(created["inputs"]["source_hsm"]),
         is_lab=bool(created["cloud"]["lab"]),
@@ -516,11 +516,11 @@ def read_check(records: Iterable[Record]) -> Check:
     )
 
 
-def until_checked(run: str, hsm: str, advice: str, *, is_lab: bool, at_ms: int) -> Check:
+def until_checked(run: str, hsm: str, advice: str, *, is_lab: bool, at_ms: int) -> ReadinessCheck:
     """Return the placeholder for the first daily check of an HSM after its recovery."""
     text = f"{hsm} has not been checked since its recovery"
     todo = Todo(_CHECK, text, advice, stops=True, since_ms=at_ms)
-    return Check(run, hsm, is_lab, at_ms, (todo,), ended_ms=at_ms, is_recovery=True)
+    return ReadinessCheck(run, hsm, is_lab, at_ms, (todo,), ended_ms=at_ms, is_recovery=True)
 
 
 def rename_advice(hsm: str) -> str:
@@ -538,20 +538,20 @@ def _as_todo(finding: Any) -> Todo:
     return Todo(finding["rule"], finding["message"], finding.get("advice", ""), stops)
 
 
-def compared(check: Check, previous: Check | None) -> Check:
+def compare_with_previous(check: ReadinessCheck, previous: ReadinessCheck | None) -> ReadinessCheck:
     """Return the check with its new gaps as findings, and each finding dated by its first day."""
     check = replace(check, todo=(*check.todo, *_new_gaps(check, previous)))
     check = replace(check, open_gaps=_open_gaps(check, previous))
-    since = {todo.same: todo.since_ms for todo in previous.todo} if previous else {}
+    since = {todo.identity: todo.since_ms for todo in previous.todo} if previous else {}
     since |= {(gap.rule, gap.message): gap.since_ms for gap in check.open_gaps or ()}
-    dated = (replace(todo, since_ms=since.get(todo.same, check.at_ms)) for todo in check.todo)
+    dated = (replace(todo, since_ms=since.get(todo.identity, check.at_ms)) for todo in check.todo)
     check = replace(check, todo=tuple(dict.fromkeys(dated)))
     if check.gaps is None and previous:  # the next check compares with the last complete one
         return replace(check, gaps=previous.gaps, subjects={**previous.subjects, **check.subjects})
     return check
 
 
-def _open_gaps(check: Check, previous: Check | None) -> tuple[Gap, ...] | None:
+def _open_gaps(check: ReadinessCheck, previous: ReadinessCheck | None) -> tuple[Gap, ...] | None:
     """Return a check's gaps, each with the period for which it has been open.
 
     None means that the gaps are unknown: this check stopped early without finding any, and no
@@ -581,7 +581,7 @@ def _open_gaps(check: Check, previous: Check | None) -> tuple[Gap, ...] | None:
     return tuple(gaps.values())
 
 
-def _new_gaps(check: Check, previous: Check | None) -> list[Todo]:
+def _new_gaps(check: ReadinessCheck, previous: ReadinessCheck | None) -> list[Todo]:
     """Return the gaps that the last complete check didn't have. The first check is the baseline."""
     if previous is None or previous.gaps is None:
         return []
@@ -609,7 +609,7 @@ def hidden_by(
 
     Parameters:
         messages: the text of each gap, by its id.
-        kept, unsearched: as in `Check`.
+        kept, unsearched: as in `ReadinessCheck`.
     """
     texts = {gap: text.lower() for gap, text in messages.items()}
     words = set(re.findall(r"[\w.-]*\w", " ".join(texts.values())))

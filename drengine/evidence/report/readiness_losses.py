@@ -6,7 +6,7 @@ from collections.abc import Collection
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from drengine.evidence.report.readiness import Acceptable, Check
+from drengine.evidence.report.readiness import Acceptable, ReadinessCheck
 from drengine.model.protected import FAILOVER_GROUP, STANDBY, Protected, Resource
 
 
@@ -83,7 +83,7 @@ class LostResource:
 
 
 @dataclass(slots=True)
-class Followed:
+class ResourceTracker:
     """The resources that the checks of one HSM have found, and those that have gone missing.
 
     Attributes:
@@ -106,7 +106,7 @@ class Followed:
         }
 
     @classmethod
-    def from_json(cls, doc: Any) -> Followed:
+    def from_json(cls, doc: Any) -> ResourceTracker:
         """Return the state that `to_json` wrote."""
         present = frozenset(Resource(**row) for row in doc["present"])
         missing = {}
@@ -116,7 +116,7 @@ class Followed:
             missing[resource] = replace(LostResource(**row), resource=resource, harmless=harmless)
         return cls(present, frozenset(doc["unread"]), doc["at_ms"], missing)
 
-    def compare(self, check: Check, current: Protected) -> None:
+    def compare(self, check: ReadinessCheck, current: Protected) -> None:
         """Update the state with the next check, which has found the resources in `current`."""
         for resource in self.present - current.resources:
             hsm = check.hsm.lower()
@@ -140,7 +140,7 @@ class Followed:
         """Stop following resources that an operator has declared to be gone."""
         self.present = frozenset(resource for resource in self.present if resource.id not in ids)
 
-    def handed_to(self, hsm: str) -> Followed:
+    def handed_to(self, hsm: str) -> ResourceTracker:
         """Return the state with which the successor `hsm` starts.
 
         Only consumers carry over as present: the follow-up run's result covers everything else.
@@ -152,9 +152,9 @@ class Followed:
             for resource, loss in self.missing.items()
             if not resource.is_safeguard or resource.kind == FAILOVER_GROUP
         }
-        return Followed(present, self.unread, self.at_ms, missing)
+        return ResourceTracker(present, self.unread, self.at_ms, missing)
 
-    def excuse(self, other: Followed) -> None:
+    def excuse(self, other: ResourceTracker) -> None:
         """Drop the losses that another HSM's check has found since: that check backs them up."""
         self.missing = {
             resource: loss

@@ -21,7 +21,7 @@ import drengine
 from drengine.evidence import text as words
 from drengine.evidence.controls import supports_of
 from drengine.evidence.facts.corrective_actions import follow_up_of
-from drengine.evidence.facts.missed_objectives import missed_of
+from drengine.evidence.facts.missed_objectives import missed_objectives_of
 from drengine.evidence.report.charts import (
     LABELS,
     ROW,
@@ -48,7 +48,7 @@ from drengine.evidence.report.results import (
 from drengine.evidence.report.summary import (
     assumptions_of,
     clock_text,
-    happened,
+    happenings_of,
     irreversible_requests,
     left_behind,
     not_proved,
@@ -159,7 +159,7 @@ def _render(
 ) -> str:
     follow_up = follow_up_of(actions, facts)
     since = both_results(facts, follow_up.since)
-    missed = {objective.name: objective for objective in missed_of(facts)}
+    missed = {objective.name: objective for objective in missed_objectives_of(facts)}
     tasks = sorted(work_of(facts), key=lambda task: task[0] in since.closed)
     excluded = left_out(facts)
     break_glass = sum(decision.break_glass for gate in facts.gates for decision in gate.decisions)
@@ -194,10 +194,10 @@ def _render(
         not_proved=not_proved(facts),
         sends=facts.sends,
         irreversible=irreversible_requests(facts),
-        left_out=words.enumerated(excluded) if excluded else "",
+        left_out=words.join_names(excluded) if excluded else "",
         inaccessible=inaccessible_databases(facts),
         people=people_of(facts),
-        happened=happened(facts),
+        happened=happenings_of(facts),
         left_behind=left_behind(facts),
         clocks=clock_text(facts.clocks),
         titles=titles_of(facts),
@@ -330,7 +330,7 @@ def bundle_readme(facts: EvidenceFacts, keyid: str) -> str:
         run=facts.run,
         lab=words.where_it_ran(is_lab=facts.is_lab),
         verdict=facts.verdict,
-        keyid=spaced(keyid),
+        keyid=format_key_id(keyid),
         whole=keyid,
     )
 
@@ -348,11 +348,11 @@ def disclosure_readme(predicate: Mapping[str, Any], keyid: str, shown: int, size
         shown=shown,
         size=size,
         withheld=size - shown,
-        keyid=spaced(keyid),
+        keyid=format_key_id(keyid),
     )
 
 
-def spaced(keyid: str) -> str:
+def format_key_id(keyid: str) -> str:
     """Return the id of a key in groups that people can compare."""
     return " ".join(keyid[start : start + 8] for start in range(0, len(keyid), 8))
 

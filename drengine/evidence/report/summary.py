@@ -14,9 +14,9 @@ from typing import Final
 from drengine.evidence.facts.deviations import (
     LEVELS,
     VIRTUAL,
+    format_clock_offset,
     has_unverified_operator,
     level_of,
-    off,
 )
 from drengine.evidence.facts.json_fields import mapping, person, text
 from drengine.evidence.facts.proofs import has_checked_consumers, has_lost_copies
@@ -33,9 +33,9 @@ from drengine.evidence.report.results import (
     shown_of,
     subject_of,
 )
-from drengine.evidence.text import cut, duration, enumerated, minute, protection_sentence
+from drengine.evidence.text import cut, duration, join_names, minute, protection_sentence
 from drengine.model.facts import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.incident import DAILY_CHECK
 from drengine.model.outcome import Reached, Verdict
 from drengine.model.recorded_text import counts_inaccessible, is_routine_event, unchecked_result
@@ -106,7 +106,7 @@ def _summary_sentences(facts: EvidenceFacts) -> Iterator[str]:
         if groups := forced_failovers(facts):
             yield (
                 "What the old primary had not yet sent when its region was lost is gone:"
-                f" {enumerated(groups)}."
+                f" {join_names(groups)}."
             )
     elif not recovers(facts):
         yield from _non_recovery_sentences(facts)
@@ -123,7 +123,7 @@ def _summary_sentences(facts: EvidenceFacts) -> Iterator[str]:
     excluded = () if facts.status in _ABANDONED else left_out(facts)
     if excluded:
         verb = "recovered" if recovers(facts) else "done"
-        yield f"Given up by people, and not {verb}: {enumerated(excluded)}."
+        yield f"Given up by people, and not {verb}: {join_names(excluded)}."
     yield from _approval_sentences(facts)
     yield _deviations_sentence(facts)
 
@@ -147,7 +147,7 @@ def _non_recovery_sentences(facts: EvidenceFacts) -> Iterator[str]:
     own_messages = [step_result.text for step_result in results if not step_result.item]
     if not own_messages:
         if children := list(dict.fromkeys(step_result.item for step_result in results)):
-            yield f"Done at {enumerated(children)}."
+            yield f"Done at {join_names(children)}."
     elif unchecked := unchecked_result(own_messages[-1]):
         yield f"The last command has no check; {unchecked}."
     else:
@@ -222,7 +222,7 @@ def _approval_sentences(facts: EvidenceFacts) -> Iterator[str]:
             remark = " (all simulated)"
         else:
             remark = " (simulated)"
-        yield f"Approved by {enumerated([*approvers])}{remark}."
+        yield f"Approved by {join_names([*approvers])}{remark}."
     for approval in approvals:
         if approval.standing:  # no one was asked during the run
             yield f"Approved beforehand by {person(approval.actor)}: {approval.standing}."
@@ -330,7 +330,7 @@ def purged_of(facts: EvidenceFacts) -> str:
     if not (_has_done(facts, "practice.purge") or any(restores)):
         return f"{names[0]} was purged; it never held a key."
     were, their = ("were", "their") if len(names) > 1 else ("was", "its")
-    return f"{enumerated(names)} {were} purged, with {their} keys."
+    return f"{join_names(names)} {were} purged, with {their} keys."
 
 
 def assumptions_of(facts: EvidenceFacts) -> str:
@@ -344,7 +344,7 @@ def assumptions_of(facts: EvidenceFacts) -> str:
         "the deleted HSM that Azure still keeps": "hsm.recover_deleted",
     }
     needed = [description for description, action in needs.items() if _has_step(facts, action)]
-    return f"{enumerated(needed or ['what the inputs name'])} can be reached"
+    return f"{join_names(needed or ['what the inputs name'])} can be reached"
 
 
 def _content_clause(facts: EvidenceFacts) -> str:
@@ -427,13 +427,13 @@ def _consumer_sentences(facts: EvidenceFacts) -> Iterator[str]:
     """Yield how many consumers use the other HSM now, and name the rest."""
     if rows := consumers_of(facts):
         unswitched = [row.name for row in rows if not row.is_switched]
-        rest = f"; not switched: {enumerated(unswitched)}" if unswitched else ""
-        count = f"{len(rows) - len(unswitched)} of {counted(len(rows), 'consumer')}"
+        rest = f"; not switched: {join_names(unswitched)}" if unswitched else ""
+        count = f"{len(rows) - len(unswitched)} of {format_count(len(rows), 'consumer')}"
         yield f"Beside SQL Managed Instances, {count} switched{rest}."
 
 
 def _deviations_sentence(facts: EvidenceFacts) -> str:
-    counts = Counter(happening.kind for happening in happened(facts))
+    counts = Counter(happening.kind for happening in happenings_of(facts))
     if not counts:
         return "Everything went as planned."
     listed = ", ".join(
@@ -561,7 +561,7 @@ def titles_of(facts: EvidenceFacts) -> dict[tuple[str, str], str]:
     return {(run.run, step.id): step.title for run in facts.runs for step in run.steps}
 
 
-def happened(facts: EvidenceFacts) -> tuple[Happening, ...]:
+def happenings_of(facts: EvidenceFacts) -> tuple[Happening, ...]:
     """Return the deviations from the plan, with repeats combined; the most severe first.
 
     A step that the runbook itself skips is not a deviation.
@@ -611,7 +611,7 @@ def _online_again_text(facts: EvidenceFacts) -> str:
     }
     if not inaccessible or any(statuses[name] != "Online" for name in inaccessible):
         return ""
-    return f"Online again: {enumerated(sorted(inaccessible))}"
+    return f"Online again: {join_names(sorted(inaccessible))}"
 
 
 def _deviation_text(deviation: DeviationFacts) -> str:
@@ -636,7 +636,7 @@ def clock_text(clocks: Sequence[ClockFacts]) -> str:
     groups: dict[str, list[str]] = {}
     for number, clock in enumerate(clocks, 1):
         is_same = abs(clock.ahead_ms) <= _CLOCK_TOLERANCE_MS
-        how = "within a second of" if is_same else off(clock.ahead_ms)
+        how = "within a second of" if is_same else format_clock_offset(clock.ahead_ms)
         groups.setdefault(f"{how} the services' clocks", []).append(str(number))
     if len(groups) == 1 and len(clocks) > 1:
         return f"{next(iter(groups))} in each of {len(clocks)} processes"

@@ -10,7 +10,7 @@ from __future__ import annotations
 import secrets
 from typing import Final
 
-from drengine.lab.service import Call
+from drengine.lab.service import LabCall
 
 _EPOCH_TICKS: Final = 621_355_968_000_000_000
 """1 January 1970 in ticks of 100 nanoseconds, as the service counts them."""
@@ -18,7 +18,7 @@ _SIGNATURE_LENGTH: Final = 342
 _DIGEST_LENGTH: Final = 43
 
 
-def poll_headers(call: Call, *, own: bool = False, **addresses: str) -> dict[str, str]:
+def poll_headers(call: LabCall, *, own: bool = False, **addresses: str) -> dict[str, str]:
     """Return the headers that say where to poll an operation, and how soon.
 
     Each keyword in `addresses` is a header name, with `_` for `-`. Its URL is signed to the length

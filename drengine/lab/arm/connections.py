@@ -10,14 +10,14 @@ from drengine.lab.arm.addresses import poll_headers
 from drengine.lab.hsm.jose import b64, unb64
 from drengine.lab.hsm.network import CONNECTION
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import Call
+from drengine.lab.service import LabCall
 from drengine.lab.store import Tx
 
 _TYPE: Final = "Microsoft.KeyVault/vaults/privateEndpointConnections"
 """The real service says `vaults` for HSMs too."""
 
 
-def of_hsm(tx: Tx, arm_id: str) -> list[dict[str, Any]]:
+def list_for_hsm(tx: Tx, arm_id: str) -> list[dict[str, Any]]:
     """Return the connections of an HSM as its resource lists them."""
     return [
         {
@@ -29,7 +29,7 @@ def of_hsm(tx: Tx, arm_id: str) -> list[dict[str, Any]]:
     ]
 
 
-def forget(tx: Tx, arm_id: str) -> None:
+def remove_for_hsm(tx: Tx, arm_id: str) -> None:
     """Remove the connections of a deleted HSM; its endpoints then show as Disconnected."""
     for key, _ in tx.find(CONNECTION, f"{arm_id.lower()}/"):
         tx.delete(CONNECTION, key)
@@ -67,22 +67,22 @@ def _render(tx: Tx, connection: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _store_key(call: Call) -> str:
+def _store_key(call: LabCall) -> str:
     return call.request.path.lower().replace("/privateendpointconnections/", "/")
 
 
-def _require_connection(call: Call) -> dict[str, Any]:
+def _require_connection(call: LabCall) -> dict[str, Any]:
     missing = LabFault(404, "404", "There is no such private endpoint connection.")
     return call.tx.require(CONNECTION, _store_key(call), missing)
 
 
-def list_all(call: Call) -> Response:
+def list_all(call: LabCall) -> Response:
     """Respond with the connections of an HSM."""
     arm_id = call.request.path.rpartition("/privateEndpointConnections")[0]
-    return json_response(200, {"value": of_hsm(call.tx, arm_id)})
+    return json_response(200, {"value": list_for_hsm(call.tx, arm_id)})
 
 
-def show(call: Call) -> Response:
+def show(call: LabCall) -> Response:
     """Respond with a connection, or with the state of its deletion if that is being polled."""
     operation = _read_operation(call)
     if operation.get("code", "").endswith("delete"):
@@ -93,7 +93,7 @@ def show(call: Call) -> Response:
     return json_response(200, _render(call.tx, _require_connection(call)), call.retry_headers())
 
 
-def _read_operation(call: Call) -> dict[str, Any]:
+def _read_operation(call: LabCall) -> dict[str, Any]:
     text = call.request.query.get("kv-operation", "")
     try:
         return dict(json.loads(unb64(text) or "{}"))
@@ -101,14 +101,14 @@ def _read_operation(call: Call) -> dict[str, Any]:
         raise LabFault(400, "400", "kv-operation is not well formed.") from None
 
 
-def _operation_url(call: Call, code: str, due_ms: int) -> str:
+def _operation_url(call: LabCall, code: str, due_ms: int) -> str:
     text = json.dumps({"code": f"privateEndpointConnections/{code}", "due": due_ms})
     version = call.request.query.get("api-version", "2023-07-01")
     address = f"https://{call.request.host}{call.request.path}"
     return f"{address}?api-version={version}&kv-operation={b64(text.encode())}"
 
 
-def put(call: Call) -> Response:
+def put(call: LabCall) -> Response:
     """Approve or reject a connection."""
     connection = _require_connection(call)
     properties = call.request.json_object().get("properties") or {}
@@ -130,7 +130,7 @@ def put(call: Call) -> Response:
     return json_response(200, _render(call.tx, connection), headers)
 
 
-def delete(call: Call) -> Response:
+def delete(call: LabCall) -> Response:
     """Remove a connection."""
     connection = call.tx.get(CONNECTION, _store_key(call))
     if connection is None:
@@ -141,7 +141,7 @@ def delete(call: Call) -> Response:
     return Response(202, poll_headers(call, location=_operation_url(call, "delete", due_ms)))
 
 
-def link_resources(call: Call) -> Response:
+def link_resources(call: LabCall) -> Response:
     """Respond with the HSM's sub-resources to which an endpoint can connect."""
     link_resource = {
         "id": f"{call.request.path}/managedhsm",

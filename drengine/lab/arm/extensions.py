@@ -17,7 +17,7 @@ from drengine.lab.arm.rights import action_of, require_linked
 from drengine.lab.azure_regions import region_key
 from drengine.lab.hsm.vault_access import ASSIGNMENT
 from drengine.lab.http_messages import LabFault, Request, Response, json_response
-from drengine.lab.service import Call, arm_routes
+from drengine.lab.service import LabCall, arm_routes
 from drengine.lab.store import Tx
 
 EXTENSION: Final = "arm.extension"
@@ -130,7 +130,7 @@ def add_audit_log(tx: Tx, resource_id: str, workspace_id: str) -> None:
     tx.put(EXTENSION, path.lower(), setting)
 
 
-def remove_own(tx: Tx, resource_id: str) -> None:
+def remove_for_resource(tx: Tx, resource_id: str) -> None:
     """Remove the locks, diagnostic settings and role assignments of a deleted resource."""
     scope = resource_id.lower()
     for kind in (_LOCKS, f"/providers/{_DIAGNOSTICS.lower()}"):
@@ -141,7 +141,7 @@ def remove_own(tx: Tx, resource_id: str) -> None:
             tx.delete(ASSIGNMENT, key)
 
 
-def merge_requested_tags(call: Call, present: Mapping[str, str] | None) -> dict[str, str]:
+def merge_requested_tags(call: LabCall, present: Mapping[str, str] | None) -> dict[str, str]:
     """Return a resource's tags merged with those of a request, as from `az tag update`.
 
     Any operation other than a merge is a 400.
@@ -152,7 +152,7 @@ def merge_requested_tags(call: Call, present: Mapping[str, str] | None) -> dict[
     return {**(present or {}), **((body.get("properties") or {}).get("tags") or {})}
 
 
-def respond_with_tags(call: Call, tags: Mapping[str, str]) -> Response:
+def respond_with_tags(call: LabCall, tags: Mapping[str, str]) -> Response:
     """Return the response that shows all tags of a resource."""
     resource = {"id": call.request.path, "name": "default", "type": "Microsoft.Resources/tags"}
     return json_response(200, {**resource, "properties": {"tags": tags}})
@@ -162,12 +162,12 @@ def _is_within(path: str, scope: str) -> bool:
     return f"{path}/".startswith(f"{scope}/")
 
 
-def _store_key(call: Call) -> str:
+def _store_key(call: LabCall) -> str:
     # az writes two slashes before the type in the id of a lock's resource
     return call.request.path.lower().replace("//", "/")
 
 
-def _list(call: Call) -> Response:
+def _list(call: LabCall) -> Response:
     kind = f"/providers/{call.match['kind']}".lower()
     if kind in {_LOCKS, _DENIALS}:
         extensions = _find_related(call.tx, _store_key(call).removesuffix(kind), kind)
@@ -176,7 +176,7 @@ def _list(call: Call) -> Response:
     return json_response(200, {"value": [extension for _, extension in extensions]})
 
 
-def _get(call: Call) -> Response:
+def _get(call: LabCall) -> Response:
     missing = LabFault(404, "ResourceNotFound", f"There is no '{call.match['name']}'.")
     extension = call.tx.require(EXTENSION, _store_key(call), missing)
     return json_response(200, extension)
@@ -203,7 +203,7 @@ def _require_same_region(tx: Tx, setting: str, destination: str) -> None:
         raise LabFault(400, "BadRequest", text)
 
 
-def _put(call: Call) -> Response:
+def _put(call: LabCall) -> Response:
     path = call.request.path.replace("//", "/")  # az parses the id
     kind = call.match["kind"]
     properties = call.request.json_object().get("properties") or {}
@@ -219,7 +219,7 @@ def _put(call: Call) -> Response:
     return json_response(200, extension)
 
 
-def _delete(call: Call) -> Response:
+def _delete(call: LabCall) -> Response:
     existed = call.tx.delete(EXTENSION, _store_key(call))
     call.effect, call.target = "arm.extension.delete", call.request.path
     return Response(200 if existed else 204)

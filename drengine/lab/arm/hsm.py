@@ -18,7 +18,7 @@ from drengine.lab.arm.subscription import require_offered
 from drengine.lab.hsm import domain, network, state
 from drengine.lab.hsm.regions import require_up
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import GROUP, SUBSCRIPTION, Call, Lab, arm_routes
+from drengine.lab.service import GROUP, SUBSCRIPTION, Lab, LabCall, arm_routes
 from drengine.lab.store import Tx
 
 OPERATION: Final = "arm.hsm.operation"
@@ -45,7 +45,7 @@ def _provider_response(status: int, body: object) -> Response:
     return json_response(status, body, _HEADERS)
 
 
-def _render(call: Call, document: dict[str, Any]) -> dict[str, Any]:
+def _render(call: LabCall, document: dict[str, Any]) -> dict[str, Any]:
     """Return an HSM as the request's API version shows it."""
     resource = hsms.render(call.tx, document)
     if call.request.query.get("api-version", "") < _SERVICE_TAGS_SINCE:
@@ -53,11 +53,11 @@ def _render(call: Call, document: dict[str, Any]) -> dict[str, Any]:
     return resource
 
 
-def _arm_id(call: Call) -> str:
+def _arm_id(call: LabCall) -> str:
     return call.resource_id(hsms.PROVIDER)
 
 
-def _require_hsm(call: Call) -> dict[str, Any]:
+def _require_hsm(call: LabCall) -> dict[str, Any]:
     """Return the HSM that the request names; raise a 404 if it is missing or not yet visible."""
     document = call.tx.get(hsms.HSM, _arm_id(call).lower())
     if document is None or call.tx.now_ms < document["visible_ms"]:
@@ -65,7 +65,9 @@ def _require_hsm(call: Call) -> dict[str, Any]:
     return document
 
 
-def _begin_operation(call: Call, action: str, seconds: float, document: dict[str, Any]) -> Response:
+def _begin_operation(
+    call: LabCall, action: str, seconds: float, document: dict[str, Any]
+) -> Response:
     """Store a long operation, schedule its end in `seconds`, and return the 202."""
     operation = str(uuid.uuid4())
     resource = document["resource"]
@@ -81,7 +83,7 @@ def _begin_operation(call: Call, action: str, seconds: float, document: dict[str
     return _accepted_response(call, operation, resource["location"])
 
 
-def _accepted_response(call: Call, operation: str, location: str) -> Response:
+def _accepted_response(call: LabCall, operation: str, location: str) -> Response:
     version = call.request.query.get("api-version", "2023-07-01")
     url = (
         f"https://{call.request.host}/subscriptions/{call.match['subscription']}/providers"
@@ -91,7 +93,7 @@ def _accepted_response(call: Call, operation: str, location: str) -> Response:
     return Response(202, {**_HEADERS, **addresses.poll_headers(call, location=url)})
 
 
-def _put(call: Call) -> Response:
+def _put(call: LabCall) -> Response:
     """Recover, update or create an HSM."""
     body = call.request.json_object()
     if _is_recovery(call, body):
@@ -141,7 +143,7 @@ def require_sku(sku: dict[str, Any], api_version: str) -> None:
         raise LabFault(400, "BadRequest", "The Managed HSM SKU is invalid.")
 
 
-def _check_quota(call: Call, location: str) -> None:
+def _check_quota(call: LabCall, location: str) -> None:
     """Raise a 403 if the subscription's quota of HSMs in a region is used up."""
     settings = call.lab.settings
     kinds = (hsms.HSM, hsms.DELETED) if settings.quota_counts_deleted else (hsms.HSM,)
@@ -149,7 +151,7 @@ def _check_quota(call: Call, location: str) -> None:
     for kind in kinds:
         for _, document in call.tx.find(kind):
             resource = document["resource"]
-            is_in_subscription = scope.is_same(call.request.path, resource["id"])
+            is_in_subscription = scope.is_same_subscription(call.request.path, resource["id"])
             if is_in_subscription and resource["location"] == location:
                 count += 1
     if count >= settings.hsm_quota:
@@ -165,7 +167,7 @@ def _requested_identities(body: dict[str, Any]) -> list[str]:
     return list((body.get("identity") or {}).get("userAssignedIdentities") or ())
 
 
-def _update(call: Call, document: dict[str, Any], body: dict[str, Any]) -> Response:
+def _update(call: LabCall, document: dict[str, Any], body: dict[str, Any]) -> Response:
     rights.require_assignable(call, _requested_identities(body))
     if document["state"] != "Succeeded":
         return _respond_while_busy(call, document)
@@ -186,7 +188,7 @@ def _update(call: Call, document: dict[str, Any], body: dict[str, Any]) -> Respo
     return _begin_operation(call, action, seconds, document)
 
 
-def _merge_tags(call: Call) -> Response:
+def _merge_tags(call: LabCall) -> Response:
     document = _require_hsm(call)
     resource = document["resource"]
     resource["tags"] = merge_requested_tags(call, resource.get("tags"))
@@ -195,7 +197,7 @@ def _merge_tags(call: Call) -> Response:
     return respond_with_tags(call, resource["tags"])
 
 
-def _check_purge_protection(call: Call, resource: dict[str, Any], body: dict[str, Any]) -> None:
+def _check_purge_protection(call: LabCall, resource: dict[str, Any], body: dict[str, Any]) -> None:
     """Refuse to enable purge protection before activation, if the settings say so."""
     hsm = call.tx.get(state.HSM, resource["name"].lower())
     is_requested = (body.get("properties") or {}).get("enablePurgeProtection") is True
@@ -205,7 +207,7 @@ def _check_purge_protection(call: Call, resource: dict[str, Any], body: dict[str
         raise LabFault(400, "400", "The Managed HSM is not activated.")
 
 
-def _respond_while_busy(call: Call, document: dict[str, Any]) -> Response:
+def _respond_while_busy(call: LabCall, document: dict[str, Any]) -> Response:
     """Refuse a change of a busy HSM with 409, or return the running operation's 202.
 
     The setting `put_while_busy` decides.
@@ -216,24 +218,24 @@ def _respond_while_busy(call: Call, document: dict[str, Any]) -> Response:
     return _accepted_response(call, running["operation"], document["resource"]["location"])
 
 
-def _is_recovery(call: Call, body: dict[str, Any]) -> bool:
+def _is_recovery(call: LabCall, body: dict[str, Any]) -> bool:
     mode = str((body.get("properties") or {}).get("createMode") or "")
     any_case = call.lab.settings.undelete_mode == "any-case"
     return mode == "Recover" or (any_case and mode.lower() == "recover")
 
 
-def _recover(call: Call, body: dict[str, Any]) -> Response:
+def _recover(call: LabCall, body: dict[str, Any]) -> Response:
     if not body["properties"].get("tenantId"):
         raise LabFault(400, "BadRequest", "tenantId is required to recover a Managed HSM.")
     name = call.match["name"].lower()
     missing = LabFault(404, "404", f"There is no deleted Managed HSM named '{name}'.")
     deleted = call.tx.require(hsms.DELETED, name, missing)
-    if not scope.is_same(call.request.path, deleted["resource"]["id"]):
+    if not scope.is_same_subscription(call.request.path, deleted["resource"]["id"]):
         raise missing
     return _begin_operation(call, "recover", call.lab.settings.recover_hsm, deleted)
 
 
-def _list(call: Call) -> Response:
+def _list(call: LabCall) -> Response:
     prefix = call.request.path.partition("/providers/")[0].lower() + "/"
     resources = [
         _render(call, document)
@@ -243,7 +245,7 @@ def _list(call: Call) -> Response:
     return _provider_response(200, {"value": resources})
 
 
-def _delete(call: Call) -> Response:
+def _delete(call: LabCall) -> Response:
     document = call.tx.get(hsms.HSM, _arm_id(call).lower())
     if document is None:
         return Response(204, _HEADERS)
@@ -263,7 +265,7 @@ def _delete(call: Call) -> Response:
     return _begin_operation(call, "delete", call.lab.settings.delete_hsm, document)
 
 
-def _require_deleted(call: Call) -> dict[str, Any]:
+def _require_deleted(call: LabCall) -> dict[str, Any]:
     deleted = call.tx.get(hsms.DELETED, call.match["name"].lower())
     subscription_prefix = f"/subscriptions/{call.match['subscription']}/".lower()
     if (
@@ -275,18 +277,18 @@ def _require_deleted(call: Call) -> dict[str, Any]:
     return deleted
 
 
-def _render_deleted(call: Call, deleted: dict[str, Any]) -> dict[str, Any]:
+def _render_deleted(call: LabCall, deleted: dict[str, Any]) -> dict[str, Any]:
     resource = hsms.render_deleted(call.match["subscription"], deleted)
     if call.lab.settings.deleted_hsm_tags == "dropped":
         resource["properties"]["tags"] = {}
     return resource
 
 
-def _get_deleted(call: Call) -> Response:
+def _get_deleted(call: LabCall) -> Response:
     return _provider_response(200, _render_deleted(call, _require_deleted(call)))
 
 
-def _list_deleted(call: Call) -> Response:
+def _list_deleted(call: LabCall) -> Response:
     subscription = call.match["subscription"]
     subscription_prefix = f"/subscriptions/{subscription}/".lower()
     resources = [
@@ -297,7 +299,7 @@ def _list_deleted(call: Call) -> Response:
     return _provider_response(200, {"value": resources})
 
 
-def _purge(call: Call) -> Response:
+def _purge(call: LabCall) -> Response:
     deleted = _require_deleted(call)
     if deleted["resource"]["properties"]["enablePurgeProtection"]:
         raise LabFault(
@@ -308,7 +310,7 @@ def _purge(call: Call) -> Response:
     return _begin_operation(call, "purge", call.lab.settings.purge_hsm, deleted)
 
 
-def _check_name(call: Call) -> Response:
+def _check_name(call: LabCall) -> Response:
     name = str(call.request.json_object().get("name") or "")
     if not hsms.NAME.fullmatch(name):
         text = f"The name '{name}' is not valid for a Managed HSM."
@@ -323,10 +325,10 @@ def _check_name(call: Call) -> Response:
     )
 
 
-def _poll_operation(call: Call) -> Response:
+def _poll_operation(call: LabCall) -> Response:
     key = call.match["operation"].lower()
     operation = call.tx.get(OPERATION, key)
-    if operation is None or not scope.is_same(call.request.path, operation["id"]):
+    if operation is None or not scope.is_same_subscription(call.request.path, operation["id"]):
         raise LabFault(404, "404", "There is no such operation.")
     never_ends = operation["action"] == "purge" and call.lab.settings.purge_status == "runs-on"
     if never_ends or not operation["done"]:
@@ -337,7 +339,7 @@ def _poll_operation(call: Call) -> Response:
     return Response(200, _HEADERS)
 
 
-def _list_regions(call: Call) -> Response:
+def _list_regions(call: LabCall) -> Response:
     return _provider_response(200, {"value": hsms.list_regions(_render(call, _require_hsm(call)))})
 
 
@@ -350,7 +352,7 @@ def _parse_time_ms(text: str) -> int:
     return round(1000 * datetime.fromisoformat(text).timestamp())
 
 
-def _get_availability(call: Call) -> Response:
+def _get_availability(call: LabCall) -> Response:
     """Respond with an HSM's Availability metric, minute by minute.
 
     The newest minutes are 0, because Azure Monitor has not aggregated them yet.

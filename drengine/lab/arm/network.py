@@ -21,7 +21,7 @@ from drengine.lab.arm import extensions, policies, rights, scope
 from drengine.lab.azure_regions import region_key
 from drengine.lab.hsm.network import CONNECTION, RESOURCE, ZONES
 from drengine.lab.http_messages import LabFault
-from drengine.lab.service import Call, type_of
+from drengine.lab.service import LabCall, type_of
 from drengine.lab.store import Tx
 
 _TYPES: Final = {
@@ -156,7 +156,7 @@ def _find_connection(tx: Tx, endpoint: Doc) -> tuple[str, Doc] | None:
     return None
 
 
-def require_valid_endpoint(call: Call, body: Doc) -> None:
+def require_valid_endpoint(call: LabCall, body: Doc) -> None:
     """Check the PUT of an endpoint: permissions, policy, network, and what may change."""
     tx, path = call.tx, call.request.path
     properties = body.get("properties") or {}
@@ -173,7 +173,7 @@ def require_valid_endpoint(call: Call, body: Doc) -> None:
         raise _missing_reference(subnet)
     # The subnet must be in the endpoint's own region and subscription.
     is_same_region = vnet["location"] == region_key(str(body.get("location") or ""))
-    if not is_same_region or not scope.is_same(path, subnet):
+    if not is_same_region or not scope.is_same_subscription(path, subnet):
         raise _missing_reference(subnet)
     if link["properties"].get("groupIds") != [_group_id(target)]:
         text = f"The group id of {target} is '{_group_id(target)}'."
@@ -195,7 +195,7 @@ def _immutable_properties(properties: Doc) -> str:
     return f"{member} {link['name']} {_target_id(properties)} {_subnet_id(properties)}".lower()
 
 
-def find_conflict_error(call: Call, body: Doc) -> Doc | None:
+def find_conflict_error(call: LabCall, body: Doc) -> Doc | None:
     """Return the error with which an endpoint fails while its target is changing, or None.
 
     This failure is reported for vaults. Whether an HSM behaves the same is not known, so the
@@ -405,7 +405,7 @@ def _zone_configs(group: Doc) -> list[Doc]:
     return [config.get("properties") or {} for config in configs]
 
 
-def require_valid_zone_group(call: Call, body: Doc) -> None:
+def require_valid_zone_group(call: LabCall, body: Doc) -> None:
     """Check the PUT of a DNS zone group."""
     for config in _zone_configs(body):
         zone = str(config.get("privateDnsZoneId", ""))

@@ -12,7 +12,7 @@ from drengine.lab.arm import addresses, network
 from drengine.lab.hsm import regions
 from drengine.lab.hsm.network import RESOURCE
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import Call, Lab, arm_routes
+from drengine.lab.service import Lab, LabCall, arm_routes
 from drengine.lab.store import Tx
 
 OPERATION: Final = "arm.network.operation"
@@ -22,7 +22,7 @@ _ZONE_GROUP: Final = "privateEndpoints/privateDnsZoneGroups"
 _TOP_SEGMENTS: Final = 9
 
 
-def shown(tx: Tx, document: dict[str, Any]) -> dict[str, Any]:
+def render(tx: Tx, document: dict[str, Any]) -> dict[str, Any]:
     """Return a resource as a GET shows it now."""
     kind = network.kind_of(document["id"])
     if kind == _ENDPOINT:
@@ -37,7 +37,7 @@ def shown(tx: Tx, document: dict[str, Any]) -> dict[str, Any]:
     if kind == "virtualNetworks":
         for child_type in ("subnets", "virtualNetworkPeerings"):
             children = network.children(tx, document["id"], child_type)
-            properties[child_type] = [shown(tx, child) for child in children]
+            properties[child_type] = [render(tx, child) for child in children]
     members = ("name", "id", "etag", "type", "location", "tags")
     head = {name: document[name] for name in members if document.get(name) is not None}
     return {**head, "properties": properties}
@@ -49,7 +49,7 @@ def _not_found(path: str, code: str = "") -> LabFault:
     return LabFault(404, code, f"The Resource 'Microsoft.Network/{kind}/{name}' was not found.")
 
 
-def _find_top_level(call: Call) -> dict[str, Any] | None:
+def _find_top_level(call: LabCall) -> dict[str, Any] | None:
     """Return the top-level resource of a request's path, or None if it doesn't exist.
 
     This fails if the resource's region is lost. A missing parent is a 404, except for a DELETE.
@@ -63,13 +63,13 @@ def _find_top_level(call: Call) -> dict[str, Any] | None:
     return resource
 
 
-def _get(call: Call) -> Response:
+def _get(call: LabCall) -> Response:
     _find_top_level(call)
     document = call.tx.require(RESOURCE, call.request.path.lower(), _not_found(call.request.path))
-    return json_response(200, shown(call.tx, document), {"etag": document["etag"]})
+    return json_response(200, render(call.tx, document), {"etag": document["etag"]})
 
 
-def _get_interface(call: Call) -> Response:
+def _get_interface(call: LabCall) -> Response:
     endpoint = network.find_endpoint_of_interface(call.tx, call.request.path)
     if endpoint is None:
         raise _not_found(call.request.path)
@@ -77,7 +77,7 @@ def _get_interface(call: Call) -> Response:
     return json_response(200, network.render_interface(endpoint))
 
 
-def _list(call: Call) -> Response:
+def _list(call: LabCall) -> Response:
     _find_top_level(call)
     head, _, kind = call.request.path.lower().rpartition("/")
     # a subscription's list goes over all resource groups
@@ -88,11 +88,11 @@ def _list(call: Call) -> Response:
         if not key.rpartition("/")[0].endswith(f"/{kind}"):
             continue
         if lists_top_level or key.startswith(f"{head}/{kind}/"):
-            resources.append(shown(call.tx, document))
+            resources.append(render(call.tx, document))
     return json_response(200, {"value": resources})
 
 
-def _require_preconditions(call: Call, old: dict[str, Any] | None) -> None:
+def _require_preconditions(call: LabCall, old: dict[str, Any] | None) -> None:
     """Raise a 412 unless `If-None-Match` and `If-Match` hold for the existing resource."""
     name = call.request.path.rpartition("/")[2]
     headers = call.request.headers
@@ -104,7 +104,7 @@ def _require_preconditions(call: Call, old: dict[str, Any] | None) -> None:
         raise LabFault(412, "PreconditionFailed", f"The resource {name} has another etag.")
 
 
-def _put(call: Call) -> Response:
+def _put(call: LabCall) -> Response:
     tx, path = call.tx, call.request.path
     body = call.request.json_object()
     top = _find_top_level(call)
@@ -130,10 +130,10 @@ def _put(call: Call) -> Response:
         network.put_resource(tx, path, body)
     call.effect, call.target = "network.put", path
     document = tx.require(RESOURCE, path.lower(), _not_found(path))
-    return json_response(200 if old else 201, shown(tx, document), headers)
+    return json_response(200 if old else 201, render(tx, document), headers)
 
 
-def _delete(call: Call) -> Response:
+def _delete(call: LabCall) -> Response:
     tx, path = call.tx, call.request.path
     kind = network.kind_of(path)
     _find_top_level(call)
@@ -183,7 +183,7 @@ def finish_delete(lab: Lab, payload: dict[str, Any]) -> None:
             network.remove(tx, document["id"])
 
 
-def _begin_operation(call: Call, operation: dict[str, Any]) -> dict[str, str]:
+def _begin_operation(call: LabCall, operation: dict[str, Any]) -> dict[str, str]:
     """Store a long operation, and return the headers that say where to poll it."""
     guid = str(uuid.uuid4())
     subscription = call.request.path.split("/")[2]
@@ -200,7 +200,7 @@ def _begin_operation(call: Call, operation: dict[str, Any]) -> dict[str, str]:
     return addresses.poll_headers(call, azure_asyncoperation=status_url, location=result_url)
 
 
-def _poll(call: Call) -> Response:
+def _poll(call: LabCall) -> Response:
     missing = LabFault(404, "OperationNotFound", "There is no such operation.")
     operation = call.tx.require(OPERATION, call.match["guid"].lower(), missing)
     running = call.tx.now_ms < operation["due_ms"] or _find_pending_delete(

@@ -9,12 +9,12 @@ from __future__ import annotations
 from typing import Any, Final
 
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import GROUP, Call, arm_routes, resource
+from drengine.lab.service import GROUP, LabCall, arm_routes, resource
 
 _EXEMPTION: Final = "arm.policy-exemption"
 
 
-def _denying_assignments(call: Call, body: dict[str, Any]) -> list[str]:
+def _denying_assignments(call: LabCall, body: dict[str, Any]) -> list[str]:
     """Return the ids of the assignments that deny an HSM.
 
     Source: ManagedHsm_FirewallEnabled_Audit and ManagedHsm_Recoverable_Audit in Azure/azure-policy.
@@ -45,12 +45,12 @@ def _denying_assignments(call: Call, body: dict[str, Any]) -> list[str]:
     return [assignment for assignment in denying if assignment.lower() not in waived]
 
 
-def require_allowed(call: Call, body: dict[str, Any]) -> None:
+def require_allowed(call: LabCall, body: dict[str, Any]) -> None:
     """Raise a 403 if a policy forbids the HSM that `body` describes."""
     _raise_if_denied(call, _denying_assignments(call, body))
 
 
-def require_tag(call: Call, body: dict[str, Any]) -> None:
+def require_tag(call: LabCall, body: dict[str, Any]) -> None:
     """Raise a 403 if a resource other than an HSM lacks the required tag."""
     _raise_if_denied(
         call,
@@ -62,7 +62,7 @@ def require_tag(call: Call, body: dict[str, Any]) -> None:
     )
 
 
-def _raise_if_denied(call: Call, denying: list[str]) -> None:
+def _raise_if_denied(call: LabCall, denying: list[str]) -> None:
     if denying:
         name = call.request.path.rpartition("/")[2]
         raise LabFault(
@@ -73,7 +73,7 @@ def _raise_if_denied(call: Call, denying: list[str]) -> None:
         )
 
 
-def _check_restrictions(call: Call) -> Response:
+def _check_restrictions(call: LabCall) -> Response:
     details = call.request.json_object().get("resourceDetails") or {}
     evaluations = [
         {
@@ -87,7 +87,7 @@ def _check_restrictions(call: Call) -> Response:
     return json_response(200, {"fieldRestrictions": [], "contentEvaluationResult": content})
 
 
-def _put_exemption(call: Call) -> Response:
+def _put_exemption(call: LabCall) -> Response:
     path = call.request.path
     properties = call.request.json_object().get("properties") or {}
     if not isinstance(properties.get("policyAssignmentId"), str):

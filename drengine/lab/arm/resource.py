@@ -308,7 +308,7 @@ def render(tx: Tx, document: dict[str, Any]) -> dict[str, Any]:
     properties = dict(resource["properties"])
     regions = properties.pop("regions")
     access: dict[str, Any] = {"networkAcls": {"serviceTags": [], **properties.pop("networkAcls")}}
-    connections = arm_connections.of_hsm(tx, resource["id"])
+    connections = arm_connections.list_for_hsm(tx, resource["id"])
     if connections:
         access["privateEndpointConnections"] = connections
     access["publicNetworkAccess"] = properties.pop("publicNetworkAccess")
@@ -376,8 +376,8 @@ def record_delete(tx: Tx, resource: dict[str, Any], caller: str) -> None:
 def soft_delete(tx: Tx, document: dict[str, Any]) -> None:
     """Soft-delete an HSM. Its endpoint connections and extensions are removed permanently."""
     resource = document["resource"]
-    arm_connections.forget(tx, resource["id"])
-    extensions.remove_own(tx, resource["id"])
+    arm_connections.remove_for_hsm(tx, resource["id"])
+    extensions.remove_for_resource(tx, resource["id"])
     name = resource["name"].lower()
     days = resource["properties"]["softDeleteRetentionInDays"]
     deleted = {**document, "deleted_ms": tx.now_ms, "purge_ms": tx.now_ms + days * DAY_MS}

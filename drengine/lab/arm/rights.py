@@ -26,7 +26,7 @@ from drengine.lab import entra
 from drengine.lab.built_in_roles import ACTIONS, NAMES, actions_of
 from drengine.lab.hsm.vault_access import ASSIGNMENT, covers
 from drengine.lab.http_messages import LabFault, Request, Response, json_response
-from drengine.lab.service import Call, arm_routes
+from drengine.lab.service import LabCall, arm_routes
 from drengine.lab.settings import Settings
 from drengine.lab.store import Tx
 
@@ -59,7 +59,7 @@ _EVERYWHERE: Final = "/"
 
 
 @dataclass(frozen=True, slots=True)
-class Permissions:
+class CallerPermissions:
     """What the sender of one request may do."""
 
     roles: list[tuple[str, tuple[str, ...]]]
@@ -97,16 +97,16 @@ def limit_principal(tx: Tx, object_id: str) -> None:
     tx.put(_LIMITED_PRINCIPAL, object_id.lower(), {})
 
 
-def permissions_of(call: Call) -> Permissions:
+def permissions_of(call: LabCall) -> CallerPermissions:
     """Return what the sender of a request may do."""
     tx, settings, object_id = call.tx, call.lab.settings, call.principal.object_id
     if tx.get(_LIMITED_PRINCIPAL, object_id.lower()) is not None:
-        return Permissions(_assigned_roles(tx, object_id), [], is_operator=False)
+        return CallerPermissions(_assigned_roles(tx, object_id), [], is_operator=False)
     if tx.get(*_LIMITED_OPERATOR) is not None:
         roles = _assigned_roles(tx, object_id)
     else:
         roles = [(_EVERYWHERE, actions) for actions in actions_of(settings.operator_roles)]
-    return Permissions(roles, _withheld_actions(settings), is_operator=True)
+    return CallerPermissions(roles, _withheld_actions(settings), is_operator=True)
 
 
 def _assigned_roles(tx: Tx, object_id: str) -> list[tuple[str, tuple[str, ...]]]:
@@ -126,7 +126,7 @@ def actions_of_role(tx: Tx, role_id: str) -> tuple[str, ...]:
     return tuple(custom["actions"]) if custom else ()
 
 
-def require(permissions: Permissions, request: Request) -> None:
+def require(permissions: CallerPermissions, request: Request) -> None:
     """Raise a 403 unless the request is allowed, or is a list that is filtered instead."""
     if request.path.lower().endswith(_OWN_PERMISSIONS_PATH):
         return
@@ -149,7 +149,7 @@ def _is_filtered_list(request: Request) -> bool:
     return request.method == "GET" and _FILTERED_LIST.fullmatch(request.path) is not None
 
 
-def filter_list(call: Call, response: Response) -> Response:
+def filter_list(call: LabCall, response: Response) -> Response:
     """Return a response without the entries of a subscription's list that its caller can't read."""
     if not _is_filtered_list(call.request):
         return response
@@ -186,19 +186,19 @@ def refusal(request: Request) -> LabFault:
     )
 
 
-def require_assignable(call: Call, identities: Iterable[str]) -> None:
+def require_assignable(call: LabCall, identities: Iterable[str]) -> None:
     """Check that the operator may attach these identities to a resource."""
     for identity in identities:
         require_linked(call, _ASSIGN_IDENTITY, identity)
 
 
-def require_linked(call: Call, action: str, scope: str) -> None:
+def require_linked(call: LabCall, action: str, scope: str) -> None:
     """Check that the operator may do an action on a resource that a request's body names."""
     if not permissions_of(call).allow(action, scope):
         raise linked_refusal(call, action, scope)
 
 
-def linked_refusal(call: Call, action: str, scopes: str) -> LabFault:
+def linked_refusal(call: LabCall, action: str, scopes: str) -> LabFault:
     """Return the 403 for a request whose body names resources that its sender may not use."""
     return LabFault(
         403,
@@ -232,7 +232,7 @@ def _matches_any(action: str, patterns: Iterable[str]) -> bool:
     return any(fnmatchcase(action.lower(), pattern.lower()) for pattern in patterns)
 
 
-def _list_permissions(call: Call) -> Response:
+def _list_permissions(call: LabCall) -> Response:
     permissions = permissions_of(call)
     shared_members = {"notActions": permissions.lacking, "dataActions": [], "notDataActions": []}
     roles = [

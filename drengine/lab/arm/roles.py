@@ -14,12 +14,12 @@ from typing import Any, Final
 
 from drengine.lab import built_in_roles, entra
 from drengine.lab.arm import rights
-from drengine.lab.arm.scope import is_same
+from drengine.lab.arm.scope import is_same_subscription
 from drengine.lab.blob import domain as blob
 from drengine.lab.hsm import vault_access
 from drengine.lab.hsm.vault_access import ASSIGNMENT, covers
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import Call, arm_routes, resource
+from drengine.lab.service import LabCall, arm_routes, resource
 from drengine.lab.store import Tx
 
 BLOB_ROLES: Final[dict[str, blob.RoleName]] = {
@@ -68,12 +68,12 @@ def _render_definition(tx: Tx, subscription: str, guid: str) -> dict[str, Any]:
     return resource(f"/subscriptions/{subscription}{_DEFINITIONS}/{guid}", properties=properties)
 
 
-def _requested_subscription(call: Call) -> str:
+def _requested_subscription(call: LabCall) -> str:
     parts = call.request.path.split("/")
     return parts[2] if len(parts) > 2 and parts[1].lower() == "subscriptions" else ""  # noqa: PLR2004 - /subscriptions/ID
 
 
-def _list_definitions(call: Call) -> Response:
+def _list_definitions(call: LabCall) -> Response:
     name_filter = _ROLE_NAME_FILTER.search(call.request.query.get("$filter", ""))
     guids = [
         guid
@@ -86,7 +86,7 @@ def _list_definitions(call: Call) -> Response:
     )
 
 
-def _get_definition(call: Call) -> Response:
+def _get_definition(call: LabCall) -> Response:
     guid = call.match["name"].lower()
     if guid not in _role_names(call.tx):
         raise LabFault(404, "RoleDefinitionDoesNotExist", f"The role '{guid}' does not exist.")
@@ -106,11 +106,11 @@ def _render_assignment(assignment: dict[str, Any]) -> dict[str, Any]:
     return resource(arm_id, properties=properties)
 
 
-def _requested_scope(call: Call) -> str:
+def _requested_scope(call: LabCall) -> str:
     return call.request.path[: call.match.start("tail")] or "/"
 
 
-def _put(call: Call) -> Response:
+def _put(call: LabCall) -> Response:
     properties = call.request.json_object().get("properties") or {}
     definition = str(properties.get("roleDefinitionId") or "")
     role = definition.rsplit("/", 1)[-1].lower()
@@ -147,9 +147,9 @@ def _put(call: Call) -> Response:
     return json_response(201, _render_assignment(document))
 
 
-def _get(call: Call) -> Response:
+def _get(call: LabCall) -> Response:
     assignment = call.tx.get(ASSIGNMENT, call.match["name"].lower())
-    if assignment is None or not is_same(call.request.path, assignment["scope"]):
+    if assignment is None or not is_same_subscription(call.request.path, assignment["scope"]):
         raise LabFault(404, "RoleAssignmentNotFound", "The role assignment was not found.")
     return json_response(200, _render_assignment(assignment))
 
@@ -199,7 +199,7 @@ def _blob_scopes(tx: Tx, scope: str) -> list[str]:
     return [f"{name}/{container}" for name in names] if container else names
 
 
-def _list(call: Call) -> Response:
+def _list(call: LabCall) -> Response:
     """List the assignments at, above and below a scope, optionally for one principal."""
     scope = _requested_scope(call)
     principal_filter = _PRINCIPAL_FILTER.search(call.request.query.get("$filter", ""))
@@ -217,16 +217,16 @@ def _list(call: Call) -> Response:
     return json_response(200, {"value": assignments})
 
 
-def _list_schedules(_: Call) -> Response:
+def _list_schedules(_: LabCall) -> Response:
     """Respond as a tenant without Privileged Identity Management does."""
     raise LabFault(
         400, "AadPremiumLicenseRequired", "The tenant needs a Microsoft Entra ID P2 license."
     )
 
 
-def _delete(call: Call) -> Response:
+def _delete(call: LabCall) -> Response:
     assignment = call.tx.get(ASSIGNMENT, call.match["name"].lower())
-    if assignment is None or not is_same(call.request.path, assignment["scope"]):
+    if assignment is None or not is_same_subscription(call.request.path, assignment["scope"]):
         return Response(204)
     call.tx.delete(ASSIGNMENT, assignment["name"])
     if assignment["role"] in BLOB_ROLES:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from drengine.lab.arm import rights
 from drengine.lab.azure_regions import region_key
 from drengine.lab.http_messages import LabFault, Request
-from drengine.lab.service import Call
+from drengine.lab.service import LabCall
 from drengine.lab.spec import DISABLED, LEGACY, MAIN, RESTRICTED, STANDBY, SubscriptionSpec
 from drengine.lab.store import Tx
 
@@ -121,7 +121,7 @@ def _main_subscription_id(tx: Tx) -> str:
     return str((tx.get(META, ESTATE) or {}).get("subscription", ""))
 
 
-def visible_subscriptions(call: Call) -> list[dict[str, Any]]:
+def visible_subscriptions(call: LabCall) -> list[dict[str, Any]]:
     """Return the subscriptions in which the sender of a request has a role."""
     permissions = rights.permissions_of(call)
     return [
@@ -131,11 +131,11 @@ def visible_subscriptions(call: Call) -> list[dict[str, Any]]:
     ]
 
 
-def _is_hidden(subscription: dict[str, Any], permissions: rights.Permissions) -> bool:
+def _is_hidden(subscription: dict[str, Any], permissions: rights.CallerPermissions) -> bool:
     return permissions.is_operator and not subscription["readable"]
 
 
-def require(call: Call) -> None:
+def require(call: LabCall) -> None:
     """Check that the subscription and the group of a request's path exist and may be used.
 
     A request about a group itself is left to its own handler.
@@ -192,7 +192,7 @@ def _require_usable(subscription: dict[str, Any], request: Request) -> None:
         )
 
 
-def is_same(path: str, resource_id: str) -> bool:
+def is_same_subscription(path: str, resource_id: str) -> bool:
     """Return whether a request's path and a resource are in the same subscription."""
     return subscription_of(path) == subscription_of(resource_id)
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from drengine.lab.arm import scope, vaults
 from drengine.lab.azure_regions import HSM_REGIONS, NAMED_REGIONS, REGIONS, Region, region_key
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import GROUP, SUBSCRIPTION, Call, arm_routes, resource
+from drengine.lab.service import GROUP, SUBSCRIPTION, LabCall, arm_routes, resource
 from drengine.lab.spec import DISABLED, LEGACY, MAIN, RESTRICTED
 
 IDENTITY: Final = "arm.identity"
@@ -61,7 +61,7 @@ def _subscription_document(subscription: dict[str, Any], tenant: str) -> dict[st
     }
 
 
-def _list_subscriptions(call: Call) -> Response:
+def _list_subscriptions(call: LabCall) -> Response:
     readable = scope.visible_subscriptions(call)
     documents = [_subscription_document(subscription, call.lab.tenant) for subscription in readable]
     return json_response(
@@ -69,18 +69,18 @@ def _list_subscriptions(call: Call) -> Response:
     )
 
 
-def _get_subscription(call: Call) -> Response:
+def _get_subscription(call: LabCall) -> Response:
     subscription = scope.find_subscription(call.tx, call.match["subscription"]) or {}
     return json_response(200, _subscription_document(subscription, call.lab.tenant))
 
 
-def _list_tenants(call: Call) -> Response:
+def _list_tenants(call: LabCall) -> Response:
     tenant = call.lab.tenant
     document = {"id": f"/tenants/{tenant}", "tenantId": tenant, "displayName": "drengine lab"}
     return json_response(200, {"value": [document]})
 
 
-def _group_document(call: Call, group: dict[str, Any]) -> dict[str, Any]:
+def _group_document(call: LabCall, group: dict[str, Any]) -> dict[str, Any]:
     return {
         "id": f"/subscriptions/{call.match['subscription']}/resourceGroups/{group['name']}",
         "name": group["name"],
@@ -91,7 +91,7 @@ def _group_document(call: Call, group: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _list_groups(call: Call) -> Response:
+def _list_groups(call: LabCall) -> Response:
     groups = [
         _group_document(call, group)
         for key, group in call.tx.find(scope.GROUP)
@@ -100,29 +100,29 @@ def _list_groups(call: Call) -> Response:
     return json_response(200, {"value": groups})
 
 
-def _group_key(call: Call, name: str) -> str:
+def _group_key(call: LabCall, name: str) -> str:
     return scope.group_key(call.tx, call.match["subscription"], name)
 
 
-def _get_group(call: Call) -> Response:
+def _get_group(call: LabCall) -> Response:
     missing = scope.missing_group(call.match["group"])
     group = call.tx.require(scope.GROUP, _group_key(call, call.match["group"]), missing)
     return json_response(200, _group_document(call, group))
 
 
-def _head_group(call: Call) -> Response:
+def _head_group(call: LabCall) -> Response:
     group = call.tx.get(scope.GROUP, _group_key(call, call.match["group"]))
     return Response(204 if group is not None else 404)
 
 
-def _put_group(call: Call) -> Response:
+def _put_group(call: LabCall) -> Response:
     body = call.request.json_object()
     group, is_new = scope.put_group(call.tx, call.match["subscription"], call.match["group"], body)
     call.effect, call.target = "arm.group.put", group["name"]
     return json_response(201 if is_new else 200, _group_document(call, group))
 
 
-def _list_resources(call: Call) -> Response:
+def _list_resources(call: LabCall) -> Response:
     # clients ask this for key vaults only
     prefix = call.request.path.removesuffix("resources")
     members = ("id", "name", "type", "location", "tags")
@@ -139,7 +139,7 @@ def identity_document(identity: dict[str, Any]) -> dict[str, Any]:
     return resource(identity["id"], location=identity["location"], tags={}, properties=properties)
 
 
-def _get_identity(call: Call) -> Response:
+def _get_identity(call: LabCall) -> Response:
     missing = LabFault(
         404, "ResourceNotFound", f"The identity '{call.match['name']}' was not found."
     )
@@ -147,13 +147,13 @@ def _get_identity(call: Call) -> Response:
     return json_response(200, identity_document(identity))
 
 
-def _list_identities(call: Call) -> Response:
+def _list_identities(call: LabCall) -> Response:
     prefix = call.request.path.lower().partition("/providers/")[0] + "/"
     identities = [identity_document(identity) for _, identity in call.tx.find(IDENTITY, prefix)]
     return json_response(200, {"value": identities})
 
 
-def require_offered(call: Call, location: str) -> None:
+def require_offered(call: LabCall, location: str) -> None:
     """Check that a Managed HSM may be created in a region.
 
     Its provider must be registered and offer it there. The texts of both errors are from public
@@ -176,11 +176,11 @@ def require_offered(call: Call, location: str) -> None:
         )
 
 
-def _registration_key(call: Call, namespace: str) -> str:
+def _registration_key(call: LabCall, namespace: str) -> str:
     return scope.group_key(call.tx, call.match["subscription"], namespace)
 
 
-def _registration_state(call: Call, namespace: str) -> str:
+def _registration_state(call: LabCall, namespace: str) -> str:
     """Return a provider's `registrationState`.
 
     A provider is registered until a client unregisters it. Registering takes `REGISTERING_MS`.
@@ -194,13 +194,13 @@ def _registration_state(call: Call, namespace: str) -> str:
     return "Registering" if tx.now_ms < changed["at_ms"] + REGISTERING_MS else "Registered"
 
 
-def _render_provider(call: Call, namespace: str) -> dict[str, Any]:
+def _render_provider(call: LabCall, namespace: str) -> dict[str, Any]:
     resource_types = []
     for kind, (version, regions) in _RESOURCE_TYPES[namespace].items():
         resource_types.append(
             {
                 "resourceType": kind,
-                "locations": [REGIONS[name].shown for name in regions],
+                "locations": [REGIONS[name].display_name for name in regions],
                 "apiVersions": [version],
                 "defaultApiVersion": version,
                 "capabilities": "SupportsTags, SupportsLocation" if regions else "None",
@@ -215,7 +215,7 @@ def _render_provider(call: Call, namespace: str) -> dict[str, Any]:
     }
 
 
-def _require_namespace(call: Call) -> str:
+def _require_namespace(call: LabCall) -> str:
     name = call.match["namespace"].lower()
     for namespace in _RESOURCE_TYPES:
         if namespace.lower() == name:
@@ -227,13 +227,13 @@ def _require_namespace(call: Call) -> str:
     )
 
 
-def _list_providers(call: Call) -> Response:
+def _list_providers(call: LabCall) -> Response:
     return json_response(
         200, {"value": [_render_provider(call, namespace) for namespace in _RESOURCE_TYPES]}
     )
 
 
-def _change_registration(call: Call) -> Response:
+def _change_registration(call: LabCall) -> Response:
     namespace = _require_namespace(call)
     change = call.match["change"].lower()
     state = {"registered": change == "register", "at_ms": call.tx.now_ms}
@@ -242,7 +242,7 @@ def _change_registration(call: Call) -> Response:
     return json_response(200, _render_provider(call, namespace))
 
 
-def _list_locations(call: Call) -> Response:
+def _list_locations(call: LabCall) -> Response:
     subscription = call.match["subscription"]
     locations = [_render_location(subscription, region) for region in REGIONS.values()]
     return json_response(200, {"value": locations})
@@ -253,8 +253,8 @@ def _render_location(subscription: str, region: Region) -> dict[str, Any]:
         "id": f"/subscriptions/{subscription}/locations/{region.name}",
         "name": region.name,
         "type": "Region",
-        "displayName": region.shown,
-        "regionalDisplayName": f"({region.geography}) {region.shown}",
+        "displayName": region.display_name,
+        "regionalDisplayName": f"({region.geography}) {region.display_name}",
         "metadata": {
             "regionType": "Physical",
             "regionCategory": "Recommended" if region.has_hsms else "Other",

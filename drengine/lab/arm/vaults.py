@@ -16,7 +16,7 @@ from drengine.lab.arm.resource import DAY_MS, not_found, render_deleted
 from drengine.lab.hsm import keystore, state
 from drengine.lab.hsm.vault_access import VAULT
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import GROUP, SUBSCRIPTION, Call, Lab, arm_routes
+from drengine.lab.service import GROUP, SUBSCRIPTION, Lab, LabCall, arm_routes
 from drengine.lab.spec import EstateSpec, VaultSpec
 from drengine.lab.store import Tx
 
@@ -30,7 +30,7 @@ _NAME_RESERVED_MESSAGE: Final = (
 _INSTANCE_KEY_PERMISSIONS: tuple[str, ...] = ("get", "wrapKey", "unwrapKey")
 
 
-def _arm_id(call: Call) -> str:
+def _arm_id(call: LabCall) -> str:
     return call.resource_id(PROVIDER)
 
 
@@ -39,13 +39,13 @@ def stored_name(name: str) -> str:
     return f"{name.lower()}{state.VAULT_MARK}"
 
 
-def _require_vault(call: Call) -> dict[str, Any]:
+def _require_vault(call: LabCall) -> dict[str, Any]:
     missing = not_found("vaults", call.match["group"], call.match["name"])
     return call.tx.require(VAULT, _arm_id(call).lower(), missing)
 
 
 def _resource_from_request(
-    call: Call, body: dict[str, Any], old: dict[str, Any] | None
+    call: LabCall, body: dict[str, Any], old: dict[str, Any] | None
 ) -> dict[str, Any]:
     return resource(call.lab.tenant, old["id"] if old else _arm_id(call), body, old)
 
@@ -90,7 +90,7 @@ def resource(
     }
 
 
-def _put(call: Call) -> Response:
+def _put(call: LabCall) -> Response:
     body = call.request.json_object()
     name = call.match["name"]
     old = call.tx.get(VAULT, _arm_id(call).lower())
@@ -125,7 +125,7 @@ def write(tx: Tx, resource: dict[str, Any]) -> dict[str, Any]:
     return resource
 
 
-def _patch(call: Call) -> Response:
+def _patch(call: LabCall) -> Response:
     resource = _resource_from_request(
         call, call.request.json_object(), _require_vault(call)["resource"]
     )
@@ -133,7 +133,7 @@ def _patch(call: Call) -> Response:
     return json_response(200, write(call.tx, resource))
 
 
-def _recover(call: Call) -> Response:
+def _recover(call: LabCall) -> Response:
     deleted = _require_deleted(call)
     call.tx.delete(DELETED, call.match["name"].lower())
     vault = call.tx.get(state.HSM, stored_name(call.match["name"])) or {}
@@ -142,7 +142,7 @@ def _recover(call: Call) -> Response:
     return json_response(200, write(call.tx, deleted["resource"]))
 
 
-def _change_access_policies(call: Call) -> Response:
+def _change_access_policies(call: LabCall) -> Response:
     """Add to, replace or remove from the access policies."""
     vault = _require_vault(call)["resource"]
     requested = (call.request.json_object().get("properties") or {}).get("accessPolicies") or []
@@ -164,12 +164,12 @@ def all_vaults(tx: Tx, prefix: str) -> list[dict[str, Any]]:
     return [document["resource"] for _, document in tx.find(VAULT, prefix.lower())]
 
 
-def _list(call: Call) -> Response:
+def _list(call: LabCall) -> Response:
     prefix = call.request.path.partition("/providers/")[0] + "/"
     return json_response(200, {"value": all_vaults(call.tx, prefix)})
 
 
-def _delete(call: Call) -> Response:
+def _delete(call: LabCall) -> Response:
     document = call.tx.get(VAULT, _arm_id(call).lower())
     if document is None:
         return Response(204)
@@ -189,25 +189,25 @@ def soft_delete(tx: Tx, document: dict[str, Any]) -> None:
     state.store(tx, {**vault, "phase": state.DELETED})
 
 
-def _render_deleted_vault(call: Call, deleted: dict[str, Any]) -> dict[str, Any]:
+def _render_deleted_vault(call: LabCall, deleted: dict[str, Any]) -> dict[str, Any]:
     return render_deleted(call.match["subscription"], deleted, "Vaults")
 
 
-def _require_deleted(call: Call) -> dict[str, Any]:
+def _require_deleted(call: LabCall) -> dict[str, Any]:
     missing = LabFault(404, "DeletedVaultNotFound", "The specified deleted vault does not exist.")
     return call.tx.require(DELETED, call.match["name"].lower(), missing)
 
 
-def _list_deleted(call: Call) -> Response:
+def _list_deleted(call: LabCall) -> Response:
     resources = [
         _render_deleted_vault(call, deleted)
         for _, deleted in call.tx.find(DELETED)
-        if scope.is_same(call.request.path, deleted["resource"]["id"])
+        if scope.is_same_subscription(call.request.path, deleted["resource"]["id"])
     ]
     return json_response(200, {"value": resources})
 
 
-def _purge(call: Call) -> Response:
+def _purge(call: LabCall) -> Response:
     deleted = _require_deleted(call)
     name = deleted["resource"]["name"]
     if deleted["resource"]["properties"].get("enablePurgeProtection"):
@@ -221,7 +221,7 @@ def _purge(call: Call) -> Response:
     return Response(200)
 
 
-def _check_name(call: Call) -> Response:
+def _check_name(call: LabCall) -> Response:
     name = str(call.request.json_object().get("name") or "")
     if call.tx.get(state.HSM, stored_name(name)) is None:
         return json_response(200, {"nameAvailable": True})

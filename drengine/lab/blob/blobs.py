@@ -71,7 +71,7 @@ def _save_and_respond(
 ) -> Response:
     """Save a blob, log the effect, and return a response with the blob's new version."""
     content.save(target.tx, target.key, blob)
-    target.changed(effect)
+    target.log_change(effect)
     return Response(status, {**version_headers(blob), **headers})
 
 
@@ -129,7 +129,7 @@ def put_block(target: Target) -> Response:
     block_id = _validate_block_id(target.request.query.get("blockid", ""))
     digest = _check_md5(target, target.request.body)
     content.stage(target.tx, target.key, block_id, target.request.body)
-    target.changed("blob.put-block")
+    target.log_change("blob.put-block")
     return Response(201, {**_ENCRYPTED, "content-md5": digest})
 
 
@@ -317,7 +317,7 @@ def delete_blob(target: Target) -> Response:
     blob = _require_changeable_blob(target, "d")
     content.check_mutable(blob, target.tx.now_ms)
     content.remove(target.tx, target.key, blob)
-    target.changed("blob.delete")
+    target.log_change("blob.delete")
     return Response(202, {"x-ms-delete-type-permanent": "true"})
 
 
@@ -389,7 +389,7 @@ def set_immutability(target: Target) -> Response:
         raise fault("BlobImmutableDueToPolicy")
     blob["immutability"] = {"until_ms": until, "mode": mode}
     content.save(target.tx, target.key, blob)
-    target.changed("blob.set-immutability")
+    target.log_change("blob.set-immutability")
     return Response(200, _worm_headers(blob))
 
 
@@ -401,7 +401,7 @@ def delete_immutability(target: Target) -> Response:
         raise fault("BlobImmutableDueToPolicy")
     blob["immutability"] = None
     content.save(target.tx, target.key, blob)
-    target.changed("blob.delete-immutability")
+    target.log_change("blob.delete-immutability")
     return Response(200)
 
 
@@ -410,7 +410,7 @@ def set_legal_hold(target: Target) -> Response:
     blob = target.existing_blob("i")
     blob["legal_hold"] = target.header("x-ms-legal-hold").lower() == "true"
     content.save(target.tx, target.key, blob)
-    target.changed("blob.set-legal-hold")
+    target.log_change("blob.set-legal-hold")
     return Response(200, {"x-ms-legal-hold": str(blob["legal_hold"]).lower()})
 
 

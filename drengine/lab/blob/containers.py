@@ -28,7 +28,7 @@ from drengine.lab.blob.target import (
     xml_response,
 )
 from drengine.lab.http_messages import LabFault, Response, json_response, whole_number
-from drengine.lab.service import Call, arm_routes
+from drengine.lab.service import LabCall, arm_routes
 
 _MAX_PAGE_SIZE: Final = 5000
 _LISTED_HEADERS: Final = {
@@ -50,7 +50,7 @@ def create(target: Target) -> Response:
         raise LabFault(409, "ContainerAlreadyExists", "The specified container already exists.")
     container = content.new_container(target.tx, metadata_of(target.request))
     target.tx.put(content.CONTAINERS, target.container_key, container)
-    target.changed("container.create")
+    target.log_change("container.create")
     return Response(201, version_headers(container))
 
 
@@ -82,7 +82,7 @@ def delete(target: Target) -> Response:
     for name, blob in blobs:
         content.remove(target.tx, key_prefix + name, blob)
     target.tx.delete(content.CONTAINERS, target.container_key)
-    target.changed("container.delete")
+    target.log_change("container.delete")
     return Response(202)
 
 
@@ -95,7 +95,7 @@ def set_metadata(target: Target) -> Response:
         "modified_ms": target.tx.now_ms,
     }
     target.tx.put(content.CONTAINERS, target.container_key, container)
-    target.changed("container.set-metadata")
+    target.log_change("container.set-metadata")
     return Response(200, version_headers(container))
 
 
@@ -104,7 +104,7 @@ def lease(target: Target) -> Response:
     container = target.find_container("w")
     response = change_lease(target, container)
     target.tx.put(content.CONTAINERS, target.container_key, container)
-    target.changed(f"container.lease-{target.header('x-ms-lease-action').lower()}")
+    target.log_change(f"container.lease-{target.header('x-ms-lease-action').lower()}")
     return Response(response.status, {**version_headers(container), **response.headers})
 
 
@@ -297,14 +297,14 @@ def _decode_marker(text: str) -> str:
         ) from None
 
 
-def _requested_container(call: Call) -> tuple[str, dict[str, Any]]:
+def _requested_container(call: LabCall) -> tuple[str, dict[str, Any]]:
     """Return key and document of the container in a Resource Manager path, or raise a 404."""
     key = content.container_key(call.match["account"], call.match["container"])
     container = call.tx.require(content.CONTAINERS, key, fault("ContainerNotFound"))
     return key, container
 
 
-def _policy_body(call: Call, days: int) -> dict[str, Any]:
+def _policy_body(call: LabCall, days: int) -> dict[str, Any]:
     return {
         "id": call.request.path,
         "name": "default",
@@ -313,13 +313,13 @@ def _policy_body(call: Call, days: int) -> dict[str, Any]:
     }
 
 
-def get_immutability_policy(call: Call) -> Response:
+def get_immutability_policy(call: LabCall) -> Response:
     """Return a container's immutability policy; its period is 0 days if there is none."""
     _, container = _requested_container(call)
     return json_response(200, _policy_body(call, int(container.get("immutable_days") or 0)))
 
 
-def put_immutability_policy(call: Call) -> Response:
+def put_immutability_policy(call: LabCall) -> Response:
     """Give a container a policy that protects each blob for some days after its creation.
 
     The policy also applies to the blobs that already exist.
@@ -337,7 +337,7 @@ def put_immutability_policy(call: Call) -> Response:
 
 
 def _update_container_and_blobs(
-    call: Call, key: str, container: dict[str, Any], blob_changes: dict[str, Any]
+    call: LabCall, key: str, container: dict[str, Any], blob_changes: dict[str, Any]
 ) -> None:
     """Write a container's document and apply `blob_changes` to each of its blobs."""
     call.tx.put(content.CONTAINERS, key, container)
@@ -345,7 +345,7 @@ def _update_container_and_blobs(
         content.save(call.tx, f"{key}/{name}", blob | blob_changes)
 
 
-def change_legal_hold(call: Call) -> Response:
+def change_legal_hold(call: LabCall) -> Response:
     """Set or clear the legal hold of a container and of the blobs that it has now."""
     key, container = _requested_container(call)
     tags = call.request.json_object().get("tags") or []

@@ -13,7 +13,7 @@ from xml.etree import ElementTree as ET
 from drengine.lab.blob import blobs, containers
 from drengine.lab.blob.target import Target, open_target
 from drengine.lab.http_messages import LabFault, Request, Response
-from drengine.lab.service import Call, Route
+from drengine.lab.service import LabCall, Route
 
 BLOB_HOST: Final = r"[a-z0-9-]+\.blob\.core\.windows\.net"
 
@@ -78,7 +78,7 @@ def _version_header(request: Request) -> dict[str, str]:
     return {"x-ms-version": version} if version else {}
 
 
-def serve(call: Call) -> Response:
+def serve(call: LabCall) -> Response:
     """Handle one request to a storage account."""
     operation = _find_operation(call.request)
     response = operation(open_target(call))

@@ -24,7 +24,7 @@ from xml.etree import ElementTree as ET
 from drengine.lab.blob import access, content
 from drengine.lab.blob.faults import fault
 from drengine.lab.http_messages import LabFault, Request, Response, Unreachable, whole_number
-from drengine.lab.service import Call
+from drengine.lab.service import LabCall
 from drengine.lab.store import Tx
 
 INFINITE: Final = -1
@@ -36,7 +36,7 @@ _MAX_BREAK_SECONDS: Final = 60
 class Target:
     """An authenticated storage request: the resource it addresses and its sender's SAS letters."""
 
-    call: Call
+    call: LabCall
     account: str
     container: str
     """Empty for requests to the account itself."""
@@ -84,7 +84,7 @@ class Target:
         if not self.rights & set(any_of):
             raise fault("AuthorizationPermissionMismatch")
 
-    def changed(self, effect: str) -> None:
+    def log_change(self, effect: str) -> None:
         """Record the effect of this request, and the resource it changed, for the call log."""
         self.call.effect = effect
         self.call.target = "/".join(filter(None, (self.account, self.container, self.name)))
@@ -107,7 +107,7 @@ class Target:
         return doc
 
 
-def open_target(call: Call) -> Target:
+def open_target(call: LabCall) -> Target:
     """Parse and authenticate a request.
 
     Raise `Unreachable` if the endpoint is down, and a `LabFault` if the account's policy, its

@@ -19,7 +19,7 @@ from drengine.lab.blob import domain as blob
 from drengine.lab.consumers import key_use
 from drengine.lab.hsm import regions
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import GROUP, SUBSCRIPTION, Call, arm_routes, resource
+from drengine.lab.service import GROUP, SUBSCRIPTION, LabCall, arm_routes, resource
 from drengine.lab.store import Tx
 
 PROVIDER: Final = "Microsoft.Storage/storageAccounts"
@@ -122,7 +122,7 @@ def encryption(vault: str, name: str, version: str, held: key_use.Doc, now_ms: i
     return {"keySource": OWN_KEY, "keyvaultproperties": {**key, **version_in_use}}
 
 
-def _write_account(call: Call) -> Response:
+def _write_account(call: LabCall) -> Response:
     """Handle PUT and PATCH: create the account, or change its tags, identity or key."""
     key, body = call.request.path.lower(), call.request.json_object()
     if call.request.method == "PUT" and call.tx.get(blob.ARM_ACCOUNTS, key) is None:
@@ -140,7 +140,7 @@ def _write_account(call: Call) -> Response:
     return json_response(200, account_body(call.tx, account))
 
 
-def _create_account(call: Call, location: str) -> None:
+def _create_account(call: LabCall, location: str) -> None:
     if not location:
         raise LabFault(400, "LocationRequired", "The location property is required.")
     name = call.match["name"]
@@ -151,7 +151,7 @@ def _create_account(call: Call, location: str) -> None:
     blob.create_account(call.tx, call.resource_id(PROVIDER), location)
 
 
-def _switch_key(call: Call, account: key_use.Doc, requested: key_use.Doc) -> None:
+def _switch_key(call: LabCall, account: key_use.Doc, requested: key_use.Doc) -> None:
     """Wrap an account's data key with the requested key, unless it already uses that key."""
     parts = ("keyvaulturi", "keyname", "keyversion")
     key_properties = requested.get("keyvaultproperties") or {}
@@ -172,7 +172,7 @@ def _switch_key(call: Call, account: key_use.Doc, requested: key_use.Doc) -> Non
 
 
 def _rewrap_data_key(
-    call: Call, account: key_use.Doc, held: key_use.Doc | None, uri: str, identity_id: str = ""
+    call: LabCall, account: key_use.Doc, held: key_use.Doc | None, uri: str, identity_id: str = ""
 ) -> key_use.Doc:
     """Return the data key `held` of an account or a scope, wrapped by the key `uri`.
 
@@ -191,19 +191,19 @@ def _rewrap_data_key(
     return call.outside(work)
 
 
-def _requested_account(call: Call) -> key_use.Doc:
+def _requested_account(call: LabCall) -> key_use.Doc:
     """Return the document of the account that a request's path names, or raise a 404."""
     text = f"The Resource '{PROVIDER}/{call.match['name']}' was not found."
     missing = LabFault(404, "ResourceNotFound", text)
     return call.tx.require(blob.ARM_ACCOUNTS, call.resource_id(PROVIDER).lower(), missing)
 
 
-def _list_accounts(call: Call) -> Response:
+def _list_accounts(call: LabCall) -> Response:
     prefix = call.request.path.lower().partition("/providers/")[0] + "/"
     return json_response(200, {"value": all_accounts(call.tx, prefix)})
 
 
-def _list_keys(call: Call) -> Response:
+def _list_keys(call: LabCall) -> Response:
     account = _requested_account(call)
     keys = (call.tx.get(blob.ACCOUNTS, account["name"].lower()) or {"keys": []})["keys"]
     common_members = {"creationTime": _format_time(account["created_ms"]), "permissions": "FULL"}
@@ -211,7 +211,7 @@ def _list_keys(call: Call) -> Response:
     return json_response(200, {"keys": key_bodies})
 
 
-def _check_name_availability(call: Call) -> Response:
+def _check_name_availability(call: LabCall) -> Response:
     name = str(call.request.json_object().get("name") or "")
     if call.tx.get(blob.ACCOUNTS, name.lower()) is None:
         return json_response(200, {"nameAvailable": True})
@@ -225,7 +225,7 @@ def _scope_body(account: key_use.Doc, scope: key_use.Doc) -> key_use.Doc:
     return resource(arm_id, properties=scope["properties"])
 
 
-def _write_scope(call: Call) -> Response:
+def _write_scope(call: LabCall) -> Response:
     """Handle PUT and PATCH of an encryption scope, a part of an account with its own key.
 
     Scopes are stored in the document of their account, and use keys with its identity.
@@ -265,7 +265,7 @@ def _scope_not_found(name: str) -> LabFault:
     return LabFault(404, "EncryptionScopeNotFound", f"The encryption scope '{name}' was not found.")
 
 
-def _get_scope(call: Call) -> Response:
+def _get_scope(call: LabCall) -> Response:
     account = _requested_account(call)
     name = call.match["scope"]
     scope = account.get("scopes", {}).get(name.lower())
@@ -274,13 +274,13 @@ def _get_scope(call: Call) -> Response:
     return json_response(200, _scope_body(account, scope))
 
 
-def _list_scopes(call: Call) -> Response:
+def _list_scopes(call: LabCall) -> Response:
     account = _requested_account(call)
     bodies = [_scope_body(account, scope) for _, scope in sorted(account.get("scopes", {}).items())]
     return json_response(200, {"value": bodies})
 
 
-def _get_lifecycle_policy(call: Call) -> Response:
+def _get_lifecycle_policy(call: LabCall) -> Response:
     """Return the account's lifecycle management policy, or a 404 without one, as Azure does."""
     name = _requested_account(call)["name"]
     text = f"No ManagementPolicy found for account {name}"
@@ -288,7 +288,7 @@ def _get_lifecycle_policy(call: Call) -> Response:
     return json_response(200, call.tx.require(_LIFECYCLE_POLICIES, name.lower(), missing))
 
 
-def _put_lifecycle_policy(call: Call) -> Response:
+def _put_lifecycle_policy(call: LabCall) -> Response:
     """Replace all rules of the account's lifecycle management policy.
 
     The lab stores the policy but doesn't run it. Delete Blob and Set Blob Tier have the same

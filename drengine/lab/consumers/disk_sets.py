@@ -22,7 +22,7 @@ from drengine.lab.azure_regions import region_key
 from drengine.lab.consumers import key_use
 from drengine.lab.hsm import regions
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import GROUP, SUBSCRIPTION, Call, arm_routes, resource
+from drengine.lab.service import GROUP, SUBSCRIPTION, LabCall, arm_routes, resource
 from drengine.lab.sql.names import parse_key_uri
 from drengine.lab.store import Tx
 
@@ -75,7 +75,7 @@ def disk_set_body(disk_set: key_use.Doc, now_ms: int) -> key_use.Doc:
     return resource(disk_set["id"], **members, properties=properties)
 
 
-def _write_set(call: Call) -> Response:
+def _write_set(call: LabCall) -> Response:
     """Handle PUT and PATCH: create the set, or change its tags, identity or active key."""
     key, body = call.request.path.lower(), call.request.json_object()
     existing = call.tx.get(KIND, key)
@@ -115,7 +115,7 @@ def _validate_active_key(disk_set: key_use.Doc) -> key_use.Doc:
     return {name: part for name, part in active.items() if part is not None}
 
 
-def _switch_key(call: Call, disk_set: key_use.Doc, uri: str, *, is_new: bool) -> None:
+def _switch_key(call: LabCall, disk_set: key_use.Doc, uri: str, *, is_new: bool) -> None:
     """Wrap a set's data key with the key `uri`; raise a 400 if a key can't be used."""
     hsm_name, _ = regions.split_host(uri.partition("://")[2].partition("/")[0].lower())
     hsm = call.tx.get("hsm", hsm_name)
@@ -140,7 +140,7 @@ def _switch_key(call: Call, disk_set: key_use.Doc, uri: str, *, is_new: bool) ->
     disk_set["held"] = call.outside(rewrap)
 
 
-def _save_and_accept(call: Call, key: str, disk_set: key_use.Doc) -> Response:
+def _save_and_accept(call: LabCall, key: str, disk_set: key_use.Doc) -> Response:
     """Write a set, and return the 202 with the operation that its client polls."""
     tx = call.tx
     guid = str(uuid.uuid4())
@@ -161,11 +161,11 @@ def _save_and_accept(call: Call, key: str, disk_set: key_use.Doc) -> Response:
     return json_response(202, disk_set_body(disk_set, tx.now_ms), headers)
 
 
-def _poll_operation(call: Call) -> Response:
+def _poll_operation(call: LabCall) -> Response:
     guid = call.match["guid"].lower()
     operation = call.tx.get(_OPERATION, guid)
     disk_set = call.tx.get(KIND, operation["set"]) if operation else None
-    if operation is None or not scope.is_same(call.request.path, operation["set"]):
+    if operation is None or not scope.is_same_subscription(call.request.path, operation["set"]):
         raise LabFault(404, "NotFound", f"The operation '{guid}' was not found.")
     is_done = operation["end_ms"] <= call.tx.now_ms
     set_body = disk_set_body(disk_set, call.tx.now_ms) if disk_set else None
@@ -182,7 +182,7 @@ def _poll_operation(call: Call) -> Response:
     return json_response(200, body, call.retry_headers())
 
 
-def _set_not_found(call: Call) -> LabFault:
+def _set_not_found(call: LabCall) -> LabFault:
     group, name = call.match["group"], call.match["name"]
     return LabFault(
         404,
@@ -192,16 +192,16 @@ def _set_not_found(call: Call) -> LabFault:
     )
 
 
-def _requested_set(call: Call) -> key_use.Doc:
+def _requested_set(call: LabCall) -> key_use.Doc:
     path = re.sub("/associatedresources$", "", call.request.path.lower())
     return call.tx.require(KIND, path, _set_not_found(call))
 
 
-def _list_disks(call: Call) -> Response:
+def _list_disks(call: LabCall) -> Response:
     return json_response(200, {"value": _requested_set(call)["disks"]})
 
 
-def _list_sets(call: Call) -> Response:
+def _list_sets(call: LabCall) -> Response:
     prefix = call.request.path.lower().partition("/providers/")[0] + "/"
     return json_response(200, {"value": all_sets(call.tx, prefix)})
 

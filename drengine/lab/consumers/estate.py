@@ -38,7 +38,7 @@ def principal_ids(subscription: str, spec: EstateSpec) -> list[str]:
 def build(tx: Tx, subscription: str, tenant: str, spec: EstateSpec) -> None:
     """Create the consumers; each uses the newest version of its key."""
     for kind, arm_id, consumer in _list_consumers(subscription, spec):
-        held = key_use.first_held(tx, spec.source_hsm, consumer.key)
+        held = key_use.new_wrapped_data_key(tx, spec.source_hsm, consumer.key)
         identity = {
             "type": "SystemAssigned",
             "principalId": key_use.principal_of(arm_id),

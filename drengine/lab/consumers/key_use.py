@@ -17,7 +17,7 @@ from typing import Any, Final
 from drengine.lab.arm import rights
 from drengine.lab.hsm.state import host_of
 from drengine.lab.http_messages import LabFault
-from drengine.lab.service import Call, Lab
+from drengine.lab.service import Lab, LabCall
 from drengine.lab.sql import encrypted_rows, keycalls
 from drengine.lab.sql.keycalls import Caller, KeyRefused
 from drengine.lab.store import Tx
@@ -84,7 +84,7 @@ def _wrapped_key_document(uri: str, wrapped: bytes) -> Doc:
     return {"uri": uri, "wrapped": base64.b64encode(wrapped).decode()}
 
 
-def first_held(tx: Tx, hsm: str, name: str) -> Doc:
+def new_wrapped_data_key(tx: Tx, hsm: str, name: str) -> Doc:
     """Return a new data key, wrapped by the newest version of a key of an HSM of the estate."""
     missing = LookupError(f"{hsm} has no key {name}")
     stored = tx.require("hsm.key", f"{hsm.lower()}/{name.lower()}", missing)
@@ -100,7 +100,7 @@ def principal_of(resource_id: str) -> str:
     return str(uuid.uuid5(uuid.NAMESPACE_URL, resource_id.lower()))
 
 
-def set_tags_and_identity(call: Call, document: Doc, body: Doc) -> None:
+def set_tags_and_identity(call: LabCall, document: Doc, body: Doc) -> None:
     """Change tags and identity of a resource as the body of a PUT or PATCH says."""
     if body.get("tags") is not None:
         document["tags"] = body["tags"]

@@ -38,7 +38,7 @@ from drengine.lab.arm import resource as hsms
 from drengine.lab.consumers import accounts, disk_sets
 from drengine.lab.hsm.network import RESOURCE
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import Call, arm_routes, type_of
+from drengine.lab.service import LabCall, arm_routes, type_of
 from drengine.lab.sql import arm_documents
 from drengine.lab.sql import state as sql
 from drengine.lab.store import Tx
@@ -82,7 +82,7 @@ def _resources_of_type(tx: Tx, kind: str) -> list[dict[str, Any]]:
     if kind.startswith("microsoft.storage/"):
         return list(accounts.all_accounts(tx))
     resources = [stored for _, stored in tx.find(RESOURCE) if stored["type"].lower() == kind]
-    return [network_api.shown(tx, resource) for resource in resources]
+    return [network_api.render(tx, resource) for resource in resources]
 
 
 def _select_rows(tx: Tx, query: str) -> tuple[list[dict[str, Any]], list[str]]:
@@ -110,7 +110,7 @@ def _select_rows(tx: Tx, query: str) -> tuple[list[dict[str, Any]], list[str]]:
     return rows, [name.strip() for name in match["columns"].split(",")]
 
 
-def _run_query(call: Call) -> Response:
+def _run_query(call: LabCall) -> Response:
     body = call.request.json_object()
     query = str(body.get("query") or "").strip()
     with call.tx.in_the_past():

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from drengine.lab.hsm import roles, state
 from drengine.lab.http_messages import LabFault, Response
-from drengine.lab.service import Call, hsm_routes
+from drengine.lab.service import LabCall, hsm_routes
 
 _PRINCIPAL_FILTER: Final = re.compile(r"(?i)principalId\s+eq\s+'?([0-9a-f-]{36})'?")
 _GUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -19,7 +19,7 @@ SETTING: Final = "AllowKeyManagementOperationsThroughARM"
 SETTING_VALUES: Final = ("true", "false")
 
 
-def _requested_scope(call: Call) -> str:
+def _requested_scope(call: LabCall) -> str:
     return "/" + (call.match["scope"] or "").strip("/")
 
 
@@ -80,29 +80,29 @@ def _assignment_body(document: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _list_definitions(call: Call) -> Response:
+def _list_definitions(call: LabCall) -> Response:
     hsm = state.load_active(call, "/roleDefinitions/read/action", scope=_requested_scope(call))
     custom = [
         _custom_role_body(definition)
         for _, definition in call.tx.find(roles.DEFINITION, f"{hsm['name']}/")
     ]
-    return state.answer(call, 200, {"value": [*map(_built_in_role_body, roles.BUILT_IN), *custom]})
+    return state.respond(call, 200, {"value": [*map(_built_in_role_body, roles.BUILT_IN), *custom]})
 
 
-def _get_definition(call: Call) -> Response:
+def _get_definition(call: LabCall) -> Response:
     hsm = state.load_active(call, "/roleDefinitions/read/action", scope=_requested_scope(call))
     name = call.match["name"].lower()
     if name in roles.BUILT_IN:
-        return state.answer(call, 200, _built_in_role_body(name))
-    return state.answer(call, 200, _custom_role_body(_custom_or_404(call, hsm["name"], name)))
+        return state.respond(call, 200, _built_in_role_body(name))
+    return state.respond(call, 200, _custom_role_body(_custom_or_404(call, hsm["name"], name)))
 
 
-def _custom_or_404(call: Call, hsm: str, name: str) -> dict[str, Any]:
+def _custom_or_404(call: LabCall, hsm: str, name: str) -> dict[str, Any]:
     missing = LabFault(404, "RoleDefinitionNotFound", "Requested role definition not found.")
     return call.tx.require(roles.DEFINITION, f"{hsm}/{name}", missing)
 
 
-def _put_definition(call: Call) -> Response:
+def _put_definition(call: LabCall) -> Response:
     hsm = state.load_active(call, "/roleDefinitions/write/action", scope=_requested_scope(call))
     name = call.match["name"].lower()
     if name in roles.BUILT_IN:
@@ -119,19 +119,19 @@ def _put_definition(call: Call) -> Response:
     }
     call.tx.put(roles.DEFINITION, f"{hsm['name']}/{name}", document)
     call.effect, call.target = "hsm.roledefinition.put", f"{hsm['name']}/{name}"
-    return state.answer(call, 201, _custom_role_body(document))
+    return state.respond(call, 201, _custom_role_body(document))
 
 
-def _delete_definition(call: Call) -> Response:
+def _delete_definition(call: LabCall) -> Response:
     hsm = state.load_active(call, "/roleDefinitions/delete/action", scope=_requested_scope(call))
     name = call.match["name"].lower()
     definition = _custom_or_404(call, hsm["name"], name)
     call.tx.delete(roles.DEFINITION, f"{hsm['name']}/{name}")
     call.effect, call.target = "hsm.roledefinition.delete", f"{hsm['name']}/{name}"
-    return state.answer(call, 200, _custom_role_body(definition))
+    return state.respond(call, 200, _custom_role_body(definition))
 
 
-def _list_assignments(call: Call) -> Response:
+def _list_assignments(call: LabCall) -> Response:
     scope = _requested_scope(call)
     hsm = state.load_active(call, "/roleAssignments/read/action", scope=scope)
     principal_filter = _PRINCIPAL_FILTER.search(call.request.query.get("$filter", ""))
@@ -143,20 +143,20 @@ def _list_assignments(call: Call) -> Response:
         if assignment["scope"].lower() in listed_scopes
         and (principal_filter is None or assignment["principal"] == principal_filter[1].lower())
     ]
-    return state.answer(call, 200, {"value": bodies})
+    return state.respond(call, 200, {"value": bodies})
 
 
-def _get_assignment(call: Call) -> Response:
+def _get_assignment(call: LabCall) -> Response:
     hsm = state.load_active(call, "/roleAssignments/read/action", scope=_requested_scope(call))
-    return state.answer(call, 200, _assignment_body(_assignment_or_404(call, hsm["name"])))
+    return state.respond(call, 200, _assignment_body(_assignment_or_404(call, hsm["name"])))
 
 
-def _assignment_or_404(call: Call, hsm: str) -> dict[str, Any]:
+def _assignment_or_404(call: LabCall, hsm: str) -> dict[str, Any]:
     missing = LabFault(404, "RoleAssignmentNotFound", "Requested role assignment not found.")
     return call.tx.require(roles.ASSIGNMENT, f"{hsm}/{call.match['name'].lower()}", missing)
 
 
-def _put_assignment(call: Call) -> Response:
+def _put_assignment(call: LabCall) -> Response:
     scope = _requested_scope(call)
     hsm = state.load_active(call, "/roleAssignments/write/action", scope=scope)
     properties = call.request.json_object().get("properties") or {}
@@ -173,10 +173,10 @@ def _put_assignment(call: Call) -> Response:
         call.tx, hsm["name"], principal_id=principal, definition=definition, scope=scope, name=name
     )
     call.effect, call.target = "hsm.role.assign", f"{hsm['name']}{scope} {name}"
-    return state.answer(call, 201, _assignment_body(document))
+    return state.respond(call, 201, _assignment_body(document))
 
 
-def _requested_definition(call: Call, hsm: str, requested_id: object) -> str:
+def _requested_definition(call: LabCall, hsm: str, requested_id: object) -> str:
     """Return the GUID in a `roleDefinitionId`; raise a 400 if the HSM has no such role."""
     definition_id = str(requested_id or "")
     name = definition_id.rsplit("/", 1)[-1].lower()
@@ -189,36 +189,36 @@ def _requested_definition(call: Call, hsm: str, requested_id: object) -> str:
     return name
 
 
-def _delete_assignment(call: Call) -> Response:
+def _delete_assignment(call: LabCall) -> Response:
     scope = _requested_scope(call)
     hsm = state.load_active(call, "/roleAssignments/delete/action", scope=scope)
     assignment = _assignment_or_404(call, hsm["name"])
     call.tx.delete(roles.ASSIGNMENT, f"{hsm['name']}/{assignment['name']}")
     call.effect, call.target = "hsm.role.delete", f"{hsm['name']}{scope} {assignment['name']}"
-    return state.answer(call, 200, _assignment_body(assignment))
+    return state.respond(call, 200, _assignment_body(assignment))
 
 
 def _setting_body(value: str) -> dict[str, str]:
     return {"name": SETTING, "type": "boolean", "value": value}
 
 
-def _list_settings(call: Call) -> Response:
+def _list_settings(call: LabCall) -> Response:
     hsm = state.load_active(call, "/settings/read/action")
-    return state.answer(call, 200, {"settings": [_setting_body(hsm["setting"])]})
+    return state.respond(call, 200, {"settings": [_setting_body(hsm["setting"])]})
 
 
-def _require_known_setting(call: Call) -> None:
+def _require_known_setting(call: LabCall) -> None:
     if call.match["name"].lower() != SETTING.lower():
         raise LabFault(404, "SettingNotFound", f"The setting {call.match['name']} does not exist.")
 
 
-def _get_setting(call: Call) -> Response:
+def _get_setting(call: LabCall) -> Response:
     hsm = state.load_active(call, "/settings/read/action")
     _require_known_setting(call)
-    return state.answer(call, 200, _setting_body(hsm["setting"]))
+    return state.respond(call, 200, _setting_body(hsm["setting"]))
 
 
-def _update_setting(call: Call) -> Response:
+def _update_setting(call: LabCall) -> Response:
     hsm = state.load_active(call, "/settings/write/action")
     _require_known_setting(call)
     value = str(call.request.json_object().get("value")).lower()
@@ -227,7 +227,7 @@ def _update_setting(call: Call) -> Response:
     hsm["setting"] = value
     state.store(call.tx, hsm)
     call.effect, call.target = "hsm.setting", f"{hsm['name']}/{SETTING}"
-    return state.answer(call, 200, _setting_body(value))
+    return state.respond(call, 200, _setting_body(value))
 
 
 _AUTHORIZATION: Final = "(?P<scope>/keys(/[0-9a-z-]+)?)?/providers/Microsoft\\.Authorization"

@@ -20,7 +20,7 @@ from drengine.lab.hsm import keystore, state
 from drengine.lab.hsm.jose import JoseError, b64, unb64
 from drengine.lab.hsm.keysapi import KEY_NAME, VERSION
 from drengine.lab.http_messages import LabFault, Response, hsm_fault
-from drengine.lab.service import Call, Route, hsm_routes
+from drengine.lab.service import LabCall, Route, hsm_routes
 
 Fields: TypeAlias = dict[str, Any]
 MAX_RANDOM_BYTES: Final = 128
@@ -49,7 +49,7 @@ _NEEDS_VALID_DATES: Final = frozenset({"encrypt", "wrapKey", "sign"})
 """A key that is not yet or no longer valid still decrypts, unwraps and verifies."""
 
 
-def _use_key(call: Call) -> Response:
+def _use_key(call: LabCall) -> Response:
     """Handle a cryptographic operation with a key; the path names the operation."""
     action, operation = _OPERATIONS[call.match["operation"].lower()]
     name = call.match["name"]
@@ -59,12 +59,12 @@ def _use_key(call: Call) -> Response:
     body = call.request.json_object()
     kid = f"https://{call.request.host}/keys/{document['name']}/{version['version']}"
     if operation == "verify":
-        return state.answer(call, 200, {"value": _verify(version, body)})
+        return state.respond(call, 200, {"value": _verify(version, body)})
     output = _OPERATION_FUNCTIONS[operation](version, body)
     members = {"alg": body.get("alg"), "kid": kid, **output}
     if state.is_vault(hsm):
         del members["alg"]
-    return state.answer(call, 200, dict(sorted(members.items())))
+    return state.respond(call, 200, dict(sorted(members.items())))
 
 
 def _require_usable(version: keystore.Version, operation: str, now: int) -> None:
@@ -275,12 +275,12 @@ _OPERATION_FUNCTIONS: Final[dict[str, Callable[[keystore.Version, Fields], Field
 }
 
 
-def _get_random_bytes(call: Call) -> Response:
+def _get_random_bytes(call: LabCall) -> Response:
     state.load_active(call, "/rng/action", scope="/keys")
     count = call.request.json_object().get("count")
     if not isinstance(count, int) or not 1 <= count <= MAX_RANDOM_BYTES:
         raise LabFault(400, "BadParameter", f"count must be 1 to {MAX_RANDOM_BYTES}.")
-    return state.answer(call, 200, {"value": b64(secrets.token_bytes(count))})
+    return state.respond(call, 200, {"value": b64(secrets.token_bytes(count))})
 
 
 _PATH: Final = f"/keys/{KEY_NAME}(/{VERSION})?/(?P<operation>{'|'.join(_OPERATIONS)})"

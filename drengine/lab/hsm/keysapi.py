@@ -19,7 +19,7 @@ from drengine.lab.hsm.domain import protection_key
 from drengine.lab.hsm.jose import JoseError, b64, derive, open_direct, seal_direct, unb64
 from drengine.lab.hsm.vault_access import VAULT
 from drengine.lab.http_messages import LabFault, Response, hsm_fault, whole_number
-from drengine.lab.service import Call, Route
+from drengine.lab.service import LabCall, Route
 from drengine.lab.tls import private_bytes
 
 PAGE: Final = 25
@@ -35,11 +35,11 @@ _API_VERSIONS_WITH_EXTERNAL_KEY: Final = re.compile(r"20(2[6-9]|[3-9]\d)-")
 _DEFAULT_KEY_SIZES: Final = {"RSA-HSM": 2048, "oct-HSM": 256, "EC-HSM": 0}
 
 
-def _key_name(call: Call) -> str:
+def _key_name(call: LabCall) -> str:
     return str(call.match["name"])
 
 
-def _load_hsm(call: Call, action: str) -> dict[str, Any]:
+def _load_hsm(call: LabCall, action: str) -> dict[str, Any]:
     """Return the active HSM after checking the permission on the named key, or on all keys."""
     has_key_name = "name" in call.match.re.groupindex
     return state.load_active(
@@ -48,7 +48,7 @@ def _load_hsm(call: Call, action: str) -> dict[str, Any]:
 
 
 def _find_key(
-    call: Call, action: str
+    call: LabCall, action: str
 ) -> tuple[dict[str, Any], keystore.KeyDocument, keystore.Version]:
     """Return the HSM, and the key and version that a request names; the newest by default."""
     hsm = _load_hsm(call, action)
@@ -57,12 +57,12 @@ def _find_key(
 
 
 def _respond_with_key(
-    call: Call, hsm: dict[str, Any], document: keystore.KeyDocument, version: keystore.Version
+    call: LabCall, hsm: dict[str, Any], document: keystore.KeyDocument, version: keystore.Version
 ) -> Response:
-    return state.answer(call, 200, keystore.bundle(call.tx, hsm, document["name"], version))
+    return state.respond(call, 200, keystore.bundle(call.tx, hsm, document["name"], version))
 
 
-def _record_write(call: Call, effect: str, hsm: dict[str, Any], changed_path: str) -> None:
+def _record_write(call: LabCall, effect: str, hsm: dict[str, Any], changed_path: str) -> None:
     """Record a write for the call log.
 
     Raise a 503 instead if the HSM's primary region is down and the settings say that only the
@@ -74,7 +74,7 @@ def _record_write(call: Call, effect: str, hsm: dict[str, Any], changed_path: st
     call.effect, call.target = effect, f"{hsm['name']}/{changed_path}"
 
 
-def _create(call: Call) -> Response:
+def _create(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/keys/create")
     body = call.request.json_object()
     kty = keystore.KINDS.get(str(body.get("kty")))
@@ -87,7 +87,7 @@ def _create(call: Call) -> Response:
 
 
 def _apply_protection_type(
-    call: Call, hsm: dict[str, Any], version: dict[str, Any]
+    call: LabCall, hsm: dict[str, Any], version: dict[str, Any]
 ) -> dict[str, Any]:
     """Return the version, marked as a software key if a vault got a key type without `-HSM`.
 
@@ -102,7 +102,7 @@ def _apply_protection_type(
 
 
 def _refuse_hsm_key_in_standard_vault(
-    call: Call, hsm: dict[str, Any], version: dict[str, Any]
+    call: LabCall, hsm: dict[str, Any], version: dict[str, Any]
 ) -> None:
     """Raise a 400 for an HSM-protected key in a vault of the Standard tier."""
     vault = call.tx.get(VAULT, hsm["arm_id"].lower()) if state.is_vault(hsm) else None
@@ -113,14 +113,14 @@ def _refuse_hsm_key_in_standard_vault(
         raise LabFault(400, "BadParameter", text)
 
 
-def _add_version(call: Call, hsm: dict[str, Any], version: dict[str, Any]) -> Response:
+def _add_version(call: LabCall, hsm: dict[str, Any], version: dict[str, Any]) -> Response:
     document = keystore.add_version(call.tx, hsm["name"], _key_name(call), version)
-    rotation.plan(call.tx, hsm, document)
+    rotation.schedule_rotation(call.tx, hsm, document)
     _record_write(call, "hsm.key.create", hsm, f"{document['name']}/{version['version']}")
     return _respond_with_key(call, hsm, document, version)
 
 
-def _import(call: Call) -> Response:
+def _import(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/keys/import/action")
     body = call.request.json_object()
     jwk = body.get("key") or {}
@@ -162,15 +162,15 @@ def _material_from_jwk(jwk: dict[str, Any], kty: str | None) -> bytes:
     raise ValueError("not an importable key")
 
 
-def _get(call: Call) -> Response:
+def _get(call: LabCall) -> Response:
     hsm, document, version = _find_key(call, "/keys/read/action")
     bundle = keystore.bundle(call.tx, hsm, document["name"], version)
     if not _API_VERSIONS_WITH_EXTERNAL_KEY.match(call.request.query.get("api-version", "")):
         bundle["attributes"].pop("external_key", None)
-    return state.answer(call, 200, bundle)
+    return state.respond(call, 200, bundle)
 
 
-def _page_size(call: Call) -> int:
+def _page_size(call: LabCall) -> int:
     text = call.request.query.get("maxresults") or str(PAGE)
     size = whole_number(text)
     if not size:
@@ -178,7 +178,7 @@ def _page_size(call: Call) -> int:
     return min(size, PAGE)
 
 
-def _respond_with_page(call: Call, items: list[tuple[str, dict[str, Any]]]) -> Response:
+def _respond_with_page(call: LabCall, items: list[tuple[str, dict[str, Any]]]) -> Response:
     """Respond with one page of `items`, which are pairs of skip token and list item.
 
     If there are more items than the page size, the response links to the next page.
@@ -192,21 +192,25 @@ def _respond_with_page(call: Call, items: list[tuple[str, dict[str, Any]]]) -> R
             f"https://{call.request.host}{call.request.path}?api-version={version}"
             f"&$skiptoken={token}&maxresults={limit}"
         )
-    return state.answer(call, 200, body)
+    return state.respond(call, 200, body)
 
 
-def _read_page(call: Call, hsm: dict[str, Any], kind: str) -> Iterator[tuple[str, dict[str, Any]]]:
+def _read_page(
+    call: LabCall, hsm: dict[str, Any], kind: str
+) -> Iterator[tuple[str, dict[str, Any]]]:
     """Return the documents of the requested page, and one more if another page follows."""
     after = call.request.query.get("$skiptoken", "")
     return call.tx.find(kind, f"{hsm['name']}/", after=after, limit=_page_size(call) + 1)
 
 
-def _newest_list_item(call: Call, hsm: dict[str, Any], document: dict[str, Any]) -> dict[str, Any]:
+def _newest_list_item(
+    call: LabCall, hsm: dict[str, Any], document: dict[str, Any]
+) -> dict[str, Any]:
     newest = document["versions"][-1]
     return keystore.list_item(call.tx, hsm, document["name"], newest, with_version=False)
 
 
-def _list(call: Call) -> Response:
+def _list(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/keys/read/action")
     documents = _read_page(call, hsm, keystore.KEY)
     return _respond_with_page(
@@ -214,7 +218,7 @@ def _list(call: Call) -> Response:
     )
 
 
-def _list_versions(call: Call) -> Response:
+def _list_versions(call: LabCall) -> Response:
     hsm, document, _ = _find_key(call, "/keys/read/action")
     after = call.request.query.get("$skiptoken", "")
     items = []
@@ -226,7 +230,7 @@ def _list_versions(call: Call) -> Response:
     return _respond_with_page(call, items)
 
 
-def _update(call: Call) -> Response:
+def _update(call: LabCall) -> Response:
     hsm, document, version = _find_key(call, "/keys/write/action")
     body = call.request.json_object()
     requested = body.get("attributes") or {}
@@ -246,7 +250,7 @@ def _update(call: Call) -> Response:
     return _respond_with_key(call, hsm, document, version)
 
 
-def _rotate(call: Call) -> Response:
+def _rotate(call: LabCall) -> Response:
     hsm, document, _ = _find_key(call, "/keys/rotate/action")
     if not state.is_vault(hsm) and "rotation_policy" not in document:
         text = f"The key {document['name']} has no rotation policy: set one before it is rotated."
@@ -254,21 +258,21 @@ def _rotate(call: Call) -> Response:
     return _add_version(call, hsm, rotation.next_version(call.lab, call.tx.now_ms, document))
 
 
-def _get_rotation_policy(call: Call) -> Response:
+def _get_rotation_policy(call: LabCall) -> Response:
     _, document, _ = _find_key(call, "/keys/read/action")
     return _respond_with_policy(call, document)
 
 
-def _respond_with_policy(call: Call, document: keystore.KeyDocument) -> Response:
+def _respond_with_policy(call: LabCall, document: keystore.KeyDocument) -> Response:
     policy = document.get("rotation_policy", DEFAULT_POLICY)
     policy_id = f"https://{call.request.host}/keys/{document['name']}/rotationpolicy"
-    return state.answer(call, 200, {"id": policy_id, **policy})
+    return state.respond(call, 200, {"id": policy_id, **policy})
 
 
-def _set_rotation_policy(call: Call) -> Response:
+def _set_rotation_policy(call: LabCall) -> Response:
     hsm, document, _ = _find_key(call, "/keys/write/action")
     body = call.request.json_object()
-    rotation.check(body)
+    rotation.validate_policy(body)
     seconds = call.tx.now_ms // 1000
     attributes = {**(body.get("attributes") or {}), "created": seconds, "updated": seconds}
     document["rotation_policy"] = {
@@ -276,39 +280,39 @@ def _set_rotation_policy(call: Call) -> Response:
         "attributes": attributes,
     }
     call.tx.put(keystore.KEY, keystore.key_id(hsm["name"], _key_name(call)), document)
-    rotation.plan(call.tx, hsm, document)
+    rotation.schedule_rotation(call.tx, hsm, document)
     _record_write(call, "hsm.key.rotation-policy", hsm, document["name"])
     return _respond_with_policy(call, document)
 
 
-def _deleted_bundle(call: Call, hsm: dict[str, Any], document: dict[str, Any]) -> dict[str, Any]:
+def _deleted_bundle(call: LabCall, hsm: dict[str, Any], document: dict[str, Any]) -> dict[str, Any]:
     newest = document["versions"][-1]
     bundle = keystore.bundle(call.tx, hsm, document["name"], newest)
     return {**bundle, **keystore.deleted_members(call.tx, hsm, document)}
 
 
-def _delete(call: Call) -> Response:
+def _delete(call: LabCall) -> Response:
     hsm, document, _ = _find_key(call, "/keys/delete")
     document["deleted"] = call.tx.now_ms // 1000
     key = keystore.key_id(hsm["name"], _key_name(call))
     call.tx.delete(keystore.KEY, key)
     call.tx.put(keystore.DELETED_KEY, key, document)
     _record_write(call, "hsm.key.delete", hsm, document["name"])
-    return state.answer(call, 200, _deleted_bundle(call, hsm, document))
+    return state.respond(call, 200, _deleted_bundle(call, hsm, document))
 
 
-def _find_deleted(call: Call, hsm: dict[str, Any]) -> dict[str, Any]:
+def _find_deleted(call: LabCall, hsm: dict[str, Any]) -> dict[str, Any]:
     name = _key_name(call)
     missing = LabFault(404, "KeyNotFound", f"Deleted Key not found: {name}")
     return call.tx.require(keystore.DELETED_KEY, keystore.key_id(hsm["name"], name), missing)
 
 
-def _get_deleted(call: Call) -> Response:
+def _get_deleted(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/keys/deletedKeys/read/action")
-    return state.answer(call, 200, _deleted_bundle(call, hsm, _find_deleted(call, hsm)))
+    return state.respond(call, 200, _deleted_bundle(call, hsm, _find_deleted(call, hsm)))
 
 
-def _list_deleted(call: Call) -> Response:
+def _list_deleted(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/keys/deletedKeys/read/action")
     items = [
         (
@@ -323,7 +327,7 @@ def _list_deleted(call: Call) -> Response:
     return _respond_with_page(call, items)
 
 
-def _recover(call: Call) -> Response:
+def _recover(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/keys/deletedKeys/recover/action")
     document = _find_deleted(call, hsm)
     del document["deleted"]
@@ -334,7 +338,7 @@ def _recover(call: Call) -> Response:
     return _respond_with_key(call, hsm, document, document["versions"][-1])
 
 
-def _purge(call: Call) -> Response:
+def _purge(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/keys/deletedKeys/delete")
     document = _find_deleted(call, hsm)
     _, protected = state.deletion_policy(call.tx, hsm)
@@ -342,18 +346,18 @@ def _purge(call: Call) -> Response:
         raise LabFault(403, "Forbidden", "Purge protection is on; the key cannot be purged.")
     call.tx.delete(keystore.DELETED_KEY, keystore.key_id(hsm["name"], _key_name(call)))
     _record_write(call, "hsm.key.purge", hsm, document["name"])
-    return replace(state.answer(call, 204, None), body=b"")
+    return replace(state.respond(call, 204, None), body=b"")
 
 
-def _backup(call: Call) -> Response:
+def _backup(call: LabCall) -> Response:
     hsm, document, _ = _find_key(call, "/keys/backup/action")
     compact = seal_direct(
         _backup_protection_key(call, hsm), json.dumps(document).encode(), BACKUP_KID
     )
-    return state.answer(call, 200, {"value": b64(compact.encode())})
+    return state.respond(call, 200, {"value": b64(compact.encode())})
 
 
-def _backup_protection_key(call: Call, hsm: dict[str, Any]) -> bytes:
+def _backup_protection_key(call: LabCall, hsm: dict[str, Any]) -> bytes:
     """Return the key that encrypts the backup of a single key.
 
     For an HSM it is derived from the security domain, so that any HSM of the same domain can
@@ -367,7 +371,7 @@ def _backup_protection_key(call: Call, hsm: dict[str, Any]) -> bytes:
     return derive(bytes.fromhex(secret["value"]), f"{geography_of(hsm['location'])}/{subscription}")
 
 
-def _restore(call: Call) -> Response:
+def _restore(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/keys/restore/action")
     try:
         compact = unb64(str(call.request.json_object().get("value"))).decode()

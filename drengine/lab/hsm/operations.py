@@ -34,7 +34,7 @@ from drengine.lab.blob import domain as blob
 from drengine.lab.hsm import keystore, regions, roles, rotation, state
 from drengine.lab.hsm.domain import protection_key
 from drengine.lab.http_messages import LabFault, Response
-from drengine.lab.service import Call, Lab, hsm_routes
+from drengine.lab.service import Lab, LabCall, hsm_routes
 from drengine.lab.settings import Settings
 from drengine.lab.store import Tx
 
@@ -149,7 +149,7 @@ def _new_job(kind: str, verb: str, now_ms: int) -> dict[str, Any]:
 
 
 def _begin_requested_job(
-    call: Call, hsm: dict[str, Any], kind: str, **payload: Any
+    call: LabCall, hsm: dict[str, Any], kind: str, **payload: Any
 ) -> dict[str, Any]:
     """Begin a request's job, apply an injected fault to it, and record it for the call log."""
     job, _ = begin(call.tx, call.lab.settings, hsm, kind, **payload)
@@ -161,10 +161,10 @@ def _begin_requested_job(
     return job
 
 
-def _respond_accepted(call: Call, job: dict[str, Any]) -> Response:
+def _respond_accepted(call: LabCall, job: dict[str, Any]) -> Response:
     url = f"https://{call.request.host}/{job['kind']}/{job['jobId']}/pending"
     headers = {"azure-asyncoperation": url, **call.retry_headers(own=True)}
-    return state.answer(call, 202, _job_body(job), headers)
+    return state.respond(call, 202, _job_body(job), headers)
 
 
 def _job_body(job: dict[str, Any]) -> dict[str, Any]:
@@ -174,7 +174,7 @@ def _job_body(job: dict[str, Any]) -> dict[str, Any]:
     return {name: job[name] for name in names}
 
 
-def _start_backup(call: Call) -> Response:
+def _start_backup(call: LabCall) -> Response:
     hsm = state.load_active(call, "/backup/start/action")
     storage = storage_of(call.request.json_object())
     folder = folder_name(hsm["display_name"], call.tx.now_ms, call.lab.settings)
@@ -184,14 +184,14 @@ def _start_backup(call: Call) -> Response:
     )
 
 
-def _require_precheck_support(call: Call) -> None:
+def _require_precheck_support(call: LabCall) -> None:
     """Raise a 404 if the request's API version has no pre-backup and pre-restore checks."""
     version = call.request.query.get("api-version", "")
     if version in _API_VERSIONS_WITHOUT_PRECHECKS:
         raise LabFault(404, "NotFound", f"The version {version} has no such operation.")
 
 
-def _start_prebackup(call: Call) -> Response:
+def _start_prebackup(call: LabCall) -> Response:
     _require_precheck_support(call)
     hsm = state.load_active(call, "/backup/start/action")
     storage = storage_of(call.request.json_object())
@@ -207,7 +207,7 @@ def folder_name(hsm: str, now_ms: int, settings: Settings) -> str:
     return f"mhsm-{name}-{moment:%Y%m%d%H%M%S}{moment.microsecond // 10_000:02}"
 
 
-def _parse_restore_request(call: Call, folder_member: str) -> dict[str, Any]:
+def _parse_restore_request(call: LabCall, folder_member: str) -> dict[str, Any]:
     body = call.request.json_object()
     folder = str(body.get(folder_member) or "").strip("/")
     if not folder:
@@ -218,7 +218,7 @@ def _parse_restore_request(call: Call, folder_member: str) -> dict[str, Any]:
     return {"storage": storage_of(parameters), "folder": folder}
 
 
-def _start_restore(call: Call) -> Response:
+def _start_restore(call: LabCall) -> Response:
     hsm = state.load_active(call, "/restore/start/action")
     request = _parse_restore_request(call, "folderToRestore")
     settings = call.lab.settings
@@ -232,7 +232,7 @@ def _start_restore(call: Call) -> Response:
     )
 
 
-def _start_prerestore(call: Call) -> Response:
+def _start_prerestore(call: LabCall) -> Response:
     _require_precheck_support(call)
     hsm = state.load_active(call, "/restore/start/action")
     request = _parse_restore_request(call, "folderToRestore")
@@ -241,7 +241,7 @@ def _start_prerestore(call: Call) -> Response:
     )
 
 
-def _start_selective_restore(call: Call) -> Response:
+def _start_selective_restore(call: LabCall) -> Response:
     name = call.match["name"]
     hsm = state.load_active(call, "/restore/start/action")
     request = _parse_restore_request(call, "folder")
@@ -250,7 +250,7 @@ def _start_selective_restore(call: Call) -> Response:
     )
 
 
-def _get_job_status(call: Call) -> Response:
+def _get_job_status(call: LabCall) -> Response:
     kind = call.match["kind"].lower()
     hsm = state.load(call)
     roles.require(call, hsm["name"], f"/{kind}/status/action")
@@ -258,7 +258,7 @@ def _get_job_status(call: Call) -> Response:
         state.refuse_while_restoring(call, hsm)
     missing = LabFault(404, "NotFound", f"There is no {kind} job of that id.")
     job = call.tx.require(JOB_DOC, f"{hsm['name']}/{kind}/{call.match['job'].lower()}", missing)
-    return state.answer(call, 200, _job_body(job), call.retry_headers())
+    return state.respond(call, 200, _job_body(job), call.retry_headers())
 
 
 def check_backup_prerequisite(settings: Settings, hsm: dict[str, Any], now_ms: int) -> str | None:
@@ -389,7 +389,7 @@ def _do_restore(
     if reason is not None:
         raise BackupError(reason)
     contents = _read_backup(tx, hsm, payload)
-    tx = regions.seen_from(tx, hsm, regions.writing_region(tx, hsm), lab.settings)
+    tx = regions.region_view(tx, hsm, regions.writing_region(tx, hsm), lab.settings)
     for name, kind in _CONTENTS.items():
         for key, _ in tx.find(kind, f"{hsm['name']}/"):
             tx.delete(kind, key)
@@ -397,7 +397,7 @@ def _do_restore(
             tx.put(kind, f"{hsm['name']}/{key}", document)
     for document in contents.keys.values():
         if document.get("rotation_policy"):
-            rotation.plan(tx, hsm, document)
+            rotation.schedule_rotation(tx, hsm, document)
 
 
 def _do_selective_restore(
@@ -405,7 +405,7 @@ def _do_selective_restore(
 ) -> None:
     """Restore the versions of one key that the HSM doesn't have; existing versions stay."""
     contents = _read_backup(tx, hsm, payload)
-    tx = regions.seen_from(tx, hsm, regions.writing_region(tx, hsm), lab.settings)
+    tx = regions.region_view(tx, hsm, regions.writing_region(tx, hsm), lab.settings)
     name = payload["key"].lower()
     backed_up = contents.keys.get(name)
     if backed_up is None:

@@ -152,7 +152,7 @@ class RegionTx(Tx):
         self._inner.put(LAG, lag_key, {"region": self._region, "history": pending_writes})
 
 
-def seen_from(tx: Tx, hsm: dict[str, Any], region: str, settings: Settings) -> Tx:
+def region_view(tx: Tx, hsm: dict[str, Any], region: str, settings: Settings) -> Tx:
     """Return the transaction as a region of an HSM sees it."""
     if not hsm.get("regions"):
         return tx

@@ -14,7 +14,7 @@ from typing import Any, Final
 from drengine.lab import entra
 from drengine.lab.hsm import vault_access
 from drengine.lab.http_messages import LabFault
-from drengine.lab.service import Call
+from drengine.lab.service import LabCall
 from drengine.lab.store import Tx
 
 ASSIGNMENT: Final = "hsm.role"
@@ -92,7 +92,7 @@ _ROLES: Final = {
 BUILT_IN: Final = {role: (name, tuple(text.split())) for role, (name, text) in _ROLES.items()}
 
 
-def require(call: Call, hsm: str, action: str, scope: str = "/") -> None:
+def require(call: LabCall, hsm: str, action: str, scope: str = "/") -> None:
     """Raise a 403 unless the caller may perform a data action, such as `/keys/wrap/action`.
 
     `hsm` is the HSM's lower-cased name, `scope` is `/`, `/keys` or `/keys/{name}`.
@@ -112,7 +112,7 @@ def require(call: Call, hsm: str, action: str, scope: str = "/") -> None:
         )
 
 
-def _require_on_vault(call: Call, name: str, caller: str, action: str) -> None:
+def _require_on_vault(call: LabCall, name: str, caller: str, action: str) -> None:
     vault = call.tx.get("hsm", name)
     if vault is None or not vault_access.is_allowed(call.tx, vault, caller, action):
         permissions = "/".join(vault_access.PERMISSIONS.get(action, (action,)))

@@ -34,7 +34,7 @@ def period_seconds(text: str) -> int:
     return days * _DAY_SECONDS
 
 
-def check(policy: dict[str, Any]) -> None:
+def validate_policy(policy: dict[str, Any]) -> None:
     """Raise a 400 if a policy has an invalid duration, or makes each new version due at once."""
     lifetime = (policy.get("attributes") or {}).get("expiryTime")
     triggers = [action.get("trigger") or {} for action in policy.get("lifetimeActions") or ()]
@@ -80,7 +80,7 @@ def _due_seconds(document: dict[str, Any]) -> int | None:
     return min(due_times, default=None)
 
 
-def plan(tx: Tx, hsm: dict[str, Any], document: dict[str, Any]) -> None:
+def schedule_rotation(tx: Tx, hsm: dict[str, Any], document: dict[str, Any]) -> None:
     """Store when a key rotates next and schedule the job, or clear the time if it doesn't."""
     seconds = _due_seconds(document)
     key = keystore.key_id(hsm["name"], document["name"])
@@ -127,6 +127,6 @@ def _rotate(lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
         return
     version = next_version(lab, tx.now_ms, document)
     document = keystore.add_version(tx, hsm["name"], document["name"], version)
-    plan(tx, hsm, document)
+    schedule_rotation(tx, hsm, document)
     target = f"{hsm['name']}/{document['name']}/{version['version']}"
     tx.log_effect("hsm.key.rotated", target, {"cause": "policy"})

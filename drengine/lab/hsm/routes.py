@@ -6,10 +6,10 @@ from typing import Final
 
 from drengine.lab.hsm import adminapi, keyops, keysapi, operations, rotation, securitydomain, state
 from drengine.lab.http_messages import Response
-from drengine.lab.service import Call, Route, hsm_routes
+from drengine.lab.service import LabCall, Route, hsm_routes
 
 
-def _get_root(call: Call) -> Response:
+def _get_root(call: LabCall) -> Response:
     state.load(call)
     return Response(200, {"content-type": "text/plain"}, b"OK")
 

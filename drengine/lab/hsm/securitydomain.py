@@ -26,7 +26,7 @@ from drengine.lab.hsm.domain import (
 )
 from drengine.lab.hsm.jose import JoseError, unb64
 from drengine.lab.http_messages import LabFault, Response
-from drengine.lab.service import Call, Lab, hsm_routes
+from drengine.lab.service import Lab, LabCall, hsm_routes
 
 JOB: Final = "hsm.domain"
 MIN_KEY_BITS: Final = 2048
@@ -37,19 +37,19 @@ _CONFIRMING_TEXT: Final = "The Security Domain is being confirmed."
 _RESTORING_TEXT: Final = "The Security Domain is being restored."
 
 
-def _load_hsm(call: Call, action: str) -> dict[str, Any]:
+def _load_hsm(call: LabCall, action: str) -> dict[str, Any]:
     hsm = state.load(call)
     state.refuse_while_restoring(call, hsm)
     roles.require(call, hsm["name"], action)
     return hsm
 
 
-def _polling_headers(call: Call, operation: str) -> dict[str, str]:
+def _polling_headers(call: LabCall, operation: str) -> dict[str, str]:
     url = f"https://{call.request.host}/securitydomain/{operation}/pending?api-version=7.2"
     return {"azure-asyncoperation": url, **call.retry_headers()}
 
 
-def _download(call: Call) -> Response:
+def _download(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/securitydomain/download/action")
     phase = state.phase(hsm, call.tx.now_ms)
     if phase == state.RESTORING_DOMAIN:
@@ -65,7 +65,7 @@ def _download(call: Call) -> Response:
     domain_file = wrap_domain(state.domain_of(call.tx, hsm), certificates, required)
     call.effect, call.target = "hsm.domain.download", hsm["name"]
     headers = _polling_headers(call, "download")
-    return state.answer(call, 202, {"value": domain_file}, headers)
+    return state.respond(call, 202, {"value": domain_file}, headers)
 
 
 def _parse_custodians(body: dict[str, Any]) -> tuple[list[x509.Certificate], int]:
@@ -101,7 +101,7 @@ def _decode_integer(text: Any) -> int:
         return -1
 
 
-def _get_exchange_key(call: Call) -> Response:
+def _get_exchange_key(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/securitydomain/transferkey/read")
     _require_not_active(call, hsm)
     renews_key = call.lab.settings.transfer_key_on_reget == "new"
@@ -112,10 +112,10 @@ def _get_exchange_key(call: Call) -> Response:
         state.store(call.tx, hsm)
     key = json.dumps(transfer_jwk(hsm["exchange"]), separators=(",", ":"))
     # Contrary to its specification, the service sends the JWK as a string inside the JSON.
-    return state.answer(call, 200, {"key_format": "jwk", "transfer_key": key})
+    return state.respond(call, 200, {"key_format": "jwk", "transfer_key": key})
 
 
-def _require_not_active(call: Call, hsm: dict[str, Any]) -> None:
+def _require_not_active(call: LabCall, hsm: dict[str, Any]) -> None:
     phase = state.phase(hsm, call.tx.now_ms)
     if phase == state.NOT_ACTIVATED:
         return
@@ -126,7 +126,7 @@ def _require_not_active(call: Call, hsm: dict[str, Any]) -> None:
     raise LabFault(status, code, "The Managed HSM has been activated already.")
 
 
-def _upload(call: Call) -> Response:
+def _upload(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/securitydomain/upload/action")
     _require_not_active(call, hsm)
     restore_blob = call.request.json_object().get("value")
@@ -148,17 +148,17 @@ def _upload(call: Call) -> Response:
     call.tx.schedule(JOB, {"hsm": hsm["name"], "expect": state.RESTORING_DOMAIN}, due)
     call.effect, call.target = "hsm.domain.upload", hsm["name"]
     headers = _polling_headers(call, "upload")
-    return state.answer(call, 202, hsm["pending"], headers)
+    return state.respond(call, 202, hsm["pending"], headers)
 
 
-def _get_operation_status(call: Call) -> Response:
+def _get_operation_status(call: LabCall) -> Response:
     operation = call.match["operation"].lower()
     hsm = _load_hsm(call, f"/securitydomain/{operation}/read")
     operation_status = hsm.get("pending")
     if operation_status is None:
         raise LabFault(404, "NotFound", "No security domain operation has been started.")
     headers = _polling_headers(call, operation)
-    return state.answer(call, 200, operation_status, headers)
+    return state.respond(call, 200, operation_status, headers)
 
 
 def finish(lab: Lab, payload: dict[str, Any]) -> None:

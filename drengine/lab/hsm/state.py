@@ -13,7 +13,7 @@ from typing import Any, Final
 from drengine.lab.hsm import network, regions, roles
 from drengine.lab.hsm.domain import TAGS, fingerprint
 from drengine.lab.http_messages import Auth, LabFault, Response, Unreachable, json_response
-from drengine.lab.service import HSM_HOST, Call
+from drengine.lab.service import HSM_HOST, LabCall
 from drengine.lab.store import Tx
 
 HSM: Final = "hsm"
@@ -35,7 +35,7 @@ ACTIVE: Final = "active"
 DELETED: Final = "deleted"
 
 
-def hsm_name(call: Call) -> str:
+def hsm_name(call: LabCall) -> str:
     """Return the lower-cased name from the host of the request."""
     host = call.request.host
     if host.endswith(f".{VAULT_ZONE}"):
@@ -63,7 +63,7 @@ def phase(hsm: dict[str, Any], now_ms: int) -> str:
     return stored_phase
 
 
-def load(call: Call) -> dict[str, Any]:
+def load(call: LabCall) -> dict[str, Any]:
     """Return the document of the HSM or vault that a request addresses.
 
     Also replace `call.tx` with the serving region's view. Raise `Unreachable` if no region serves
@@ -83,13 +83,13 @@ def load(call: Call) -> dict[str, Any]:
         raise Unreachable
     if call.lab.settings.enforce_firewall:
         network.require_access(call.tx, hsm, origin)
-    call.tx = regions.seen_from(call.tx, hsm, region, call.lab.settings)
+    call.tx = regions.region_view(call.tx, hsm, region, call.lab.settings)
     if phase(hsm, call.tx.now_ms) == PROVISIONING:
         raise LabFault(503, "ServiceUnavailable", "The Managed HSM is being provisioned.")
     return hsm
 
 
-def load_active(call: Call, action: str, *, scope: str = "/") -> dict[str, Any]:
+def load_active(call: LabCall, action: str, *, scope: str = "/") -> dict[str, Any]:
     """Return the HSM's document as `load` does, for a request that performs a data action.
 
     Raise a `LabFault` if the HSM isn't activated or is being restored, or if the caller may not
@@ -105,7 +105,7 @@ def load_active(call: Call, action: str, *, scope: str = "/") -> dict[str, Any]:
     return hsm
 
 
-def refuse_while_restoring(call: Call, hsm: dict[str, Any]) -> None:
+def refuse_while_restoring(call: LabCall, hsm: dict[str, Any]) -> None:
     """Refuse a data-plane call during a restore."""
     if hsm.get("restoring") is None:
         return
@@ -142,8 +142,8 @@ def deletion_policy(tx: Tx, hsm: dict[str, Any]) -> tuple[int, bool]:
     return days, bool(properties.get("enablePurgeProtection"))
 
 
-def answer(
-    call: Call, status: int, body: object, headers: Mapping[str, str] | None = None
+def respond(
+    call: LabCall, status: int, body: object, headers: Mapping[str, str] | None = None
 ) -> Response:
     """Return a JSON response with the headers of the real data plane."""
     standard_headers = {

@@ -12,8 +12,8 @@ from urllib.parse import urlencode
 
 from drengine.lab import activity_log
 from drengine.lab.http_messages import Response, json_response
-from drengine.lab.service import Call, type_of
-from drengine.lab.sql.faults import Refusal
+from drengine.lab.service import LabCall, type_of
+from drengine.lab.sql.faults import SqlRefusal
 from drengine.lab.sql.names import scope_of, time_text
 from drengine.lab.store import Tx
 
@@ -30,7 +30,7 @@ Doc = dict[str, Any]
 
 
 def make_inaccessible(
-    tx: Tx, instance_key: str, database: Doc, refusal: Refusal, uri: str, role: str
+    tx: Tx, instance_key: str, database: Doc, refusal: SqlRefusal, uri: str, role: str
 ) -> None:
     """Mark a database as inaccessible and record why; the caller saves it.
 
@@ -80,7 +80,7 @@ def make_accessible(tx: Tx, instance_key: str, database: Doc, cause: str) -> Non
     _record_event(tx, database, _REGAINED, "Succeeded", "")
 
 
-def record_failure(tx: Tx, database: Doc, refusal: Refusal) -> None:
+def record_failure(tx: Tx, database: Doc, refusal: SqlRefusal) -> None:
     """Record that a database could not be made accessible."""
     _record_event(tx, database, _REGAINED, "Started", "")
     _record_event(tx, database, _REGAINED, "Failed", refusal.message)
@@ -95,7 +95,7 @@ def _record_event(tx: Tx, database: Doc, event: str, status: str, text: str) -> 
     activity_log.record(tx, database["id"], operation, status, **details)
 
 
-def list_events(call: Call) -> Response:
+def list_events(call: LabCall) -> Response:
     """Return a page of a subscription's activity log, the newest event first."""
     subscription = call.match["sub"].lower()
     query = call.request.query

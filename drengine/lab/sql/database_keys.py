@@ -39,7 +39,7 @@ class Ring:
     linked: tuple[tuple[str, str], ...]
     refused: dict[str, KeyRefused] = field(default_factory=dict)
 
-    def open_dek(self, database: state.Doc, *, spares: bool) -> tuple[bytes, str]:
+    def unwrap_dek(self, database: state.Doc, *, spares: bool) -> tuple[bytes, str]:
         """Return a database's DEK and the URI of the key that unwrapped it.
 
         The URI is empty for the service-managed key. With `spares`, other linked keys of the same
@@ -57,10 +57,10 @@ class Ring:
                 first_refusal = first_refusal or refused
         raise first_refusal or self.refused[database["key_uri"]]
 
-    def can_open(self, database: state.Doc) -> bool:
+    def can_unwrap(self, database: state.Doc) -> bool:
         """Return whether the database's own key, or a linked key of the same material, works."""
         try:
-            self.open_dek(database, spares=True)
+            self.unwrap_dek(database, spares=True)
         except KeyRefused:
             return False
         return True
@@ -78,7 +78,7 @@ class Ring:
     def _unwrap_and_verify(self, database: state.Doc, uri: str, wrapped: bytes) -> bytes:
         dek = keycalls.use_key(self.lab, self.caller, uri, "unwrapkey", wrapped)
         try:
-            encrypted_rows.open_rows(dek, database["name"], database["rows"])
+            encrypted_rows.decrypt_rows(dek, database["name"], database["rows"])
         except encrypted_rows.WrongKey:
             reason = refusal("AzureKeyVaultKeyThumbprintIsDifferent", uri=uri)
             raise KeyRefused(reason) from None

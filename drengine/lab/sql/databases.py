@@ -12,7 +12,7 @@ from typing import Any, Final
 from drengine.lab.azure_regions import region_key
 from drengine.lab.hsm import regions
 from drengine.lab.http_messages import LabFault, Response, Unreachable, json_response
-from drengine.lab.service import Call, Lab, resource
+from drengine.lab.service import Lab, LabCall, resource
 from drengine.lab.sql import (
     activity,
     arm_documents,
@@ -22,7 +22,7 @@ from drengine.lab.sql import (
     operations,
     state,
 )
-from drengine.lab.sql.faults import Refusal, fault, refusal
+from drengine.lab.sql.faults import SqlRefusal, fault, refusal
 from drengine.lab.sql.keycalls import KeyRefused
 from drengine.lab.store import Tx
 
@@ -45,9 +45,9 @@ _RETENTION_DAYS: Final = range(1, 36)
 _WEEKS_OF_YEAR: Final = range(1, 53)
 
 
-def list_all(call: Call) -> Response:
+def list_all(call: LabCall) -> Response:
     """List the databases of an instance, including the inaccessible databases."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     databases = [database for _, database in state.databases(call.tx, key)]
     if state.is_server(key):
         databases.append(_MASTER)
@@ -55,9 +55,9 @@ def list_all(call: Call) -> Response:
     return json_response(200, {"value": bodies})
 
 
-def list_inaccessible(call: Call) -> Response:
+def list_inaccessible(call: LabCall) -> Response:
     """List the inaccessible databases of an instance."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     databases = [
         database
         for _, database in state.databases(call.tx, key)
@@ -68,7 +68,7 @@ def list_inaccessible(call: Call) -> Response:
     )
 
 
-def list_long_term_backups_of_region(call: Call) -> Response:
+def list_long_term_backups_of_region(call: LabCall) -> Response:
     """List the backups in long-term retention of a subscription's region."""
     subscription = call.request.path.lower().partition("/providers/")[0] + "/"
     region = region_key(call.match["loc"])
@@ -83,9 +83,9 @@ def list_long_term_backups_of_region(call: Call) -> Response:
     return json_response(200, {"value": backups})
 
 
-def list_long_term_backups(call: Call) -> Response:
+def list_long_term_backups(call: LabCall) -> Response:
     """List an instance's backups in long-term retention."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     age_ms = int(call.lab.settings.long_term_backup_age * 1000)
     databases = state.databases(call.tx, key) if age_ms else []
     return json_response(
@@ -99,15 +99,15 @@ def list_long_term_backups(call: Call) -> Response:
     )
 
 
-def show(call: Call) -> Response:
+def show(call: LabCall) -> Response:
     """Handle GET of a database."""
     _, instance, database = called_database(call)
     return json_response(200, arm_documents.database_body(instance, database))
 
 
-def called_database(call: Call) -> tuple[str, state.Doc, state.Doc]:
+def called_database(call: LabCall) -> tuple[str, state.Doc, state.Doc]:
     """Return instance key, instance and database that a request names, or raise a 404."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     name = call.match["db"]
     database = call.tx.get(state.DATABASES, state.database_key(key, name))
     if database is None and state.is_server(key) and name.lower() == _MASTER["name"]:
@@ -117,7 +117,7 @@ def called_database(call: Call) -> tuple[str, state.Doc, state.Doc]:
     return key, instance, database
 
 
-def writable_database(call: Call) -> tuple[str, state.Doc, state.Doc]:
+def writable_database(call: LabCall) -> tuple[str, state.Doc, state.Doc]:
     """Return the same as `called_database`, but refuse an inaccessible database.
 
     An inaccessible database can only be deleted.
@@ -128,7 +128,7 @@ def writable_database(call: Call) -> tuple[str, state.Doc, state.Doc]:
     return key, instance, database
 
 
-def change(call: Call) -> Response:
+def change(call: LabCall) -> Response:
     """Handle PATCH of a managed database, which replaces its tags."""
     key, instance, database = writable_database(call)
     call.effect, call.target = "sql.database.update", f"{instance['name']}/{database['name']}"
@@ -139,9 +139,9 @@ def change(call: Call) -> Response:
     return json_response(200, arm_documents.database_body(instance, database))
 
 
-def delete(call: Call) -> Response:
+def delete(call: LabCall) -> Response:
     """Handle DELETE of a database. An online replica is refused: delete it on the primary."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     database = call.tx.get(state.DATABASES, state.database_key(key, call.match["db"]))
     if database is None:
         return Response(204)
@@ -168,7 +168,7 @@ def delete_job(lab: Lab, payload: dict[str, Any]) -> None:
         instance = state.instance(tx, key)
         database = tx.get(state.DATABASES, state.database_key(key, name))
         ring = database_keys.ring_of(lab, tx, key, instance)
-    has_key = database is None or ring.can_open(database)
+    has_key = database is None or ring.can_unwrap(database)
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
@@ -192,7 +192,7 @@ def _remove_with_replica(tx: Tx, payload: dict[str, Any]) -> None:
     operations.finish(tx, payload)
 
 
-def show_encryption(call: Call) -> Response:
+def show_encryption(call: LabCall) -> Response:
     """Handle GET of a database's encryption state, singly or as a list. It is always enabled."""
     _, instance, database = called_database(call)
     body = _encryption_body(instance, database)
@@ -200,7 +200,7 @@ def show_encryption(call: Call) -> Response:
     return json_response(200, body if is_single else {"value": [body]})
 
 
-def set_encryption(call: Call) -> Response:
+def set_encryption(call: LabCall) -> Response:
     """Handle PUT of a database's encryption state; only `Enabled` is accepted."""
     _, instance, database = called_database(call)
     requested = (call.request.json_object().get("properties") or {}).get("state")
@@ -214,7 +214,7 @@ def _encryption_body(instance: state.Doc, database: state.Doc) -> dict[str, Any]
     return resource(arm_id, properties={"state": "Enabled"})
 
 
-def show_retention(call: Call) -> Response:
+def show_retention(call: LabCall) -> Response:
     """Handle GET of a database's short-term or long-term backup retention policy."""
     key, instance, database = called_database(call)
     policy = _requested_policy_name(call)
@@ -224,7 +224,7 @@ def show_retention(call: Call) -> Response:
     return json_response(200, resource(path, properties=properties))
 
 
-def _requested_policy_name(call: Call) -> str:
+def _requested_policy_name(call: LabCall) -> str:
     return _SHORT_TERM if call.match["policy"].lower() == _SHORT_TERM.lower() else _LONG_TERM
 
 
@@ -237,7 +237,7 @@ def _default_retention(lab: Lab, database: state.Doc, policy: str) -> dict[str, 
     )
 
 
-def set_retention(call: Call) -> Response:
+def set_retention(call: LabCall) -> Response:
     """Handle PUT of a backup retention policy, which replaces all of its fields."""
     key, instance, database = writable_database(call)
     policy = _requested_policy_name(call)
@@ -290,10 +290,10 @@ def set_retention_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
     operations.finish(tx, payload)
 
 
-def reevaluate(call: Call) -> Response:
+def reevaluate(call: LabCall) -> Response:
     """Handle `reevaluateInaccessibleDatabaseState` of an instance or of one database."""
     name = call.match.groupdict().get("db")
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     if name:
         called_database(call)
     call.effect, call.target = "sql.reevaluate", f"{instance['name']}/{name or '*'}"
@@ -336,7 +336,7 @@ def _inaccessible_databases(tx: Tx, key: str, name: str | None) -> list[tuple[st
 
 def _reopen(
     ring: database_keys.Ring, instance: state.Doc, database: state.Doc, role: str
-) -> str | Refusal:
+) -> str | SqlRefusal:
     """Return the URI of the key that unwraps a database's DEK, or why it stays inaccessible."""
     role_before = database["inaccessible"]["role"]
     # Only a failover changes the role. After a group was dropped, the role doesn't matter.
@@ -357,7 +357,7 @@ def _reopen(
     if not ring.caller.principal_id:
         return refusal("AzureKeyVaultNoServerIdentity", server=instance["name"])
     try:
-        return ring.open_dek(database, spares=True)[1]
+        return ring.unwrap_dek(database, spares=True)[1]
     except KeyRefused as refused:
         return refusal(
             "ManagedInstanceNoConditionToMakeDatabaseAccessible",
@@ -367,7 +367,7 @@ def _reopen(
 
 
 def _finish_reevaluation(
-    lab: Lab, tx: Tx, payload: dict[str, Any], outcomes: dict[str, str | Refusal]
+    lab: Lab, tx: Tx, payload: dict[str, Any], outcomes: dict[str, str | SqlRefusal]
 ) -> None:
     """Store each database's outcome and end the operation; it fails with the first refusal.
 
@@ -375,7 +375,7 @@ def _finish_reevaluation(
     `late_heal_drops` says.
     """
     key = payload["instance"]
-    first_refusal: Refusal | None = None
+    first_refusal: SqlRefusal | None = None
     any_healed_late = False
     window_ms = int(lab.settings.autoheal_window * 1000)
     for database_key, outcome in outcomes.items():
@@ -406,7 +406,7 @@ def _finish_reevaluation(
     operations.finish(tx, payload, refusal=first_refusal, result=body)
 
 
-def canary(call: Call) -> Response:
+def canary(call: LabCall) -> Response:
     """Return the decrypted canary rows of a database, the lab's substitute for a SQL query.
 
     The HSM unwraps the DEK for every request. That happens outside the transaction, after which
@@ -434,10 +434,10 @@ def canary(call: Call) -> Response:
 
 def _decrypt_rows(ring: database_keys.Ring, database: state.Doc) -> list[dict[str, Any]]:
     try:
-        dek, _ = ring.open_dek(database, spares=False)
+        dek, _ = ring.unwrap_dek(database, spares=False)
     except KeyRefused:
         raise _cannot_open_fault(database["name"]) from None
-    return encrypted_rows.open_rows(dek, database["name"], database["rows"])
+    return encrypted_rows.decrypt_rows(dek, database["name"], database["rows"])
 
 
 def _cannot_open_fault(name: str) -> LabFault:

@@ -47,7 +47,7 @@ def new_rows(dek: bytes, database: str) -> list[dict[str, str | int]]:
     return rows
 
 
-def open_rows(dek: bytes, database: str, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def decrypt_rows(dek: bytes, database: str, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Decrypt canary rows, or raise `WrongKey`."""
     opened = []
     try:

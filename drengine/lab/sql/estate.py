@@ -28,9 +28,9 @@ from drengine.lab.service import Lab
 from drengine.lab.settings import Settings
 from drengine.lab.spec import MAIN, ConsumerSpec, EstateSpec, InstanceSpec
 from drengine.lab.sql import encrypted_rows, failover, key_checks, keys, state
-from drengine.lab.sql.faults import Refusal
+from drengine.lab.sql.faults import SqlRefusal
 from drengine.lab.sql.instances import new_instance, protector_document
-from drengine.lab.sql.keycalls import KeyFacts
+from drengine.lab.sql.keycalls import CheckedKey
 from drengine.lab.sql.names import Scope, dns_zone_of, parse_key_uri, principal_of, scope_of
 from drengine.lab.store import Tx
 
@@ -94,7 +94,7 @@ def build(lab: Lab, spec: EstateSpec) -> None:
                 "read_only": {"failoverPolicy": "Disabled"},
             }
             outcome = failover.create_group(tx, requested)
-            if isinstance(outcome, Refusal):
+            if isinstance(outcome, SqlRefusal):
                 raise LookupError(f"{group.name}: {outcome.message}")
 
 
@@ -161,7 +161,7 @@ def _server_key_name(uri: str) -> str:
 
 def _link_versions(
     tx: Tx, holder: str, instance_key: str, name: str
-) -> list[tuple[KeyFacts, rsa.RSAPublicKey]]:
+) -> list[tuple[CheckedKey, rsa.RSAPublicKey]]:
     """Link every version of a key of an HSM or a vault; return them, the newest last."""
     missing = LookupError(f"{holder} has no key {name}")
     stored = tx.require("hsm.key", f"{holder.lower()}/{name.lower()}", missing)
@@ -169,14 +169,14 @@ def _link_versions(
     for version in stored["versions"]:
         public = encrypted_rows.public_key(version["public"])
         uri = f"https://{host_of(holder)}/keys/{name}/{version['version']}"
-        facts = KeyFacts(uri, uri, encrypted_rows.thumbprint(public))
+        facts = CheckedKey(uri, uri, encrypted_rows.thumbprint(public))
         keys.store_key(tx, instance_key, _server_key_name(uri), facts)
         linked.append((facts, public))
     return linked
 
 
 def _build_database(
-    tx: Tx, instance_id: str, name: str, facts: KeyFacts, public: rsa.RSAPublicKey
+    tx: Tx, instance_id: str, name: str, facts: CheckedKey, public: rsa.RSAPublicKey
 ) -> None:
     dek = secrets.token_bytes(encrypted_rows.DEK_BYTES)
     database = {

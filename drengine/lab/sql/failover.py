@@ -14,14 +14,14 @@ from drengine.lab.arm.scope import is_readable
 from drengine.lab.azure_regions import region_key
 from drengine.lab.hsm import regions
 from drengine.lab.http_messages import Response, json_response
-from drengine.lab.service import Call, Lab
+from drengine.lab.service import Lab, LabCall
 from drengine.lab.sql import arm_documents, database_keys, operations, state
-from drengine.lab.sql.faults import Refusal, fault, refusal
+from drengine.lab.sql.faults import SqlRefusal, fault, refusal
 from drengine.lab.sql.names import PROVIDER, scope_of
 from drengine.lab.store import Tx
 
 
-def _find_requested_group(call: Call) -> tuple[str, state.Doc, str] | None:
+def _find_requested_group(call: LabCall) -> tuple[str, state.Doc, str] | None:
     """Return key, document and local member's key of the requested group, or None."""
     path_parts = call.match
     return state.find_group(
@@ -29,24 +29,24 @@ def _find_requested_group(call: Call) -> tuple[str, state.Doc, str] | None:
     )
 
 
-def _require_requested_group(call: Call) -> tuple[str, state.Doc, str]:
+def _require_requested_group(call: LabCall) -> tuple[str, state.Doc, str]:
     group_view = _find_requested_group(call)
     if group_view is None:
         raise state.not_found("locations/instanceFailoverGroups", call.match["name"])
     return group_view
 
 
-def show(call: Call) -> Response:
+def show(call: LabCall) -> Response:
     """Handle GET of a group in one region."""
     _, group, member = _require_requested_group(call)
     return json_response(200, arm_documents.group_body(call.tx, group, member))
 
 
-def list_region(call: Call) -> Response:
+def list_region(call: LabCall) -> Response:
     """List the groups of one region and resource group."""
     path_parts = call.match
     bodies = []
-    for _, group in state.groups_near(call.tx, path_parts["rg"]):
+    for _, group in state.candidate_groups(call.tx, path_parts["rg"]):
         member = state.member_in(
             call.tx, group, path_parts["sub"], path_parts["rg"], path_parts["loc"]
         )
@@ -55,7 +55,9 @@ def list_region(call: Call) -> Response:
     return json_response(200, {"value": bodies})
 
 
-def _accept(call: Call, operation: str, job: str, payload: dict[str, Any], member: str) -> Response:
+def _accept(
+    call: LabCall, operation: str, job: str, payload: dict[str, Any], member: str
+) -> Response:
     settings = call.lab.settings
     seconds = settings.fog_failover if job == "sql.group.failover" else settings.fog_update
     call.effect, call.target = job, call.match["name"]
@@ -64,14 +66,14 @@ def _accept(call: Call, operation: str, job: str, payload: dict[str, Any], membe
     )
 
 
-def _set_busy(call: Call, key: str, group: state.Doc) -> None:
+def _set_busy(call: LabCall, key: str, group: state.Doc) -> None:
     if group["busy"]:
         raise fault("InstanceFailoverGroupBusy", name=group["name"])
     group["busy"] = True
     call.tx.put(state.GROUPS, key, group)
 
 
-def fail_over(call: Call) -> Response:
+def fail_over(call: LabCall) -> Response:
     """Handle a planned or forced failover, which must be requested on the secondary."""
     forced = call.request.path.lower().endswith("/forcefailoverallowdataloss")
     key, group, member = _require_requested_group(call)
@@ -89,7 +91,7 @@ def fail_over(call: Call) -> Response:
     return _accept(call, operation, "sql.group.failover", payload, member)
 
 
-def _check_databases_accessible(tx: Tx, *members: str) -> Refusal | None:
+def _check_databases_accessible(tx: Tx, *members: str) -> SqlRefusal | None:
     """Return a refusal for the first member that has inaccessible databases, else None."""
     for member in members:
         inaccessible_names = ", ".join(
@@ -106,7 +108,7 @@ def _check_databases_accessible(tx: Tx, *members: str) -> Refusal | None:
     return None
 
 
-def _check_regions_up(tx: Tx, group: state.Doc) -> Refusal | None:
+def _check_regions_up(tx: Tx, group: state.Doc) -> SqlRefusal | None:
     """Return a refusal if a member's region is down, else None: a planned failover needs both."""
     for role in ("primary", "secondary"):
         instance = state.instance(tx, group[role])
@@ -151,7 +153,7 @@ def failover_job(lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
     operations.finish(tx, payload, refusal=blocked, result=None if blocked else body)
 
 
-def put(call: Call) -> Response:
+def put(call: LabCall) -> Response:
     """Handle PUT of a group: create it, or change its policies."""
     properties = call.request.json_object().get("properties") or {}
     group_view = _find_requested_group(call)
@@ -162,7 +164,7 @@ def put(call: Call) -> Response:
     return _create(call, properties)
 
 
-def _reserve(call: Call, key: str, group: state.Doc, member: str) -> tuple[str, str]:
+def _reserve(call: LabCall, key: str, group: state.Doc, member: str) -> tuple[str, str]:
     """Mark a group as busy with a change and return its key and the member's key.
 
     Raise a `LabFault` if the member isn't the primary, or if the group is already busy.
@@ -181,7 +183,7 @@ def _requested_policies(properties: dict[str, Any]) -> dict[str, Any]:
     return {"read_write": read_write, "read_only": read_only}
 
 
-def _create(call: Call, properties: dict[str, Any]) -> Response:
+def _create(call: LabCall, properties: dict[str, Any]) -> Response:
     pairs = properties.get("managedInstancePairs") or []
     if len(pairs) != 1:
         raise fault("InstanceFailoverGroupCreateOrUpdateRequestUnsupportedPairCount")
@@ -222,25 +224,25 @@ def create_job(lab: Lab, payload: dict[str, Any]) -> None:
         if database["thumbprint"] in uri_by_thumbprint
     }
     has_keys = all(
-        ring.can_open({**database, "key_uri": uri_by_thumbprint[thumbprint]})
+        ring.can_unwrap({**database, "key_uri": uri_by_thumbprint[thumbprint]})
         for thumbprint, database in samples.items()
     )
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        outcome: state.Doc | Refusal
+        outcome: state.Doc | SqlRefusal
         if has_keys:
             outcome = create_group(tx, payload)
         else:
             outcome = refusal("KeyMaterialNotFoundOnRemoteServer", server=secondary["name"])
-        if isinstance(outcome, Refusal):
+        if isinstance(outcome, SqlRefusal):
             operations.finish(tx, payload, refusal=outcome)
         else:
             body = arm_documents.group_body(tx, outcome, payload["primary"])
             operations.finish(tx, payload, result=body)
 
 
-def create_group(tx: Tx, requested: dict[str, Any]) -> state.Doc | Refusal:
+def create_group(tx: Tx, requested: dict[str, Any]) -> state.Doc | SqlRefusal:
     """Write a group and the replicas of its databases; also used by the estate.
 
     Return its document, or why the secondary cannot hold the replicas.
@@ -305,7 +307,7 @@ def update_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
     operations.finish(tx, payload, result=arm_documents.group_body(tx, group, payload["member"]))
 
 
-def delete(call: Call) -> Response:
+def delete(call: LabCall) -> Response:
     """Handle DELETE of a group; the databases of both members stay."""
     group_view = _find_requested_group(call)
     if group_view is None:

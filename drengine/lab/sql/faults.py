@@ -128,7 +128,7 @@ _TEXT: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class SqlRefusal:
     """An error of SQL's resource provider, for an immediate response or the body of a poll."""
 
     code: str
@@ -148,9 +148,9 @@ def status_of(code: str) -> int:
     return _STATUS.get(code, 400)
 
 
-def refusal(code: str, **values: str) -> Refusal:
+def refusal(code: str, **values: str) -> SqlRefusal:
     """Return a refusal; every placeholder of the code's text must be given."""
-    return Refusal(code, _TEXT[code].format(**values))
+    return SqlRefusal(code, _TEXT[code].format(**values))
 
 
 def fault(code: str, **values: str) -> LabFault:

@@ -10,7 +10,7 @@ from typing import Any, Final
 from drengine.lab.arm.extensions import merge_requested_tags, respond_with_tags
 from drengine.lab.azure_regions import region_key
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import Call, Handler, Lab
+from drengine.lab.service import Handler, Lab, LabCall
 from drengine.lab.sql import arm_documents, key_checks, operations, state
 from drengine.lab.sql.faults import fault
 from drengine.lab.sql.names import PROVIDER, Scope, dns_zone_of, principal_of, scope_of
@@ -19,13 +19,13 @@ from drengine.lab.store import Tx
 _CHANGEABLE_PROPERTIES: Final = frozenset({"primaryUserAssignedIdentityId"})
 
 
-def show(call: Call) -> Response:
+def show(call: LabCall) -> Response:
     """Handle GET of an instance."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     return json_response(200, arm_documents.instance_body(call.tx, key, instance))
 
 
-def list_all(call: Call) -> Response:
+def list_all(call: LabCall) -> Response:
     """List the instances of a subscription or resource group."""
     scope_prefix = call.request.path.lower().split(PROVIDER.lower(), 1)[0] + "/"
     instances = call.tx.find(state.kind_of(call.request.path), scope_prefix)
@@ -33,9 +33,9 @@ def list_all(call: Call) -> Response:
     return json_response(200, {"value": bodies})
 
 
-def change(call: Call) -> Response:
+def change(call: LabCall) -> Response:
     """Handle PATCH of an instance: tags and identity."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     body = call.request.json_object()
     properties = body.get("properties") or {}
     unsupported = sorted(name for name, setting in properties.items() if setting is not None)
@@ -51,16 +51,16 @@ def change(call: Call) -> Response:
     return _accept_change(call, key, instance, body)
 
 
-def merge_tags(call: Call) -> Response:
+def merge_tags(call: LabCall) -> Response:
     """Handle Resource Manager's PATCH of an instance's tags, which `az tag update` sends."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     tags = merge_requested_tags(call, instance.get("tags"))
     call.effect, call.target = "sql.mi.update", instance["name"]
     state.store(call.tx, key, {**instance, "tags": tags})
     return respond_with_tags(call, tags)
 
 
-def _accept_change(call: Call, key: str, instance: state.Doc, body: dict[str, Any]) -> Response:
+def _accept_change(call: LabCall, key: str, instance: state.Doc, body: dict[str, Any]) -> Response:
     identity = _requested_identity(call, instance, body)
     payload = {"instance": key, "tags": body.get("tags"), "identity": identity}
     operation = "UpsertManagedServer"
@@ -70,7 +70,7 @@ def _accept_change(call: Call, key: str, instance: state.Doc, body: dict[str, An
     )
 
 
-def write_server(call: Call) -> Response:
+def write_server(call: LabCall) -> Response:
     """Handle PUT and PATCH of a SQL Database server: create it, or change tags and identity."""
     path_parts = call.match
     body = call.request.json_object()
@@ -125,7 +125,7 @@ def protector_document(name: str, kind: str) -> state.Doc:
 
 
 def _requested_identity(
-    call: Call, instance: state.Doc, body: dict[str, Any]
+    call: LabCall, instance: state.Doc, body: dict[str, Any]
 ) -> dict[str, Any] | None:
     """Return the instance's identity after an update, None if the request doesn't change it."""
     requested = body.get("identity")
@@ -166,9 +166,9 @@ _START_SECONDS: Final = 1200
 """About as long as Azure's documentation says."""
 
 
-def stop(call: Call) -> Response:
+def stop(call: LabCall) -> Response:
     """Handle the request to stop an instance; a member of a failover group cannot be stopped."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     if state.group_of(call.tx, instance):
         raise fault(
             "ManagementServiceStopManagedInstancePartOfFailoverGroup", server=instance["name"]
@@ -180,9 +180,9 @@ def stop(call: Call) -> Response:
     return _accept_state_change(call, key, instance, state.STOPPED, _STOP_SECONDS)
 
 
-def start(call: Call) -> Response:
+def start(call: LabCall) -> Response:
     """Handle the request to start an instance that is stopped."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     if state.state_of(instance) != state.STOPPED:
         code = "ManagementServiceStartManagedInstanceTriggeredWhileStartInProgress"
         raise fault(code, server=instance["name"])
@@ -190,7 +190,7 @@ def start(call: Call) -> Response:
 
 
 def _accept_state_change(
-    call: Call, key: str, instance: state.Doc, target_state: str, seconds: float
+    call: LabCall, key: str, instance: state.Doc, target_state: str, seconds: float
 ) -> Response:
     """Accept a start or stop, and put the instance into `Starting` or `Stopping` meanwhile."""
     if target_state == state.READY:
@@ -225,29 +225,29 @@ def turn_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
 def if_running(handler: Handler) -> Handler:
     """Return a handler that first refuses the request if its instance isn't running."""
 
-    def handle(call: Call) -> Response:
-        _, instance = state.called_instance(call)
+    def handle(call: LabCall) -> Response:
+        _, instance = state.requested_instance(call)
         state.require_running(instance)
         return handler(call)
 
     return handle
 
 
-def list_operations(call: Call) -> Response:
+def list_operations(call: LabCall) -> Response:
     """List the operation history of an instance."""
-    key, instance = state.called_instance(call)
-    history = operations.of_instance(call.tx, key)
+    key, instance = state.requested_instance(call)
+    history = operations.list_for_instance(call.tx, key)
     bodies = [
         arm_documents.operation_body(instance, operation, call.tx.now_ms) for operation in history
     ]
     return json_response(200, {"value": bodies})
 
 
-def show_operation(call: Call) -> Response:
+def show_operation(call: LabCall) -> Response:
     """Handle GET of one operation of an instance."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     guid = call.match["guid"].lower()
-    for operation in operations.of_instance(call.tx, key):
+    for operation in operations.list_for_instance(call.tx, key):
         if operation["guid"] == guid:
             return json_response(
                 200, arm_documents.operation_body(instance, operation, call.tx.now_ms)
@@ -255,7 +255,7 @@ def show_operation(call: Call) -> Response:
     raise fault("OperationIdNotFound", name=guid)
 
 
-def list_nothing(call: Call) -> Response:
+def list_nothing(call: LabCall) -> Response:
     """Return a list that is always empty in the lab, or a 404 if the instance doesn't exist."""
-    state.called_instance(call)
+    state.requested_instance(call)
     return json_response(200, {"value": []})

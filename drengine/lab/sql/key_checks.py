@@ -23,7 +23,7 @@ from typing import Any
 from drengine.lab.hsm import regions
 from drengine.lab.service import Lab
 from drengine.lab.sql import activity, database_keys, keycalls, keys, protector, state
-from drengine.lab.sql.faults import Refusal
+from drengine.lab.sql.faults import SqlRefusal
 from drengine.lab.sql.keycalls import KeyRefused
 from drengine.lab.sql.names import parse_key_uri
 from drengine.lab.store import Tx
@@ -35,7 +35,7 @@ Databases = list[tuple[str, state.Doc]]
 class _Finding:
     """The result of checking one key: `refusal` is None if the key works."""
 
-    refusal: Refusal | None
+    refusal: SqlRefusal | None
     outage: bool = False
 
 
@@ -96,10 +96,10 @@ def _check_key(ring: database_keys.Ring, databases: Databases) -> _Finding:
     sample = databases[0][1]
     try:
         keycalls.check_usable(ring.lab, ring.caller, sample["key_uri"])
-        ring.open_dek(sample, spares=False)
+        ring.unwrap_dek(sample, spares=False)
     except KeyRefused as refused:
         ring.refused[sample["key_uri"]] = refused
-        if refused.outage and ring.can_open(sample):
+        if refused.outage and ring.can_unwrap(sample):
             return _Finding(None)
         return _Finding(refused.refusal, refused.outage)
     return _Finding(None)
@@ -125,7 +125,7 @@ def _find_healed_databases(
                 continue
             if outage["since_ms"] < window_start_ms or activity.is_cut_off(database):
                 continue
-            if ring.can_open(database):
+            if ring.can_unwrap(database):
                 healed.add(key)
     return healed
 
@@ -205,7 +205,7 @@ def _follow_newest_version(lab: Lab, instance_key: str) -> None:
         _record_failed_rotation(lab, instance_key, reason)
 
 
-def _link_and_switch(lab: Lab, instance_key: str, facts: keycalls.KeyFacts) -> Refusal | None:
+def _link_and_switch(lab: Lab, instance_key: str, facts: keycalls.CheckedKey) -> SqlRefusal | None:
     parsed = parse_key_uri(facts.resolved_uri)
     if parsed is None:
         raise ValueError(f"the HSM named no key: {facts.resolved_uri}")
@@ -214,7 +214,7 @@ def _link_and_switch(lab: Lab, instance_key: str, facts: keycalls.KeyFacts) -> R
     return protector.rotate(lab, instance_key, parsed.server_key_name)
 
 
-def _record_failed_rotation(lab: Lab, instance_key: str, reason: Refusal) -> None:
+def _record_failed_rotation(lab: Lab, instance_key: str, reason: SqlRefusal) -> None:
     """Record why the protector stays, and try again at the next check."""
     with lab.store.transaction() as tx:
         instance = state.instance(tx, instance_key)

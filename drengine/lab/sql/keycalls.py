@@ -22,7 +22,7 @@ from drengine.lab.hsm import network
 from drengine.lab.hsm.jose import b64, unb64
 from drengine.lab.service import Lab
 from drengine.lab.sql import encrypted_rows
-from drengine.lab.sql.faults import Refusal, refusal
+from drengine.lab.sql.faults import SqlRefusal, refusal
 from drengine.lab.sql.names import parse_key_uri
 
 AUDIENCE: Final = "https://managedhsm.azure.net"
@@ -46,7 +46,7 @@ class Caller:
 
 
 @dataclass(frozen=True, slots=True)
-class KeyFacts:
+class CheckedKey:
     """A key that passed all checks."""
 
     uri: str
@@ -58,7 +58,7 @@ class KeyFacts:
 class KeyRefused(Exception):
     """A key cannot be used, with SQL's code and text; `outage` if its host did not respond."""
 
-    def __init__(self, refusal_: Refusal, *, outage: bool = False) -> None:
+    def __init__(self, refusal_: SqlRefusal, *, outage: bool = False) -> None:
         super().__init__(refusal_.message)
         self.refusal = refusal_
         self.outage = outage
@@ -66,7 +66,7 @@ class KeyRefused(Exception):
 
 def check_key(
     lab: Lab, caller: Caller, uri: str, *, is_new: bool, sizes: Collection[int] = SIZES
-) -> KeyFacts:
+) -> CheckedKey:
     """Check that a key can protect an instance: type, size, state, dates, wrap and unwrap.
 
     `is_new` also checks the recovery level, which applies only to a key that is being linked.
@@ -87,7 +87,7 @@ def check_key(
     wrapped = use_key(lab, caller, resolved, "wrapkey", probe)
     if use_key(lab, caller, resolved, "unwrapkey", wrapped) != probe:
         raise KeyRefused(refusal("AkvKeyOperationNotAllowed", uri=uri, operation="unwrapKey"))
-    return KeyFacts(uri, resolved, encrypted_rows.thumbprint(key))
+    return CheckedKey(uri, resolved, encrypted_rows.thumbprint(key))
 
 
 def check_usable(lab: Lab, caller: Caller, uri: str) -> None:

@@ -10,16 +10,16 @@ from __future__ import annotations
 from typing import Any
 
 from drengine.lab.http_messages import Response, json_response
-from drengine.lab.service import Call, Lab
+from drengine.lab.service import Lab, LabCall
 from drengine.lab.sql import arm_documents, keycalls, operations, state
 from drengine.lab.sql.faults import fault, refusal
 from drengine.lab.sql.names import KeyUri, parse_key_uri
 from drengine.lab.store import Tx
 
 
-def list_keys(call: Call) -> Response:
+def list_keys(call: LabCall) -> Response:
     """List the linked keys of an instance, the service-managed key last."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     bodies = [
         arm_documents.key_body(instance, linked_key)
         for _, linked_key in state.linked_keys(call.tx, key)
@@ -27,21 +27,21 @@ def list_keys(call: Call) -> Response:
     return json_response(200, {"value": [*bodies, arm_documents.service_key_body(instance)]})
 
 
-def show(call: Call) -> Response:
+def show(call: LabCall) -> Response:
     """Handle GET of one linked key."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     name = call.match["name"]
     if name.lower() == state.SERVICE_MANAGED.lower():
         return json_response(200, arm_documents.service_key_body(instance))
-    linked_key = call.tx.get(state.KEYS, state.key_key(key, name))
+    linked_key = call.tx.get(state.KEYS, state.linked_key_key(key, name))
     if linked_key is None or linked_key["visible_ms"] > call.tx.now_ms:
         raise state.not_found(f"{call.match['type']}/keys", name)
     return json_response(200, arm_documents.key_body(instance, linked_key))
 
 
-def link(call: Call) -> Response:
+def link(call: LabCall) -> Response:
     """Handle PUT of a key; linking the same name and URI again is not an error."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     uri = _requested_uri(call)
     name = call.match["name"]
     _check_unique(call.tx, key, name, uri)
@@ -52,7 +52,7 @@ def link(call: Call) -> Response:
     return _accept(call, key, "UpsertManagedServerEncryptionKeys", "sql.key.link", payload)
 
 
-def _requested_uri(call: Call) -> str:
+def _requested_uri(call: LabCall) -> str:
     properties = call.request.json_object().get("properties")
     if not isinstance(properties, dict):
         raise fault("InvalidKeyUpsertRequest")
@@ -87,7 +87,7 @@ def _check_unique(tx: Tx, key: str, name: str, uri: str) -> None:
             raise fault("ServerKeyUriAlreadyExists", uri=uri)
 
 
-def _accept(call: Call, key: str, operation: str, job: str, payload: dict[str, Any]) -> Response:
+def _accept(call: LabCall, key: str, operation: str, job: str, payload: dict[str, Any]) -> Response:
     seconds = call.lab.settings.mi_key
     return operations.accept(call, key, "managedInstanceKey", operation, job, payload, seconds)
 
@@ -100,7 +100,7 @@ def link_job(lab: Lab, payload: dict[str, Any]) -> None:
             return
         instance = state.instance(tx, key)
         caller = state.caller_of(tx, instance)
-    with operations.failing(lab, payload):
+    with operations.fail_on_key_refusal(lab, payload):
         facts = keycalls.check_key(lab, caller, payload["uri"], is_new=True)
         visible_ms = int(payload["asked_ms"]) + lab.settings.effect_visible_after_ms
         with lab.store.transaction() as tx:
@@ -110,10 +110,10 @@ def link_job(lab: Lab, payload: dict[str, Any]) -> None:
 
 
 def store_key(
-    tx: Tx, instance_key: str, name: str, facts: keycalls.KeyFacts, visible_ms: int = 0
+    tx: Tx, instance_key: str, name: str, facts: keycalls.CheckedKey, visible_ms: int = 0
 ) -> state.Doc:
     """Store and return a linked key; a key that is already linked keeps its dates."""
-    document_key = state.key_key(instance_key, name)
+    document_key = state.linked_key_key(instance_key, name)
     existing = tx.get(state.KEYS, document_key)
     linked_key = {
         "name": name,
@@ -127,11 +127,11 @@ def store_key(
     return linked_key
 
 
-def unlink(call: Call) -> Response:
+def unlink(call: LabCall) -> Response:
     """Handle DELETE of a key: refused while it is in use, 204 if it is not linked."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     name = call.match["name"]
-    linked_key = call.tx.get(state.KEYS, state.key_key(key, name))
+    linked_key = call.tx.get(state.KEYS, state.linked_key_key(key, name))
     if linked_key is None:
         return Response(204)
     _check_unused(call.tx, key, instance, linked_key)
@@ -173,13 +173,13 @@ def unlink_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
         reason = refusal("AzureKeyVaultKeyInUse", name=payload["name"], server=instance["name"])
         operations.finish(tx, payload, refusal=reason)
         return
-    tx.delete(state.KEYS, state.key_key(key, payload["name"]))
+    tx.delete(state.KEYS, state.linked_key_key(key, payload["name"]))
     operations.finish(tx, payload)
 
 
-def validate(call: Call) -> Response:
+def validate(call: LabCall) -> Response:
     """Handle `validateAzureKeyVaultEncryptionKey`, which checks that a key can be a protector."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     parsed = _require_key_uri(call.request.json_object().get("tdeKeyUri"))
     if not state.caller_of(call.tx, instance).principal_id:
         raise fault("AzureKeyVaultNoServerIdentity", server=instance["name"])
@@ -197,7 +197,7 @@ def validate_job(lab: Lab, payload: dict[str, Any]) -> None:
         if not operations.is_running(tx, payload):
             return
         caller = state.caller_of(tx, state.instance(tx, payload["instance"]))
-    with operations.failing(lab, payload):
+    with operations.fail_on_key_refusal(lab, payload):
         keycalls.check_key(lab, caller, payload["uri"], is_new=True)
         with lab.store.transaction() as tx:
             operations.finish(tx, payload)

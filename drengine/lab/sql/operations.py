@@ -18,12 +18,12 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from drengine.lab.arm import addresses
-from drengine.lab.arm.scope import is_same
+from drengine.lab.arm.scope import is_same_subscription
 from drengine.lab.azure_regions import region_key
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import Call, Lab
+from drengine.lab.service import Lab, LabCall
 from drengine.lab.sql import state
-from drengine.lab.sql.faults import Refusal, fault, status_of
+from drengine.lab.sql.faults import SqlRefusal, fault, status_of
 from drengine.lab.sql.keycalls import KeyRefused
 from drengine.lab.sql.names import ARM, PROVIDER, scope_of, time_text
 from drengine.lab.store import Tx
@@ -40,7 +40,7 @@ _DEFAULT_VERSION: Final = "2025-01-01"
 
 
 def accept(
-    call: Call,
+    call: LabCall,
     instance: str,
     family: str,
     operation: str,
@@ -102,7 +102,7 @@ def finish(
     tx: Tx,
     payload: dict[str, Any],
     *,
-    refusal: Refusal | None = None,
+    refusal: SqlRefusal | None = None,
     result: dict[str, Any] | None = None,
 ) -> None:
     """End a job's operation: as failed if there is a `refusal`, else as succeeded."""
@@ -138,7 +138,7 @@ def in_transaction(
 
 
 @contextmanager
-def failing(lab: Lab, payload: dict[str, Any]) -> Iterator[None]:
+def fail_on_key_refusal(lab: Lab, payload: dict[str, Any]) -> Iterator[None]:
     """End a job's operation as failed if a key is refused in this block."""
     try:
         yield
@@ -147,7 +147,7 @@ def failing(lab: Lab, payload: dict[str, Any]) -> Iterator[None]:
             finish(tx, payload, refusal=refused.refusal)
 
 
-def poll(call: Call) -> Response:
+def poll(call: LabCall) -> Response:
     """Handle a poll of the `Azure-AsyncOperation` URL: always 200 if the operation is known."""
     operation = _requested_operation(call)
     body: dict[str, Any] = {
@@ -160,7 +160,7 @@ def poll(call: Call) -> Response:
     return json_response(200, body, call.retry_headers(own=True))
 
 
-def results(call: Call) -> Response:
+def poll_location(call: LabCall) -> Response:
     """Handle a poll of the `Location` URL: 202 while running, then the result or the error."""
     operation = _requested_operation(call)
     if operation["status"] == "InProgress":
@@ -173,20 +173,20 @@ def results(call: Call) -> Response:
     return Response(200) if operation["result"] is None else json_response(200, operation["result"])
 
 
-def _requested_operation(call: Call) -> dict[str, Any]:
+def _requested_operation(call: LabCall) -> dict[str, Any]:
     """Return the operation that a poll names; raise a 404 for another subscription or family."""
     guid = call.match["guid"].lower()
     operation = call.tx.get(OPERATIONS, guid)
     if (
         operation is None
-        or not is_same(call.request.path, operation["instance"])
+        or not is_same_subscription(call.request.path, operation["instance"])
         or operation["family"].lower() != call.match["family"].lower()
     ):
         raise fault("OperationIdNotFound", name=guid)
     return operation
 
 
-def of_instance(tx: Tx, instance_key: str) -> list[dict[str, Any]]:
+def list_for_instance(tx: Tx, instance_key: str) -> list[dict[str, Any]]:
     """Return the operations of an instance, the oldest first."""
     index_entries = tx.find(BY_INSTANCE, f"{instance_key}/")
     history = (tx.get(OPERATIONS, index_entry["guid"]) for _, index_entry in index_entries)

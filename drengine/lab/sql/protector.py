@@ -18,7 +18,7 @@ from typing import Any
 
 from drengine.lab import activity_log
 from drengine.lab.http_messages import Response, json_response
-from drengine.lab.service import Call, Lab, type_of
+from drengine.lab.service import Lab, LabCall, type_of
 from drengine.lab.sql import (
     activity,
     arm_documents,
@@ -28,7 +28,7 @@ from drengine.lab.sql import (
     operations,
     state,
 )
-from drengine.lab.sql.faults import Refusal, fault, refusal
+from drengine.lab.sql.faults import SqlRefusal, fault, refusal
 from drengine.lab.sql.keycalls import KeyRefused
 from drengine.lab.store import Tx
 
@@ -49,16 +49,16 @@ class _Switch:
         return str(self.target["resolved_uri"]) if self.target else ""
 
 
-def show(call: Call) -> Response:
+def show(call: LabCall) -> Response:
     """Handle GET of the protector, singly or as a list."""
-    body = arm_documents.protector_body(call.tx, *state.called_instance(call))
+    body = arm_documents.protector_body(call.tx, *state.requested_instance(call))
     is_single = call.request.path.lower().endswith("/current")
     return json_response(200, body if is_single else {"value": [body]})
 
 
-def set_protector(call: Call) -> Response:
+def set_protector(call: LabCall) -> Response:
     """Handle PUT of the protector."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     requested = _requested_protector(call, key, instance)
     if instance.get("busy"):
         raise fault("EncryptionProtectorChangeInProgress", server=instance["name"])
@@ -72,7 +72,7 @@ def set_protector(call: Call) -> Response:
     return response
 
 
-def _requested_protector(call: Call, key: str, instance: state.Doc) -> dict[str, Any]:
+def _requested_protector(call: LabCall, key: str, instance: state.Doc) -> dict[str, Any]:
     """Return name, type and auto-rotation of a requested protector; its key must be linked."""
     properties = call.request.json_object().get("properties") or {}
     kind, name = properties.get("serverKeyType"), properties.get("serverKeyName")
@@ -82,13 +82,13 @@ def _requested_protector(call: Call, key: str, instance: state.Doc) -> dict[str,
         name = state.SERVICE_MANAGED
     else:
         missing = fault("ServerKeyNotFound", name=str(name), server=instance["name"])
-        linked_key = call.tx.require(state.KEYS, state.key_key(key, str(name)), missing)
+        linked_key = call.tx.require(state.KEYS, state.linked_key_key(key, str(name)), missing)
         name = linked_key["name"]
     rotates = bool(properties.get("autoRotationEnabled"))
     return {"name": name, "type": kind, "auto_rotation": rotates}
 
 
-def _check_access(call: Call, key: str, instance: state.Doc, requested: dict[str, Any]) -> None:
+def _check_access(call: LabCall, key: str, instance: state.Doc, requested: dict[str, Any]) -> None:
     """With inaccessible databases, refuse the service-managed key, or any key if so configured."""
     has_inaccessible = any(
         database["status"] == "Inaccessible" for _, database in state.databases(call.tx, key)
@@ -101,7 +101,7 @@ def _check_access(call: Call, key: str, instance: state.Doc, requested: dict[str
 
 
 def _accept(
-    call: Call, key: str, operation: str, job: str, payload: dict[str, Any], seconds: float
+    call: LabCall, key: str, operation: str, job: str, payload: dict[str, Any], seconds: float
 ) -> Response:
     family = "managedInstanceEncryptionProtector"
     payload = {"instance": key, **payload}
@@ -125,13 +125,13 @@ def set_job(lab: Lab, payload: dict[str, Any]) -> None:
     _complete_switch(lab, payload, switch, rewrapped)
 
 
-def _read_switch(lab: Lab, tx: Tx, payload: dict[str, Any]) -> _Switch | Refusal:
+def _read_switch(lab: Lab, tx: Tx, payload: dict[str, Any]) -> _Switch | SqlRefusal:
     """Read what a switch needs from the store, or return why the switch is refused."""
     key = payload["instance"]
     instance = state.instance(tx, key)
     target = None
     if payload["type"] == state.VAULT_KEY:
-        target = tx.get(state.KEYS, state.key_key(key, payload["name"]))
+        target = tx.get(state.KEYS, state.linked_key_key(key, payload["name"]))
         if target is None:
             return refusal("ServerKeyNotFound", name=payload["name"], server=instance["name"])
         reason = _check_partner(tx, key, instance, target, rotates=payload["auto_rotation"])
@@ -147,7 +147,7 @@ def _read_switch(lab: Lab, tx: Tx, payload: dict[str, Any]) -> _Switch | Refusal
 
 def _check_partner(
     tx: Tx, key: str, instance: state.Doc, target: state.Doc, *, rotates: bool
-) -> Refusal | None:
+) -> SqlRefusal | None:
     """Return why a geo-primary may not use a key yet, None when it may."""
     group = state.group_of(tx, instance)
     if group is None or group[1]["primary"] != key:
@@ -182,7 +182,7 @@ def _rewrap(lab: Lab, switch: _Switch) -> dict[str, str]:
     rewrapped = {}
     for database_key, database in switch.databases:
         try:
-            dek, _ = switch.ring.open_dek(database, spares=True)
+            dek, _ = switch.ring.unwrap_dek(database, spares=True)
         except KeyRefused:
             # This error code tells the client to restore access to the current key first.
             reason = refusal("CMKOperationNotAllowed", server=switch.ring.caller.server)
@@ -229,7 +229,7 @@ def _apply_switch(
     return instance
 
 
-def rotate(lab: Lab, key: str, name: str) -> Refusal | None:
+def rotate(lab: Lab, key: str, name: str) -> SqlRefusal | None:
     """Switch an instance to the linked key `name` for auto-rotation; return a refusal or None.
 
     None is also returned if a client changed the protector meanwhile: that change is kept.
@@ -253,7 +253,7 @@ def rotate(lab: Lab, key: str, name: str) -> Refusal | None:
     return None
 
 
-def _fail_switch(lab: Lab, payload: dict[str, Any], reason: Refusal) -> None:
+def _fail_switch(lab: Lab, payload: dict[str, Any], reason: SqlRefusal) -> None:
     key = payload["instance"]
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
@@ -264,9 +264,9 @@ def _fail_switch(lab: Lab, payload: dict[str, Any], reason: Refusal) -> None:
         operations.finish(tx, payload, refusal=reason)
 
 
-def revalidate(call: Call) -> Response:
+def revalidate(call: LabCall) -> Response:
     """Handle `revalidate`, which checks that the protector is still usable."""
-    key, instance = state.called_instance(call)
+    key, instance = state.requested_instance(call)
     call.effect, call.target = "sql.protector.revalidate", instance["name"]
     operation = "RevalidateManagedServerEncryptionProtector"
     seconds = call.lab.settings.revalidate
@@ -282,7 +282,7 @@ def revalidate_job(lab: Lab, payload: dict[str, Any]) -> None:
         instance = state.instance(tx, key)
         caller = state.caller_of(tx, instance)
         protector_key = state.protector_key(tx, key, instance)
-    with operations.failing(lab, payload):
+    with operations.fail_on_key_refusal(lab, payload):
         if protector_key is not None:
             keycalls.check_key(lab, caller, protector_key["uri"], is_new=False)
         if state.is_server(key):

@@ -79,7 +79,7 @@ ROUTES: Final = (
             for method, path, handler in _NEED_RUNNING_INSTANCE
         ),
         ("GET", _POLLS + "AzureAsyncOperation/" + _GUID, operations.poll),
-        ("GET", _POLLS + "OperationResults/" + _GUID, operations.results),
+        ("GET", _POLLS + "OperationResults/" + _GUID, operations.poll_location),
         ("GET", _SUB + _SQL + "/(managedInstances|servers)", instances.list_all),
         ("GET", _RG + _SQL + "/(managedInstances|servers)", instances.list_all),
         ("GET", _BOTH, instances.show),

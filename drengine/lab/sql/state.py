@@ -19,7 +19,7 @@ from typing import Any, Final
 from drengine.lab.azure_regions import region_key
 from drengine.lab.hsm import regions
 from drengine.lab.http_messages import LabFault
-from drengine.lab.service import Call
+from drengine.lab.service import LabCall
 from drengine.lab.sql.faults import fault
 from drengine.lab.sql.keycalls import Caller
 from drengine.lab.sql.names import PROVIDER, scope_of
@@ -68,7 +68,7 @@ def store(tx: Tx, key: str, doc: Doc) -> None:
     tx.put(kind_of(key), key, doc)
 
 
-def called_instance(call: Call) -> tuple[str, Doc]:
+def requested_instance(call: LabCall) -> tuple[str, Doc]:
     """Return key and document of the instance that a request's path names.
 
     Raise a 404 if it doesn't exist, and a 503 for a change while its region is down.
@@ -123,7 +123,7 @@ def linked_keys(tx: Tx, instance_key: str) -> list[tuple[str, Doc]]:
     return [(key, doc) for key, doc in rows if doc["visible_ms"] <= tx.now_ms]
 
 
-def key_key(instance_key: str, name: str) -> str:
+def linked_key_key(instance_key: str, name: str) -> str:
     """Return the document key of a linked key."""
     return f"{instance_key}/keys/{name.lower()}"
 
@@ -150,7 +150,7 @@ def protector_key(tx: Tx, instance_key: str, doc: Doc) -> Doc | None:
     protector = doc["protector"]
     if protector["type"] == SERVICE_MANAGED:
         return None
-    return tx.get(KEYS, key_key(instance_key, protector["name"]))
+    return tx.get(KEYS, linked_key_key(instance_key, protector["name"]))
 
 
 def service_key(tx: Tx, instance_key: str) -> str:
@@ -171,7 +171,7 @@ def group_of(tx: Tx, doc: Doc) -> tuple[str, Doc] | None:
     return None if group is None else (key, group)
 
 
-def groups_near(tx: Tx, resource_group: str) -> list[tuple[str, Doc]]:
+def candidate_groups(tx: Tx, resource_group: str) -> list[tuple[str, Doc]]:
     """Return the failover groups that may have a member in a resource group.
 
     This text search avoids parsing every group, of which there may be 1,000.
@@ -187,7 +187,7 @@ def find_group(
 
     A group exists in two regions, and in each under the resource group of its member.
     """
-    for key, group in groups_near(tx, resource_group):
+    for key, group in candidate_groups(tx, resource_group):
         if group["name"].lower() == name.lower():
             member = member_in(tx, group, subscription, resource_group, location)
             if member is not None:

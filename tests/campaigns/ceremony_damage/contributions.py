@@ -6,7 +6,7 @@ import os
 from typing import Any
 
 from drengine.ceremony.crypto.sealed_shares import seal_share
-from drengine.ceremony.crypto.shamir import Share
+from drengine.ceremony.crypto.shamir import ShamirShare
 from drengine.ceremony.documents.contribution import (
     Contribution,
     HolderFacts,
@@ -22,7 +22,7 @@ NOW = 1_790_000_000_000
 
 def contribution(
     request: CeremonyRequest,
-    share: Share,
+    share: ShamirShare,
     *,
     x5t_256: str,
     name: str,

@@ -10,18 +10,18 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 from campaigns.ceremony_damage.contributions import NOW, contribution
 from drengine.ceremony.crypto.jwe import SoftwareKey
 from drengine.ceremony.crypto.recover import open_share
-from drengine.ceremony.crypto.shamir import Share
+from drengine.ceremony.crypto.shamir import ShamirShare
 from drengine.ceremony.documents.contribution import public_bytes
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.documents.encoding import decode_base64, encode_base64
-from drengine.ceremony.documents.register import Register
-from drengine.ceremony.documents.request import Invited
-from drengine.ceremony.session.session import Occasion, Session, make_request
+from drengine.ceremony.documents.register import CustodianRegister
+from drengine.ceremony.documents.request import InvitedCustodian
+from drengine.ceremony.session.session import CeremonySession, Occasion, make_request
 from drengine.ceremony.workers.combine_shares import perform as join
 from drengine.ceremony.workers.keeper import build_provenance
 
 HOUR = 3_600_000
-FALSE = Share("liar", 3, (7,) * 32)
+FALSE = ShamirShare("liar", 3, (7,) * 32)
 
 
 class Key:
@@ -61,7 +61,7 @@ class Hall:
             Occasion(run_class, "p", "t", "Olga", witnesses, HOUR, accept_unenrolled=True),
             domain=domain.data,
             exchange_certificate=exchange.certificate_pem,
-            register=Register(),
+            register=CustodianRegister(),
             combiner_key=key.public_key,
             combiner_signs=key.signs,
             host="host 1",
@@ -71,7 +71,7 @@ class Hall:
         names = dict(enrolled)
         self.signing = {name: ed25519.Ed25519PrivateKey.generate() for name in names.values()}
         invited = (
-            Invited(one.x5t_256, names[at], public_bytes(self.signing[names[at]]))
+            InvitedCustodian(one.x5t_256, names[at], public_bytes(self.signing[names[at]]))
             if at in names
             else one
             for at, one in enumerate(request.custodians, start=1)
@@ -79,7 +79,7 @@ class Hall:
         self.request = dataclasses.replace(request, custodians=tuple(invited))
 
     def open(self, **options):
-        self.session = Session(
+        self.session = CeremonySession(
             self.folder,
             self.request,
             self.key,

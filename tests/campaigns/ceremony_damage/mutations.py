@@ -31,7 +31,7 @@ from drengine.ceremony.crypto.jwe import SoftwareKey
 from drengine.ceremony.crypto.recover import make_restore_blob, open_domain, open_share
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.documents.encoding import decode_base64
-from drengine.ceremony.documents.register import Register
+from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.session.contribute import check_request_and_domain, require_code
 from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_shares import JoinOrder
@@ -68,7 +68,7 @@ class Scene:
             ),
             domain=self.domain.data,
             exchange_certificate=self.exchange.certificate_pem,
-            register=Register(),
+            register=CustodianRegister(),
             combiner_key=self.one_time_key.public_key().public_bytes(
                 Encoding.DER, PublicFormat.SubjectPublicKeyInfo
             ),

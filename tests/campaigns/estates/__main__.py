@@ -27,7 +27,7 @@ from campaigns.estates.incidents.story import (
 from campaigns.estates.incidents.terminals import Machines
 from campaigns.estates.teams import AZ
 from campaigns.faults.zygote import PRODUCT
-from drengine.drills.processes import ends_once
+from drengine.drills.processes import raise_on_termination
 
 _BATCH = 50
 _LONGEST_FAULT = 600
@@ -103,7 +103,7 @@ def _machines(product: Path) -> Machines:
 
 def _play(story: Story, keep: Path | None, product: Path) -> tuple[Played, float]:
     began = time.monotonic()
-    with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-") as temporary:
+    with raise_on_termination(), tempfile.TemporaryDirectory(prefix="drengine-") as temporary:
         folder = keep.resolve() / str(story.seed) if keep else Path(temporary)
         folder.mkdir(parents=True, exist_ok=True)
         try:

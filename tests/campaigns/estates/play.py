@@ -29,8 +29,8 @@ from campaigns.estates.generate import (
     Story,
 )
 from campaigns.estates.truth import live_logs, read_truth, versions_of
-from drengine.app.status.view import Follower, RunView
-from drengine.drills.people import PLAYED, TimedPeople, Word
+from drengine.app.status.view import RunFollower, RunView
+from drengine.drills.people import PLAYED, GateDecision, TimedPeople
 from drengine.drills.processes import Engine
 from drengine.drills.timekeeper import SteppedClock
 from drengine.journal.sqlite import SqliteStore
@@ -89,15 +89,15 @@ class Approvers(TimedPeople):
     has_rejected: bool = False
     accepted: set[str] = field(default_factory=set)
 
-    def _choose_decision(self, run: RunId, step: StepState) -> Word | None:
+    def _choose_decision(self, run: RunId, step: StepState) -> GateDecision | None:
         assert self.view is not None
         gaps = judge.gaps_in(self.view.requests[run, step.id])
         if gaps and self.refuses_gaps:
             self.has_rejected = True
-            return Word("reject", "an unknown principal may use the key")
+            return GateDecision("reject", "an unknown principal may use the key")
         return PLAYED
 
-    def _decide(self, view: RunView, run: RunId, step: str, word: Word) -> None:
+    def _decide(self, view: RunView, run: RunId, step: str, word: GateDecision) -> None:
         TimedPeople._decide(self, view, run, step, word)
         if word is PLAYED:
             self.accepted |= judge.gaps_in(view.requests[run, step])
@@ -117,7 +117,7 @@ class Terminal:
 
     def proceed(self) -> None:
         """Let the run continue until it waits again, or ends."""
-        self.engine.proceed()
+        self.engine.resume()
         self._await_report()
 
     def _await_report(self) -> int | None:
@@ -140,7 +140,7 @@ class Run:
     """A run, and the people who answer it."""
 
     terminal: Terminal
-    follower: Follower
+    follower: RunFollower
     people: Approvers
     late_command: str = ""
 
@@ -315,7 +315,7 @@ class _Stage:
         return terminal
 
     def _begin(self, terminal: Terminal, plan: Path) -> Run:
-        follower = Follower(self._store, run_id_of(json.loads(plan.read_bytes())["digest"]))
+        follower = RunFollower(self._store, run_id_of(json.loads(plan.read_bytes())["digest"]))
         people = Approvers(
             *(self._store, self._lab, commands.env(self._home), self._folder),
             simulated=False,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from campaigns.estates.generate import story_of
 from campaigns.estates.play import Played, play
-from drengine.drills.processes import ends_once
+from drengine.drills.processes import raise_on_termination
 
 _LONGEST_REASON = 200
 
@@ -20,7 +20,10 @@ def play_seeds(seeds: Sequence[int], keep: Path | None) -> int:
     for seed in seeds:
         story = story_of(seed)
         print(f"seed {seed}, {story}", flush=True)
-        with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-estates-") as folder:
+        with (
+            raise_on_termination(),
+            tempfile.TemporaryDirectory(prefix="drengine-estates-") as folder,
+        ):
             place = keep.resolve() / str(seed) if keep else Path(folder)
             place.mkdir(parents=True, exist_ok=True)
             played = play(story, place)

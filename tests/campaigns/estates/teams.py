@@ -11,7 +11,7 @@ from pathlib import Path
 
 from drengine.lab import commands, entra
 from drengine.lab.arm import rights, roles, scope
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.store import Store
 
 AZ = Path(__file__).resolve().parents[3] / "build" / "azure-cli" / "bin" / "az"
@@ -28,7 +28,7 @@ class Teams:
         self, home: Path, subscriptions: Iterable[str], role_names: Sequence[str] = (_OWNER,)
     ) -> None:
         self._home = home
-        self._clock = LabClock(home / "clock.json")
+        self._clock = LabHomeClock(home / "clock.json")
         self._profile = home / "teams-az"
         self._client, self.principal, self._secret = (str(uuid.uuid4()) for _ in range(3))
         first = commands.env(home)["AZURE_SUBSCRIPTION_ID"]

@@ -89,7 +89,7 @@ class Stage:
     def restore(self, snapshot: Snapshot) -> None:
         shutil.rmtree(self._machine)
         shutil.copytree(snapshot.folder / "machine", self._machine)
-        clock.LabClock(self.lab / "clock.json").set(now_ms=snapshot.now_ms)
+        clock.LabHomeClock(self.lab / "clock.json").set(now_ms=snapshot.now_ms)
         _copy_database(snapshot.folder / "lab.db", self.lab / "lab.db")
 
     def run(self, words: Sequence[str], wire: Wire | None = None) -> Outcome:
@@ -144,7 +144,7 @@ class Stage:
             patch(turns, "REQUEST_MS", 0)
             yield
 
-    def _move_clock(self, wait: turns.Wait) -> bool:
+    def _move_clock(self, wait: turns.IdleReport) -> bool:
         self._clock.move(wait.until_ms or self._clock.now_ms() + MINUTE_MS)
         return True
 

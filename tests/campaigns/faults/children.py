@@ -20,7 +20,7 @@ from typing import Any
 from campaigns.faults import images, moments
 from drengine import failpoints
 from drengine.clock import LabClock
-from drengine.lab.clock import LabClock as LabOwnClock
+from drengine.lab.clock import LabHomeClock as LabOwnClock
 
 INBOX_MS = 15
 _TICK_SECONDS = 0.002

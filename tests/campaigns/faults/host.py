@@ -16,7 +16,7 @@ from campaigns.faults.people import People
 from campaigns.faults.stage import AUTH, Stage
 from campaigns.faults.trial import Fault, Trial
 from campaigns.faults.zygote import Zygote
-from drengine.app.status.view import Follower, RunView
+from drengine.app.status.view import RunFollower, RunView
 from drengine.drills.situations import SITUATIONS
 from drengine.engine.core.fold import fold
 from drengine.journal.sqlite import SqliteStore
@@ -106,7 +106,7 @@ class Host:
     def finish(self, home: Path | None = None, *, point: str = "", silent_on: str = "") -> int:
         """Drive the run on with the people playing; return the code of the one process."""
         with SqliteStore(home or self.home) as store:
-            people, follower = People(self.stage, store, self.folder), Follower(store, self.run)
+            people, follower = People(self.stage, store, self.folder), RunFollower(store, self.run)
             people.silent_on = silent_on
             argv = ["resume", self.run] if store.exists(self.run) else ["run", str(self.plan)]
             pid = self.begin(*argv, *([] if silent_on else ["--wait"]), point=point, home=home)
@@ -185,7 +185,7 @@ def waiting_for_the_restore(host: Host, store: SqliteStore, *options: str) -> Pe
     """
     people = People(host.stage, store, host.folder)
     people.silent_on = "approve-restore"
-    follower = Follower(store, host.stage.run)
+    follower = RunFollower(store, host.stage.run)
     pid = host.begin("run", str(host.stage.plan), "--wait", *options)
     while True:
         assert host.zygote.poll(pid) is None, host.log()
@@ -206,7 +206,7 @@ def waiting_for_the_restore(host: Host, store: SqliteStore, *options: str) -> Pe
 
 
 def _family(store: SqliteStore, run: RunId) -> RunView:
-    follower = Follower(store, run)
+    follower = RunFollower(store, run)
     follower.advance()
     return follower.view
 

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from drengine import failpoints
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 
 if TYPE_CHECKING:
     from campaigns.faults.people import People
@@ -61,7 +61,7 @@ class Image:
     def restore(self, home: Path) -> None:
         """Make the lab home of a trial, at the image's time; the image is used up."""
         self.home.rename(home)
-        LabClock(home / "clock.json").set(now_ms=self.now_ms, speed=1.0)
+        LabHomeClock(home / "clock.json").set(now_ms=self.now_ms, speed=1.0)
 
 
 class Camera:
@@ -148,7 +148,7 @@ class Camera:
         os.kill(lab, signal.SIGSTOP)
         try:
             _wait_until_stopped(lab)
-            now_ms = LabClock(home / "clock.json").now_ms()
+            now_ms = LabHomeClock(home / "clock.json").now_ms()
             # In another process: to close a file of SQLite here would give up the locks that
             # the people's connection holds on it.
             subprocess.run(["cp", "-a", str(home), str(copy)], check=True)

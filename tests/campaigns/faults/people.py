@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from campaigns.faults.stage import Stage
-from drengine.app.decisions.approve import Answer, decide
+from drengine.app.decisions.approve import GateAnswer, decide
 from drengine.app.decisions.deliver import submit_delivery
-from drengine.app.decisions.question import Question
+from drengine.app.decisions.question import StepQuestion
 from drengine.app.decisions.request import write_request
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.app.status.view import RunView
 from drengine.ceremony.session.combine import KeySource, combine
@@ -79,10 +79,10 @@ class People:
         roles = [str(role) for role in request.get("roles", ())] or [""]
         for number in range(int(request.get("approvals", 1))):
             role = roles[number % len(roles)]
-            person = Person(f"{_NAMES.get(role, 'approver')}-{number}", role, simulated=True)
+            person = ActingPerson(f"{_NAMES.get(role, 'approver')}-{number}", role, simulated=True)
             try:
-                answer = Answer("approve", person, "played")
-                decide(self._home, self._store, Question(view, run, step), answer)
+                answer = GateAnswer("approve", person, "played")
+                decide(self._home, self._store, StepQuestion(view, run, step), answer)
             except DrError as error:
                 self._look_again(run, step, error)
 
@@ -92,7 +92,7 @@ class People:
             facts = write_request(self._home, self._store, run, step, folder)
             blob = self._blob(folder, facts)
             submit_delivery(
-                self._home, self._store, run, step, blob, Person("quorum", simulated=True)
+                self._home, self._store, run, step, blob, ActingPerson("quorum", simulated=True)
             )
         except DrError as error:
             self._look_again(run, step, error)

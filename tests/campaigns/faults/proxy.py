@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from drengine.lab.client import LoopbackClient
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.dispatch import RawRequest
 from drengine.lab.http_messages import Response
 from drengine.lab.routes import ROUTES
@@ -66,7 +66,7 @@ class FaultyDispatcher:
     ) -> None:
         self._hosts = _Hosts()
         self._client = LoopbackClient(lab_port, home / "ca.pem")
-        self._clock = LabClock(home / "clock.json")
+        self._clock = LabHomeClock(home / "clock.json")
         self._fault, self._which, self._number = fault, which, number
         self._trace = trace
         self._seen = {"change": 0, "read": 0}

@@ -14,7 +14,7 @@ from typing import Any
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from drengine.drills.drill import TARGET, DrillRequest, Watching, _Stage
+from drengine.drills.drill import TARGET, DrillDisplay, DrillRequest, _Stage
 from drengine.drills.processes import Engine
 from drengine.drills.situations import FULL_RECOVERY, SITUATIONS
 from drengine.lab import commands
@@ -110,7 +110,7 @@ def prepare(
     home, plan = folder / "lab", folder / "plan.json"
     status = commands.up(home, estate=estate, speed=1.0, settings=settings or None)
     try:
-        watching = Watching(lambda _: None, lambda _: None)
+        watching = DrillDisplay(lambda _: None, lambda _: None)
         with closing(Engine(commands.env(home), folder / "engine.log")) as engine:
             request = DrillRequest(folder / "evidence", runbook=runbook)
             stage = _DrillStage(request, watching, folder, status, engine)

@@ -16,7 +16,7 @@ from campaigns.faults.images import Camera, Image
 from campaigns.faults.people import People, said_already
 from campaigns.faults.stage import AUTH, Stage
 from campaigns.faults.zygote import Zygote
-from drengine.app.status.view import Follower
+from drengine.app.status.view import RunFollower
 from drengine.engine.core.fold import fold
 from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands
@@ -131,7 +131,7 @@ class Trial:
         with SqliteStore(home / "drengine") as store:
             answered = self._image.answered if self._image else ()
             people = People(self._stage, store, self.ended.folder, answered)
-            follower = Follower(store, self._stage.run)
+            follower = RunFollower(store, self._stage.run)
             follower.advance()
             for number in range(len(self.ended.codes), MAX_STARTS):
                 points = () if self._image else self._fault.points
@@ -169,7 +169,7 @@ class Trial:
         number: int,
         environment: dict[str, str],
         point: str,
-        follower: Follower,
+        follower: RunFollower,
         people: People,
         until: float,
     ) -> int:

@@ -18,7 +18,7 @@ from support.postgres_server import running
 from campaigns.faults.judge import ONCE
 from campaigns.faults.stage import MEMORY
 from campaigns.fleet.stage import Stage, stage
-from drengine.app.status.result import exit_of_evidence
+from drengine.app.status.result import result_from_evidence
 from drengine.app.status.view import read_run
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec
@@ -43,7 +43,7 @@ class Lost(NamedTuple):
             if row.status != "finished":
                 wrong.append(f"{row.run} is {row.status}")
             elif "/" not in row.run:
-                verdict = exit_of_evidence(store, read_run(store, row.run)).verdict
+                verdict = result_from_evidence(store, read_run(store, row.run)).verdict
                 wrong += [] if verdict.startswith("recovered") else [f"{row.run}: {verdict}"]
         instances = [each["name"] for each in self.fleet.lab["instances"]]
         for effect, names in {**dict.fromkeys(ONCE, self.plans), SWITCH: instances}.items():

@@ -18,7 +18,7 @@ import psycopg
 from support.brokers import Broker
 
 from drengine.app.home import Home
-from drengine.app.status.view import Follower
+from drengine.app.status.view import RunFollower
 from drengine.drills.people import PlayedPeople
 from drengine.journal.postgres import PostgresStore
 from drengine.lab import commands
@@ -89,7 +89,7 @@ class Stage:
         self.store = PostgresStore(url, folder / "home", self.schema)
         self.lab = commands.status(home)
         self.workers: list[Worker] = []
-        self._followers: dict[RunId, Follower] = {}
+        self._followers: dict[RunId, RunFollower] = {}
         self._answered: dict[RunId, Head] = {}
         self.people = PlayedPeople(self.store, self.lab, self.env, folder)
 
@@ -141,7 +141,7 @@ class Stage:
         """Approve and deliver what the runs ask for that wait."""
         for row in self.store.runs():
             if row.status == "waiting" and "/" not in row.run and row.wake_at_ms is None:
-                follower = self._followers.setdefault(row.run, Follower(self.store, row.run))
+                follower = self._followers.setdefault(row.run, RunFollower(self.store, row.run))
                 if self._answered.get(row.run) != row.head:
                     follower.advance()
                     self._answered[row.run] = row.head

@@ -259,7 +259,7 @@ def _manifests() -> st.SearchStrategy[bytes]:
 
 def _read_manifest(data: bytes) -> None:
     try:
-        archive.parse(data)
+        archive.parse_manifest(data)
     except ValueError as error:  # what `parse` says it raises; its one caller names the file
         raise InputFileError(str(error)) from error
 

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from campaigns.large_estate.recovery import Outcome, Recovery, Size
-from drengine.drills.processes import ends_once
+from drengine.drills.processes import raise_on_termination
 
 FULL = Size(keys=5_000, instances=300, databases=3_000)
 """An estate at scale 1: as many keys as an HSM holds."""
@@ -59,7 +59,7 @@ def main() -> int:
         with tempfile.TemporaryDirectory(prefix="drengine-large-") as folder:
             place = options.keep / str(scale) if options.keep else Path(folder)
             place.mkdir(parents=True, exist_ok=True)
-            with ends_once():
+            with raise_on_termination():
                 found.append(Recovery(sized(scale), place, say).hold())
         print("\n".join((HEAD, *map(row, found))), flush=True)
     missed = [each for each in found if not is_good(each)]

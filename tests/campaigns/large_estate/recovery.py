@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from campaigns.large_estate.processes import Process, Usage
-from drengine.app.status.view import Follower, RunView
+from drengine.app.status.view import RunFollower, RunView
 from drengine.clock import LabClock
 from drengine.drills.drill import TARGET, databases_of
 from drengine.drills.people import PlayedPeople, engage
@@ -170,12 +170,12 @@ class Recovery:
         with SqliteStore(self._home / "drengine") as store:
             people = PlayedPeople(store, self._lab, self._env, self._folder, self._cast)
             with closing(people):
-                self._follow(Follower(store, run), people, run)
+                self._follow(RunFollower(store, run), people, run)
 
     def _troubles(self) -> list[Trouble]:
         return [self._lose_network_before, self._lose_network_after, self._kill]
 
-    def _follow(self, follower: Follower, people: PlayedPeople, run: RunId) -> None:
+    def _follow(self, follower: RunFollower, people: PlayedPeople, run: RunId) -> None:
         troubles = self._troubles()
         resumes = MOST_RESUMES
         while True:

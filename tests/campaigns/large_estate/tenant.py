@@ -23,7 +23,7 @@ from campaigns.large_estate.recovery import Recovery, Size, Trouble
 from drengine.clock import LabClock
 from drengine.drills.drill import databases_of
 from drengine.drills.people import engage
-from drengine.drills.processes import ends_once
+from drengine.drills.processes import raise_on_termination
 from drengine.lab import commands
 from drengine.lab.spec import MAIN, EstateSpec, InstanceSpec, SubscriptionSpec, scaled_estate
 from drengine.model.times import utc_text
@@ -157,7 +157,7 @@ def main() -> int:
     if options.subscriptions < 2 or not 2 <= options.users <= options.instances:
         parser.error("it takes two subscriptions or more, and from two users to all instances")
     estate = tenant(options.subscriptions, options.instances, options.users)
-    with tempfile.TemporaryDirectory(prefix="drengine-tenant-") as folder, ends_once():
+    with tempfile.TemporaryDirectory(prefix="drengine-tenant-") as folder, raise_on_termination():
         place = options.keep or Path(folder)
         place.mkdir(parents=True, exist_ok=True)
         trial = Tenant(estate, place, say)

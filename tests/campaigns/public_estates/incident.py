@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from campaigns.estates.play import MINUTE_MS, Approvers, Run, Terminal, input_options
-from drengine.app.status.view import Follower
+from drengine.app.status.view import RunFollower
 from drengine.drills.timekeeper import SteppedClock
 from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands, estatefile
@@ -98,7 +98,7 @@ class Incident:
 
     def _run(self, plan: Path) -> Result:
         """Run a plan to its end, while people approve every gate and hold the ceremony."""
-        follower = Follower(self._store, _read_run_id(plan))
+        follower = RunFollower(self._store, _read_run_id(plan))
         people = Approvers(
             *(self._store, self._lab, commands.env(self.home), self._folder),
             simulated=False,

@@ -13,7 +13,7 @@ from typing import Any
 from campaigns.recovery_time.incident import UNDELETE, Incident, played
 from campaigns.recovery_time.path import Leg, way
 from drengine.drills.drill import QUICK_CREATION_SECONDS, SLOW_CREATION_SECONDS
-from drengine.drills.processes import ends_once
+from drengine.drills.processes import raise_on_termination
 from drengine.lab import estatefile
 from drengine.lab.spec import scaled_estate
 
@@ -153,7 +153,7 @@ def read_estate(name: str) -> dict[str, Any]:
 
 def take_over_many(parallel: int) -> bool:
     """Let a standby take over a large estate, and tell whether it took as long as planned."""
-    with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-quickest-") as folder:
+    with raise_on_termination(), tempfile.TemporaryDirectory(prefix="drengine-quickest-") as folder:
         large = {"estate": scaled_estate(**LARGE), "inputs": {"parallel": parallel}}
         with played(Path(folder), runbook=TAKEOVER, **large) as found:
             took_ms = way(found)[-1].ended_ms
@@ -170,7 +170,7 @@ def play(keep: Path | None, title: str, minutes: float, **options: Any) -> bool:
     """Play an incident, print what decided its time, and tell whether it met its goals."""
     # An undelete's many short operations each end between two polls, so the share has no goal.
     most_engine = 1 if options.get("runbook") == UNDELETE else MOST_ENGINE
-    with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-quickest-") as folder:
+    with raise_on_termination(), tempfile.TemporaryDirectory(prefix="drengine-quickest-") as folder:
         place = keep / "-".join(re.findall(r"\w+", title.lower())) if keep else Path(folder)
         place.mkdir(parents=True, exist_ok=True)
         with played(place, with_consumers=True, **options) as incident:

@@ -13,8 +13,8 @@ from typing import Any
 
 from campaigns.recovery_time.consumers import add_consumers, find_unswitchable, read_key_states
 from drengine.app.recover.duration import Conditions, TimeToKey, time_to_key
-from drengine.app.status.auto_heal import heal_lines, planned
-from drengine.app.status.view import Follower, RunView
+from drengine.app.status.auto_heal import estimate_for_plan, heal_lines
+from drengine.app.status.view import RunFollower, RunView
 from drengine.drills.drill import TARGET
 from drengine.drills.people import TimedPeople
 from drengine.drills.processes import Engine
@@ -25,7 +25,7 @@ from drengine.lab import commands
 from drengine.lab.hsm import network, securitydomain
 from drengine.lab.settings import Settings
 from drengine.lab.spec import EstateSpec
-from drengine.lab.store import Job, Store, reading
+from drengine.lab.store import LabJob, Store, reading
 from drengine.model.ids import run_id_of
 from drengine.model.records import Record
 from drengine.model.times import utc_text
@@ -217,7 +217,7 @@ class NotingClock(SteppedClock):
             since_ms = self.has_key_since.get(name) or now_ms
             self.has_key_since[name] = since_ms if has_key else None
 
-    def jobs(self) -> list[Job]:
+    def jobs(self) -> list[LabJob]:
         """Return what the lab has yet to do, and note what of it somebody waits for."""
         now_ms, jobs = self.now_ms(), super().jobs()
         for job in jobs:
@@ -247,8 +247,8 @@ class _Play:
     def hold(self, file: Path, runbook: str, *, with_consumers: bool) -> Incident:
         """Run the plan in that file."""
         plan = json.loads(file.read_bytes())
-        follower = Follower(self._store, run_id_of(str(plan["digest"])))
-        back = planned(plan["summary"], plan["root"]["inputs"], (), self._clock.now_ms())
+        follower = RunFollower(self._store, run_id_of(str(plan["digest"])))
+        back = estimate_for_plan(plan["summary"], plan["root"]["inputs"], (), self._clock.now_ms())
         planned_ms = sum(ms for _, ms, _ in back.legs) if back else 0
         incident = Incident(
             self._store,

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from drengine.drills.processes import ends_once
+from drengine.drills.processes import raise_on_termination
 
 MOST_DIFFERENCE = 0.05
 
@@ -47,7 +47,7 @@ def busy_cores() -> Iterator[None]:
 
 def main() -> int:
     """Return 1 if a time differs too much."""
-    with ends_once():
+    with raise_on_termination():
         idle = drill_seconds()
         with busy_cores():
             busy = drill_seconds()

@@ -15,7 +15,7 @@ from drengine.engine.core.fold import fold
 from drengine.model.ids import RunId
 from drengine.model.records import Signal
 from drengine.model.run import RunState, RunStatus, StepState, StepStatus
-from drengine.trust.approval import Approval, Judged, Terms
+from drengine.trust.approval import ApprovalStatement, Judged, Terms
 
 APPROVER, OTHER = "approver:sim", "approver:two"
 FIRST, SECOND = "operator:one", "operator:two"
@@ -175,7 +175,7 @@ def judging(expires_ms: int):
 
     def judge(envelope: object, terms: Terms) -> Judged:
         said: Any = envelope
-        approval = Approval(
+        approval = ApprovalStatement(
             asked=terms.asked,
             decision=said["decision"],
             by=said["by"],

@@ -29,7 +29,7 @@ from campaigns.simulation.watch import Watch
 from drengine.engine.core.commands import StopReason
 from drengine.engine.core.fold import fold
 from drengine.engine.create_run import create_run
-from drengine.engine.driver import Outcome, drive
+from drengine.engine.driver import DriverOutcome, drive
 from drengine.errors import DrError, Fenced, HandedOver, Locked, NotCopied
 from drengine.model.cloud import BlobItem
 from drengine.model.plan import Plan
@@ -101,7 +101,7 @@ class Simulation:
     fate: Fate
     watch: Watch = field(default_factory=Watch)
     loop: VirtualLoop = field(default_factory=VirtualLoop)
-    living: dict[asyncio.Task[Outcome], Home] = field(default_factory=dict)
+    living: dict[asyncio.Task[DriverOutcome], Home] = field(default_factory=dict)
     stop_reasons: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     started: int = 0
@@ -187,7 +187,7 @@ class Simulation:
         self.loop.pass_seconds(AFTERWARDS_S)
         self.cloud.arrive()
 
-    async def _one_round(self, *, again: bool = False) -> list[tuple[Home, Outcome]]:
+    async def _one_round(self, *, again: bool = False) -> list[tuple[Home, DriverOutcome]]:
         """Start a process in each home, or two at once, and wait until nobody lives."""
         before = len(self.stop_reasons)
         for home in self.homes.values():
@@ -195,7 +195,7 @@ class Simulation:
                 self._start(home)
                 if self.fate.happens(self.fate.twice):
                     self._start(home)
-        last: dict[str, Outcome] = {}
+        last: dict[str, DriverOutcome] = {}
         while self.living:
             ended, _ = await asyncio.wait(self.living, return_when=asyncio.FIRST_COMPLETED)
             for task in ended:
@@ -207,7 +207,7 @@ class Simulation:
         found = [(self.homes[name], outcome) for name, outcome in last.items()]
         return [] if crashed else found
 
-    def _note_end(self, home: Home, outcome: Outcome) -> None:
+    def _note_end(self, home: Home, outcome: DriverOutcome) -> None:
         refused = outcome.stop_reason in (StopReason.REFUSED, StopReason.FAILED)
         by_hand = any(map(is_by_hand, outcome.state.steps.values()))
         waits = by_hand or outcome.state.rolling_back or self.fate.homes > 1
@@ -215,7 +215,7 @@ class Simulation:
         home.given_up = home.given_up or home.stuck >= STUCK_ROUNDS
         home.over = home.over or home.given_up or outcome.stop_reason in ENDS
 
-    def _ended(self, task: asyncio.Task[Outcome], home: Home) -> Outcome | None:
+    def _ended(self, task: asyncio.Task[DriverOutcome], home: Home) -> DriverOutcome | None:
         try:
             outcome = task.result()
         except Crash:
@@ -248,7 +248,7 @@ class Simulation:
         task = self.loop.create_task(self._process(process, home), context=context)
         self.living[task] = home
 
-    async def _process(self, process: Process, home: Home) -> Outcome:
+    async def _process(self, process: Process, home: Home) -> DriverOutcome:
         trace = self.cloud.trace
         store = MortalStore(home, self.fate, self.watch, trace, self.loop)
         world = world_of(self.plan, store, self.cloud, home)

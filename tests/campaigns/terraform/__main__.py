@@ -12,7 +12,7 @@ from typing import Any
 from campaigns.terraform import follow, story
 from campaigns.terraform.place import Failed, Place
 from drengine.actions.estate.code_changes import LOCAL_ROLE, PROTECTOR
-from drengine.drills.processes import ends_once
+from drengine.drills.processes import raise_on_termination
 from drengine.lab import commands
 
 _HASHED_NAMES = (LOCAL_ROLE,)
@@ -27,7 +27,10 @@ def main() -> int:
     options = parser.parse_args()
     if options.keep and options.keep.exists():
         parser.error(f"{options.keep} exists already; choose another folder for --keep")
-    with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-terraform-") as temporary:
+    with (
+        raise_on_termination(),
+        tempfile.TemporaryDirectory(prefix="drengine-terraform-") as temporary,
+    ):
         folder = options.keep.resolve() if options.keep else Path(temporary)
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "estate.json").write_text(json.dumps(story.ESTATE))

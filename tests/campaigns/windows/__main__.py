@@ -13,7 +13,7 @@ from pathlib import Path
 from campaigns.windows import checks
 from campaigns.windows.people import MixedNight
 from campaigns.windows.wine import Wine
-from drengine.drills.processes import ends_once
+from drengine.drills.processes import raise_on_termination
 
 
 def main() -> int:
@@ -29,7 +29,7 @@ def main() -> int:
     folder, started = Path(tempfile.mkdtemp(prefix="drengine-windows-")), time.monotonic()
     wine, keeps = Wine(options.prefix.resolve(), folder), options.keep
     try:
-        with ends_once(), wine.running(), MixedNight.in_lab(folder, wine) as night:
+        with raise_on_termination(), wine.running(), MixedNight.in_lab(folder, wine) as night:
             _play(night, options.ceremony)
     except Exception:
         traceback.print_exc()

@@ -8,17 +8,17 @@ from typing import Any
 
 import pytest
 
-from drengine.azure.auth import Session, open_session
+from drengine.azure.auth import AzureSession, open_session
 from drengine.azure.cloud import AzureCloud
 from drengine.lab import commands
 from drengine.model.cloud import Operation, OperationState, OperationStatus
 
 
 @pytest.fixture
-def sign_in() -> Callable[[Any], Session]:
+def sign_in() -> Callable[[Any], AzureSession]:
     """Sign in to a lab as its operator, without touching this process's environment."""
 
-    def sign_in_to(lab: Any) -> Session:
+    def sign_in_to(lab: Any) -> AzureSession:
         return open_session("environment", True, environ=commands.env(lab.home))
 
     return sign_in_to

@@ -12,7 +12,7 @@ from drengine.azure.request_log import collect_exchanges
 from drengine.azure.storage import LASTS_MS, RENEWED_MS
 from drengine.errors import NotAuthorized
 from drengine.lab import commands
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome
 from drengine.lab.store import Store
 from drengine.model.cloud import OperationState, StorageTarget
@@ -26,7 +26,7 @@ def url_of(lab) -> str:
 
 
 def now_ms(lab) -> int:
-    return LabClock(lab.home / "clock.json").now_ms()
+    return LabHomeClock(lab.home / "clock.json").now_ms()
 
 
 async def test_a_backup_is_written_and_listed_with_it(own_lab, sign_in, finish):
@@ -99,7 +99,7 @@ async def test_whoever_has_no_role_on_the_account_is_told_which(own_lab, sign_in
 
 
 def take_away_roles(lab) -> None:
-    store = Store(LabHome(lab.home).database, LabClock(lab.home / "clock.json").now_ms)
+    store = Store(LabHome(lab.home).database, LabHomeClock(lab.home / "clock.json").now_ms)
     account, person = lab.status["storage"]["account"], lab.status["object_id"]
     try:
         with store.transaction() as tx:

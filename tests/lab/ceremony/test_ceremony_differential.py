@@ -22,7 +22,7 @@ from pathlib import Path
 import pytest
 
 from drengine.ceremony.documents.encoding import decode_base64
-from drengine.ceremony.documents.register import Register
+from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_keys import perform as combine_on_one_machine
 from drengine.ceremony.workers.combine_shares import JoinOrder
@@ -112,7 +112,7 @@ def ours_by_contributions(domain, exchange, paths, one_time_key):
         occasion,
         domain=domain.data,
         exchange_certificate=exchange.certificate_pem,
-        register=Register(),
+        register=CustodianRegister(),
         combiner_key=public,
         combiner_signs=bytes(32),
         host="host 1",

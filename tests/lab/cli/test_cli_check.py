@@ -13,7 +13,7 @@ from support.checked_estate import checked_estate
 from support.operator_site import WAITS, Site
 
 from drengine.app.kit.inventories import inventory_files
-from drengine.app.recover.safeguards import runs_elsewhere
+from drengine.app.recover.safeguards import other_machine_warnings
 from drengine.drills.processes import Engine
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
@@ -142,7 +142,7 @@ def test_the_check_reports_a_loss_waits_for_the_recovery_and_follows_it(small_la
         run = run_id_of(json.loads(plan.read_text())["digest"])
         assert estate.machine.run("run", plan)[0] == WAITS
         with estate.kit.open() as elsewhere:
-            assert [run in text for text in runs_elsewhere(elsewhere, HSM)] == [True]
+            assert [run in text for text in other_machine_warnings(elsewhere, HSM)] == [True]
         waiting = estate.check()
         assert not waiting["run"]
         assert "incident" in {one["rule"] for one in waiting["findings"]}

@@ -20,7 +20,7 @@ from drengine.drills import drill
 from drengine.drills.processes import Engine
 from drengine.lab import commands
 from drengine.lab.blob.domain import make_sas
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.store import reading
 
 DAY = 86_400
@@ -37,7 +37,7 @@ class Site:
     inputs: dict[str, Any]
 
     def now_ms(self) -> int:
-        return LabClock(self.lab.home / "clock.json").now_ms()
+        return LabHomeClock(self.lab.home / "clock.json").now_ms()
 
     def run(self, *arguments: object) -> tuple[int, str]:
         log = self.folder / "engine.log"
@@ -194,7 +194,7 @@ def test_each_finding_appears_on_its_day_and_none_is_false(site: Site) -> None:
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # WeasyPrint's file
 def test_its_drill_ends_with_evidence_that_verifies(tmp_path: Path) -> None:
-    watching = drill.Watching(print, lambda *_: nullcontext(lambda *_: None))
+    watching = drill.DrillDisplay(print, lambda *_: nullcontext(lambda *_: None))
     request = drill.DrillRequest(tmp_path / "evidence", runbook="mhsm-backup-readiness")
-    ended = drill.hold(request, watching)
+    ended = drill.run_drill(request, watching)
     assert (ended.exit_code, ended.verdict, ended.problems) == (0, "finished", ())

@@ -20,7 +20,7 @@ from drengine.drills.processes import Engine
 from drengine.kit.config import Config
 from drengine.lab import commands, estatefile
 from drengine.model.ids import run_id_of
-from drengine.model.known import firewall_in, known_in, role_assignments_in
+from drengine.model.known import entries_to_sign, firewall_in, role_assignments_in
 from drengine.model.times import utc_text
 from drengine.trust.keys import save_key
 
@@ -123,10 +123,10 @@ def protect(site, folder):
     )
     new = {
         doc["endpoints"][0]["subnet"].lower(),
-        *known_in({name: doc[name] for name in ("azure_roles", "diagnostic_settings")}),
+        *entries_to_sign({name: doc[name] for name in ("azure_roles", "diagnostic_settings")}),
     }
     settings = {firewall_in(doc)[0].known_as, role_assignments_in(doc)[0].known_as}
-    known = tuple(sorted(set(known_in(doc)) - new - settings))
+    known = tuple(sorted(set(entries_to_sign(doc)) - new - settings))
     content = kits.first_content(
         config=config, domain=doc["security_domain"], known=known, is_lab=True
     )

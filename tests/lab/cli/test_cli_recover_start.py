@@ -22,7 +22,7 @@ from drengine.app.status.view import read_run
 from drengine.kit.config import Config
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec, SubscriptionSpec
-from drengine.model.known import known_in
+from drengine.model.known import entries_to_sign
 from drengine.model.secret import Secret
 from drengine.trust.keys import save_key
 
@@ -134,7 +134,7 @@ def night(lab, tmp_path):
     objectives = {"rto": "90h", "rpo": "90h"}
     config = replace(config, storage_identity=status["identity"]["id"], objectives=objectives)
     content = kits.first_content(
-        config=config, domain=doc["security_domain"], known=known_in(doc), is_lab=True
+        config=config, domain=doc["security_domain"], known=entries_to_sign(doc), is_lab=True
     )
     night.site = site = kits.Site(tmp_path, kits.with_person(content, "ines", *ROLES), lab=lab.home)
     site.write_config()

@@ -25,7 +25,7 @@ import pytest
 from drengine.drills.processes import Engine
 from drengine.installation import runbook_folder
 from drengine.lab import commands
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.model.times import utc_seconds
 
 DAY = 86_400
@@ -224,7 +224,7 @@ def site(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
             found.do("key", "init", key, "--passphrase", "env:PASS")
             public = ("--public", folder / "ada.pub.pem")
             found.do("key", "trust", folder / "trust", "ada", *public, *ROLES)
-            until = utc_seconds(LabClock(own_lab.home / "clock.json").now_ms() + 40_000 * DAY)
+            until = utc_seconds(LabHomeClock(own_lab.home / "clock.json").now_ms() + 40_000 * DAY)
             person = ("--as", "ada", "--role", "security-officer", "--key", key)
             out = ("--until", until, "--out", folder / "standing.json")
             found.do("approval", "standing", SOURCE, STANDBY, *person, *out)

@@ -28,7 +28,7 @@ import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from drengine.azure.clean_answer import Cleaner
+from drengine.azure.clean_answer import ResponseCleaner
 from drengine.ceremony.crypto.jwe import SoftwareKey
 from drengine.ceremony.crypto.recover import open_domain, open_share
 from drengine.ceremony.documents.domain import parse_security_domain
@@ -49,7 +49,7 @@ ZONE = ".managedhsm.azure.net"
 HEADERS = ("azure-asyncoperation", "location", "www-authenticate")
 RUNNING = frozenset({"InProgress", "Provisioning", "Updating", "Deleting", "Restoring"})
 LONG_SECONDS = 4000
-CLEANER = Cleaner(b"any")
+CLEANER = ResponseCleaner(b"any")
 FILES = (
     sorted(file.stem for file in (RECORDINGS / "keyvault").glob("*.yaml"))
     if RECORDINGS.exists()

@@ -34,7 +34,7 @@ from azure.storage.blob import (
 from azure.storage.blob.aio import BlobServiceClient as AsyncBlobServiceClient
 
 from drengine.lab import commands
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 
 
 def quick(lab: Any) -> dict[str, Any]:
@@ -63,7 +63,7 @@ def container(service: BlobServiceClient) -> ContainerClient:
 
 
 def soon(lab: Any, **more: Any) -> dt.datetime:
-    now = LabClock(lab.home / "clock.json").now_ms() / 1000
+    now = LabHomeClock(lab.home / "clock.json").now_ms() / 1000
     return dt.datetime.fromtimestamp(now, dt.UTC) + dt.timedelta(**(more or {"hours": 5}))
 
 

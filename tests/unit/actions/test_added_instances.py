@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from support.fake_reads import closed_hsm, context
 
-from drengine.actions.estate.compare_instances import group_changes, serving_key_changes
+from drengine.actions.estate.compare_instances import group_changes, instance_key_changes
 from drengine.model.cloud import Instance, Protector
 from drengine.model.key_users import KeyUsers
 from drengine.model.resources import Next
@@ -52,4 +52,4 @@ def test_an_added_instance_is_compared_if_it_uses_one_of_the_hsms(hsm, databases
     others = SimpleNamespace(using=returning(KeyUsers((), ())), subscriptions=returning([]))
     ctx = context(SimpleNamespace(sql=sql, consumers=others, hsm=closed_hsm), plan=PLAN)
     assert [one.next for one in asyncio.run(group_changes(ctx))] == [Next.PEOPLE] * databases
-    assert [one.next for one in asyncio.run(serving_key_changes(ctx))] == protectors
+    assert [one.next for one in asyncio.run(instance_key_changes(ctx))] == protectors

@@ -19,7 +19,7 @@ from drengine.actions.lookup.storage import (
     folder_facts,
     is_shut_out,
     observe_storage_access,
-    writable,
+    with_writable_container,
 )
 from drengine.actions.registry import REGISTRY
 from drengine.azure.subscription import parse_storage_account
@@ -257,9 +257,11 @@ def test_a_plan_refuses_a_secondary_without_a_container_for_the_restore_point():
 
 def test_a_given_sas_is_never_sent_to_the_other_container():
     inputs = {"storage_sas": "env:S", "target_container_url": OTHER}
-    there = writable(context(None, inputs=inputs)).inputs
+    there = with_writable_container(context(None, inputs=inputs)).inputs
     assert (there["container_url"], there["storage_sas"]) == (OTHER, "mint:user-delegation")
-    same = writable(context(None, inputs={**inputs, "target_container_url": f"{CONTAINER}/"}))
+    same = with_writable_container(
+        context(None, inputs={**inputs, "target_container_url": f"{CONTAINER}/"})
+    )
     assert same.inputs["storage_sas"] == "env:S"
 
 

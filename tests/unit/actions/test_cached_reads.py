@@ -78,9 +78,9 @@ def test_a_step_that_is_tried_again_asks_again_for_what_failed():
         hsms.deleted = deleted  # type: ignore[method-assign, assignment]
         for _ in range(2):
             with pytest.raises(AzureError):
-                await moment.beside().hsms.deleted()
-        await moment.beside().hsms.all()
-        await moment.beside().hsms.all()
+                await moment.for_parallel_step().hsms.deleted()
+        await moment.for_parallel_step().hsms.all()
+        await moment.for_parallel_step().hsms.all()
         assert hsms.reads == 1
         return len(asked)
 
@@ -118,7 +118,7 @@ def test_after_a_link_only_the_keys_of_its_instance_are_read_again():
         moment: Any = CachedReads(SimpleNamespace(**ports, sql=(sql := Sql())))  # type: ignore[arg-type]
         await gather(moment.sql.keys("one"), moment.sql.keys("two"))
         await moment.sql.put_key("one", "key")
-        after = moment.after(("keys",), moment.changed)
+        after = moment.after_change(("keys",), moment.changed_resources)
         await gather(after.sql.keys("one"), after.sql.keys("two"))
         return sql.asked
 

@@ -17,7 +17,7 @@ from drengine.actions.inventory.canaries import (
     use_canary,
     used_versions,
 )
-from drengine.azure.hsm_client import key_version, to_base64url
+from drengine.azure.hsm_client import parse_key_version, to_base64url
 from drengine.errors import AzureError
 from drengine.lab.hsm import keyops, keystore
 from drengine.lab.http_messages import LabFault
@@ -70,7 +70,7 @@ def test_a_key_of_each_type_and_size_is_proved_by_use(kty, size):
     version = keystore.new_version(kty, material(kty, size), 0)
     kid = f"https://hsm.managedhsm.azure.net/keys/k/{version['version']}"
     public = {**version["public"], "kid": kid, "kty": kty, "key_ops": version["ops"]}
-    key = key_version({"key": public, "attributes": version["attributes"]})
+    key = parse_key_version({"key": public, "attributes": version["attributes"]})
 
     async def proved() -> str:
         hsm: Any = Hsm(version)
@@ -83,7 +83,7 @@ def test_a_key_of_each_type_and_size_is_proved_by_use(kty, size):
 def key_that_may(kty: str, *operations: str, **attributes: object):
     kid = "https://hsm.managedhsm.azure.net/keys/k/1"
     key = {"kid": kid, "kty": kty, "key_ops": operations}
-    return key_version({"key": key, "attributes": {"enabled": True, **attributes}})
+    return parse_key_version({"key": key, "attributes": {"enabled": True, **attributes}})
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from support.fake_reads import CONTAINER, context, ours
 
 from drengine.actions.action import Absent, Verified
 from drengine.actions.closing import BACK_UP_SERVING, INVENTORY_OF_SERVING
-from drengine.actions.lookup.inventory import given_inventory
+from drengine.actions.lookup.inventory import inventory_reference
 from drengine.actions.lookup.target import RUN_TAG
 from drengine.actions.registry import CATALOGUE
 from drengine.errors import AzureError, NotAuthorized
@@ -148,7 +148,7 @@ def test_a_backup_step_that_a_guard_refused_and_a_failed_inventory_are_both_task
 
 def test_the_run_is_not_proved_against_its_new_inventory():
     taken = {"recovery.inventory": StepState("i", outputs={"sha256": "new"})}
-    assert given_inventory(context(None, inputs={"inventory": None}, by_action=taken)) == {}
+    assert inventory_reference(context(None, inputs={"inventory": None}, by_action=taken)) == {}
 
 
 def test_the_new_inventory_has_the_domain_the_coming_firewall_rules_and_the_lineage():
@@ -160,7 +160,7 @@ def test_the_new_inventory_has_the_domain_the_coming_firewall_rules_and_the_line
         outputs={"backup-target": {"folder": EMPTY}, "closing-backup": {"folder": NEW}},
     )
     now = {"hsm": {"name": "target", "network": {}}, "security_domain": None}
-    stored = INVENTORY_OF_SERVING.completed(ctx, now)
+    stored = INVENTORY_OF_SERVING.complete_inventory(ctx, now)
     assert stored["hsm"] == {**closed, "name": "target"}
     assert stored["security_domain"] == {"sha256": "d"}
     assert backups_for("target", [OLD, EMPTY, NEW], lineage_of(stored)).usable == (NEW, OLD)

@@ -14,8 +14,8 @@ from support.fake_reads import context, target
 
 from drengine.actions.drills.consumer_keys import ConsumerCheck, check_consumers
 from drengine.errors import NotAuthorized
-from drengine.evidence.report.readiness import Check
-from drengine.evidence.report.readiness_losses import Followed
+from drengine.evidence.report.readiness import ReadinessCheck
+from drengine.evidence.report.readiness_losses import ResourceTracker
 from drengine.model.cloud import Consumer, KeyVersion, RoleAssignment
 from drengine.model.consumers import STORAGE_ACCOUNT
 from drengine.model.findings import STOPS, Severity
@@ -67,9 +67,11 @@ def test_a_stranded_consumer_is_without_its_key_and_is_not_missed_as_deleted():
     assert weights(result) == [(Severity.WARN, True)]
     assert "az storage account update" in finding.advice
 
-    followed = Followed(frozenset({Resource(STRANDED.id, "storage account")})).handed_to("target")
+    followed = ResourceTracker(frozenset({Resource(STRANDED.id, "storage account")})).handed_to(
+        "target"
+    )
     found_today = Protected(frozenset(), {}, frozenset({"s"}), frozenset())
-    followed.compare(Check("run", "target", False, 1, ()), result.add_to(found_today))
+    followed.compare(ReadinessCheck("run", "target", False, 1, ()), result.add_to(found_today))
     assert followed.missing == {}
 
 

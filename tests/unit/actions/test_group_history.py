@@ -11,7 +11,7 @@ import pytest
 from support.fake_reads import context
 
 from drengine.actions.sql import group_history
-from drengine.actions.sql.databases import REEVALUATE, copies_in
+from drengine.actions.sql.databases import REEVALUATE, find_secondaries
 from drengine.actions.sql.group_history import FORCED, PLANNED, observe_group_history
 from drengine.actions.sql.lost_settings import LOST_SETTINGS, lost_listener
 from drengine.errors import AzureError, NotAuthorized
@@ -273,7 +273,7 @@ def test_a_failed_revalidation_names_the_failback_only_where_it_can_help(azure, 
 @pytest.mark.parametrize(("down", "secondary"), [((B,), B), ((A,), A), ((A, B), A)])
 def test_after_a_failback_and_a_late_heal_the_member_that_healed_is_the_primary(down, secondary):
     ctx = context(Azure(primary="", down=down).cloud, inventory=INVENTORY)
-    assert asyncio.run(copies_in(ctx, [planned_group(B)])) == {secondary.lower()}
+    assert asyncio.run(find_secondaries(ctx, [planned_group(B)])) == {secondary.lower()}
 
 
 def listeners_after(azure: Azure, *groups: dict[str, Any]) -> list[tuple[str, str]]:

@@ -16,7 +16,7 @@ from drengine.actions.estate import code_changes as code
 from drengine.actions.estate.hand_back import instructions
 from drengine.actions.inventory.compare_settings import diagnostic_changes, lock_changes
 from drengine.actions.registry import REGISTRY
-from drengine.ceremony.documents.terraform import Managed, managed_resources
+from drengine.ceremony.documents.terraform import ManagedResource, managed_resources
 from drengine.errors import InputFileError, NotAuthorized
 from drengine.model.cloud import FailoverGroup, Protector, RoleAssignment
 from drengine.model.endpoints import Endpoint
@@ -58,10 +58,12 @@ INVENTORY = {
     "instances": [{"id": INSTANCE, "protector": protector(OLD_URI).to_json()}],
     "failover_groups": [GROUP.to_json()],
 }
-BEFORE = code.Before("source", OLD_ID, OLD_URI, INVENTORY)
+BEFORE = code.LostHsmRecord("source", OLD_ID, OLD_URI, INVENTORY)
 
 
-def azure(hsm: Any = NEW, connection: str = "", address: str = "10.0.0.9", **more: Any) -> code.Now:
+def azure(
+    hsm: Any = NEW, connection: str = "", address: str = "10.0.0.9", **more: Any
+) -> code.CurrentEstate:
     link = {
         "name": connection or f"pe-{hsm.name}",
         "properties": {"privateLinkServiceConnectionState": {"status": "Approved"}},
@@ -80,11 +82,13 @@ def azure(hsm: Any = NEW, connection: str = "", address: str = "10.0.0.9", **mor
         code.AZURE_ROLE: [{"id": f"{hsm.id}{ASSIGNED}/second", "properties": grant}],
     }
     protectors = {INSTANCE: protector(hsm.uri.rstrip("/"))}
-    return replace(code.Now(hsm, {"tde": "v2"}, [LOCAL], protectors, [GROUP], documents), **more)
+    return replace(
+        code.CurrentEstate(hsm, {"tde": "v2"}, [LOCAL], protectors, [GROUP], documents), **more
+    )
 
 
-def managed(kind: str, resource: str, grant: str = "", name: str = "it") -> Managed:
-    return Managed(f"{kind}.{name}", kind, resource, grant)
+def managed(kind: str, resource: str, grant: str = "", name: str = "it") -> ManagedResource:
+    return ManagedResource(f"{kind}.{name}", kind, resource, grant)
 
 
 MOVES = {
@@ -220,7 +224,7 @@ def test_what_another_state_may_have_is_listed_with_its_id():
 
 def test_an_address_is_one_word_for_the_shell():
     address = f'module.a["it\'s $(x)"].{code.HSM}.it[0]'
-    text = instructions(BEFORE, azure(), [Managed(address, code.HSM, OLD_ID)])
+    text = instructions(BEFORE, azure(), [ManagedResource(address, code.HSM, OLD_ID)])
     assert removed(text) == [f"""'module.a["it'"'"'s $(x)"].{code.HSM}.it[0]'"""]
 
 
@@ -353,7 +357,7 @@ PULLED = {"lineage": "l", "resources": [{**BLOCK, "name": "this", "instances": I
     ids=["show", "PowerShell", "editor", "pipeline", "plan", "state"],
 )
 def test_addresses_are_read_however_the_state_was_saved(data):
-    assert managed_resources(data) == [Managed(ADDRESS, code.HSM, OLD_ID)]
+    assert managed_resources(data) == [ManagedResource(ADDRESS, code.HSM, OLD_ID)]
 
 
 def discovered(path: Path) -> Any:
@@ -410,7 +414,9 @@ def test_what_cannot_be_read_is_a_warning_and_the_task_names_the_file():
 
 
 def test_after_two_losses_the_instructions_are_for_whichever_hsm_the_state_has():
-    other = code.Before("two", *(one.replace("/source", "/two") for one in (OLD_ID, OLD_URI)), {})
+    other = code.LostHsmRecord(
+        "two", *(one.replace("/source", "/two") for one in (OLD_ID, OLD_URI)), {}
+    )
     for first, second in ((BEFORE, other), (other, BEFORE)):
         assert instructions(first, azure(), STATE, [second]) == instructions(BEFORE, azure(), STATE)
     both = instructions(BEFORE, azure(), [*STATE, managed(code.HSM, other.id, name="two")], [other])

@@ -31,7 +31,7 @@ from drengine.model.hsm_roles import CRYPTO_USER
 from drengine.model.key_users import KeyUsers
 from drengine.model.known import SignedEstate
 from drengine.model.lineage import LINEAGE, Since
-from drengine.model.resources import Change, Next, one_line
+from drengine.model.resources import Change, Next, join_commands
 from drengine.model.run import WORK_LEFT
 from drengine.model.standby import OF_TAG, Standby
 from drengine.rules.regions import EXCLUDED_REGIONS
@@ -235,7 +235,7 @@ def test_after_a_takeover_a_standby_is_missing_until_people_have_built_one():
     estate = Estate([hsm("target", "source", "taken-over")])
     before = {"hsm": hsm("source", location="westeurope").to_json()}
     (change,) = estate.changes(before)
-    assert one_line([change]) == (
+    assert join_commands([change]) == (
         "drengine inventory --hsm target --sd-file sd.json --out target.json && drengine plan"
         " mhsm-standby-build --class drill --input source_hsm=target --input standby_hsm=target-sb1"
         " --input against=region --input resource_group=/subscriptions/s/resourceGroups/rg-source"
@@ -302,7 +302,7 @@ def test_after_two_losses_the_standby_of_the_first_hsm_is_attached_unless_it_is_
 
 def test_the_remedy_for_a_missing_standby_leaves_out_what_the_kit_supplies():
     ctx = Estate([hsm("target", "source", "taken-over")]).context({"hsm": hsm("source").to_json()})
-    line = one_line(asyncio.run(standby_changes(replace(ctx, signed=SignedEstate("kit", 1)))))
+    line = join_commands(asyncio.run(standby_changes(replace(ctx, signed=SignedEstate("kit", 1)))))
     assert "mhsm-standby-build" in line
     assert [word for word in ("inventory", "sd_file") if word in line] == []
 
@@ -312,5 +312,5 @@ def test_a_new_standby_is_not_planned_in_the_lost_region():
     before = {"hsm": hsm("source", location="westeurope").to_json()}
     recovery = {**RECOVERY, "lost_region": "westeurope"}
     (change,) = estate.changes(before, plan={"recovery": recovery})
-    assert "--input against=region " in one_line([change])
-    assert "--input location=REGION " in one_line([change])
+    assert "--input against=region " in join_commands([change])
+    assert "--input location=REGION " in join_commands([change])

@@ -13,7 +13,7 @@ from drengine.actions.hsm.create import new_hsm
 from drengine.actions.hsm.policies import discover_policies, observe_policies, rebuild_findings
 from drengine.actions.registry import REGISTRY
 from drengine.app.library import Library, catalogue
-from drengine.app.recover.fill import Proposal
+from drengine.app.recover.fill import PlanProposal
 from drengine.app.recover.plan_request import follow_network_policy
 from drengine.errors import AzureError
 from drengine.model.cloud import NewHsm
@@ -169,9 +169,9 @@ def test_recover_proposes_a_private_hsm_only_where_that_satisfies_a_policy(polic
     lost: Any = SimpleNamespace(name="source")
     documents: Any = SimpleNamespace(inventories=[])
     place = {"resource_group": "rg", "target_hsm": "target", "location": "westeurope"}
-    proposal = Proposal(lost, {**place, **given})
+    proposal = PlanProposal(lost, {**place, **given})
     follow_network_policy(proposal, documents, reader)
-    assert proposal.found == found
+    assert proposal.found_inputs == found
     assert ["operator_addresses=ADDRESS" in one for one in proposal.warnings] == [True] * len(found)
 
 

@@ -11,7 +11,7 @@ import pytest
 from support.fake_reads import context, ours
 
 from drengine.actions.action import Absent, Present, StepContext
-from drengine.actions.lookup.inventory import given_inventory
+from drengine.actions.lookup.inventory import inventory_reference
 from drengine.actions.registry import REGISTRY
 from drengine.errors import GuardError, InputFileError
 from drengine.model.cloud import DeletedHsm, NameCheck, Operation, OperationKind
@@ -164,7 +164,7 @@ def test_both_names_must_be_free_to_be_deleted(given_names: Any, holds: bool) ->
 def test_the_inventory_that_a_run_has_taken_counts_where_it_was_planned_without_one() -> None:
     taken = StepState("inventory", outputs={"sha256": "5" * 64})
     ctx = given(World(), {"readiness.inventory": taken}, inputs={"inventory": None})
-    assert given_inventory(ctx)["sha256"] == "5" * 64
+    assert inventory_reference(ctx)["sha256"] == "5" * 64
 
 
 def test_a_file_without_certificates_is_refused_by_the_plan() -> None:

@@ -13,7 +13,7 @@ PROTECTOR = {"protector": {"uri": "https://source.managedhsm.azure.net/keys/prot
 
 
 def test_only_a_protector_takes_databases_down_with_it():
-    found = readiness.expiring(
+    found = readiness.expiry_findings(
         context(
             None,
             inventory={"keys": KEYS, "instances": [PROTECTOR]},
@@ -29,7 +29,7 @@ def test_only_a_protector_takes_databases_down_with_it():
 def test_thousands_of_keys_that_end_together_fit_into_one_record():
     many = [{"name": f"key-{n}", "version": "1", **SOON} for n in range(5_000)]
     found = list(
-        readiness.expiring(
+        readiness.expiry_findings(
             context(
                 None,
                 inventory={"keys": [*many, *KEYS], "instances": [PROTECTOR]},

@@ -12,8 +12,8 @@ from support.fake_reads import context, target
 from drengine.actions.permissions import observe_failover_rights
 from drengine.actions.regions.region_lost import (
     discover_lost_region,
-    observe_answer,
     observe_failovers,
+    observe_hsm_response,
     observe_lost_region,
 )
 from drengine.errors import AzureError, NotAuthorized
@@ -115,7 +115,7 @@ def test_only_an_hsm_without_another_region_is_rebuilt(azure: Azure, new: str, t
     ctx = context(azure, plan={"lost": found(azure)}, inputs={"target_hsm": new})
     facts = {
         "lost-region": asyncio.run(observe_lost_region(ctx)),
-        "hsm-answer": asyncio.run(observe_answer(ctx)),
+        "hsm-answer": asyncio.run(observe_hsm_response(ctx)),
     }
     (finding,) = region_is_lost(facts, ctx)
     assert finding.holds is not bool(told)
@@ -126,7 +126,7 @@ def test_a_region_without_anything_of_the_hsm_is_a_mistake() -> None:
     azure = Azure(NORTH)
     ctx = context(azure, plan={"lost": found(azure, region="uksouth")})
     facts = {"lost-region": asyncio.run(observe_lost_region(ctx))}
-    facts["hsm-answer"] = asyncio.run(observe_answer(ctx))
+    facts["hsm-answer"] = asyncio.run(observe_hsm_response(ctx))
     (finding,) = region_is_lost(facts, ctx)
     assert "neither source nor an instance that uses its keys is in uksouth" in finding.message
     assert not finding.holds

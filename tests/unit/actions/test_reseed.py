@@ -26,7 +26,7 @@ from drengine.actions.estate.reseed import (
 )
 from drengine.actions.sql.group_history import FORCED
 from drengine.actions.sql.lost_copies import Pair
-from drengine.azure.key_losses import logged_operations
+from drengine.azure.key_losses import read_logged_operations
 from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.cloud import (
     Database,
@@ -584,7 +584,7 @@ def test_a_failover_counts_unless_the_activity_log_says_that_it_failed():
         return [keep(one) for one in entries]
 
     documents: Any = SimpleNamespace(collect=collect)
-    assert asyncio.run(logged_operations(documents, A, ["Fail/over"], SINCE)) == [
+    assert asyncio.run(read_logged_operations(documents, A, ["Fail/over"], SINCE)) == [
         ("Fail/over", "running", FIRST)
     ]
 

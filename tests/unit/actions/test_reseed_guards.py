@@ -13,7 +13,7 @@ import pytest
 from support.fake_reads import closed_hsm, context
 
 from drengine.actions.action import PastRun
-from drengine.actions.estate.compare_instances import serving_key_changes
+from drengine.actions.estate.compare_instances import instance_key_changes
 from drengine.actions.estate.plan_reseed import discover_reseed
 from drengine.actions.estate.reseed import DELETE_GROUP, DROP_COPIES
 from drengine.actions.registry import REGISTRY
@@ -128,7 +128,7 @@ def test_an_instance_that_was_written_off_gets_no_command_and_does_not_count_as_
     inventory = {"instances": [{"id": B, "protector": {"uri": OLD}}]}
     ctx = planned(Azure(on_b=SEEDED), inventory, groups=(), written_off_instances=["b"])
     with patch("drengine.actions.estate.compare_instances.added_instances", return_value=[]):
-        (change,) = asyncio.run(serving_key_changes(ctx))
+        (change,) = asyncio.run(instance_key_changes(ctx))
     assert (change.commands, change.state.has_key, change.state.is_counted) == ((), False, True)
 
 
@@ -156,7 +156,7 @@ def test_a_protector_of_the_lost_hsm_must_be_on_the_serving_one(before, now, due
     cloud = SimpleNamespace(sql=sql, hsm=closed_hsm)
     ctx = context(cloud, inventory={"instances": [{"id": B, "protector": {"uri": before}}]})
     with patch("drengine.actions.estate.compare_instances.added_instances", return_value=[]):
-        found = asyncio.run(serving_key_changes(ctx))
+        found = asyncio.run(instance_key_changes(ctx))
     assert [one.next for one in found] == due
     for one in (one for one in found if one.next is Next.PEOPLE):
         assert [line.split()[3] for line in one.commands] == ["key", "tde-key"]

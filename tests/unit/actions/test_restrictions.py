@@ -11,10 +11,15 @@ from typing import Any
 import pytest
 from support.fake_reads import context
 
-from drengine.actions.permissions import needed, operator_findings, refused_by, restriction_findings
+from drengine.actions.permissions import (
+    operator_findings,
+    refused_by,
+    required_permissions,
+    restriction_findings,
+)
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.library import Library
-from drengine.azure.auth import Session
+from drengine.azure.auth import AzureSession
 from drengine.azure.subscription import parse_deny_assignment, parse_lock
 from drengine.engine.rule_checks import check_rules
 from drengine.errors import NotAuthorized
@@ -174,7 +179,7 @@ SERVER = f"{APPS}/providers/Microsoft.Sql/servers/db"
 
 def test_each_consumer_needs_the_permissions_of_its_own_type():
     specs = [spec for name, spec in REGISTRY.specs.items() if name.startswith("consumer.")]
-    found = needed(specs, {}, "s", (), [DISKS, ACCOUNT, SERVER])
+    found = required_permissions(specs, {}, "s", (), [DISKS, ACCOUNT, SERVER])
     assert {scope: set(actions) for scope, actions in found.items()} == {
         DISKS: {"Microsoft.Compute/diskEncryptionSets/write"},
         ACCOUNT: {"Microsoft.Storage/storageAccounts/write"},
@@ -254,4 +259,4 @@ def test_the_groups_come_from_the_token_unless_there_are_too_many(claims, groups
         credential=SimpleNamespace(get_token_info=get_token_info),
         endpoints=SimpleNamespace(resource_manager_scope="arm"),
     )
-    assert asyncio.run(Session.groups(session)) == groups
+    assert asyncio.run(AzureSession.groups(session)) == groups

@@ -11,12 +11,12 @@ import pytest
 from support.fake_reads import context
 
 from drengine.actions.drills.rehearsal import observe_removal_rights
-from drengine.actions.permissions import needed
+from drengine.actions.permissions import required_permissions
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.library import Library
 from drengine.engine.rule_checks import planned_actions
 from drengine.errors import AzureError, NotAuthorized
-from drengine.model.azure_actions import lacking
+from drengine.model.azure_actions import find_missing_actions
 from drengine.model.catalogue import ActionSpec
 from drengine.model.cloud import Permission
 from drengine.model.findings import Severity
@@ -74,7 +74,7 @@ def actions_of(name: str) -> list[ActionSpec]:
     ],
 )
 def test_an_action_is_allowed_where_one_assignment_allows_it_and_does_not_except_it(allowed, may):
-    assert (lacking(allowed, CREATE) == []) is may
+    assert (find_missing_actions(allowed, CREATE) == []) is may
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,9 @@ def test_an_action_is_allowed_where_one_assignment_allows_it_and_does_not_except
     ],
 )
 def test_a_wildcard_between_slashes_also_stands_for_no_segment(pattern, may):
-    assert (lacking([Permission((f"Microsoft.ManagedIdentity/{pattern}",))], ATTACH) == []) is may
+    assert (
+        find_missing_actions([Permission((f"Microsoft.ManagedIdentity/{pattern}",))], ATTACH) == []
+    ) is may
 
 
 CREATING = {GROUP: CREATE, "/subscriptions/s": FIND_DELETED, IDENTITY: ATTACH}
@@ -111,7 +113,7 @@ SWITCHING = dict.fromkeys(INSTANCES, REPOINT)
     ],
 )
 def test_a_runbook_needs_the_permissions_of_its_steps_and_children(runbook, expected):
-    by_scope = needed(actions_of(runbook), INPUTS, "s", INSTANCES)
+    by_scope = required_permissions(actions_of(runbook), INPUTS, "s", INSTANCES)
     assert {scope: sorted(actions) for scope, actions in by_scope.items()} == {
         scope: sorted(actions) for scope, actions in expected.items()
     }
@@ -119,7 +121,7 @@ def test_a_runbook_needs_the_permissions_of_its_steps_and_children(runbook, expe
 
 def test_an_hsm_in_another_subscription_is_looked_for_there():
     group = "/subscriptions/other/resourceGroups/rg"
-    found = needed(actions_of("mhsm-rehearsal"), {"resource_group": group}, "s", ())
+    found = required_permissions(actions_of("mhsm-rehearsal"), {"resource_group": group}, "s", ())
     assert found == {group: CREATE, "/subscriptions/other": FIND_DELETED}
 
 

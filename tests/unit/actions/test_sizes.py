@@ -20,7 +20,7 @@ from drengine.errors import AzureError
 from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.cloud import Instance, KeyVersion
 from drengine.model.findings import all_hold
-from drengine.model.records import excerpted
+from drengine.model.records import with_excerpts
 
 KEYS, VERSIONS = 5_000, 100
 FIRST = KeyVersion(
@@ -137,7 +137,7 @@ def test_inventory_plan_and_proof_take_the_largest_hsm():
     print(f"proof: {time.process_time() - begun:.1f} s")
     assert all_hold(seen.findings)
     assert hsm.used == 2 * KEYS
-    assert len(canonical(excerpted(seen.evidence, sha256_hex))) < 32 * 1024
+    assert len(canonical(with_excerpts(seen.evidence, sha256_hex))) < 32 * 1024
     print(f"evidence: {time.process_time() - begun:.1f} s")
     assert time.process_time() - begun < 100  # 10 s where nobody else uses the machine
 

@@ -16,7 +16,7 @@ from drengine.actions.key_use.instances import as_instance
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import Database, FailoverGroup, Instance, InstanceKey, Protector
 from drengine.model.resources import Change, Next
-from drengine.model.retention import lengthened, recorded_retention
+from drengine.model.retention import lengthen_retention, recorded_retention
 
 MI = "/subscriptions/s/resourceGroups/rg/providers/Microsoft.Sql/managedInstances"
 A, B = f"{MI}/a", f"{MI}/b"
@@ -118,7 +118,7 @@ def states(changes: list[Change]) -> str:
     ],
 )
 def test_a_retention_is_only_lengthened_field_by_field(now, before, expected):
-    assert lengthened(now, before) == (expected or now)
+    assert lengthen_retention(now, before) == (expected or now)
 
 
 def test_only_valid_fields_of_a_recorded_retention_are_used():

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from drengine.actions.sqlserver.repoint import literal, scripts_of
+from drengine.actions.sqlserver.repoint import literal, render_scripts
 
 REFERENCES = Path(__file__).parent / "sqlserver"
 STANDALONE = {
@@ -26,7 +26,7 @@ HARD_NAMES = ["my [ekm] cred", "O'Neill's \"key\"", "Schlüssel $(x)"]
 
 
 def scripts(**changes: Any) -> dict[str, str]:
-    return scripts_of(
+    return render_scripts(
         {**STANDALONE, **changes},
         run="r-0123456789ab/others/SQL01-PROD",
         step="scripts",

@@ -14,7 +14,7 @@ from support.fake_reads import context
 
 from drengine.actions.consumers.remedy import find_remedy
 from drengine.actions.key_use.key_users import find_users, users_of
-from drengine.actions.key_use.losing import Retiring, instances_needing
+from drengine.actions.key_use.losing import RetiringVersions, instances_needing
 from drengine.actions.key_use.stopped_instances import instance_as_consumer, stopped_task
 from drengine.actions.regions.region_lost import discover_lost_region
 from drengine.actions.registry import REGISTRY
@@ -155,7 +155,7 @@ def test_a_standby_run_says_that_it_has_linked_no_key_to_it():
 def test_before_keys_are_destroyed_a_stopped_consumer_blocks_and_any_other_is_a_gap():
     ctx = Sql([instance("dev", OLD), instance("other", IN_VAULT)]).context()
     users = asyncio.run(users_of(ctx, ctx.source, roles=False))
-    another_key = Retiring(ctx.source, "older", True, frozenset({"7"}), "7")
+    another_key = RetiringVersions(ctx.source, "older", True, frozenset({"7"}), "7")
     assert asyncio.run(instances_needing(ctx, another_key, users)) == [
         "dev (stopped: start it, so that its keys can be read)"
     ]

@@ -18,7 +18,7 @@ from drengine.actions.keys.retiring import discover_retiring, observe_use
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError
 from drengine.model.cloud import Consumer, Instance
-from drengine.model.consumers import COSMOS_ACCOUNT, SQL_SERVER, STORAGE_ACCOUNT, recorded
+from drengine.model.consumers import COSMOS_ACCOUNT, SQL_SERVER, STORAGE_ACCOUNT, consumer_entry
 from drengine.model.findings import Severity
 from drengine.model.key_users import KeyUsers
 from drengine.model.lineage import Lineage, predecessor_tag, succession
@@ -172,9 +172,9 @@ def test_an_instance_that_has_left_the_lineage_is_no_longer_recorded():
 
 def test_a_consumer_of_another_kind_stays_while_the_search_finds_it_on_the_predecessor():
     estate, orders = Rebuilt(), consumer(COSMOS_ACCOUNT, "orders", kid("tde", "lost"))
-    assert take(estate, consumers=[recorded(orders)])["consumers"] == []
+    assert take(estate, consumers=[consumer_entry(orders)])["consumers"] == []
     estate.others = [orders]
-    assert take(estate, consumers=[recorded(orders)])["consumers"] == [recorded(orders)]
+    assert take(estate, consumers=[consumer_entry(orders)])["consumers"] == [consumer_entry(orders)]
 
 
 SHOP = consumer(SQL_SERVER, "shop", HERE, linked=(HERE, kid("other/1")), auto_rotation=True)
@@ -197,6 +197,6 @@ def test_a_consumer_that_was_read_in_part_keeps_all_but_a_changed_key(
     estate = Rebuilt(predecessor="")
     search = KeyUsers((partial,), ("s", "apps"), errors={partial.id: REFUSED})
     estate.consumers.using = AsyncMock(return_value=search)
-    inventory = take(estate, consumers=[recorded(before)])
-    assert inventory["consumers"] == [recorded(after)]
+    inventory = take(estate, consumers=[consumer_entry(before)])
+    assert inventory["consumers"] == [consumer_entry(after)]
     assert inventory["kept"] == {before.id: YESTERDAY}

@@ -9,12 +9,12 @@ from support.fake_reads import context
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.actions.tabletop import TabletopAction
-from drengine.app.library import find_shipped, shipped
+from drengine.app.library import find_shipped, shipped_runbook_names
 from drengine.runbook.expressions import evaluate, references, texts
 from drengine.runbook.loader import load_runbook
 
 
-@pytest.mark.parametrize("name", shipped())
+@pytest.mark.parametrize("name", shipped_runbook_names())
 def test_a_tabletop_has_an_output_of_the_right_kind_for_each_expression(name):
     runbook = load_runbook(find_shipped(name).text.decode(), name, CATALOGUE)
     steps: dict[str, Any] = {}

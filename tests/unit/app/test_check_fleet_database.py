@@ -7,11 +7,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from drengine.app.check import findings as fleet_database
-from drengine.app.check.run import Job
+from drengine.app.check.run import CheckJob
 from drengine.app.home import Home
 from drengine.app.reporter import SILENT
 from drengine.app.sign_in import SignIn
-from drengine.evidence.report.readiness import Check
+from drengine.evidence.report.readiness import ReadinessCheck
 from drengine.model.protected import Protected, Resource
 
 PROVIDERS = "/subscriptions/s/resourceGroups/g/providers"
@@ -43,9 +43,9 @@ def test_its_key_is_a_finding_and_its_region_is_advice(tmp_path, monkeypatch, ca
     monkeypatch.setattr(fleet_database, "signed_in", lambda *_, **__: nullcontext(session))
     users = frozenset(Resource(one.lower(), "resource") for one in (SERVER, DISKS))
     found = fleet_database.with_fleet_database(
-        Job(Home(tmp_path, database=url), SignIn(), SILENT),
+        CheckJob(Home(tmp_path, database=url), SignIn(), SILENT),
         configured,
-        Check("", "hsm", False, 0, ()),
+        ReadinessCheck("", "hsm", False, 0, ()),
         Protected(users, {}, frozenset(), frozenset()),
     )
     assert [one.rule for one in found.todo] == ["fleet-database"] * findings

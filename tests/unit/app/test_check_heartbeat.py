@@ -10,7 +10,7 @@ from support.kits import Site
 from support.notices import NoticesTo
 
 from drengine.app.check import daily
-from drengine.app.check.run import Job
+from drengine.app.check.run import CheckJob
 from drengine.app.home import Home
 from drengine.app.kit.config_file import load_config
 from drengine.app.kit.options import KitOptions
@@ -18,7 +18,7 @@ from drengine.app.notify import heartbeat
 from drengine.app.schedule.notify import send_test
 from drengine.app.sign_in import SignIn
 from drengine.errors import RunbookError
-from drengine.evidence.report.readiness import Check, HsmReadiness, Todo
+from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck, Todo
 
 PATH = "/t0ken?status=up&msg=OK&ping="
 
@@ -44,10 +44,10 @@ def monitor(monkeypatch):
 
 def check(folder, monkeypatch, *todo):
     site, said = Site(folder), []
-    result = HsmReadiness("hsm", (Check("", "hsm", False, 0, todo),), todo)
+    result = HsmReadiness("hsm", (ReadinessCheck("", "hsm", False, 0, todo),), todo)
     monkeypatch.setattr(daily, "_back_up_and_check", lambda *_: result.checks[0])
-    monkeypatch.setattr(daily.History, "assess", lambda *_: result)
-    job = Job(site.home("job"), SignIn(), NoticesTo(said.append))
+    monkeypatch.setattr(daily.HsmHistory, "assess", lambda *_: result)
+    job = CheckJob(site.home("job"), SignIn(), NoticesTo(said.append))
     assert daily.check_estate(job, KitOptions(site.sign_config(heartbeat="env:BEAT"))) == (
         result,
         [],

@@ -17,23 +17,29 @@ from drengine.app.check import findings
 from drengine.app.check.estate_status import estate_status
 from drengine.app.evidence.readiness import ReadinessRequest, accept_findings, assess_readiness
 from drengine.app.home import Home
-from drengine.app.kit.history import History, accept
+from drengine.app.kit.history import HsmHistory, accept
 from drengine.app.kit.inventories import put_inventory
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitUse
 from drengine.app.kit.open_work import previous_inventory
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import OUTCOMES, Outcome, serving
+from drengine.app.kit.results import OUTCOMES, RunOutcome, serving
 from drengine.app.recover.options import REBUILD, UNDELETE
-from drengine.app.recover.safeguards import runs_elsewhere
+from drengine.app.recover.safeguards import other_machine_warnings
 from drengine.app.recovery_plan.document import read_plan
 from drengine.app.reporter import SILENT
 from drengine.app.status.checklist import CLOSED, Task
-from drengine.app.status.copy_left import CopyLeft
+from drengine.app.status.copy_left import UnpurgedHsm
 from drengine.app.whatif.daily import last_readiness, with_findings
 from drengine.cli.main import run
 from drengine.cli.recover.what_if import show_forecast
 from drengine.errors import InputError, KitUnavailable
-from drengine.evidence.report.readiness import Check, Todo, compared, gap_id, stopped_check
+from drengine.evidence.report.readiness import (
+    ReadinessCheck,
+    Todo,
+    compare_with_previous,
+    gap_id,
+    stopped_check,
+)
 from drengine.evidence.text import utc
 from drengine.journal import codec
 from drengine.kit.people import remove
@@ -41,8 +47,8 @@ from drengine.model.forecast import Forecast, LossForecast
 from drengine.model.records import FIRST_PREV, Draft
 from drengine.model.records import RecordType as R
 from drengine.model.times import DAY_MS
-from drengine.trust.approval import Approval, Asked
-from drengine.trust.signatures import signed
+from drengine.trust.approval import ApprovalStatement, Asked
+from drengine.trust.signatures import sign_envelope
 
 HSM, RUN, ROLE = "contoso-hsm", "r-000000000001", "incident-commander"
 
@@ -92,8 +98,11 @@ def recover(site, source=HSM, target="second", *, by="otto", approver="ines", **
     _, head = chained(now_ms, (R.RUN_CREATED, first), request)
     asked = Asked(RUN, "a" * 64, first["class"], False, "declare", 1, "b" * 64, head, {})
     notes = [(R.NOTE, {"kit_version": label}) for label in other.get("versions", ())]
-    said = Approval(asked, "approve", approver, ROLE, "", now_ms, now_ms + 9, "c" * 32)
-    approved = (R.GATE_APPROVED, {"envelope": signed(said.to_bytes(), signer(approver)).to_json()})
+    said = ApprovalStatement(asked, "approve", approver, ROLE, "", now_ms, now_ms + 9, "c" * 32)
+    approved = (
+        R.GATE_APPROVED,
+        {"envelope": sign_envelope(said.to_bytes(), signer(approver)).to_json()},
+    )
     inputs |= other.get("edited", {})
     end = (other.get("end", R.RUN_FINISHED), {})
     journal, _ = chained(now_ms, (R.RUN_CREATED, first), request, *notes, approved, end)
@@ -168,8 +177,12 @@ def test_an_owner_overrules_earlier_recoveries_but_not_later_ones(site):
 
 
 def not_accepted(kit, hsm=HSM):
-    history = History.read(kit, hsm)
-    return [finding for finding in history.acceptable() if finding.key not in history.work.accepted]
+    history = HsmHistory.read(kit, hsm)
+    return [
+        finding
+        for finding in history.acceptable_findings()
+        if finding.key not in history.work.accepted
+    ]
 
 
 def test_a_copy_and_an_incident_are_findings_until_their_runs_end_or_an_operator_accepts(site):
@@ -180,22 +193,22 @@ def test_a_copy_and_an_incident_are_findings_until_their_runs_end_or_an_operator
                 kit.put_record(OUTCOMES, asdict(one), signer("otto"))
             return [finding.rule for finding in not_accepted(kit)]
 
-        copy = Outcome("r-2", (HSM, "copy"), copy=CopyLeft("copy", "keys", NOW, "purge"))
-        assert rules_after(copy, Outcome(RUN, (HSM,), open_ms=NOW)) == ["copy", "incident"]
+        copy = RunOutcome("r-2", (HSM, "copy"), copy=UnpurgedHsm("copy", "keys", NOW, "purge"))
+        assert rules_after(copy, RunOutcome(RUN, (HSM,), open_ms=NOW)) == ["copy", "incident"]
         for by, name in (("job", "copy"), ("ines", "copy"), ("otto", "typo")):
             with pytest.raises(InputError):
                 accept(kit, HSM, [name], "purged", signer(by))
         accept(kit, HSM, ["copy"], "purged", signer("otto"))
-        assert rules_after(Outcome(RUN, (HSM,))) == []
+        assert rules_after(RunOutcome(RUN, (HSM,))) == []
 
 
 def put_check(site, gaps=(), problem=None, todo=()):
     with site.open() as kit:
         kit.problem, check = (
             problem,
-            Check(RUN, HSM, False, kit.home.clock().now_ms(), todo, gaps=gaps),
+            ReadinessCheck(RUN, HSM, False, kit.home.clock().now_ms(), todo, gaps=gaps),
         )
-        History.read(kit, HSM).with_check(check).put_result(kit, b"", signer("job"))
+        HsmHistory.read(kit, HSM).with_check(check).put_result(kit, b"", signer("job"))
         kit.flush()
 
 
@@ -205,8 +218,8 @@ def test_a_failed_or_offline_check_keeps_the_known_gaps(site):
     put_check(site, None)
     put_check(site, (), KitUnavailable("down"))
     with site.open() as kit:
-        today = Check(RUN, HSM, False, NOW, (), gaps=(old, new))
-        found = compared(today, History.read(kit, HSM).last)
+        today = ReadinessCheck(RUN, HSM, False, NOW, (), gaps=(old, new))
+        found = compare_with_previous(today, HsmHistory.read(kit, HSM).last)
     assert [one.message for one in found.todo] == ["new"]
 
 
@@ -221,8 +234,10 @@ def check_next_day(site, *todo, kept=(), unsearched=(), is_complete=True, subjec
     clock = site.home().clock()
     clock.days += 1
     with site.open() as kit:
-        history = History.read(kit, HSM)
-        check = Check(RUN, HSM, False, clock.now_ms(), todo, gaps=() if is_complete else None)
+        history = HsmHistory.read(kit, HSM)
+        check = ReadinessCheck(
+            RUN, HSM, False, clock.now_ms(), todo, gaps=() if is_complete else None
+        )
         check = replace(check, kept=dict.fromkeys(kept, "2026-01-01"), unsearched=unsearched)
         history = history.with_check(replace(check, subjects=subjects or {}))
         history.put_result(kit, b"", signer("job"))
@@ -378,9 +393,9 @@ def test_the_plan_says_at_each_objective_which_loss_misses_it(site):
 
 def test_the_headline_names_on_every_machine_what_ready_does_not_cover(site):
     exceptions = ", except after the loss of its region (not recovered: sqlmi-c)"
-    check = Check(RUN, HSM, False, site.home().clock().now_ms(), (), exceptions=exceptions)
+    check = ReadinessCheck(RUN, HSM, False, site.home().clock().now_ms(), (), exceptions=exceptions)
     with site.open() as kit:
-        History.read(kit, HSM).with_check(check).put_result(kit, b"", signer("job"))
+        HsmHistory.read(kit, HSM).with_check(check).put_result(kit, b"", signer("job"))
         kit.flush()
     with site.open("laptop", words=site.words):
         headline = last_readiness(site.home("laptop"), HSM, SILENT).headline
@@ -422,7 +437,7 @@ def test_a_check_during_a_recovery_is_neither_its_time_nor_a_check_after_it(site
     missing = (replace(NO_LOCK[0], since_ms=checked_ms + 5),)
     lasting_after(site, replace(FIRST, hsms=hsms, unprotected=missing, began_ms=checked_ms - 5))
     with site.open() as kit:
-        result = History.read(kit, hsms[-1]).assess()
+        result = HsmHistory.read(kit, hsms[-1]).assess()
     assert result.headline == (
         f"✗ {hsms[-1]}: not protected, 2 findings; not checked since its recovery, so more may be"
         " wrong"
@@ -432,12 +447,14 @@ def test_a_check_during_a_recovery_is_neither_its_time_nor_a_check_after_it(site
 
 def test_ready_fails_during_an_incident_and_omits_the_forecast_from_before_it(site):
     checked_ms = site.home().clock().now_ms()
-    check = Check(RUN, HSM, False, checked_ms, (), known=("if purged: keys back in 48 min",))
+    check = ReadinessCheck(
+        RUN, HSM, False, checked_ms, (), known=("if purged: keys back in 48 min",)
+    )
     with site.open() as kit:
-        History.read(kit, HSM).with_check(check).put_result(kit, b"", signer("job"))
+        HsmHistory.read(kit, HSM).with_check(check).put_result(kit, b"", signer("job"))
         kit.flush()
     assert check.known[0] in ready(site).remarks
-    lasting_after(site, Outcome(LATER, (HSM, "new"), open_ms=checked_ms + 1))
+    lasting_after(site, RunOutcome(LATER, (HSM, "new"), open_ms=checked_ms + 1))
     result = ready(site)
     assert result.headline == (
         f"✗ {HSM}: an incident is open, 1 finding; checked {utc(checked_ms)}, before the recovery"
@@ -468,7 +485,7 @@ def test_the_remedy_for_missing_protection_is_recover_and_the_open_tasks(site):
 def test_a_consumer_that_a_run_could_not_switch_points_to_its_open_task():
     subjects = {"storage": "the storage account files", "server": "the SQL server files"}
     todo = tuple(Todo("consumer-key", message, "az update") for message in subjects)
-    check = Check(RUN, HSM, False, NOW, todo, subjects=subjects)
+    check = ReadinessCheck(RUN, HSM, False, NOW, todo, subjects=subjects)
     task = Task("MT-1", "owner of files: the storage account files has no key: 404", (RUN,))
     assert [finding.advice for finding in findings.point_to_tasks(check, [task]).todo] == [
         "Its manual task has the next step: drengine actions show MT-1",
@@ -507,8 +524,8 @@ def test_a_second_unknown_principal_is_a_new_gap():
         Todo("gap", f"principal {digit * 8}-0000-4000-8000-{digit * 12} may use every key", "")
         for digit in "12"
     )
-    yesterday = Check(RUN, HSM, False, NOW, (), gaps=(first,))
-    today = compared(replace(yesterday, gaps=(first, second)), yesterday)
+    yesterday = ReadinessCheck(RUN, HSM, False, NOW, (), gaps=(first,))
+    today = compare_with_previous(replace(yesterday, gaps=(first, second)), yesterday)
     assert [todo.message for todo in today.todo] == [second.message]
 
 
@@ -532,8 +549,8 @@ def test_an_outdated_or_edited_file_a_bad_record_and_a_missing_standby_are_findi
     config = site.write_config(objectives={"rto": "1h"})
     site.change(lambda content: with_person(content, "sam", "owner"))
     recover(site, by="job")
-    with site.open("runner", Use.UNATTENDED, config=config) as kit:
-        history = History.read(kit, serving(kit).hsm)
+    with site.open("runner", KitUse.UNATTENDED, config=config) as kit:
+        history = HsmHistory.read(kit, serving(kit).hsm)
         found = [*findings.kit_findings(kit), *findings.standby_findings(kit, history)]
         assert {one.rule for one in findings.people_findings(kit)} == {"roles", "domain-file"}
     assert [one.rule for one in found] == ["kit-files", "fingerprint", "unsigned", "no-standby"]
@@ -567,7 +584,7 @@ def test_an_overdue_check_is_queued_once_for_each_lapse(site):
 
 
 LATER, NO_LOCK = "r-000000000002", (Todo("protection", "no lock", "plan"),)
-FIRST = Outcome(RUN, (HSM,), is_recovery=True, unprotected=NO_LOCK, recovery=RUN, began_ms=5)
+FIRST = RunOutcome(RUN, (HSM,), is_recovery=True, unprotected=NO_LOCK, recovery=RUN, began_ms=5)
 
 
 def lasting_after(site, *outcomes, hsm=HSM):
@@ -593,7 +610,7 @@ def test_a_stolen_key_silences_nothing_and_an_operator_can_accept_what_it_leaves
 
 
 def test_missing_protection_outlasts_a_second_loss_until_a_follow_up_covers_it(site):
-    after = Outcome("r-3", (HSM, "new"), unprotected=(), recovery=LATER, began_ms=9)
+    after = RunOutcome("r-3", (HSM, "new"), unprotected=(), recovery=LATER, began_ms=9)
     assert lasting_after(site, FIRST, after, hsm="new") == [RUN]
     after = replace(after, covers=(RUN,))
     assert lasting_after(site, replace(after, unprotected=NO_LOCK), hsm="new") == [LATER]
@@ -602,28 +619,31 @@ def test_missing_protection_outlasts_a_second_loss_until_a_follow_up_covers_it(s
 
 @pytest.mark.parametrize(("open_ms", "still_open"), [(4, []), (6, [LATER])])
 def test_a_later_recovery_or_an_acceptance_closes_an_abandoned_run(site, open_ms, still_open):
-    abandoned = Outcome(LATER, (HSM, "new"), open_ms=open_ms)
+    abandoned = RunOutcome(LATER, (HSM, "new"), open_ms=open_ms)
     assert lasting_after(site, replace(FIRST, unprotected=()), abandoned) == still_open
     with site.open() as kit:
         accept(kit, HSM, still_open, "abandoned", signer("olga"))
-        assert [*runs_elsewhere(kit, HSM)] == []
+        assert [*other_machine_warnings(kit, HSM)] == []
 
 
 def test_status_in_a_new_home_names_the_open_and_the_unprotected_recovery(site):
-    lasting_after(site, FIRST, Outcome(LATER, (HSM,), open_ms=6))
+    lasting_after(site, FIRST, RunOutcome(LATER, (HSM,), open_ms=6))
     lines = estate_status(site.home("new"), KitOptions(site.write_config())).open_elsewhere
     assert [line.split("journal import ")[1][:14] for line in lines] == [RUN, LATER]
 
 
 def test_a_new_kit_gets_the_outcomes_acceptances_and_last_check_once(site, tmp_path):
-    lasting_after(site, FIRST, Outcome(LATER, (HSM,), open_ms=6))
+    lasting_after(site, FIRST, RunOutcome(LATER, (HSM,), open_ms=6))
     put_check(site, NO_LOCK)
     with site.open() as old, Site(tmp_path / "new").open() as new:
         accept(old, HSM, [LATER], "abandoned", signer("otto"))
         for _ in range(2):
-            History.read(old, HSM).carry_to(new, signer("olga"))
-        carried, original = History.read(new, HSM), History.read(old, HSM)
-        assert (carried.last, carried.acceptable()) == (original.last, original.acceptable())
+            HsmHistory.read(old, HSM).carry_to(new, signer("olga"))
+        carried, original = HsmHistory.read(new, HSM), HsmHistory.read(old, HSM)
+        assert (carried.last, carried.acceptable_findings()) == (
+            original.last,
+            original.acceptable_findings(),
+        )
         assert carried.work.accepted.keys() == {LATER}
         assert len([*new.names(OUTCOMES)]) == 2
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.app.connect import keep_file
+from drengine.app.connect import store_input_file
 from drengine.errors import InputFileError
 
 KEY = "-----BEGIN PRIVATE KEY-----\nabc\n-----END PRIVATE KEY-----\n"
@@ -15,4 +15,4 @@ def test_a_file_with_a_private_key_is_not_kept(tmp_path, encoding):
     file = tmp_path / "custodians.pem"
     file.write_bytes(KEY.encode(encoding))
     with pytest.raises(InputFileError, match="holds a private key"):
-        keep_file(None, str(file))
+        store_input_file(None, str(file))

@@ -17,14 +17,14 @@ from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.decisions.standing import StandingRequest, write_standing
 from drengine.app.evidence.compare import all_facts
 from drengine.app.home import Home
-from drengine.app.library import Document, Library, find_shipped, shipped
+from drengine.app.library import Document, Library, find_shipped, shipped_runbook_names
 from drengine.app.runs.give_way import _is_recovery, _is_scheduled
 from drengine.app.status.copy_left import copy_left
-from drengine.app.status.next_commands import adopting, planning_again
+from drengine.app.status.next_commands import adopt_commands, replan_command
 from drengine.clock import SystemClock
 from drengine.engine.cancel import cancel
 from drengine.engine.core.fold import fold
-from drengine.engine.create_run import create_run, targets_of
+from drengine.engine.create_run import create_run, reserved_targets
 from drengine.errors import InputError
 from drengine.evidence.bundle.folder import read_sources
 from drengine.evidence.facts import earlier_plans
@@ -123,12 +123,12 @@ def derived(name: str) -> dict[str, Any]:
         "verdict": facts.verdict,
         "criteria": [(each.id, each.holds) for each in facts.criteria],
         "report": [nameless(text) for text in (summary_of(facts), *not_proved(facts))],
-        "reserves": targets_of(plan, env.load, REGISTRY.actions),
+        "reserves": reserved_targets(plan, env.load, REGISTRY.actions),
         "gives way": _is_scheduled(env, plan),
         "has priority": _is_recovery(plan),
         "purpose": purpose_of(state.first_record),
-        "adopt": [nameless(step.text) for step in adopting(state)],
-        "plan again": nameless(planning_again(state)),
+        "adopt": [nameless(step.text) for step in adopt_commands(state)],
+        "plan again": nameless(replan_command(state)),
         "HSM left": left and (left.name, left.holds),
         "counts for ready": is_check(store.read(run)),
         "coverage": [(row.id, row.level, row.missing) for row in coverage_of(all_facts(store))],
@@ -136,14 +136,14 @@ def derived(name: str) -> dict[str, Any]:
     }
 
 
-@pytest.mark.parametrize("name", shipped())
+@pytest.mark.parametrize("name", shipped_runbook_names())
 def test_the_same_follows_from_a_copy_as_from_its_original(name):
     assert load(COPY + name).name == COPY + name
     assert derived(COPY + name) == derived(name)
 
 
 def copies_with(what: str, value: object = True) -> set[str]:
-    return {name for name in shipped() if derived(COPY + name)[what] == value}
+    return {name for name in shipped_runbook_names() if derived(COPY + name)[what] == value}
 
 
 def test_the_copies_are_recognized_for_what_they_do():

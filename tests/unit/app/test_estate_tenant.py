@@ -14,7 +14,7 @@ from drengine.app.home import Home
 from drengine.app.kit.config_file import configured_hsm
 from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.local_copy import LocalCopy
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.remote import remote_storage
 from drengine.app.reporter import Reporter
@@ -112,11 +112,11 @@ def test_a_joined_kit_is_read_in_its_tenant_and_an_empty_machine_is_told_to_choo
     monkeypatch.chdir(tmp_path)
     LocalCopy(site.home(), site.chain[0].digest).remember(site.chain, KIT)
     save_identity(site.home(), Identity("olga", "p256", "olga.key", "", KIT))
-    with open_kit(site.home(), KitOptions(), SignIn(), Use.READ) as kit:
+    with open_kit(site.home(), KitOptions(), SignIn(), KitUse.READ) as kit:
         assert (kit.address, session_of.call_args.args[2]) == (KIT, subscription)
     with (
         pytest.raises(KitUnavailable) as raised,
-        open_kit(site.home("empty"), KitOptions(address=KIT), SignIn(), Use.READ),
+        open_kit(site.home("empty"), KitOptions(address=KIT), SignIn(), KitUse.READ),
     ):
         pass
     assert "'az login --tenant TENANT' with the tenant on the emergency card" in raised.value.hint

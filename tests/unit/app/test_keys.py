@@ -8,7 +8,7 @@ from drengine.app.home import Home
 from drengine.app.keys import existing_key, read_public_key, remove_key, trust_key
 from drengine.app.reporter import Reporter
 from drengine.errors import InputError
-from drengine.trust.enroll import Entry
+from drengine.trust.enroll import KeyToEnrol
 from drengine.trust.keys import make_key, public_pem
 
 
@@ -30,7 +30,7 @@ def public(tmp_path):
 def test_a_key_is_trusted_with_its_roles_and_removed_by_a_prefix_of_its_id(tmp_path, public):
     folder, key, notices = tmp_path / "trust", read_public_key(public), Notices()
     roles = ("security-officer", "security-oficer")
-    trusted = trust_key(folder, Entry("ada", key.kind, key.text, roles), notices)
+    trusted = trust_key(folder, KeyToEnrol("ada", key.kind, key.text, roles), notices)
     assert (trusted.key, set(trusted.roles), trusted.approver) == (key, set(roles), "ada")
     (warning,) = notices.lines
     assert "'security-oficer'" in warning

@@ -8,9 +8,9 @@ import pytest
 from support import kits
 
 from drengine.app.check import daily as ahead
-from drengine.app.kit.history import History
-from drengine.app.kit.results import Durations, measured
-from drengine.app.recovery_plan.approval import Approval, last_approval, put_approval
+from drengine.app.kit.history import HsmHistory
+from drengine.app.kit.results import Durations, read_durations
+from drengine.app.recovery_plan.approval import PlanApproval, last_approval, put_approval
 from drengine.app.sign_in import SignIn
 from drengine.app.whatif import daily
 from drengine.model.forecast import Forecast, LossForecast
@@ -41,8 +41,8 @@ def test_a_way_that_stops_working_stays_a_finding(kit, monkeypatch, loss, days, 
 
 def test_a_bug_in_planning_is_a_finding_and_does_not_end_the_check(kit, monkeypatch):
     monkeypatch.setattr(ahead, "daily_forecast", lambda *_: 1 / 0)
-    found = ahead.Ahead(kit)
-    found.look(History.read(kit, "h"), SignIn(), kits.signer("job"))
+    found = ahead.AdvancePlanning(kit)
+    found.plan_losses(HsmHistory.read(kit, "h"), SignIn(), kits.signer("job"))
     assert (found.findings[0].rule, found.findings[0].stops) == ("what-if", False)
 
 
@@ -57,7 +57,7 @@ def test_the_last_real_run_of_the_same_hsm_gives_each_duration(kit):
     for number, one in enumerate(runs, 1):
         later = now_ms + number * 60_000
         kit.put_record("durations", asdict(one), kits.signer("olga"), after_ms=later)
-    assert measured(kit, "H") == {"hsm.create": (3, "new"), "hsm.restore": (2, "old")}
+    assert read_durations(kit, "H") == {"hsm.create": (3, "new"), "hsm.restore": (2, "old")}
 
 
 @pytest.mark.parametrize(
@@ -71,14 +71,16 @@ def test_the_last_real_run_of_the_same_hsm_gives_each_duration(kit):
 )
 def test_only_an_owner_s_own_key_approves_the_plan(kit, name, key, counts):
     substance = {"card": {"words": kit.version.words}}
-    approval = Approval(name, kit.home.clock().now_ms(), "2099-01-01", substance)
+    approval = PlanApproval(name, kit.home.clock().now_ms(), "2099-01-01", substance)
     put_approval(kit, approval, b"page", kits.signer(key))
     assert (last_approval(kit) is not None) is counts
 
 
 @pytest.mark.parametrize(("day", "rules"), [("01", []), ("02", ["recovery-plan-review"])])
 def test_a_review_is_overdue_from_the_day_after_its_date(day, rules):
-    found = Approval("olga", 0, "2027-03-01", {}).findings({}, typed_ms(f"2027-03-{day}T12:00:00Z"))
+    found = PlanApproval("olga", 0, "2027-03-01", {}).findings(
+        {}, typed_ms(f"2027-03-{day}T12:00:00Z")
+    )
     assert [one.rule for one in found] == rules
 
 

@@ -11,7 +11,7 @@ from drengine.app.recover import people
 from drengine.errors import InputError
 from drengine.model.forecast import Forecast, LossForecast
 from drengine.model.runbook import Gate
-from drengine.rules.placing import told_rights
+from drengine.rules.placing import permission_findings
 
 HSM_WRITE = "Microsoft.KeyVault/managedHSMs/write"
 VAULT_WRITE = "Microsoft.KeyVault/vaults/accessPolicies/write"
@@ -42,7 +42,7 @@ def test_an_instance_without_a_failover_partner_is_named_in_the_row_and_in_the_h
 def test_the_first_advice_names_a_role_for_every_missing_permission():
     actions = (HSM_WRITE, "Microsoft.Sql/managedInstances/keys/write", VAULT_WRITE)
     seen = {"principal": "p", "lacking": [("/s", action) for action in actions], "unread": []}
-    assert told_rights(seen, "rights")[0].advice == (
+    assert permission_findings(seen, "rights")[0].advice == (
         "All missing permissions together need: Managed HSM contributor, SQL Managed Instance"
         f" Contributor, a role that allows {VAULT_WRITE}; a grant takes minutes."
     )

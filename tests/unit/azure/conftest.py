@@ -28,10 +28,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from drengine.azure import pace
-from drengine.azure.auth import CachedCredential, Session
+from drengine.azure.auth import AzureSession, CachedCredential
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.endpoints import Endpoints
-from drengine.azure.pipeline import Patience
+from drengine.azure.pipeline import ReadRetryPolicy
 from drengine.azure.transport import SharedTransport
 
 SUBSCRIPTION = "22222222-2222-4222-8222-222222222222"
@@ -357,27 +357,27 @@ def naps() -> Naps:
 
 
 @pytest.fixture
-def new_session(azure: ScriptedAzure, tokens: Tokens, naps: Naps) -> Callable[..., Session]:
+def new_session(azure: ScriptedAzure, tokens: Tokens, naps: Naps) -> Callable[..., AzureSession]:
     def make(
         *, lab: bool = True, total_seconds: float = 20, trust: Path = azure.authority.file
-    ) -> Session:
+    ) -> AzureSession:
         endpoints = Endpoints()
         environ = {"HTTPS_PROXY": azure.proxy, "SSL_CERT_FILE": str(trust)}
-        return Session(
+        return AzureSession(
             endpoints,
             TENANT,
             SUBSCRIPTION,
             lab,
             CachedCredential(tokens.fetch),
             SharedTransport(endpoints, lab=lab, environ=environ, total_seconds=total_seconds),
-            Patience(sleep=naps.sleep),
+            ReadRetryPolicy(sleep=naps.sleep),
         )
 
     return make
 
 
 @pytest.fixture
-async def cloud(new_session: Callable[..., Session]) -> AsyncIterator[AzureCloud]:
+async def cloud(new_session: Callable[..., AzureSession]) -> AsyncIterator[AzureCloud]:
     async with AzureCloud(new_session()) as cloud:
         yield cloud
 

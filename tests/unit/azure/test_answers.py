@@ -13,15 +13,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from drengine.azure.answers import (
-    Answer,
+    ServiceResponse,
     ahead_ms,
+    error_reason,
     is_service_error,
-    place_text,
-    reason_of,
-    redacted,
+    mask_secrets,
+    redact,
     retry_after_seconds,
+    safe_url,
     service_error,
-    without,
 )
 
 NOW = datetime(2026, 11, 22, 12, 0, 0, tzinfo=UTC)
@@ -85,19 +85,19 @@ def test_errors_of_all_services_are_understood():
     ],
 )
 def test_what_looks_like_a_secret_is_masked(text):
-    assert "HIDE" not in redacted(text)
+    assert "HIDE" not in redact(text)
 
 
 def test_a_quote_is_one_short_line():
-    assert redacted("a\n b") == "a b"
-    assert len(redacted("x" * 10_000)) <= 501
+    assert redact("a\n b") == "a b"
+    assert len(redact("x" * 10_000)) <= 501
 
 
 @pytest.mark.parametrize(
     ("body", "is_readable"), [(b"", True), (b"{}", True), (b"[]", False), (b"<p>", False)]
 )
 def test_an_answer_is_readable_where_it_is_empty_or_an_object(body, is_readable):
-    assert Answer(200, {}, body).is_readable() is is_readable
+    assert ServiceResponse(200, {}, body).is_readable() is is_readable
 
 
 def test_a_date_with_numbers_beyond_any_calendar_is_no_wait():
@@ -109,7 +109,7 @@ def test_a_date_with_numbers_beyond_any_calendar_is_no_wait():
 def test_a_body_that_is_nested_too_deeply_is_no_json_and_no_error_of_the_interpreter():
     deep = b'{"error":' + b"[" * 100_000 + b"]" * 100_000 + b"}"
     assert service_error(deep, {"x-ms-error-code": "Busy"}) == ("Busy", "")
-    assert not Answer(200, {}, deep).is_readable()
+    assert not ServiceResponse(200, {}, deep).is_readable()
 
 
 SIGNATURE = "AbCd+Ef/0123456789SECRETabcdefghijklmnopqrs="
@@ -149,14 +149,14 @@ def parts_shown(shown):
 
 @given(names=encodings, before=st.sampled_from(["", "cannot use url=", "{'a': ", "see "]))
 def test_a_signature_is_masked_in_every_encoding(names, before):
-    assert parts_shown(redacted(before + encoded(URL, names))) == []
+    assert parts_shown(redact(before + encoded(URL, names))) == []
 
 
 @given(names=encodings, secret=st.sampled_from([URL, SAS, SIGNATURE]), cut=st.integers(0, 12))
 def test_a_known_secret_is_masked_in_every_encoding_and_without_its_name(names, secret, cut):
     said = f"the value {encoded(secret, names)} is not good"
     whole = said if cut == 0 else said[: -(cut + 12)]
-    assert parts_shown(without([SAS], whole)) == []
+    assert parts_shown(mask_secrets([SAS], whole)) == []
 
 
 @pytest.mark.parametrize(
@@ -172,12 +172,12 @@ def test_a_known_secret_is_masked_in_every_encoding_and_without_its_name(names, 
     ],
 )
 def test_more_that_looks_like_a_secret_is_masked(text):
-    assert "HIDE" not in redacted(text)
+    assert "HIDE" not in redact(text)
 
 
 @pytest.mark.parametrize("text", ["design: a", "oversight: b", "The status is: c", "a:b = c"])
 def test_what_is_no_secret_is_shown(text):
-    assert redacted(text) == text
+    assert redact(text) == text
 
 
 def test_a_code_is_short_and_shows_no_secret():
@@ -186,15 +186,15 @@ def test_a_code_is_short_and_shows_no_secret():
     assert (parts_shown(code), len(code) <= 100) == ([], True)
     code, _ = service_error(b"no JSON", {"x-ms-error-code": f"Bad {URL}"})
     assert parts_shown(code) == []
-    assert len(Answer(200, {"x-ms-request-id": "x" * 9000}, b"").request_id) == 100
+    assert len(ServiceResponse(200, {"x-ms-request-id": "x" * 9000}, b"").request_id) == 100
 
 
 def test_a_place_is_named_without_what_opens_it():
     folder = "https://a.blob.core.windows.net/c/mhsm-x-2026120106463630"
-    assert place_text(f"{folder}?{SAS}#x") == folder
-    assert place_text("https://u:HIDE@a.blob.core.windows.net/c") == folder.rpartition("/")[0]
-    assert parts_shown(place_text(quote(f"{folder}?{SAS}", safe=""))) == []
-    assert (place_text(None), place_text("https://[bad")) == ("", "")
+    assert safe_url(f"{folder}?{SAS}#x") == folder
+    assert safe_url("https://u:HIDE@a.blob.core.windows.net/c") == folder.rpartition("/")[0]
+    assert parts_shown(safe_url(quote(f"{folder}?{SAS}", safe=""))) == []
+    assert (safe_url(None), safe_url("https://[bad")) == ("", "")
 
 
 @pytest.mark.parametrize(
@@ -217,7 +217,7 @@ def test_a_service_names_a_code(body, headers, is_error):
 
 @pytest.mark.parametrize("error", [TimeoutError(), ConnectionResetError(), OSError("\n")])
 def test_an_error_that_says_nothing_is_told_by_its_name(error):
-    assert reason_of(error) == type(error).__name__
+    assert error_reason(error) == type(error).__name__
 
 
 def test_a_clock_is_compared_with_the_date_of_an_answer():

@@ -11,7 +11,7 @@ import pytest
 import requests
 from azure.core.rest import HttpRequest
 
-from drengine.azure.authorities import tls_hint, trusted
+from drengine.azure.authorities import create_tls_context, tls_hint
 from drengine.azure.endpoints import Endpoints
 from drengine.azure.msal_http import msal_client
 from drengine.azure.transport import SharedTransport, lab_proxy
@@ -36,7 +36,7 @@ def places(authority, stranger, tmp_path, monkeypatch, azure, tools):
 
 
 def sign_in_request():
-    with msal_client(trusted(os.environ, lab=False), 20) as client:
+    with msal_client(create_tls_context(os.environ, lab=False), 20) as client:
         return client.get(URL, headers=SIGNED).status_code
 
 
@@ -72,17 +72,17 @@ async def test_each_usual_variable_serves_sign_in_and_services(
 def test_a_lab_session_trusts_no_default_ca_and_no_folder_of_the_shell(places, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", str(places["other"]))
     monkeypatch.setenv("SSL_CERT_DIR", str(places["folder"]))
-    context = trusted(os.environ, lab=True)
+    context = create_tls_context(os.environ, lab=True)
     with msal_client(context, 20) as client, pytest.raises(requests.exceptions.SSLError):
         client.get(URL)
     assert len(context.get_ca_certs()) == 1
-    assert trusted({}, lab=True).get_ca_certs() == []
+    assert create_tls_context({}, lab=True).get_ca_certs() == []
 
 
 def test_only_a_bundle_replaces_the_public_cas(authority):
     public = len(ssl.create_default_context(cafile=certifi.where()).get_ca_certs())
     counts = [
-        len(trusted({name: str(authority.file)}, lab=False).get_ca_certs())
+        len(create_tls_context({name: str(authority.file)}, lab=False).get_ca_certs())
         for name in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE")
     ]
     assert counts == [public + 1, 1]
@@ -96,7 +96,7 @@ def test_only_a_bundle_replaces_the_public_cas(authority):
 def test_an_unusable_file_is_reported_with_its_variable(name, place, reason, tmp_path):
     (tmp_path / "text").write_text("no certificate")
     with pytest.raises(InputFileError, match=f"{name} names .*{tmp_path / place}.*{reason}"):
-        trusted({name: str(tmp_path / place)}, lab=False)
+        create_tls_context({name: str(tmp_path / place)}, lab=False)
 
 
 @pytest.mark.usefixtures("places")

@@ -13,7 +13,7 @@ from urllib.parse import quote
 import pytest
 import yaml
 
-from drengine.azure.clean_answer import Cleaner
+from drengine.azure.clean_answer import ResponseCleaner
 
 RECORDINGS = Path(__file__).resolve().parents[4] / "shared" / "azure" / "recordings" / "keyvault"
 
@@ -117,7 +117,7 @@ def assert_absent(secret: str, cleaned: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_no_secret_arrives_from_any_place_of_an_answer(seed: int) -> None:
-    cleaner, chance = Cleaner(b"key"), random.Random(seed)
+    cleaner, chance = ResponseCleaner(b"key"), random.Random(seed)
     for secret in secrets(chance):
         for document in (HSM, KEY, FAILURE, {"value": [KEY]}):
             for body in planted(document, secret):
@@ -148,19 +148,21 @@ def test_no_secret_arrives_from_any_place_of_an_answer(seed: int) -> None:
 )
 def test_no_secret_arrives_from_a_body_that_is_no_json(wrap: Callable[[str], bytes]) -> None:
     secret = "Q7b2x9LkPz81vTqm"
-    assert_absent(secret, Cleaner(b"key").answer("GET", URLS[2], 200, {}, wrap(secret)))
+    assert_absent(secret, ResponseCleaner(b"key").answer("GET", URLS[2], 200, {}, wrap(secret)))
 
 
 @pytest.mark.parametrize(
     "text", ["https://" + "a." * 500_000, "/" * 1_000_000, "Aa" * 500_000, "a@" * 500_000]
 )
 def test_a_huge_text_leaves_no_more_than_its_place(text: str) -> None:
-    found = Cleaner(b"key").answer("GET", URLS[0], 200, {}, json.dumps({"id": text}).encode())
+    found = ResponseCleaner(b"key").answer(
+        "GET", URLS[0], 200, {}, json.dumps({"id": text}).encode()
+    )
     assert found["body"] == {"id": "<text>"}
 
 
 def test_names_become_the_same_pseudonym_wherever_they_are() -> None:
-    cleaner = Cleaner(b"key")
+    cleaner = ResponseCleaner(b"key")
     cleaned = cleaner.answer("GET", URLS[0], 200, HEADERS, json.dumps(HSM).encode())
     name = cleaned["body"]["name"]
     assert name.startswith("name-")
@@ -174,11 +176,11 @@ def test_names_become_the_same_pseudonym_wherever_they_are() -> None:
 
 
 def test_another_key_gives_other_pseudonyms() -> None:
-    assert Cleaner(b"one").url(URLS[0]) != Cleaner(b"two").url(URLS[0])
+    assert ResponseCleaner(b"one").url(URLS[0]) != ResponseCleaner(b"two").url(URLS[0])
 
 
 def test_states_codes_forms_and_small_numbers_are_kept() -> None:
-    cleaned = Cleaner(b"key").answer("GET", URLS[0], 200, HEADERS, json.dumps(HSM).encode())
+    cleaned = ResponseCleaner(b"key").answer("GET", URLS[0], 200, HEADERS, json.dumps(HSM).encode())
     properties = cleaned["body"]["properties"]
     assert properties["provisioningState"] == "Succeeded"
     assert properties["softDeleteRetentionInDays"] == 90
@@ -188,7 +190,7 @@ def test_states_codes_forms_and_small_numbers_are_kept() -> None:
     assert cleaned["body"]["sku"] == {"family": "B", "name": "Standard_B1"}
     assert cleaned["headers"]["retry-after"] == 10
     assert cleaned["headers"]["x-ms-error-code"] == "ContainerNotFound"
-    key = Cleaner(b"key").value("", KEY)
+    key = ResponseCleaner(b"key").value("", KEY)
     assert key["key"]["key_ops"] == ["wrapKey", "unwrapKey"]
     assert key["key"]["n"] == "<text>"
     assert key["attributes"] == {"created": "<number>", "recoveryLevel": "Recoverable+Purgeable"}
@@ -197,7 +199,7 @@ def test_states_codes_forms_and_small_numbers_are_kept() -> None:
 def test_a_listing_of_storage_keeps_its_members() -> None:
     body = "\ufeff<?xml version='1.0'?><EnumerationResults><Blobs><Blob><Name>a/b</Name></Blob>"
     body += "<Blob><Properties><Etag>1</Etag></Properties></Blob></Blobs><NextMarker /></EnumerationResults>"
-    found = Cleaner(b"key").answer("GET", URLS[2], 200, {}, body.encode())["body"]
+    found = ResponseCleaner(b"key").answer("GET", URLS[2], 200, {}, body.encode())["body"]
     blob = found["EnumerationResults"]["Blobs"]["Blob"]
     assert list(blob) == ["Name", "Properties"]
     assert found["EnumerationResults"]["NextMarker"] is None
@@ -215,7 +217,7 @@ def test_the_members_of_recorded_answers_keep_their_names() -> None:
             for part in value:
                 yield from names(part)
 
-    cleaner = Cleaner(b"key")
+    cleaner = ResponseCleaner(b"key")
     for file in sorted(RECORDINGS.glob("2023*.yaml")):
         for each in yaml.load(file.read_text(), Loader=yaml.CSafeLoader)["interactions"]:
             body = each["response"]["body"] or ""

@@ -106,7 +106,7 @@ async def test_searches_for_a_lost_hsm_its_predecessor_and_its_successor_share_o
     verdict = CachedReads(cloud)
 
     searches = [await verdict.consumers.using(hosts[name], ("s",)) for name in ("lost", "earlier")]
-    searches.append(await verdict.of_listing().consumers.using(hosts["new"], ("s",)))
+    searches.append(await verdict.keep_listing().consumers.using(hosts["new"], ("s",)))
 
     names = [[consumer.name for consumer in search.consumers] for search in searches]
     assert names == [["a/lost"], ["a/earlier"], ["a/new"]]
@@ -144,7 +144,7 @@ async def test_a_listing_with_a_transient_error_is_not_used_again(azure, cloud, 
     assert (await verdict.consumers.using(HOST, ("s",))).consumers == ()
 
     azure.script = listed
-    search = await verdict.of_listing().consumers.using(HOST, ("s",))
+    search = await verdict.keep_listing().consumers.using(HOST, ("s",))
 
     assert [consumer.name for consumer in search.consumers] == ["disks"]
 

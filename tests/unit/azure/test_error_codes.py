@@ -9,7 +9,7 @@ from drengine.actions.key_use import instances
 from drengine.actions.sql import protectors
 from drengine.azure import hsm_data, hsms, operations, storage, subscription
 from drengine.azure import sql as arm_sql
-from drengine.azure.answers import code_text, service_error
+from drengine.azure.answers import normalize_code, service_error
 from drengine.engine.core.retry import _DENIAL_CODES, TRANSIENT_CODES
 from drengine.model.gather import WITHOUT_RESOURCES
 
@@ -29,7 +29,7 @@ DECIDING = {
 
 @pytest.mark.parametrize("code", sorted(DECIDING))
 def test_a_code_that_decides_something_is_known_in_any_letter_case(code):
-    assert code_text(code.upper()) == code_text(code.lower()) == code
+    assert normalize_code(code.upper()) == normalize_code(code.lower()) == code
 
 
 def test_any_other_code_stays_as_the_service_wrote_it():

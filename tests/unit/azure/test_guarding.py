@@ -14,7 +14,7 @@ from azure.core.rest import HttpRequest
 
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.endpoints import Endpoints
-from drengine.azure.request_log import Attempt, attempting, collect_exchanges, redacted_path
+from drengine.azure.request_log import RequestAttempt, attempting, collect_exchanges, redacted_path
 from drengine.azure.transport import SharedTransport
 from drengine.errors import (
     AzureError,
@@ -177,7 +177,7 @@ async def test_the_password_of_a_proxy_is_used_and_not_shown(azure, new_session,
 async def test_a_second_changing_request_in_one_attempt_is_refused(azure, cloud, new_reply):
     azure.answer(new_reply(500))
     transport = cloud._session.transport
-    with attempting(Attempt("a test", may_change=True)):
+    with attempting(RequestAttempt("a test", may_change=True)):
         for _ in range(2):
             request = HttpRequest("PUT", f"{ARM}/x", headers={"Authorization": "Bearer t"})
             try:
@@ -209,7 +209,7 @@ async def test_two_changing_requests_at_once_in_one_attempt_are_one(azure, new_s
 
     async with AzureCloud(new_session()) as cloud:
         transport = cloud._session.transport
-        with attempting(Attempt("a test", may_change=True)):
+        with attempting(RequestAttempt("a test", may_change=True)):
             done = await asyncio.gather(*[put(transport) for _ in range(3)], return_exceptions=True)
 
     assert [type(one) for one in done].count(InternalError) == 2
@@ -219,7 +219,7 @@ async def test_two_changing_requests_at_once_in_one_attempt_are_one(azure, new_s
 async def test_a_change_in_the_attempt_of_another_host_is_not_sent(azure, cloud, new_reply):
     azure.answer(new_reply(401))
     transport = cloud._session.transport
-    with attempting(Attempt("a test", may_change=True)):
+    with attempting(RequestAttempt("a test", may_change=True)):
         for url in (f"{ARM}/x", f"{HSM}/x"):
             request = HttpRequest("PUT", url, headers={"Authorization": "Bearer t"})
             try:
@@ -232,7 +232,10 @@ async def test_a_change_in_the_attempt_of_another_host_is_not_sent(azure, cloud,
 
 @pytest.mark.parametrize("url", ["https://evil.example/x", "https://x.vault.azure.cn/x"])
 async def test_no_request_goes_to_a_host_outside_the_cloud(url, azure, cloud):
-    for attempt in (Attempt("a test", may_change=False), Attempt("a test", may_change=True)):
+    for attempt in (
+        RequestAttempt("a test", may_change=False),
+        RequestAttempt("a test", may_change=True),
+    ):
         with attempting(attempt), pytest.raises(GuardError):
             await cloud._session.transport.send(HttpRequest("GET", url))
     assert azure.tunnels == []
@@ -252,7 +255,7 @@ async def test_a_changing_request_outside_a_sending_attempt_is_refused(azure, cl
     request = HttpRequest("DELETE", f"{ARM}/x", headers={"Authorization": "Bearer t"})
     with pytest.raises(InternalError):
         await cloud._session.transport.send(request)
-    with attempting(Attempt("a test", may_change=False)), pytest.raises(InternalError):
+    with attempting(RequestAttempt("a test", may_change=False)), pytest.raises(InternalError):
         await cloud._session.transport.send(request)
     assert azure.tunnels == []
 
@@ -270,7 +273,7 @@ async def test_a_tabletop_sends_no_request_that_changes_or_leaves_something(azur
         ),
     )
     for request in asked:
-        attempt = Attempt("a test", may_change=request.method == "PUT", by_post=True)
+        attempt = RequestAttempt("a test", may_change=request.method == "PUT", by_post=True)
         with attempting(attempt), pytest.raises(GuardError, match="a tabletop changes nothing"):
             await transport.send(request)
     assert azure.tunnels == []

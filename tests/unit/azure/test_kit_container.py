@@ -19,7 +19,7 @@ from azure.core.credentials import AccessTokenInfo
 from azure.storage.blob import ContainerClient
 from support.kits import Site, signer
 
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitUse
 from drengine.app.kit.publish import publish
 from drengine.azure import auth
 from drengine.azure.endpoints import Endpoints
@@ -86,7 +86,9 @@ def container(proxy, authority, monkeypatch):
 
     def open_session(*_, **__):
         transport = SharedTransport(Endpoints(), lab=False)
-        return auth.Session(Endpoints(), GUID, GUID, False, auth.CachedCredential(token), transport)
+        return auth.AzureSession(
+            Endpoints(), GUID, GUID, False, auth.CachedCredential(token), transport
+        )
 
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         monkeypatch.delenv(name)
@@ -142,7 +144,7 @@ def test_an_empty_blob_and_a_missing_one_are_skipped(site, container):
 
 def test_a_machine_uses_its_copy_when_the_container_is_gone(site, container):
     container.delete_container()
-    with site.open(use=Use.READ) as kit:
+    with site.open(use=KitUse.READ) as kit:
         assert (kit.chain, type(kit.problem)) == (site.chain, KitUnavailable)
 
 
@@ -157,6 +159,9 @@ def test_an_archived_blob_is_left_out_and_known_until_it_is_rehydrated(site, con
     blob = container.upload_blob("runs/file", b"text")
     blob.set_standard_blob_tier("Archive")
     with site.open() as kit:
-        assert (list(kit.storage.names("runs")), kit.storage.archived()) == ([], {"runs/file"})
+        assert (list(kit.storage.names("runs")), kit.storage.archived_names()) == (
+            [],
+            {"runs/file"},
+        )
         blob.set_standard_blob_tier("Hot")
-        assert (kit.storage.read("runs/file"), kit.storage.archived()) == (b"text", set())
+        assert (kit.storage.read("runs/file"), kit.storage.archived_names()) == (b"text", set())

@@ -9,7 +9,7 @@ from drengine.azure import pace
 from drengine.azure.hsm_data import AzureHsmData
 from drengine.azure.pace import BUCKET, PER_SECOND, UNDER_WAY, Budget, Pace
 from drengine.clock import LabClock
-from drengine.lab.clock import LabClock as ClockOfLab
+from drengine.lab.clock import LabHomeClock as ClockOfLab
 from drengine.model.cloud import RoleAssignment
 from drengine.model.gather import gather
 

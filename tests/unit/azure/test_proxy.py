@@ -8,9 +8,9 @@ import sys
 import pytest
 import requests
 
-from drengine.actions.action import Call
+from drengine.actions.action import CommandCall
 from drengine.app.local_commands import LocalCommands
-from drengine.azure.answers import reason_of
+from drengine.azure.answers import error_reason
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.proxy import without_proxy_password
 from drengine.cli.crash import redact
@@ -56,7 +56,7 @@ def test_what_the_library_of_the_azure_cli_says_of_a_wrong_address_is_masked(mon
     monkeypatch.setenv("HTTPS_PROXY", address)
     with pytest.raises(requests.RequestException, match="s3cret") as caught:
         requests.get("https://127.0.0.1:1", proxies={"https": address}, timeout=5)
-    assert "s3cret" not in reason_of(caught.value) + redact(str(caught.value))
+    assert "s3cret" not in error_reason(caught.value) + redact(str(caught.value))
 
 
 async def test_a_command_that_prints_its_proxy_leaves_no_password_for_the_journal(
@@ -64,7 +64,9 @@ async def test_a_command_that_prints_its_proxy_leaves_no_password_for_the_journa
 ):
     monkeypatch.setenv("HTTPS_PROXY", "ada:s3cret@127.0.0.1:1")
     script = "import os; print(os.environ['HTTPS_PROXY']); exit(os.environ['HTTPS_PROXY'])"
-    call = Call(name="", arguments=(sys.executable, "-c", script), environment={}, seconds=60)
+    call = CommandCall(
+        name="", arguments=(sys.executable, "-c", script), environment={}, seconds=60
+    )
     ended = await LocalCommands(tmp_path, None).run(call)
     assert ended.output.strip() == ended.errors.strip() == "ada:•••@127.0.0.1:1"
 

@@ -10,9 +10,9 @@ from dataclasses import replace
 import pytest
 
 from drengine.azure.cloud import AzureCloud
-from drengine.azure.hsm_client import key_version
+from drengine.azure.hsm_client import parse_key_version
 from drengine.azure.hsms import parse_hsm
-from drengine.azure.sql import database_of, parse_failover_group
+from drengine.azure.sql import parse_database, parse_failover_group
 from drengine.errors import AzureError, NotAuthorized, Throttled
 from drengine.model.cloud import StorageTarget
 from drengine.model.secret import Secret
@@ -360,11 +360,11 @@ def test_regions_and_approved_endpoints_are_read_of_an_hsm():
 
 def test_a_key_that_stands_for_one_outside_azure_is_noted():
     attributes = {"enabled": True, "external_key": {"id": "their-key"}}
-    found = key_version({"key": {"kid": f"{HSM}/keys/k/v"}, "attributes": attributes})
+    found = parse_key_version({"key": {"kid": f"{HSM}/keys/k/v"}, "attributes": attributes})
     assert found.external == "their-key"
     bundle = {"key": {"kid": f"{HSM}/keys/k/v"}, "attributes": {"enabled": True}}
-    assert key_version(bundle).external == ""
-    assert key_version(bundle, has_external=False).external is None
+    assert parse_key_version(bundle).external == ""
+    assert parse_key_version(bundle, has_external=False).external is None
 
 
 def test_states_are_read_in_any_letter_case():
@@ -373,7 +373,7 @@ def test_states_are_read_in_any_letter_case():
     found = parse_hsm({"id": "/x", "name": "x", "properties": own})
     assert (found.provisioning_state, found.activation_status) == ("Succeeded", "Active")
     assert found.public_access == "Disabled"
-    assert database_of({"properties": {"status": "online"}}).status == "Online"
+    assert parse_database({"properties": {"status": "online"}}).status == "Online"
     group = {"replicationRole": "secondary", "managedInstancePairs": []}
     assert parse_failover_group({"properties": group}).role == "Secondary"
-    assert database_of({"properties": {"status": "Something new"}}).status == "Something new"
+    assert parse_database({"properties": {"status": "Something new"}}).status == "Something new"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from drengine.azure.sql import database_of, parse_failover_group
+from drengine.azure.sql import parse_database, parse_failover_group
 from drengine.model.cloud import group_policy
 
 AUTOMATIC = {"failoverPolicy": "Automatic", "failoverWithDataLossGracePeriodMinutes": 120}
@@ -10,7 +10,7 @@ AUTOMATIC = {"failoverPolicy": "Automatic", "failoverWithDataLossGracePeriodMinu
 
 def test_a_database_has_its_creation_date():
     doc = {"name": "hr", "properties": {"creationDate": "2024-03-01T10:00:00.5Z"}}
-    assert database_of(doc).to_json()["created"] == "2024-03-01T10:00:00.5Z"
+    assert parse_database(doc).to_json()["created"] == "2024-03-01T10:00:00.5Z"
 
 
 def test_a_failover_group_has_the_settings_that_creating_it_again_needs():

@@ -6,7 +6,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from drengine.actions.key_use.instances import keys_if_there
+from drengine.actions.key_use.instances import read_keys_if_exists
 from drengine.azure.endpoints import Endpoints
 from drengine.azure.versions import HSM, KEY_VAULT, SQL, ApiVersions
 from drengine.errors import AzureError, InputError
@@ -103,7 +103,7 @@ async def test_a_type_that_no_version_knows_is_an_error_and_changes_nothing_for_
     azure.script = lambda _: new_reply(404, body=body)
     for _ in range(2):
         with pytest.raises(AzureError):
-            await keys_if_there(cloud, INSTANCE)
+            await read_keys_if_exists(cloud, INSTANCE)
     assert [version_of(arrival) for arrival in azure.authorised()] == list(SQL.tested) * 2
 
 
@@ -137,14 +137,14 @@ async def test_keys_are_read_with_the_version_that_tells_of_external_ones_where_
 def test_whatever_version_a_client_of_hsms_sends_another_can_take_its_place(sent):
     url = f"{HSM_URI}keys?api-version={sent}"
     chosen = ApiVersions(Endpoints(), {HSM.variable: "7.5"})
-    assert chosen.applied(url) == f"{HSM_URI}keys?api-version=7.5"
+    assert chosen.apply_to(url) == f"{HSM_URI}keys?api-version=7.5"
     learning = ApiVersions(Endpoints(), {})
-    assert learning.applied(url) == url
+    assert learning.apply_to(url) == url
     refusal = b'{"error": {"code": "BadParameter", "message": "The specified version: use 7.6"}}'
     assert learning.learn(url, refusal)
-    assert learning.applied(url) == f"{HSM_URI}keys?api-version=7.6"
+    assert learning.apply_to(url) == f"{HSM_URI}keys?api-version=7.6"
     job = f"{HSM_URI}securitydomain/upload/pending?api-version=7.2"
-    assert learning.applied(job) == job
+    assert learning.apply_to(job) == job
 
 
 @pytest.mark.parametrize(("newest", "checks"), [("7.6", True), ("7.5", False)])
@@ -163,11 +163,11 @@ SQL_URL = f"https://management.azure.com{INSTANCE}?api-version={SQL.tested[0]}"
 
 def test_a_version_that_a_person_chose_is_used_and_no_other():
     versions = ApiVersions(Endpoints(), {SQL.variable: "2025-08-01-preview"})
-    assert versions.applied(SQL_URL).endswith("?api-version=2025-08-01-preview")
+    assert versions.apply_to(SQL_URL).endswith("?api-version=2025-08-01-preview")
     refusal = b'{"error": {"code": "NoRegisteredProviderFound", "message": "2023-08-01"}}'
-    assert not versions.learn(versions.applied(SQL_URL), refusal)
+    assert not versions.learn(versions.apply_to(SQL_URL), refusal)
     signed = f"{SQL_URL}&t=1&c=2&s=3&h=4"
-    assert versions.applied(signed) == signed
+    assert versions.apply_to(signed) == signed
 
 
 def test_a_chosen_version_that_is_none_is_refused_with_those_that_were_tested():

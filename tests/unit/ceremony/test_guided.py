@@ -14,8 +14,8 @@ from support.ceremony_people import AtTerminal, Combiner, Custodian
 
 from drengine.actions.registry import CATALOGUE
 from drengine.app.decisions.deliver import submit_ceremony_result, submit_delivery
-from drengine.app.decisions.submit import Person
-from drengine.app.kit.messages import Reply, new_replies, queue_call, send_reply
+from drengine.app.decisions.submit import ActingPerson
+from drengine.app.kit.messages import ReplyKind, new_replies, queue_call, send_reply
 from drengine.app.kit.unpack import join_requests, register_folder
 from drengine.app.status.view import read_run
 from drengine.app.status.waits import ceremonies_of
@@ -32,7 +32,7 @@ from drengine.engine.chain import Chain
 from drengine.engine.create_run import create_run
 from drengine.engine.inbox import record_signals
 from drengine.errors import CeremonyError, VerificationError
-from drengine.kit.call import Call, CeremonyCall, GateCall
+from drengine.kit.call import CeremonyCall, GateCall, KitCall
 from drengine.kit.people import Custody, JoinRequest, admit
 from drengine.model.canonical import sha256_hex
 from drengine.model.plan import PlanPart
@@ -117,7 +117,7 @@ class Estate:
         )
         with self.site.open() as kit:
             data = queue_call(
-                kit, Call(self.run, "incident", "Rebuild", gates, needed), kits.signer("olga")
+                kit, KitCall(self.run, "incident", "Rebuild", gates, needed), kits.signer("olga")
             )
             kit.flush()
         return self.write("request.json", data)
@@ -198,25 +198,27 @@ def result(estate, exchange, people):
         estate.call(people[3])
         carl.hear(exchange_words(exchange.x5t))
         carl.expect("✗")
-        assert estate.replies(Reply.CEREMONY_REQUEST) == []
+        assert estate.replies(ReplyKind.CEREMONY_REQUEST) == []
         assert exchange_words(people[3].x5t) not in carl.said
         estate.call(exchange)
         code = carl.open(exchange_words(exchange.x5t))
         request = parse_request(Path(carl.request_file).read_bytes())
-        estate.reply(Reply.CEREMONY_REQUEST, replace(request, combiner_signs=b"x" * 32).to_bytes())
+        estate.reply(
+            ReplyKind.CEREMONY_REQUEST, replace(request, combiner_signs=b"x" * 32).to_bytes()
+        )
         elsewhere = replace(request, exchange_x5t_256=people[3].x5t)
-        estate.reply(Reply.CEREMONY_REQUEST, elsewhere.to_bytes())
-        estate.reply(Reply.CEREMONY_REQUEST, b"[")
+        estate.reply(ReplyKind.CEREMONY_REQUEST, elsewhere.to_bytes())
+        estate.reply(ReplyKind.CEREMONY_REQUEST, b"[")
         ada.hear(elsewhere.words)
         ada.expect("No request has these words")
-        assert estate.replies(Reply.SHARE) == []
+        assert estate.replies(ReplyKind.SHARE) == []
         assert code not in ada.said
-        estate.reply(Reply.SHARE, b"junk")
+        estate.reply(ReplyKind.SHARE, b"junk")
         carl.expect("Skipped")
         ada.contribute(code.upper())
-        estate.reply(Reply.SHARE, estate.share("ben", carl))
+        estate.reply(ReplyKind.SHARE, estate.share("ben", carl))
         words = carl.result()
-    (data,) = estate.replies(Reply.CEREMONY_RESULT)
+    (data,) = estate.replies(ReplyKind.CEREMONY_RESULT)
     assert words == blob_words(sha256_hex(parse_result(data).blob))
     return data
 
@@ -269,27 +271,27 @@ def test_the_combiner_continues_after_a_kill_a_new_key_and_a_false_share(
     estate.call(people[3])
     with Combiner(estate.env("carl")) as killed:
         killed.open(exchange_words(people[3].x5t))
-    estate.reply(Reply.SHARE, estate.share("ben", killed))
+    estate.reply(ReplyKind.SHARE, estate.share("ben", killed))
     with Combiner(estate.env("carl")) as carl:
         carl.open(exchange_words(people[3].x5t))
         carl.expect("Skipped")
         estate.call(exchange)
         code = carl.open(exchange_words(exchange.x5t))
-        estate.reply(Reply.SHARE, estate.share("ben", carl))
+        estate.reply(ReplyKind.SHARE, estate.share("ben", carl))
         seal = contribute.seal_share
         monkeypatch.setattr(
             contribute,
             "seal_share",
             lambda one, *rest: seal(replace(one, values=one.values[::-1]), *rest),
         )
-        estate.reply(Reply.SHARE, estate.share("cleo", carl))
+        estate.reply(ReplyKind.SHARE, estate.share("cleo", carl))
         carl.expect("✗")
         with Custodian(estate.env("ada"), PASSPHRASE) as ada:
             ada.contribute(code)
         words = carl.result()
     with Combiner(estate.env("carl")) as again:
         assert again.result() == words
-    (second,), run = estate.replies(Reply.CEREMONY_RESULT), WaitingRun(estate, exchange)
+    (second,), run = estate.replies(ReplyKind.CEREMONY_RESULT), WaitingRun(estate, exchange)
     run.submit(second)
     with pytest.raises(CeremonyError, match="already has"):
         run.submit(result)
@@ -306,13 +308,13 @@ def test_a_rejected_blob_is_replaced_by_a_new_ceremony_whose_words_can_be_shown_
         with Combiner(estate.env("carl")) as carl:
             carl.open(exchange_words(exchange.x5t))
             request = parse_request(Path(carl.request_file).read_bytes())
-            estate.reply(Reply.CEREMONY_REQUEST, replace(request, combiner="cora").to_bytes())
+            estate.reply(ReplyKind.CEREMONY_REQUEST, replace(request, combiner="cora").to_bytes())
             carl.expect("cora")
             for name in ("ben", "cleo"):
-                estate.reply(Reply.SHARE, estate.share(name, carl))
+                estate.reply(ReplyKind.SHARE, estate.share(name, carl))
             words = carl.result()
         submit_delivery(
-            estate.site.home(), store, root, STEP, Path(carl.result_file), Person("olga")
+            estate.site.home(), store, root, STEP, Path(carl.result_file), ActingPerson("olga")
         )
         assert run.recorded()[-1].body["ceremony"] == "contribute"
         view = read_run(store, root)
@@ -322,7 +324,7 @@ def test_a_rejected_blob_is_replaced_by_a_new_ceremony_whose_words_can_be_shown_
         view.states[root] = replace(view.root, steps={**steps, "gate": gate})
         rejected = ceremonies_of(run.world.plan, view)[0].rejected
         assert blob_words(rejected) == words
-    assert len(estate.replies(Reply.CEREMONY_RESULT)) == 1
+    assert len(estate.replies(ReplyKind.CEREMONY_RESULT)) == 1
     estate.call(is_open=False, gates=(GateCall({}, ()),))
     with Combiner(estate.env("carl")) as carl:
         carl.expect(words)
@@ -337,7 +339,7 @@ def test_offline_no_share_enters_the_kit_and_the_kit_may_fail_midway(estate, exc
         ada.answers["Path of the security"] = estate.folder / "sd.json"
         ada.answers["Path of your custodian"] = estate.folder / "ada.key"
         share = ada.contribute(carl.open(exchange_words(exchange.x5t)))
-        assert (estate.replies(Reply.SHARE), "ada.key" in remembered.read_text()) == ([], True)
+        assert (estate.replies(ReplyKind.SHARE), "ada.key" in remembered.read_text()) == ([], True)
         away = estate.site.root.rename(estate.folder / "away")
         try:
             carl.type(f"'{share}' ")
@@ -358,7 +360,7 @@ def test_offline_the_restore_blob_is_carried_although_the_kit_is_reachable(estat
             carl.expect(f"Received the share of {name}")
         carl.result()
     assert "take this file to olga, who saves it next to request.json" in carl.said
-    assert estate.replies(Reply.CEREMONY_RESULT) == []
+    assert estate.replies(ReplyKind.CEREMONY_RESULT) == []
 
 
 def test_carried_files_are_enough_with_a_copy_of_the_kit_from_before_the_admissions(
@@ -381,7 +383,7 @@ def test_carried_files_are_enough_with_a_copy_of_the_kit_from_before_the_admissi
         carl.expect("Received")
         carl.type(estate.write("ben.json", estate.share("ben", carl)))
         carl.result()
-    assert [estate.replies(kind) for kind in Reply] == [[]] * len(Reply)
+    assert [estate.replies(kind) for kind in ReplyKind] == [[]] * len(ReplyKind)
     assert WaitingRun(estate, exchange).submit(Path(carl.result_file).read_bytes())["signal"]
 
 

@@ -52,7 +52,7 @@ def core_limit_is_raised():
 @linux_only
 def test_the_kernel_shows_the_limits_of_a_child_that_waits_for_its_request():
     with start_child(preexec_fn=core_limit_is_raised) as (waiting, control):
-        with channel.take(control, waiting.pid) as sending:
+        with channel.accept_channel(control, waiting.pid) as sending:
             for pid in (waiting.pid, channel._peer_pid(sending)):
                 assert limit_of(pid, "Max file size") == ["0", "0"]
                 assert limit_of(pid, "Max core file size") == ["0", "0"]
@@ -95,7 +95,7 @@ def test_the_child_cannot_be_read_by_another_process_of_its_own_user():
         assert read_as_nobody(environment).returncode == 0
         assert b"No such device" in read_as_nobody(f"/proc/{waiting.pid}/fd/0").stderr
         control.sendall(b"go on\n")
-        with channel.take(control, waiting.pid) as sending:
+        with channel.accept_channel(control, waiting.pid) as sending:
             for pid in (waiting.pid, channel._peer_pid(sending)):
                 for name in ("environ", "mem"):
                     said = read_as_nobody(f"/proc/{pid}/{name}").stderr
@@ -150,7 +150,7 @@ def test_whoever_opened_the_memory_of_a_child_that_still_started_sees_no_secret_
         ) as watcher:
             assert watcher.stdout.readline() == b"watches\n"
             control.sendall(b"go on\n")
-            with channel.take(control, waiting.pid) as sending:
+            with channel.accept_channel(control, waiting.pid) as sending:
                 sending.sendall(b"the passphrase")
                 sending.shutdown(socket.SHUT_WR)
                 assert waiting.stdout.readline() == b"\n"

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.ceremony.crypto.shamir import PRIME, Share, recover
+from drengine.ceremony.crypto.shamir import PRIME, ShamirShare, recover
 from drengine.errors import QuorumError, ShareError
 
 
@@ -16,7 +16,7 @@ def deal(writer, required, count, *, polynomials=None):
     ]
     secret = bytes(polynomial[0] for polynomial in polynomials)
     shares = [
-        Share.from_bytes(writer.share_words(polynomials, x), f"custodian {x}")
+        ShamirShare.from_bytes(writer.share_words(polynomials, x), f"custodian {x}")
         for x in range(1, count + 1)
     ]
     return secret, shares
@@ -28,7 +28,7 @@ def lie(share):
 
 def test_the_noted_vector_reads_as_its_points():
     words = bytes.fromhex("8E02" * 32), bytes.fromhex("F204" * 32), bytes.fromhex("5506" * 32)
-    shares = [Share.from_bytes(data, "x") for data in words]
+    shares = [ShamirShare.from_bytes(data, "x") for data in words]
     assert [(share.x, share.values[0]) for share in shares] == [(1, 142), (2, 242), (3, 85)]
     for pair in (shares[:2], shares[1:], shares[::2], shares):
         assert recover(pair, 2, lambda _: True).secret == b"\x2a" * 32
@@ -45,7 +45,7 @@ def test_a_value_of_256_needs_its_ninth_bit(writer):
 def test_a_share_comes_back_as_it_was_written(writer):
     _, shares = deal(writer, 3, 10)
     for share in shares:
-        assert Share.from_bytes(share.to_bytes(), share.holder) == share
+        assert ShamirShare.from_bytes(share.to_bytes(), share.holder) == share
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ def test_a_share_comes_back_as_it_was_written(writer):
 )
 def test_bytes_that_are_no_share_are_refused(data, message):
     with pytest.raises(ShareError, match=f"carol: .*{message}"):
-        Share.from_bytes(data, "carol")
+        ShamirShare.from_bytes(data, "carol")
 
 
 def test_the_same_number_twice_is_refused_and_both_are_named(writer):
@@ -85,7 +85,7 @@ def test_too_few_shares_are_refused(writer):
 
 
 def test_an_interpolated_256_is_no_byte():
-    shares = [Share("a", 1, (256,) * 32), Share("b", 2, (256,) * 32)]
+    shares = [ShamirShare("a", 1, (256,) * 32), ShamirShare("b", 2, (256,) * 32)]
     assert recover(shares, 2, lambda _secret: True) is None
 
 

@@ -155,7 +155,7 @@ def test_the_fork_dies_with_the_process_that_was_started() -> None:
         [sys.executable, "-c", WORKS_LONG, ROOT], stdin=standard_input, stdout=subprocess.PIPE
     ) as child:
         standard_input.close()
-        with control, channel.take(control, child.pid) as sending:
+        with control, channel.accept_channel(control, child.pid) as sending:
             sending.shutdown(socket.SHUT_WR)
             worker = int(child.stdout.readline())
             child.kill()

@@ -11,11 +11,11 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from drengine.app.connect import check_files, keep_file
+from drengine.app.connect import check_files, store_input_file
 from drengine.app.decisions.request import _terraform_domain
 from drengine.app.library import Library, catalogue
 from drengine.app.plans.make_plan import with_domain_reference
-from drengine.app.recover.documents import Documents, choose_domain
+from drengine.app.recover.documents import RecoveryDocuments, choose_domain
 from drengine.ceremony.domain_file import domain_reference, read_domain_file
 from drengine.cli.ceremony import ceremony
 from drengine.errors import DomainError, PlanStale
@@ -77,7 +77,7 @@ def other(writer, people):
 def test_each_form_gives_the_bytes_of_the_download_and_is_found(wrap, encoding, text, tmp_path):
     path = saved(tmp_path, wrap(text), encoding)
     assert read_domain_file(path) == text.encode()
-    documents = Documents("prod")
+    documents = RecoveryDocuments("prod")
     documents.add_folders([tmp_path])
     found = choose_domain(documents.domains, None, "prod")
     assert (found.path, found.sha256) == (str(path), sha256_hex(text.encode()))
@@ -97,7 +97,7 @@ def test_one_of_several_is_chosen_by_hsm_digest_or_name(text, other, tmp_path):
 
 
 def test_the_search_does_not_take_the_domain_of_another_hsm(text, tmp_path):
-    documents = Documents("prod")
+    documents = RecoveryDocuments("prod")
     documents.add_folders([saved(tmp_path, state(test=text))])
     assert [one.hsm for one in documents.domains] == ["test"]
     assert choose_domain(documents.domains, None, "prod") is None
@@ -124,7 +124,7 @@ def test_a_plan_stores_only_the_domain_and_outlives_other_changes(text, other, t
     stored = []
     store = SimpleNamespace(put_object=lambda data: stored.append(data) or sha256_hex(data))
     path = saved(tmp_path, state(prod=text))
-    kept = keep_file(store, domain_reference(str(path), "prod"))
+    kept = store_input_file(store, domain_reference(str(path), "prod"))
     plan = SimpleNamespace(root=SimpleNamespace(inputs={"sd_file": kept}, children={}))
     saved(tmp_path, state(test=other, prod=text))
     check_files(plan, store, resuming=False)

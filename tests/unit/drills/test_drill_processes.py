@@ -13,8 +13,8 @@ import pytest
 
 from drengine.drills import drill
 from drengine.drills.people import PlayedPeople
-from drengine.drills.processes import Terminated, ends_once
-from drengine.lab.clock import LabClock
+from drengine.drills.processes import Terminated, raise_on_termination
+from drengine.lab.clock import LabHomeClock
 
 HOUR_MS = 3_600_000
 
@@ -31,8 +31,8 @@ def test_played_people_decide_by_the_clock_of_the_drills_own_lab(tmp_path, monke
     own, other = tmp_path / "own", tmp_path / "other"
     for folder in (own, other):
         folder.mkdir()
-        LabClock(folder / "clock.json")
-    LabClock(other / "clock.json").set(advance_ms=10 * HOUR_MS)
+        LabHomeClock(folder / "clock.json")
+    LabHomeClock(other / "clock.json").set(advance_ms=10 * HOUR_MS)
     monkeypatch.setenv("DRENGINE_LAB", str(other))
     people = PlayedPeople(None, {}, {"DRENGINE_LAB": str(own)}, tmp_path)
     assert abs(people.home.clock().now_ms() - time.time() * 1000) < HOUR_MS
@@ -48,7 +48,7 @@ def test_a_signal_ends_a_drill_once_and_lets_it_put_things_away(number, code):
     of_the_suite, put_away = signal.signal(number, at_a_terminal), []
 
     def hold() -> None:
-        with ends_once():
+        with raise_on_termination():
             try:
                 os.kill(os.getpid(), number)
                 time.sleep(5)

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from drengine.clock import ACTIVITY, LabClock
-from drengine.drills.turns import REQUEST_MS, Turns, Wait
-from drengine.lab.clock import LabClock as ClockOfLab
+from drengine.drills.turns import REQUEST_MS, IdleReport, Turns
+from drengine.lab.clock import LabHomeClock as ClockOfLab
 
 Step = Callable[[Turns], Awaitable[None]]
 
@@ -21,7 +21,7 @@ async def simulated_ms(folder: Path, *steps: Step) -> int:
     lab.set(speed=0, now_ms=0)
     clock = LabClock(folder / "clock.json")
 
-    def move_clock(wait: Wait) -> bool:
+    def move_clock(wait: IdleReport) -> bool:
         lab.set(now_ms=wait.until_ms)
         return True
 

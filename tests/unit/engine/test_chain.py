@@ -9,7 +9,7 @@ from campaigns.simulation.world import simulate
 from support.memory_store import MemoryStore
 
 from drengine.engine.chain import MAX_EXCHANGES, Chain, append, draft
-from drengine.engine.core.fold import apply, begin, fold
+from drengine.engine.core.fold import apply, fold, initial_state
 from drengine.errors import InternalError
 from drengine.model.records import Lease
 from drengine.model.records import RecordType as R
@@ -48,12 +48,14 @@ def test_a_record_without_a_row_is_refused_and_the_journal_stays_whole():
 
 def test_folding_at_once_and_record_by_record_come_to_the_same():
     records = list(MemoryStore(simulate(3).disk).read(plan().run_id))
-    states = [begin(records[0])]
+    states = [initial_state(records[0])]
     for record in records[1:]:
         states.append(apply(states[-1], record))
 
     assert fold(records) == states[-1]
-    assert states[0] == begin(records[0]), "a state on the way was changed behind its holder's back"
+    assert states[0] == initial_state(records[0]), (
+        "a state on the way was changed behind its holder's back"
+    )
 
 
 def test_who_appends_without_a_chain_is_held_to_the_same_check():

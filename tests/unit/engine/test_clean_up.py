@@ -16,7 +16,7 @@ from drengine.engine.core.commands import (
 )
 from drengine.engine.core.decide import decide
 from drengine.engine.core.fold import preview
-from drengine.engine.core.signals import Accepted, judge
+from drengine.engine.core.signals import AcceptedSignal, judge
 from drengine.errors import RunbookError
 from drengine.model.catalogue import ActionSpec, Catalogue, Repeat
 from drengine.model.ids import RunId
@@ -184,11 +184,11 @@ def test_what_is_gone_with_the_thing_counts_as_undone_and_what_outlasts_it_as_ke
 def test_a_cancel_becomes_a_rollback_while_there_is_something_to_clean_up():
     signal = Signal("1", RunId("r-0123456789ab"), "cancel", "operator:me", {"reason": "so"}, NOW)
     verdict = judge(signal, state(), RUNBOOK)
-    assert isinstance(verdict, Accepted)
+    assert isinstance(verdict, AcceptedSignal)
     assert verdict.type is R.RUN_ROLLBACK
     nothing = state(make={"status": S.PENDING, "sends": 0, "effect": Effect.NONE})
     verdict = judge(signal, nothing, RUNBOOK)
-    assert isinstance(verdict, Accepted)
+    assert isinstance(verdict, AcceptedSignal)
     assert verdict.type is R.RUN_CANCELLED
 
 

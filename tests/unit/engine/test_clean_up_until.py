@@ -16,7 +16,7 @@ from drengine.engine.core.commands import (
 )
 from drengine.engine.core.decide import decide
 from drengine.engine.core.fold import preview
-from drengine.engine.core.signals import Accepted, judge
+from drengine.engine.core.signals import AcceptedSignal, judge
 from drengine.errors import RunbookError
 from drengine.model.catalogue import ActionSpec, Catalogue, Repeat
 from drengine.model.ids import RunId
@@ -121,14 +121,14 @@ def test_a_no_tells_what_a_resume_does_then(prepare, then):
     run = state(ask={**ASKED, "gate": GateState(1, "d", {})}, prepare=prepare)
     said = {"step": "ask", "request_seq": 1, "digest": "d"}
     verdict = judge(Signal("s", run.run, "reject", "approver:ada", said, NOW), run, RUNBOOK)
-    assert isinstance(verdict, Accepted)
+    assert isinstance(verdict, AcceptedSignal)
     assert then in verdict.body["error"]["hint"]
 
 
 def cancelled(run: RunState) -> R:
     signal = Signal("1", run.run, "cancel", "operator:me", {"reason": "so"}, NOW)
     verdict = judge(signal, run, RUNBOOK)
-    assert isinstance(verdict, Accepted)
+    assert isinstance(verdict, AcceptedSignal)
     return verdict.type
 
 

@@ -13,7 +13,7 @@ from urllib.parse import quote, quote_plus
 import pytest
 from support.two_step_run import RUN, WHERE, Small, told
 
-from drengine.actions.action import Call, Ended
+from drengine.actions.action import CommandCall, CommandResult
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.command_needs import CommandSecrets, command_findings
 from drengine.app.connect import check_secrets
@@ -22,7 +22,7 @@ from drengine.app.library import Library
 from drengine.app.local_commands import MAX_OUTPUT, LocalCommands, Masker
 from drengine.app.secrets import SecretResolver
 from drengine.app.status.next_commands import next_commands
-from drengine.app.status.notices import stuck
+from drengine.app.status.notices import stuck_steps
 from drengine.app.status.view import RunView
 from drengine.engine.create_run import create_run
 from drengine.engine.driver import drive
@@ -90,7 +90,7 @@ class Job(Small):
     calls: list[str] = field(default_factory=list)
     has_orphan: bool = False
 
-    async def run(self, call: Call) -> Ended:
+    async def run(self, call: CommandCall) -> CommandResult:
         self.calls.append(call.arguments[0])
         codes = self.codes[call.arguments[0]]
         code = codes.pop(0) if codes[1:] else codes[0]
@@ -98,7 +98,7 @@ class Job(Small):
             raise StoreFailed("the process dies here")
         if code is None:
             self.clock.at_ms += int(1000 * (call.seconds + 2 * call.grace_seconds))
-        return Ended(code, "", "answers 503")
+        return CommandResult(code, "", "answers 503")
 
     def is_running(self, _name: str) -> bool:
         return self.has_orphan
@@ -263,7 +263,7 @@ def test_a_read_only_command_is_retried(first):
 )
 def test_a_failed_command_shows_its_exit_code_last_lines_and_owner(kind, status, runs):
     job = job_of(kind, [7])
-    ((_, step, error),) = stuck(RunView(RUN, {RUN: job.to_end()}, plan=job.plan))
+    ((_, step, error),) = stuck_steps(RunView(RUN, {RUN: job.to_end()}, plan=job.plan))
     assert (step.status, job.calls.count("run")) == (status, runs)
     assert step.outputs == {"exit_code": 7, "output": "answers 503"}
     assert error["message"].endswith("exit code 7: answers 503\nOwner: DNS team")

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from support.two_step_run import RUN, Small, told
 
-from drengine.actions.action import Call, Ended
+from drengine.actions.action import CommandCall, CommandResult
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.local_commands import MAX_OUTPUT, LocalCommands
 from drengine.cli.runs.foreground import lab_variables
@@ -37,7 +37,7 @@ LOOK = "import os, sys; sys.exit(0 if os.path.exists(sys.argv[1]) else 3)"
 class Dying(LocalCommands):
     """The process of the run is lost as soon as a command has ended."""
 
-    async def run(self, call: Call) -> Ended:
+    async def run(self, call: CommandCall) -> CommandResult:
         ended = await LocalCommands.run(self, call)
         if call.name:
             raise StoreFailed("the process dies here")
@@ -150,8 +150,8 @@ def test_a_program_that_is_not_there_fails_the_step_and_is_tried_again(commandin
     assert "could not be started" in step.error["message"]
 
 
-def call(*arguments: str, name: str = "", seconds: float = 20, **environment: str) -> Call:
-    return Call(name, (*PYTHON, *arguments), environment, seconds)
+def call(*arguments: str, name: str = "", seconds: float = 20, **environment: str) -> CommandCall:
+    return CommandCall(name, (*PYTHON, *arguments), environment, seconds)
 
 
 @pytest.fixture
@@ -222,11 +222,11 @@ def _await_gone(pid: int) -> None:
 LOST = """
 import asyncio, sys
 from pathlib import Path
-from drengine.actions.action import Call
+from drengine.actions.action import CommandCall
 from drengine.app.local_commands import LocalCommands
 
 text = "import os, time; os.write(2, b'!'); time.sleep(float(sys.argv[2]))".replace("sys.argv[2]", "1")
-call = Call("lost", (sys.executable, "-c", text), {}, 60)
+call = CommandCall("lost", (sys.executable, "-c", text), {}, 60)
 asyncio.run(LocalCommands(Path(sys.argv[1]), None).run(call))
 """
 

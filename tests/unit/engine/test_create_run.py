@@ -5,7 +5,7 @@ from __future__ import annotations
 from drengine.actions.registry import REGISTRY
 from drengine.app.library import Library, catalogue, find_document
 from drengine.engine.core.rollback import may_clean_up
-from drengine.engine.create_run import targets_of
+from drengine.engine.create_run import reserved_targets
 from drengine.model.ids import RunId
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.records import Head
@@ -20,7 +20,7 @@ def locked_by(name: str, comment: str = "") -> list[str]:
     inputs = {"source_hsm": "Mine", "target_hsm": "other"}
     part = PlanPart(name, find_document(name).text.decode() + comment, "", inputs)
     plan = Plan(RunClass.DRILL, "", "0", CloudIdentity("", "", "", ""), part, {})
-    return targets_of(plan, Library(catalogue()).from_part, REGISTRY.actions)
+    return reserved_targets(plan, Library(catalogue()).from_part, REGISTRY.actions)
 
 
 def test_a_practice_locks_both_names_and_a_rehearsal_only_that_of_its_copy() -> None:

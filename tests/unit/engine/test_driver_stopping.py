@@ -12,7 +12,7 @@ from support.two_step_run import FAN, ONE, RUN, SPEC, Change, Small
 
 from drengine.actions.action import Present
 from drengine.app.status.board import board
-from drengine.app.status.view import Follower, RunView
+from drengine.app.status.view import RunFollower, RunView
 from drengine.cli.progress import Lines
 from drengine.engine.core.commands import StopReason
 from drengine.errors import NotCopied
@@ -123,7 +123,7 @@ def test_a_long_wait_for_the_copy_is_shown_with_its_limit_until_the_step_goes_on
     assert small.drive().stop_reason is StopReason.DONE
     assert len(small.change.sent) == 1
     view, shown = RunView(RUN, owner="a process"), []
-    for state, record in Follower(small.store, RUN).advance():
+    for state, record in RunFollower(small.store, RUN).advance():
         view.take(state, record)
         waits = [line.note for line in board(view, record.at_ms) if line.word == "not sent yet"]
         shown += [(record.type, note) for note in waits]
@@ -139,7 +139,7 @@ def test_a_wait_for_the_copy_is_a_line_for_pipes_and_is_shown_until_the_next_res
     with pytest.raises(NotCopied):
         small.drive()
     view, lines, said = RunView(RUN, owner="a process"), Lines(), []
-    for state, record in Follower(small.store, RUN).advance():
+    for state, record in RunFollower(small.store, RUN).advance():
         view.take(state, record)
         said.append(lines.event(state, record))
     assert any(event and event.text.startswith("not sent yet: the journal") for event in said)

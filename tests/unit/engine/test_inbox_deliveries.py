@@ -10,7 +10,7 @@ import pytest
 from campaigns.simulation.scene import restore_blob
 from support.gated_run import NOW, Person, Place
 
-from drengine.actions.action import Attached
+from drengine.actions.action import AttachmentResult
 from drengine.actions.registry import CATALOGUE
 from drengine.engine import context, request_gate
 from drengine.engine.chain import Chain
@@ -307,7 +307,7 @@ def test_what_is_no_such_file_or_note_is_not_taken(answered, kind, data, why):
 def attach_transcript(gated: Gated) -> list[R]:
     """Attach a transcript of the first file, and return the records that were made."""
     facts = {"form": "contribute", "blob": gated.files[0]}
-    checks = {TRANSCRIPT: lambda *_: Attached((), facts)}
+    checks = {TRANSCRIPT: lambda *_: AttachmentResult((), facts)}
     gated.world = replace(gated.world, registry=replace(gated.world.registry, attachments=checks))
     body = {"step": STEP, "kind": TRANSCRIPT, "sha256": gated.world.store.put_object(b"{}")}
     name = f"a-{gated.chain.state.head.seq}"

@@ -129,7 +129,7 @@ def test_a_long_fact_that_did_not_change_stays_approved(small, monkeypatch, by):
     small.backup = [f"blob {number:06}" for number in range(5_000)]
     with monkeypatch.context() as before:
         if by != "this version":
-            before.setattr("drengine.engine.request_gate.excerpted", lambda value, _: value)
+            before.setattr("drengine.engine.request_gate.with_excerpts", lambda value, _: value)
         small.approve()
     outcome = small.drive()
     assert R.GATE_VOIDED not in small.kinds()

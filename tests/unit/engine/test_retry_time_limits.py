@@ -12,7 +12,7 @@ from support.two_step_run import SPEC, Change, Small, told
 from drengine.actions.action import Absent, Busy, InProgress, Present, Verified
 from drengine.engine.core.commands import StopReason
 from drengine.engine.core.retry import status_after_failed_poll
-from drengine.engine.driver import Outcome
+from drengine.engine.driver import DriverOutcome
 from drengine.engine.environment import Turn
 from drengine.errors import AzureError, NotAuthorized, UnknownOutcome
 from drengine.model.catalogue import Repeat
@@ -267,7 +267,9 @@ def test_what_a_policy_forbids_is_an_answer_even_then(refusal):
     assert small.drive().stop_reason is StopReason.FAILED
 
 
-def undoing(refusal: AzureError, times: int, small: Small | None = None) -> tuple[Small, Outcome]:
+def undoing(
+    refusal: AzureError, times: int, small: Small | None = None
+) -> tuple[Small, DriverOutcome]:
     """Roll back a change that may not be undone so many times."""
     small = small or changing(AzureError("400: no", status=400))
     small.drive()

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from support.fake_reads import target
 
 from drengine.actions.action import StepContext
-from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG, living_tag, our_target
+from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG, our_target, run_holder_tag
 from drengine.engine.core.fold import apply, fold
 from drengine.engine.hosts import PendingSend, check_holder_tag
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized, UnknownOutcome
@@ -267,13 +267,13 @@ def test_a_living_hsm_is_marked_beside_the_tags_of_others_once_the_run_has_moved
     assert restore_into_living("0.abcd")[0] is None
     held, arm = restore_into_living("1.abcd")
     assert held is not None
-    tags = {RUN_TAG: "r-another", HOLDER_TAG: "7.else", living_tag(RUN): "1.abcd"}
+    tags = {RUN_TAG: "r-another", HOLDER_TAG: "7.else", run_holder_tag(RUN): "1.abcd"}
     assert arm.patches == [{"tags": tags}]
 
 
 def test_the_host_that_lost_its_run_sends_nothing_to_a_living_hsm():
     with pytest.raises(HandedOver):
-        restore_into_living("0.abcd", **{living_tag(RUN): "1.abcd"})
+        restore_into_living("0.abcd", **{run_holder_tag(RUN): "1.abcd"})
 
 
 def test_a_setting_that_is_lost_while_the_holder_tag_is_set_is_recorded():

@@ -13,7 +13,7 @@ from support.two_step_run import FAN, ONE, RUN, SPEC, Change, Small, told
 from drengine.actions.action import Absent, InProgress, Present, Undecidable
 from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG
 from drengine.engine.core.commands import StopReason
-from drengine.engine.driver import Outcome
+from drengine.engine.driver import DriverOutcome
 from drengine.errors import AzureError, Fenced, StoreFailed, UnknownOutcome
 from drengine.model.catalogue import Repeat
 from drengine.model.cloud import HsmResource, Operation, OperationKind, OperationStatus
@@ -162,7 +162,7 @@ def test_the_next_process_lists_a_run_as_ended_whose_process_died_after_its_last
 # what is known of a request
 
 
-def unknown(small: Small) -> Outcome:
+def unknown(small: Small) -> DriverOutcome:
     small.approve()
     small.change.answers.append(LOST)
     outcome = small.drive()

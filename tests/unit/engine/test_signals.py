@@ -8,7 +8,7 @@ import pytest
 
 from drengine.actions.registry import CATALOGUE
 from drengine.engine.core.fold import fold
-from drengine.engine.core.signals import Accepted, Checked, Ignored, Reason, judge
+from drengine.engine.core.signals import AcceptedSignal, IgnoredSignal, Reason, SignalCheck, judge
 from drengine.model.ids import RunId
 from drengine.model.records import FIRST_PREV, Record, Signal
 from drengine.model.records import RecordType as R
@@ -60,11 +60,11 @@ def run_of(
 
 def judged(state: RunState, kind: str, actor="operator:ada", checked=None, **body: Any):
     signal = Signal("s-1", state.run, kind, actor, body, 0)
-    return judge(signal, state, RUNBOOK, checked or Checked())
+    return judge(signal, state, RUNBOOK, checked or SignalCheck())
 
 
 def assert_ignored(verdict, reason: Reason, why: str) -> None:
-    assert isinstance(verdict, Ignored)
+    assert isinstance(verdict, IgnoredSignal)
     assert (verdict.reason, why in verdict.why) == (reason, True), verdict
 
 
@@ -73,7 +73,7 @@ def test_during_a_rollback_only_an_unknown_outcome_is_resolved(above):
     lost = [(R.STEP_BEGUN, {"step": "look", "attempt": 1}), (R.DOUBT_RAISED, {"step": "look"})]
     unknown = (R.OUTCOME_UNKNOWN, {"step": "look"})
     state = run_of(GATE_ASKED, BLOB_ASKED, *lost, unknown, *(() if above else (ROLLBACK,)))
-    checked = Checked(parent_rolls_back=above)
+    checked = SignalCheck(parent_rolls_back=above)
     for kind, body in {
         "approve": DECISION,
         "reject": DECISION,
@@ -84,7 +84,7 @@ def test_during_a_rollback_only_an_unknown_outcome_is_resolved(above):
         verdict = judged(state, kind, checked=checked, **body)
         assert_ignored(verdict, Reason.WRONG_STATE, f"run {RUN} is being rolled back")
     resolved = judged(state, "resolve", checked=checked, step="look", found=False)
-    assert isinstance(resolved, Accepted)
+    assert isinstance(resolved, AcceptedSignal)
 
 
 def test_a_child_run_is_not_rolled_back_by_itself():
@@ -97,7 +97,7 @@ def test_a_child_run_is_not_rolled_back_by_itself():
 def test_a_decision_in_another_role_is_ignored_without_a_register_of_approvers_too(kind):
     asked = (R.GATE_REQUESTED, {**GATE_ASKED[1], "roles": ["security-officer"]})
     state = run_of(asked)
-    assert isinstance(judged(state, kind, "approver:ada", **DECISION), Accepted)
+    assert isinstance(judged(state, kind, "approver:ada", **DECISION), AcceptedSignal)
     for role in ("janitor", ""):
         verdict = judged(state, kind, "approver:ada", **{**DECISION, "role": role})
         assert_ignored(verdict, Reason.NOT_ALLOWED, "gate agree asks for security-officer")
@@ -111,18 +111,18 @@ def test_a_simulated_approver_decides_only_in_a_drill_in_a_lab():
         )
         assert_ignored(verdict, Reason.NOT_ALLOWED, "this is not a drill in a lab")
     drill = run_of(GATE_ASKED, run_class="drill", lab=True)
-    assert isinstance(judged(drill, "approve", ada, **DECISION), Accepted)
+    assert isinstance(judged(drill, "approve", ada, **DECISION), AcceptedSignal)
 
 
 def test_nothing_but_a_transcript_is_attached_to_a_delivery_after_the_file():
     said = {"step": "blob", "sha256": "0" * 64}
-    assert isinstance(judged(run_of(BLOB_ASKED), "attach", **said), Accepted)
+    assert isinstance(judged(run_of(BLOB_ASKED), "attach", **said), AcceptedSignal)
     delivered = run_of(BLOB_ASKED, (R.DELIVERY_ACCEPTED, {"step": "blob"}))
     assert_ignored(judged(delivered, "attach", **said), Reason.WRONG_STATE, "blob is 'succeeded'")
 
 
 def test_a_pause_of_a_paused_run_changes_nothing():
-    assert isinstance(judged(run_of(), "pause"), Accepted)
+    assert isinstance(judged(run_of(), "pause"), AcceptedSignal)
     assert_ignored(judged(run_of(PAUSE), "pause"), Reason.NO_CHANGE, "is paused already")
 
 

@@ -17,7 +17,7 @@ from drengine.app.status.next_commands import next_commands
 from drengine.app.status.view import read_run
 from drengine.engine.core.retry import new_role_patience
 from drengine.errors import NotAuthorized
-from drengine.evidence.facts.planned import KIN, PlannedRuns
+from drengine.evidence.facts.planned import CHILD_RECORDS, PlannedRuns
 from drengine.model.ids import child_id
 from drengine.model.plan import Plan
 from drengine.model.records import Record, RecordType
@@ -124,7 +124,12 @@ def test_a_late_instance_is_changed_only_after_its_own_approval():
 
 def problems_in(records: list[Record]) -> list[str]:
     runs = PlannedRuns(rebuild().plan)
-    return [problem for record in records if record.type in KIN for problem in runs.take(record)]
+    return [
+        problem
+        for record in records
+        if record.type in CHILD_RECORDS
+        for problem in runs.take(record)
+    ]
 
 
 def test_a_verifier_accepts_exactly_the_children_that_the_search_recorded():

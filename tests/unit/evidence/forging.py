@@ -22,11 +22,11 @@ from drengine.evidence.facts.collect import collect
 from drengine.evidence.report.render import reports_of
 from drengine.installation import build_name
 from drengine.model.canonical import canonical, sha256_hex
-from drengine.trust.approval import Approval, Asked
-from drengine.trust.enroll import Entry, enrol
+from drengine.trust.approval import ApprovalStatement, Asked
+from drengine.trust.enroll import KeyToEnrol, enrol
 from drengine.trust.keys import make_key, public_pem
 from drengine.trust.register import read_trust
-from drengine.trust.signatures import key_signer, signed
+from drengine.trust.signatures import key_signer, sign_envelope
 
 HOUR = 3_600_000
 NAMES = ("alice", "bob")
@@ -44,9 +44,9 @@ class Cast:
         self.sealer = key_signer(self.sealing)
         enrol(
             folder,
-            Entry("engine", "p256", public_pem(self.sealing), sealer=True),
+            KeyToEnrol("engine", "p256", public_pem(self.sealing), sealer=True),
             *(
-                Entry(
+                KeyToEnrol(
                     name,
                     "p256",
                     public_pem(key),
@@ -83,10 +83,10 @@ class Cast:
             "expires_ms": story.now + 8 * HOUR,
             "nonce": f"{self.number:032x}",
         }
-        approval = Approval(asked=asked, **{**fields, **other})
+        approval = ApprovalStatement(asked=asked, **{**fields, **other})
         signer = self.keys[name]
         return {
-            "envelope": signed(approval.to_bytes(), signer).to_json(),
+            "envelope": sign_envelope(approval.to_bytes(), signer).to_json(),
             "signer": signer.keyid,
             "expires": approval.expires_ms,
         }
@@ -164,8 +164,11 @@ class Forger:
             for path in sorted(self.path.rglob("*"))
             if path.is_file()
         }
-        files = {n: d for n, d in files.items() if not b.is_outside(n) and n != b.MANIFEST}
-        rows = [b.row_of(name, sha256_hex(data), len(data)) for name, data in sorted(files.items())]
+        files = {n: d for n, d in files.items() if not b.is_outside_seal(n) and n != b.MANIFEST}
+        rows = [
+            b.manifest_row(name, sha256_hex(data), len(data))
+            for name, data in sorted(files.items())
+        ]
         manifest = canonical({**old, "files": [*rows, *extra_rows]}) + b"\n"
         sums = write_sums(
             {name: sha256_hex(data) for name, data in {**files, b.MANIFEST: manifest}.items()}
@@ -185,7 +188,7 @@ class Forger:
         return base64.b64decode(self.document(b.ATTESTATION)["payload"])
 
     def attest(self, statement: bytes, signer) -> None:
-        envelope = signed(statement, signer)
+        envelope = sign_envelope(statement, signer)
         self.put(b.ATTESTATION, envelope.to_json())
         (self.path / b.PAE).write_bytes(envelope.covered)
         (self.path / b.SIGNATURE).write_bytes(envelope.signatures[0].sig)
@@ -228,7 +231,7 @@ class Forger:
         line = self.journal.read_bytes().splitlines(keepends=True)[doc["body"]["request_seq"]]
         asked = replace(said.asked, sha256=hashlib.sha256(line).hexdigest())
         said = replace(said, asked=asked, **other)
-        envelope = signed(said.to_bytes(), self.cast.keys[said.by])
+        envelope = sign_envelope(said.to_bytes(), self.cast.keys[said.by])
         records[place]["body"]["envelope"] = envelope.to_json()
 
     def resign_after(self, records, place: int) -> None:

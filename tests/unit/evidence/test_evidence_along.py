@@ -10,7 +10,7 @@ import pytest
 
 from drengine.errors import StoreFailed
 from drengine.evidence.bundle import timestamps
-from drengine.evidence.bundle.timestamps import Stamper, kept_checkpoints
+from drengine.evidence.bundle.timestamps import Stamper, stored_checkpoints
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.records import RecordType as R
 
@@ -56,7 +56,7 @@ def test_a_gate_is_stamped_beside_the_run_and_nothing_is_appended(running, asked
     beside.close()
     assert running.store.head(running.run) == head
     assert told == []
-    kept = kept_checkpoints(running.store, running.run)
+    kept = stored_checkpoints(running.store, running.run)
     assert sorted(kept) == ["01.json", "01.tsr"]
     assert asked.bytes == [kept["01.json"]]
     assert head.sha256.encode() in kept["01.json"]
@@ -92,7 +92,7 @@ def test_an_authority_that_never_answers_delays_nothing_and_is_recorded(running,
         beside.follow(running.last)
     followed = time.monotonic() - began
     beside.close()
-    kept = kept_checkpoints(running.store, running.run)
+    kept = stored_checkpoints(running.store, running.run)
     never.set()
     assert followed < 0.5
     assert list(kept) == ["01.json"]
@@ -110,7 +110,7 @@ def test_a_process_that_was_asked_to_end_waits_for_no_authority(running, asked):
     took = time.monotonic() - began
     never.set()
     assert took < 5
-    assert list(kept_checkpoints(running.store, running.run)) == ["01.json"]
+    assert list(stored_checkpoints(running.store, running.run)) == ["01.json"]
 
 
 def test_wishes_that_come_meanwhile_become_one_stamp(running, asked):
@@ -140,7 +140,7 @@ def test_an_authority_that_is_down_is_recorded_and_told(running):
     beside.follow(running.last)
     beside.close()
     assert "cannot be reached" in told[0]
-    assert b"unstamped" in kept_checkpoints(running.store, running.run)["01.json"]
+    assert b"unstamped" in stored_checkpoints(running.store, running.run)["01.json"]
 
 
 def test_a_store_that_fails_beside_it_does_not_reach_the_run(running):

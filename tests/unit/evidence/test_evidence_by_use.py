@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.evidence.facts.proofs import Proof, key_criteria
+from drengine.evidence.facts.proofs import ProofStep, key_criteria
 from drengine.evidence.facts.trace import StepTrace
 from drengine.model.outcome import Holds
 from drengine.model.run import StepStatus
@@ -16,5 +16,5 @@ def test_only_an_inventory_shows_that_every_key_is_there(without, all_there):
     evidence = {"keys": [{**key, "canary": "unwrapped"}], "without_inventory": without}
     trace = StepTrace()
     trace.evidence = evidence
-    same, works = key_criteria([Proof(StepStatus.SUCCEEDED, trace)])
+    same, works = key_criteria([ProofStep(StepStatus.SUCCEEDED, trace)])
     assert (same.holds, works.holds) == (all_there, Holds.YES)

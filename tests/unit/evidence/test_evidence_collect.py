@@ -11,7 +11,7 @@ from support.memory_store import MemoryStore
 from drengine.errors import InputError, JournalDamaged
 from drengine.evidence.controls import supports_of
 from drengine.evidence.facts.collect import FactCollector, collect
-from drengine.evidence.facts.corrective_actions import real_deviations
+from drengine.evidence.facts.corrective_actions import count_real_deviations
 from drengine.evidence.facts.verdict import verdict_of
 from drengine.evidence.report.render import render_html
 from drengine.journal.sqlite import SqliteStore
@@ -611,7 +611,7 @@ def test_virtual_time_of_a_lab_that_jumps_back_is_not_a_clock_that_was_set(tell,
     (back,) = [d for d in found.deviations if "went back" in d.kind]
     assert back.kind == "virtual time went back"
     assert "542 ms of the lab's virtual time" in back.text
-    assert real_deviations(found) == 0
+    assert count_real_deviations(found) == 0
     by_id = {each.control.id: each for each in supports_of(found)}
     assert "no clock went back" in by_id["A.8.17"].because
 

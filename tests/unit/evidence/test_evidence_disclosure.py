@@ -11,7 +11,7 @@ import pytest
 from drengine.errors import InputError, VerificationError
 from drengine.evidence.bundle.disclosure import DISCLOSURE, PROFILES, check_disclosure, disclose
 from drengine.evidence.bundle.layout import ATTESTATION, statement_of
-from drengine.evidence.bundle.merkle import Proofs, Tree, leaf_hash, root_from
+from drengine.evidence.bundle.merkle import AuditPaths, MerkleTree, leaf_hash, root_from
 from drengine.evidence.bundle.seal import VERIFIER
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.evidence.report.render import README
@@ -19,7 +19,7 @@ from drengine.installation import template_folder
 from drengine.model.canonical import canonical
 from drengine.trust.enroll import add_tsa
 from drengine.trust.register import read_trust
-from drengine.trust.signatures import signed
+from drengine.trust.signatures import sign_envelope
 
 
 @pytest.fixture(scope="module")
@@ -42,19 +42,19 @@ def changed(folder, change):
 
 
 def test_a_tree_asked_for_its_root_while_it_grows_has_the_root_of_its_leaves_so_far():
-    leaves, tree = [b"leaf %d" % number for number in range(2_100)], Tree()
+    leaves, tree = [b"leaf %d" % number for number in range(2_100)], MerkleTree()
     assert tree.root() == hashlib.sha256(b"").hexdigest()
     for count, leaf in enumerate(leaves, 1):
         tree.add(leaf)
         if count % 97 == 0 or count in (1, 1023, 1024, 1025, 2048, 2100):
-            assert tree.root() == Tree(leaves[:count]).root()
+            assert tree.root() == MerkleTree(leaves[:count]).root()
 
 
 @pytest.mark.parametrize("size", [*range(1, 18), 33, 1024, 1025, 2085])
 def test_every_leaf_of_a_tree_has_a_path_to_its_root(size):
     leaves = [b"leaf %d" % number for number in range(size)]
-    proofs, root = Proofs([leaf_hash(leaf) for leaf in leaves]), Tree(leaves).root()
-    assert [root_from(leaf, n, size, proofs.of(n)) for n, leaf in enumerate(leaves)] == [
+    proofs, root = AuditPaths([leaf_hash(leaf) for leaf in leaves]), MerkleTree(leaves).root()
+    assert [root_from(leaf, n, size, proofs.path_of(n)) for n, leaf in enumerate(leaves)] == [
         root
     ] * size
 
@@ -198,7 +198,7 @@ def test_a_disclosure_brings_the_stamps_that_outlive_a_revocation(
 def test_a_seal_over_something_that_is_no_run_does_not_count(shown, trust, cast, alone):
     statement = json.loads(statement_of(("", ""), {}))
     statement["predicateType"] = "urn:another"
-    envelope = signed(canonical(statement), cast.sealer)
+    envelope = sign_envelope(canonical(statement), cast.sealer)
     (shown / ATTESTATION).write_bytes(canonical(envelope.to_json()) + b"\n")
     with pytest.raises(VerificationError, match="what is sealed is not a run"):
         check_disclosure(shown, trust)

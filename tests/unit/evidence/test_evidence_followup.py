@@ -14,7 +14,7 @@ from drengine.evidence.bundle.folder import read_sources, write_evidence
 from drengine.evidence.bundle.scenario import scenario_document
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.evidence.bundle.verify_folder import verify_folder
-from drengine.evidence.facts.corrective_actions import follow_up_of, real_deviations
+from drengine.evidence.facts.corrective_actions import count_real_deviations, follow_up_of
 from drengine.evidence.report.render import (
     render_executive,
     render_html,
@@ -104,7 +104,7 @@ def test_a_document_that_makes_no_sense_makes_no_crash(plain_run, facts, doc):
 
 
 def test_a_step_that_its_condition_left_out_is_no_deviation_to_be_mended(plain_run, facts):
-    assert real_deviations(facts(plain_run)) == 0
+    assert count_real_deviations(facts(plain_run)) == 0
 
 
 NEVER_TESTED = {"every_ms": None, "last": None}

@@ -11,11 +11,11 @@ from support.memory_store import MemoryStore
 
 from drengine.cli.main import run
 from drengine.evidence.controls import all_controls, supports_of
-from drengine.evidence.controls.predicates import FOLLOWING, PREDICATES
+from drengine.evidence.controls.predicates import FOLLOW_UP_PREDICATES, PREDICATES
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.facts.corrective_actions import follow_up_of
 from drengine.evidence.report.compare import coverage_of, difference, trend_of
-from drengine.evidence.report.summary import happened
+from drengine.evidence.report.summary import happenings_of
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
@@ -48,7 +48,7 @@ def test_the_nine_frameworks_are_there_each_control_with_words_and_needs_of_its_
     assert {each.framework for each in controls} == FRAMEWORKS
     assert len({(each.framework, each.id) for each in controls}) == len(controls)
     assert all(each.title and each.paraphrase and each.needs for each in controls)
-    known = PREDICATES.keys() | FOLLOWING.keys()
+    known = PREDICATES.keys() | FOLLOW_UP_PREDICATES.keys()
     assert {need for each in controls for need in each.needs} == known
 
 
@@ -157,7 +157,7 @@ def test_a_difference_names_what_changed_and_nothing_else(told, tell):
     assert difference(one, one)["criteria"] == {}
     assert all(each["was_ms"] == each["is_ms"] for each in difference(one, one)["steps"])
     found = difference(one, other)
-    as_in_the_report = [len(happened(one)), len(happened(other))]
+    as_in_the_report = [len(happenings_of(one)), len(happenings_of(other))]
     assert found["deviations"] == as_in_the_report
     assert as_in_the_report[0] < as_in_the_report[1] < len(other.deviations)
     assert any(each["was_ms"] != each["is_ms"] for each in found["steps"])

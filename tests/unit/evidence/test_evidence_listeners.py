@@ -12,7 +12,7 @@ from drengine.app.home import Home
 from drengine.app.status.brief import ending_of
 from drengine.app.status.next_commands import next_commands
 from drengine.app.status.notices import lost_listener_lines
-from drengine.app.status.result import exit_of_evidence, protection_json
+from drengine.app.status.result import protection_json, result_from_evidence
 from drengine.app.status.view import read_run
 from drengine.evidence.report.outcome import listener_lines, outcome_lines
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
@@ -49,7 +49,7 @@ def recovery(estate):
 
 
 def result_of(estate, story):
-    return exit_of_evidence(estate.store, read_run(estate.store, story.run))
+    return result_from_evidence(estate.store, read_run(estate.store, story.run))
 
 
 def reports_of(estate, story, tmp_path):

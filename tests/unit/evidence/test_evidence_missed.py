@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine.drills.drill import explain_verdict
-from drengine.evidence.facts.missed_objectives import missed_of
+from drengine.evidence.facts.missed_objectives import missed_objectives_of
 from drengine.evidence.report.render import render_html, render_markdown
 from drengine.model.outcome import Reached, Verdict
 from drengine.model.records import RecordType as R
@@ -21,7 +21,7 @@ def late(tell, store, facts):
 
 
 def test_a_late_recovery_says_by_how_much_and_what_took_the_time(late):
-    (rto,) = missed_of(late)
+    (rto,) = missed_objectives_of(late)
     assert (rto.name, rto.late_ms) == ("RTO", late.rto.actual_ms - 4 * HOUR)
     before = rto.spent[0]
     assert (before.step, before.on) == ("", "before the run began")
@@ -37,29 +37,31 @@ def test_time_in_which_nobody_drove_the_run_is_named(tell, store, facts):
     story = tell.Story(store, tell.make_plan(root=root)).create(text=root).wait(600)
     story.reads("prove-keys", evidence=tell.KEYS).reads("prove-roles", evidence=tell.ROLES)
     story.say(R.RUN_FINISHED, why="done")
-    rto = missed_of(facts(story))[0]
+    rto = missed_objectives_of(facts(story))[0]
     assert str(rto.spent[0]) == "10h no step under way"
 
 
 def test_the_report_says_it_too(late):
-    (rto,) = missed_of(late)
+    (rto,) = missed_objectives_of(late)
     assert str(rto.spent[0]) in render_html(late)
     assert "waiting for people" in render_markdown(late)
 
 
 def test_old_data_is_named_by_its_age(tell, store, facts):
     found = facts(tell.recover(tell.Story(store, tell.make_plan(taken_at="2026-11-20T00:00:00Z"))))
-    (rpo,) = missed_of(found)
+    (rpo,) = missed_objectives_of(found)
     assert str(rpo).startswith("RPO missed by 1d10h: 2d10h instead of 1d; it is the age of")
 
 
 def test_a_time_that_was_not_measured_is_not_a_delay(tell, store, facts):
-    (rpo,) = missed_of(facts(tell.recover(tell.Story(store, tell.make_plan(taken_at="")))))
+    (rpo,) = missed_objectives_of(
+        facts(tell.recover(tell.Story(store, tell.make_plan(taken_at=""))))
+    )
     assert (str(rpo), rpo.late_ms) == ("RPO not measured", None)
 
 
 def test_a_recovery_in_time_has_missed_nothing(tell, store, facts):
-    assert missed_of(facts(tell.recover(tell.Story(store, tell.make_plan())))) == ()
+    assert missed_objectives_of(facts(tell.recover(tell.Story(store, tell.make_plan())))) == ()
 
 
 @pytest.fixture
@@ -72,7 +74,7 @@ def unnamed(tell, store):
 def test_nobody_meets_an_objective_that_counts_from_no_named_incident(unnamed, facts):
     found = facts(unnamed)
     assert (found.rto.reached, found.verdict) == (Reached.NOT_KNOWN, Verdict.RECOVERED)
-    assert missed_of(found) == ()
+    assert missed_objectives_of(found) == ()
     assert found.verdict_reasons == (
         "RTO not known: no one named the time of the incident: counted from the plan",
     )

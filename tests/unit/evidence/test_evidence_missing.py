@@ -8,7 +8,7 @@ import pytest
 from support.memory_store import MemoryStore
 
 from drengine.errors import InputError
-from drengine.evidence.bundle.seal import MISSING, SealRequest, Without, seal
+from drengine.evidence.bundle.seal import MISSING, LostDocuments, SealRequest, seal
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.model.canonical import sha256_hex
 from drengine.model.records import RecordType as R
@@ -28,7 +28,7 @@ def run(tell, cast, tmp_path):
     story.say(R.RUN_CANCELLED, actor="operator:dana", reason="enough")
 
     def sealed(*digests, reason="the disk broke"):
-        without = Without(digests, "operator:dana", reason)
+        without = LostDocuments(digests, "operator:dana", reason)
         out = tmp_path / "bundle"
         return seal(store, SealRequest(story.run, out, cast.sealer, without=without))
 

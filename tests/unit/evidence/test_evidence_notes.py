@@ -10,16 +10,16 @@ from support.soft_passkey import PAGE, SoftPasskey
 
 from drengine.engine.core.signals import judge
 from drengine.engine.inbox import note_request_of
-from drengine.evidence.bundle.compare_facts import as_known_then
+from drengine.evidence.bundle.compare_facts import as_known_to_sealer
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.evidence.report.render import render_html, render_markdown, timeline_svg
 from drengine.model.canonical import sha256_hex
 from drengine.model.records import RecordType as R
 from drengine.model.records import Signal
-from drengine.trust.approval import Approval
-from drengine.trust.enroll import Entry, enrol
+from drengine.trust.approval import ApprovalStatement
+from drengine.trust.enroll import KeyToEnrol, enrol
 from drengine.trust.register import read_trust
-from drengine.trust.signatures import Signer, signed
+from drengine.trust.signatures import Signer, sign_envelope
 
 PHOTO = b"a photo of the door"
 
@@ -101,8 +101,10 @@ def test_both_verifiers_accept_a_signed_note_only_as_it_was_signed(
         file["sha256"] = story.store.put_object(PHOTO)
         note = Signal("n-1", story.run, "note", actor, {"text": "Back", **file}, story.now)
         asked = note_request_of(story.store, note)
-        said = Approval(asked, "note", "alice", "", "", story.now, story.now + 60_000, "f" * 32)
-        envelope = signed(said.to_bytes(), cast.keys["alice"]).to_json()
+        said = ApprovalStatement(
+            asked, "note", "alice", "", "", story.now, story.now + 60_000, "f" * 32
+        )
+        envelope = sign_envelope(said.to_bytes(), cast.keys["alice"]).to_json()
         body = {**judge(note, story.states[story.run], None).body, "envelope": envelope}
         return story.say(R.NOTE, **{"actor": actor, **body, **changed})
 
@@ -116,10 +118,10 @@ def test_both_verifiers_accept_a_signed_note_only_as_it_was_signed(
 def test_evidence_of_an_earlier_version_has_the_note_among_its_deviations(tell, store, facts):
     story = noting("Payments are back")(tell.recover(tell.Story(store, tell.make_plan())))
     found = facts(story)
-    earlier = as_known_then(found, {"deviations": []})
+    earlier = as_known_to_sealer(found, {"deviations": []})
     (note,) = [each for each in earlier.deviations if each not in found.deviations]
     assert (note.kind, note.actor, note.seq) == ("note", "operator:dana", story.last.seq)
-    assert as_known_then(found, found.to_json()).deviations == found.deviations
+    assert as_known_to_sealer(found, found.to_json()).deviations == found.deviations
 
 
 @pytest.mark.parametrize("address", [PAGE, "https://other.contoso.com", None])
@@ -128,7 +130,7 @@ def test_a_note_that_was_recorded_late_verifies_but_only_with_the_page_of_its_pa
 ):
     passkey, trust = SoftPasskey(), tmp_path / "trust"
     shutil.copytree(cast.trust, trust)
-    enrol(trust, Entry("pia", "passkey", passkey.text))
+    enrol(trust, KeyToEnrol("pia", "passkey", passkey.text))
     listed = json.loads((trust / "trust.json").read_text())
     (trust / "trust.json").write_text(json.dumps({**listed, "addresses": [PAGE]}))
     monkeypatch.setattr(cast, "register", read_trust(trust).register)
@@ -137,8 +139,12 @@ def test_a_note_that_was_recorded_late_verifies_but_only_with_the_page_of_its_pa
         tell.recover(story)
         note = Signal("n-1", story.run, "note", "approver:pia", {"text": "Back"}, story.now)
         valid = (story.now - 3_600_000, story.now + 60_000)
-        said = Approval(note_request_of(story.store, note), "note", "pia", "", "", *valid, "f" * 32)
-        envelope = signed(said.to_bytes(), Signer(passkey.trusted.keyid, passkey.sign)).to_json()
+        said = ApprovalStatement(
+            note_request_of(story.store, note), "note", "pia", "", "", *valid, "f" * 32
+        )
+        envelope = sign_envelope(
+            said.to_bytes(), Signer(passkey.trusted.keyid, passkey.sign)
+        ).to_json()
         body = {**judge(note, story.states[story.run], None).body, "envelope": envelope}
         page = {"page": {"address": address, "served_by": "vm"}} if address else {}
         return story.say(R.NOTE, actor=note.actor, **body, **page)

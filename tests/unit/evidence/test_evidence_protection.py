@@ -17,13 +17,13 @@ from drengine.actions.sql.databases import _LOST_WHEN_LATE
 from drengine.app.evidence.report import actions_document, report_page
 from drengine.app.home import Home
 from drengine.app.kit.identity import Identity, save_identity
-from drengine.app.runs.drive import Result
+from drengine.app.runs.drive import DriveResult
 from drengine.app.status.planned import planned_steps
-from drengine.app.status.protection import Stage, protection_of, waits_for_signature
-from drengine.app.status.result import exit_of_evidence, protection_json
+from drengine.app.status.protection import ProtectionStage, protection_of, waits_for_signature
+from drengine.app.status.result import protection_json, result_from_evidence
 from drengine.app.status.run_marks import note_signature
-from drengine.app.status.view import Follower, read_run
-from drengine.cli.kit.person import Person
+from drengine.app.status.view import RunFollower, read_run
+from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.main import run
 from drengine.cli.recover import show
 from drengine.evidence.corrective_actions_store import change_task
@@ -37,7 +37,7 @@ from drengine.model.incident import NOTED, done_text
 from drengine.model.records import RecordType as R
 from drengine.model.run import UNVERIFIED
 from drengine.model.times import instant_ms
-from drengine.web.run_page import Known, parts_of
+from drengine.web.run_page import PageContext, build_page_parts
 
 
 @pytest.fixture
@@ -78,18 +78,21 @@ def test_the_newest_follow_up_of_a_recovery_has_its_present_state(estate):
     estate.follow_up(other)
     found = protection_of(estate.store, recovery.run)
     plan = f"drengine plan mhsm-protect-again --class drill --input recovery={recovery.run}"
-    assert (found.stage, found.command) == (Stage.NOT_BEGUN, f"{plan} --out protect.json")
+    assert (found.stage, found.command) == (ProtectionStage.NOT_BEGUN, f"{plan} --out protect.json")
 
     estate.follow_up(recovery, LOCK)
     found = protection_of(estate.store, recovery.run)
-    assert (found.stage, found.to_json()) == (Stage.INCOMPLETE, [LOCK])
+    assert (found.stage, found.to_json()) == (ProtectionStage.INCOMPLETE, [LOCK])
 
     estate.follow_up(recovery)
     assert protection_of(estate.store, recovery.run).to_json() == "protected"
 
     running = estate.begin(FOLLOW_UP, recovery=recovery.run)
     found = protection_of(estate.store, recovery.run)
-    assert (found.stage, found.command) == (Stage.UNDER_WAY, f"drengine status {running.run}")
+    assert (found.stage, found.command) == (
+        ProtectionStage.UNDER_WAY,
+        f"drengine status {running.run}",
+    )
 
 
 def test_a_follow_up_whose_proof_was_skipped_protects_nothing(estate):
@@ -100,7 +103,7 @@ def test_a_follow_up_whose_proof_was_skipped_protects_nothing(estate):
     assert outcome_lines(estate.facts(estate.finish(story))) == (
         "Not protected: the estate was not compared with its inventory.",
     )
-    assert protection_of(estate.store, recovery.run).stage is Stage.NOT_BEGUN
+    assert protection_of(estate.store, recovery.run).stage is ProtectionStage.NOT_BEGUN
 
 
 @pytest.fixture
@@ -170,14 +173,14 @@ def test_only_a_recovery_has_a_second_result(estate, command, actions, inputs, i
 
 def test_an_open_page_and_the_report_turn_green_when_the_estate_is_protected(estate):
     recovery, store = estate.recover(), estate.store
-    follower = Follower(store, recovery.run)
+    follower = RunFollower(store, recovery.run)
 
     def faces():
         follower.advance()
-        ended = exit_of_evidence(store, follower.view)
-        known = Known(planned_steps(follower.view.plan), {}, ended=ended)
+        ended = result_from_evidence(store, follower.view)
+        known = PageContext(planned_steps(follower.view.plan), {}, ended=ended)
         report = report_page(Home(store.home), store, recovery.run)
-        head = parts_of(follower.view, recovery.now, known)["head"]
+        head = build_page_parts(follower.view, recovery.now, known)["head"]
         return head.tone, 'class="verdict is-good"' in report, "Missing: the lock keep" in report
 
     assert faces() == ("care", False, False)
@@ -278,7 +281,7 @@ def test_a_task_is_done_only_if_the_follow_up_misses_nothing_of_it(estate, comma
 def test_the_reasons_of_a_verdict_name_their_run_if_the_incident_has_several(estate):
     recovery = estate.recover()
     estate.follow_up(recovery)
-    ended = exit_of_evidence(estate.store, read_run(estate.store, recovery.run))
+    ended = result_from_evidence(estate.store, read_run(estate.store, recovery.run))
     lines = ended._replace(reasons=("C1 does not hold",)).lines()
     assert f"In run {recovery.run}: C1 does not hold" in lines
 
@@ -488,7 +491,7 @@ def kit_site(estate, tmp_path, monkeypatch):
         return replace(plan, summary={**plan.summary, **frozen})
 
     monkeypatch.setattr(estate.tell, "make_plan", make_plan)
-    monkeypatch.setattr(Person, "signer", lambda _, me: kits.signer(me.name))
+    monkeypatch.setattr(TerminalPerson, "signer", lambda _, me: kits.signer(me.name))
     save_identity(site.home(), Identity("otto", "p256", "", kits.public_key("otto").public))
     return site
 
@@ -544,7 +547,7 @@ def test_the_protection_begins_when_the_journal_is_signed(estate, by_deputy):
         note_signature(estate.store, by_deputy.run, instant_ms(f"2026-11-22T{hour}:00:00Z"))
     for story in (by_deputy, follow_up):
         view = read_run(estate.store, story.run)
-        ended = exit_of_evidence(estate.store, view)
+        ended = result_from_evidence(estate.store, view)
         (protected,) = (line for line in ended.lines() if line.startswith("Protected"))
         assert protected == (
             "Protected again on 2026-11-22 at 14:00 UTC, 4h30m after the incident, when an"
@@ -583,7 +586,7 @@ def end_of_recover(estate, recovery, capsys, kit=None):
         bundles={recovery.run: None},
         late_verdicts=dict,
     )
-    result = Result(view, None, (), exit_of_evidence(estate.store, view))
+    result = DriveResult(view, None, (), result_from_evidence(estate.store, view))
     show.show_end(session, result, verbose=False)
     return capsys.readouterr().out
 

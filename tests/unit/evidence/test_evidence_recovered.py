@@ -16,7 +16,7 @@ from drengine.app.evidence import hsm_sign
 from drengine.app.home import Home
 from drengine.app.sign_in import SignIn
 from drengine.errors import InputError, InputFileError, NotAuthorized
-from drengine.evidence.bundle.hsm_signature import keep_signature, question_of
+from drengine.evidence.bundle.hsm_signature import prepare_hsm_signature, signature_document
 from drengine.evidence.bundle.layout import HSM_SIGNATURE, INVENTORY
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.model.canonical import canonical
@@ -83,9 +83,9 @@ def mine(sealed, forging, cast, tmp_path):
 
 
 def sign(forger, hsm, key, change=None):
-    question = question_of(forger.path, key)
+    question = prepare_hsm_signature(forger.path, key)
     signature = hsm.sign(question.algorithm, bytes.fromhex(question.sha256))
-    doc = json.loads(keep_signature(forger.path, question, signature))
+    doc = json.loads(signature_document(forger.path, question, signature))
     (forger.path / HSM_SIGNATURE).write_bytes(canonical({**doc, **(change or {})}) + b"\n")
     return question
 
@@ -107,7 +107,7 @@ def test_a_key_from_before_signs_and_both_verifiers_say_which(mine, hsm, key, al
 
 
 def test_a_pkcs1_signature_verifies_too(mine, hsm):
-    question = question_of(mine.path, "app")
+    question = prepare_hsm_signature(mine.path, "app")
     signature = hsm.sign("RS256", bytes.fromhex(question.sha256))
     said = {"algorithm": "RS256", "signature": base64.b64encode(signature).decode()}
     sign(mine, hsm, "app", said)
@@ -149,21 +149,21 @@ def test_an_inventory_made_after_the_disaster_is_refused_by_both(mine, cast):
 
 
 def test_an_hsm_whose_key_is_another_gives_no_file(mine):
-    question = question_of(mine.path, "doc")
+    question = prepare_hsm_signature(mine.path, "doc")
     signature = Hsm().sign("ES256", bytes.fromhex(question.sha256))
     with pytest.raises(InputError, match="not with the key that was there before"):
-        keep_signature(mine.path, question, signature)
+        signature_document(mine.path, question, signature)
 
 
 @pytest.mark.parametrize("key", ["nokey", "wrap", "doc/0000"])
 def test_a_key_that_did_not_sign_before_is_refused(mine, key):
     with pytest.raises(InputError, match="inventory from before"):
-        question_of(mine.path, key)
+        prepare_hsm_signature(mine.path, key)
 
 
 def test_a_bundle_without_an_inventory_is_refused(forger):
     with pytest.raises(InputFileError, match="inventory from before"):
-        question_of(forger.path, "doc")
+        prepare_hsm_signature(forger.path, "doc")
 
 
 def test_where_policy_forbids_signing_it_says_so_and_leaves_the_bundle(mine, monkeypatch):
@@ -189,4 +189,4 @@ def test_where_policy_forbids_signing_it_says_so_and_leaves_the_bundle(mine, mon
 def test_an_inventory_that_is_none_is_named_and_nothing_is_asked(mine, inventory):
     (mine.path / INVENTORY).write_bytes(inventory)
     with pytest.raises(InputFileError, match="not a sealed bundle with the inventory from before"):
-        question_of(mine.path, "doc")
+        prepare_hsm_signature(mine.path, "doc")

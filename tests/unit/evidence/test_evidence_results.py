@@ -8,7 +8,7 @@ from drengine.actions.registry import CATALOGUE
 from drengine.evidence.facts.earlier_plans import _RECOVERING_NOTHING
 from drengine.evidence.report.people import people_of
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
-from drengine.evidence.report.summary import happened, summary_of
+from drengine.evidence.report.summary import happenings_of, summary_of
 from drengine.model.outcome import Verdict
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
@@ -97,7 +97,7 @@ def test_who_said_that_work_is_done_is_named_and_waiting_for_them_is_no_deviatio
     assert ("dana", "said that it is done: Delete it") in {
         (p.name, p.did) for p in people_of(found)
     }
-    assert not happened(found)
+    assert not happenings_of(found)
 
 
 def test_a_command_without_a_check_is_not_said_to_be_read_back(retire, tell, facts):

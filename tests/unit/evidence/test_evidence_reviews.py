@@ -14,7 +14,7 @@ from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.model.canonical import canonical
 from drengine.trust.keys import make_key
 from drengine.trust.register import read_trust
-from drengine.trust.signatures import key_signer, signed
+from drengine.trust.signatures import key_signer, sign_envelope
 
 AT_MS = 1_800_000_000_000
 
@@ -178,7 +178,7 @@ def test_a_statement_of_another_form_is_a_problem(review, judged, forger, cast, 
     payload = json.loads(b64decode(forger.document(name)["payload"]))
     payload["predicate"] |= change
     (forger.path / name).unlink()
-    forged = signed(canonical(payload), cast.keys[people[0]])
+    forged = sign_envelope(canonical(payload), cast.keys[people[0]])
     forger.put(_name_of(forged), forged.to_json())
     assert judged()[1]
 

@@ -14,7 +14,7 @@ from drengine.evidence.bundle.layout import MAX_SUMS_BYTES, read_sums, write_sum
 from drengine.evidence.bundle.seal import SealRequest, require_verifiable, seal
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.model.records import RecordType as R
-from drengine.trust.enroll import Entry, enrol
+from drengine.trust.enroll import KeyToEnrol, enrol
 from drengine.trust.keys import make_key, public_pem
 from drengine.trust.register import read_trust
 from drengine.trust.signatures import key_signer
@@ -104,7 +104,7 @@ def test_the_readme_finds_the_key_of_whoever_sealed(make_bundle, cast, tmp_path)
     folder = tmp_path / "bundles"
     bundle = make_bundle(folder, signer=key_signer(second))
     for name, key in (("engine", cast.sealing), ("other", second)):
-        enrol(folder / "trust", Entry(name, "p256", public_pem(key), sealer=True))
+        enrol(folder / "trust", KeyToEnrol(name, "p256", public_pem(key), sealer=True))
     text = (bundle / "README.txt").read_text()
     (command,) = [line.strip() for line in text.splitlines() if "openssl dgst" in line]
     done = subprocess.run(

@@ -22,10 +22,10 @@ from support.memory_store import MemoryStore
 from drengine.errors import InputError, InputFileError
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.evidence.bundle.timestamps import (
-    kept_checkpoints,
     request_stamp,
     stamp_bundle,
     stamp_run,
+    stored_checkpoints,
 )
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.model.canonical import canonical
@@ -342,7 +342,7 @@ def test_checkpoints_of_a_run_that_goes_on_are_stamped_and_anchor_it(
     assert stamp_run(store, story.run, "http://127.0.0.1:9/").token == ""
     assert stamp_run(store, story.run, serve(authority.reply)).token == "checkpoint-02"
     assert [store.head(row.run) for row in store.runs()] == before
-    kept = kept_checkpoints(store, story.run)
+    kept = stored_checkpoints(store, story.run)
     assert sorted(kept) == ["01.json", "02.json", "02.tsr"]
     path = seal(store, SealRequest(story.run, tmp_path / "b", cast.sealer, checkpoints=kept))
     trust = tmp_path / "trust"

@@ -13,7 +13,7 @@ from drengine.evidence.controls.predicates import PREDICATES
 from drengine.evidence.facts.collect import database_status_changes, limits_of
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED, is_recovery
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
-from drengine.evidence.report.summary import happened, not_proved, summary_of
+from drengine.evidence.report.summary import happenings_of, not_proved, summary_of
 from drengine.model.facts import Criterion, DatabaseLook, DeviationFacts, FindingFacts, Moment
 from drengine.model.incident import NoteFacts, done_text
 from drengine.model.outcome import Holds, Verdict
@@ -146,7 +146,7 @@ def test_an_outage_that_only_a_guard_saw_is_in_the_chart_and_counts_as_mended(fo
     assert [look.status for look in looks] == ["Online", "Inaccessible", "Online"]
     told = "T02: 1 database is inaccessible"
     warned = DeviationFacts("warning", found.run, "", 9, found.last, "engine", told, "")
-    (one,) = happened(replace(found, database_looks=looks, deviations=(warned,)))
+    (one,) = happenings_of(replace(found, database_looks=looks, deviations=(warned,)))
     assert (one.severity, one.resolution) == ("low", "Online again: mi/orders")
 
 

@@ -24,9 +24,9 @@ def test_no_work_is_done_while_the_run_is_at_rest_but_the_cloud_goes_on():
 
 def test_equal_shares_in_a_row_are_one_stretch():
     clocking = StepTimer()
-    clocking.turn(Share.WORK, 0)
-    clocking.turn(Share.WORK, 5)
-    clocking.turn(None, 9)
+    clocking.switch_to(Share.WORK, 0)
+    clocking.switch_to(Share.WORK, 5)
+    clocking.switch_to(None, 9)
     assert clocking.done == [Stretch(Share.WORK, 0, 9)]
 
 
@@ -35,8 +35,8 @@ def test_stretches_never_overlap_and_add_up(turns):
     clocking, now = StepTimer(), 0
     for share, gap in turns:
         now += gap
-        clocking.turn(share, now)
-    found = clocking.until(now)
+        clocking.switch_to(share, now)
+    found = clocking.stretches_until(now)
     assert all(a.to_ms <= b.from_ms for a, b in pairwise(found))
     assert sum(total_ms(found, share) for share in Share) <= now
 

@@ -11,7 +11,7 @@ from drengine.evidence.report.charts import chart_of, database_groups, database_
 from drengine.evidence.report.outcome import reservation
 from drengine.evidence.report.people import people_of
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
-from drengine.evidence.report.summary import happened, not_proved, summary_of
+from drengine.evidence.report.summary import happenings_of, not_proved, summary_of
 from drengine.model.facts import DatabaseLook, FindingFacts, LeftFacts
 from drengine.model.outcome import Verdict
 from drengine.model.records import RecordType as R
@@ -205,10 +205,10 @@ def test_three_lines_say_what_is_not_proved(found):
 
 def test_whatever_was_noted_several_times_is_told_once(troubled_run, facts):
     found = facts(troubled_run)
-    told = [(each.kind, each.told) for each in happened(found)]
+    told = [(each.kind, each.told) for each in happenings_of(found)]
     assert len(told) == len(set(told))
     assert not any("`when` is false" in words for _, words in told)
-    assert not any(re.search(r"record \d", each.resolution) for each in happened(found))
+    assert not any(re.search(r"record \d", each.resolution) for each in happenings_of(found))
 
 
 def test_the_tiles_and_the_chart_with_the_objective_come_before_the_summary(found):
@@ -229,7 +229,7 @@ def test_the_ticket_and_the_purpose_of_the_plan_stand_in_the_report(tell, store,
 
 
 def test_what_weakens_the_evidence_stands_before_what_mended_itself(troubled_run, facts):
-    grave = [each.severity for each in happened(facts(troubled_run))]
+    grave = [each.severity for each in happenings_of(facts(troubled_run))]
     assert grave == sorted(grave, key=["high", "medium", "low"].index)
     assert {"medium", "low"} <= set(grave)
 
@@ -286,7 +286,7 @@ def test_databases_that_are_still_inaccessible_are_one_deviation_and_not_one_a_s
     for step, count in (("preflight", 6), ("create-hsm", 4)):
         told = tell.finding("T02", f"{count} databases are inaccessible", "warn")
         story.reads(step, findings=[told])
-    (warning,) = happened(facts(story))
+    (warning,) = happenings_of(facts(story))
     assert (warning.told, warning.times) == ("6 databases are inaccessible", 2)
 
 
@@ -294,7 +294,7 @@ def test_a_process_that_drove_a_run_and_its_child_ended_once(found):
     (one, *_) = found.deviations
     ended = replace(one, kind="process ended", actor="engine", step="", text="ended")
     both = tuple(replace(ended, run=run.run) for run in found.runs[:2])
-    (told,) = happened(replace(found, deviations=both))
+    (told,) = happenings_of(replace(found, deviations=both))
     assert (told.where, told.times) == ("the run", 1)
 
 
@@ -376,7 +376,7 @@ def test_requests_that_a_note_keeps_for_the_next_record_are_no_deviation(found):
     (first, *_) = found.deviations
     text = "250 of the requests that led to the next step.succeeded are kept here"
     kept = replace(first, kind="note", actor="engine", text=text)
-    assert happened(replace(found, deviations=(kept,))) == ()
+    assert happenings_of(replace(found, deviations=(kept,))) == ()
 
 
 def test_of_many_instances_that_were_written_off_a_few_are_named(found):
@@ -392,7 +392,7 @@ def test_who_cancelled_one_group_did_not_cancel_the_run(partly):
     assert ("dana", f"cancelled the run of {name}") in {
         (each.name, each.did) for each in people_of(partly)
     }
-    assert [(each.kind, each.where) for each in happened(partly)] == [
+    assert [(each.kind, each.where) for each in happenings_of(partly)] == [
         ("run cancelled", f"the run of {name}")
     ]
 

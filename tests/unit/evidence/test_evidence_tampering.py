@@ -24,7 +24,7 @@ from drengine.evidence.facts.collect import collect
 from drengine.model.canonical import canonical, digest, sha256_hex
 from drengine.model.outcome import Verdict
 from drengine.model.times import utc_ms, utc_text
-from drengine.trust.enroll import Entry, add_tsa, enrol
+from drengine.trust.enroll import KeyToEnrol, add_tsa, enrol
 from drengine.trust.keys import make_key, public_pem
 from drengine.trust.register import read_trust
 from drengine.trust.signatures import key_signer
@@ -965,7 +965,7 @@ def test_a_bundle_from_before_that_was_not_given_is_named(chain, cast, alone):
 
 
 def test_the_trust_folder_alone_says_whose_key_counts(honest, tmp_path):
-    enrol(tmp_path / "trust", Entry("engine", "p256", public_pem(make_key()), sealer=True))
+    enrol(tmp_path / "trust", KeyToEnrol("engine", "p256", public_pem(make_key()), sealer=True))
     told = [str(p) for p in verify_bundle(honest, read_trust(tmp_path / "trust")).problems]
     assert any("a key that the trust folder lacks" in text for text in told)
     assert any("is not in the register of approvers" in text for text in told)

@@ -7,7 +7,7 @@ from support.memory_store import MemoryStore
 
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.evidence.bundle.verify_bundle import verify_bundle
-from drengine.trust.enroll import Entry, enrol
+from drengine.trust.enroll import KeyToEnrol, enrol
 from drengine.trust.keys import public_pem
 from drengine.trust.register import read_trust
 
@@ -25,7 +25,7 @@ def unsigned(tell, cast, tmp_path_factory):
 def sealer_only(cast, tmp_path_factory):
     """A trust folder that names nobody who approves."""
     folder = tmp_path_factory.mktemp("sealer") / "trust"
-    enrol(folder, Entry("engine", "p256", public_pem(cast.sealing), sealer=True))
+    enrol(folder, KeyToEnrol("engine", "p256", public_pem(cast.sealing), sealer=True))
     return folder
 
 

@@ -10,7 +10,7 @@ from support.memory_store import MemoryStore
 
 from drengine.app.status.board import run_word
 from drengine.app.status.planned import planned_steps
-from drengine.app.status.result import exit_of_evidence
+from drengine.app.status.result import result_from_evidence
 from drengine.app.status.view import read_run
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.report.outcome import count_databases
@@ -19,7 +19,7 @@ from drengine.evidence.report.summary import summary_of
 from drengine.model.incident import NOTED, done_text
 from drengine.model.outcome import Holds, Reached, Verdict
 from drengine.model.records import RecordType as R
-from drengine.web.run_page import Known, parts_of
+from drengine.web.run_page import PageContext, build_page_parts
 
 ACTIONS = {
     "keys": "proof.keys",
@@ -64,14 +64,14 @@ def run(tell, journals):
     def shown(story):
         store = story.store
         view = read_run(store, story.run)
-        ended = exit_of_evidence(store, view)
-        known = Known(planned_steps(view.plan), {}, ended=ended)
+        ended = result_from_evidence(store, view)
+        known = PageContext(planned_steps(view.plan), {}, ended=ended)
         return SimpleNamespace(
             story=story,
             facts=collect(story.plan, journals(store)),
             ended=ended,
             colour=run_word(view, ended)[2],
-            page=parts_of(view, story.now, known),
+            page=build_page_parts(view, story.now, known),
         )
 
     finished.again = shown

@@ -17,21 +17,21 @@ from drengine.app.check import estate_status
 from drengine.app.decisions.waiting import open_gates
 from drengine.app.home import Home
 from drengine.app.incident import summary
-from drengine.app.incident.index import State, find_lost_runs, open_index
+from drengine.app.incident.index import IncidentState, find_lost_runs, open_index
 from drengine.app.incident.session import known_runs
 from drengine.app.incident.watch import IncidentWatch, UnlockedKey, find_open_run
 from drengine.app.kit import remote
-from drengine.app.kit.history import History, accept
+from drengine.app.kit.history import HsmHistory, accept
 from drengine.app.kit.journals import KitCopy
 from drengine.app.kit.messages import queue_call
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitUse
 from drengine.app.kit.results import record_result
 from drengine.app.kit.storage import Folder
-from drengine.app.recover.next_action import Action, Health, next_action
+from drengine.app.recover.next_action import Health, NextAction, next_action
 from drengine.app.status.protection import protection_of
 from drengine.cli import output
 from drengine.cli.main import run
-from drengine.kit.call import Call
+from drengine.kit.call import KitCall
 from drengine.kit.people import remove
 from drengine.model.records import RecordType
 from drengine.model.times import DAY_MS
@@ -63,7 +63,7 @@ def night(tell, tmp_path, monkeypatch):
 
 
 def results(site, name):
-    with site.open(name, Use.READ, words=site.words) as kit, open_index(kit.home, kit) as index:
+    with site.open(name, KitUse.READ, words=site.words) as kit, open_index(kit.home, kit) as index:
         return {incident.id: index.result(incident) for incident in index.incidents}
 
 
@@ -73,12 +73,12 @@ def states(site, name):
 
 def test_a_second_machine_gets_the_result_of_the_first_without_importing_a_run(night):
     recovery = night.publish(night.estate.recover(**UNDELETE))
-    assert states(night.site, "owner") == [State.RECOVERED]
+    assert states(night.site, "owner") == [IncidentState.RECOVERED]
     night.publish(night.estate.follow_up(recovery, hsm=OLD, consumers=ALL_KEYS))
     result = results(night.site, "owner")[recovery.run]
     assert result == results(night.site, "olga")[recovery.run]
     assert (result.state, str(result.key_count), str(result.databases)) == (
-        State.PROTECTED,
+        IncidentState.PROTECTED,
         "5 of 5 consumers have their key.",
         "6 of 6 managed instance databases online",
     )
@@ -89,29 +89,35 @@ def test_a_second_loss_supersedes_the_first_incident_on_every_machine(night):
     recovery = night.publish(night.estate.recover(**UNDELETE))
     night.publish(night.estate.follow_up(recovery, LOCK, hsm=OLD))
     night.publish(night.estate.begin(RECOVERY, **REBUILD))
-    assert states(night.site, "owner") == [State.SUPERSEDED, State.RECOVERING]
-    assert states(night.site, "olga") == [State.SUPERSEDED, State.RECOVERING]
+    assert states(night.site, "owner") == [IncidentState.SUPERSEDED, IncidentState.RECOVERING]
+    assert states(night.site, "olga") == [IncidentState.SUPERSEDED, IncidentState.RECOVERING]
 
 
 def test_an_open_recovery_of_a_lost_machine_ends_with_an_acceptance_or_another_attempt(night):
     accepted = night.publish(night.estate.begin(RECOVERY, **REBUILD))
     with night.site.open() as kit:
         accept(kit, OLD, [accepted.run], "its machine is lost", kits.signer("olga"))
-    assert states(night.site, "owner") == [State.CANCELLED]
+    assert states(night.site, "owner") == [IncidentState.CANCELLED]
     night.publish(night.estate.begin(RECOVERY, **{**REBUILD, "target_hsm": "second-attempt"}))
-    assert states(night.site, "owner") == [State.RECOVERING]
+    assert states(night.site, "owner") == [IncidentState.RECOVERING]
     night.publish(night.estate.recover(**UNDELETE))
-    assert states(night.site, "owner") == [State.SUPERSEDED, State.RECOVERED]
+    assert states(night.site, "owner") == [IncidentState.SUPERSEDED, IncidentState.RECOVERED]
 
 
-@pytest.mark.parametrize(("missing", "state"), [((), State.PROTECTED), ((LOCK,), State.RECOVERED)])
+@pytest.mark.parametrize(
+    ("missing", "state"), [((), IncidentState.PROTECTED), ((LOCK,), IncidentState.RECOVERED)]
+)
 def test_a_recovery_that_was_given_up_no_longer_supersedes_the_one_before(night, missing, state):
     recovery = night.publish(night.estate.recover(**UNDELETE))
     night.publish(night.estate.follow_up(recovery, *missing, hsm=OLD))
     second = night.publish(night.estate.begin(RECOVERY, **REBUILD))
     with night.site.open() as kit:
         accept(kit, OLD, [second.run], "its machine is lost", kits.signer("olga"))
-    assert states(night.site, "owner") == states(night.site, "olga") == [state, State.CANCELLED]
+    assert (
+        states(night.site, "owner")
+        == states(night.site, "olga")
+        == [state, IncidentState.CANCELLED]
+    )
     assert protection_of(night.store, recovery.run).superseded_by == ""
 
 
@@ -139,14 +145,14 @@ def test_a_recovery_that_the_kit_refuses_is_not_protected_until_an_owner_names_i
     (missing,) = protection_of(night.store, recovery.run).missing
     assert missing.what == f"the daily check doesn't follow this recovery to {NEW}"
     assert missing.command.endswith("drengine init")
-    assert states(night.site, "owner") == states(night.site, "olga") == [State.RECOVERED]
+    assert states(night.site, "owner") == states(night.site, "olga") == [IncidentState.RECOVERED]
 
     with night.site.open() as kit:
-        (finding,) = History.read(kit, OLD).acceptable()
+        (finding,) = HsmHistory.read(kit, OLD).acceptable_findings()
     assert (finding.message.endswith(missing.what), finding.advice) == (True, missing.command)
 
     night.site.sign_config(hsm=kits.CONFIG.hsm.replace(OLD, NEW))
-    assert states(night.site, "owner") == states(night.site, "olga") == [State.PROTECTED]
+    assert states(night.site, "owner") == states(night.site, "olga") == [IncidentState.PROTECTED]
     assert protection_of(night.store, recovery.run).is_protected
 
 
@@ -156,7 +162,7 @@ def test_a_recovery_that_the_kit_refuses_is_not_protected_until_an_owner_names_i
 def test_for_an_approver_an_incident_ends_with_its_follow_up_and_not_before(night, missing, result):
     recovery = night.publish(night.estate.recover(**UNDELETE))
     night.publish(night.estate.begin(RECOVERY, **ELSEWHERE))
-    with night.site.open("ines", Use.READ, words=night.site.words) as kit:
+    with night.site.open("ines", KitUse.READ, words=night.site.words) as kit:
         watch = IncidentWatch(kit, recovery.run)
         assert watch.read_ending() == ""
         night.publish(night.estate.follow_up(recovery, *missing, hsm=OLD))
@@ -165,7 +171,7 @@ def test_for_an_approver_an_incident_ends_with_its_follow_up_and_not_before(nigh
 
 def test_for_an_approver_a_cancelled_recovery_ends_the_incident(night):
     recovery = night.publish(night.estate.begin(RECOVERY, **REBUILD))
-    with night.site.open("ines", Use.READ, words=night.site.words) as kit:
+    with night.site.open("ines", KitUse.READ, words=night.site.words) as kit:
         watch = IncidentWatch(kit, find_open_run(kit))
         assert watch.read_ending() == ""
         recovery.say(RecordType.RUN_CANCELLED, reason="a false alarm")
@@ -178,7 +184,7 @@ def test_for_an_approver_the_incident_goes_on_with_the_next_attempt(night):
     first.say(RecordType.RUN_CANCELLED, reason="another way is quicker")
     night.publish(first)
     night.publish(night.estate.begin(RECOVERY, **UNDELETE))
-    with night.site.open("ines", Use.READ, words=night.site.words) as kit:
+    with night.site.open("ines", KitUse.READ, words=night.site.words) as kit:
         assert IncidentWatch(kit, first.run).read_ending() == ""
 
 
@@ -282,12 +288,12 @@ def test_status_of_a_run_does_not_say_protected_if_a_newer_run_is_unreadable(los
 
 
 def test_recover_follows_up_again_days_after_a_newer_run_became_unreadable(night, lost_run):
-    with night.site.open("owner", Use.READ, words=night.site.words) as kit:
+    with night.site.open("owner", KitUse.READ, words=night.site.words) as kit:
         in_lab = replace(kit.home, lab=night.site.folder)  # as the stories' runs are
         runs = [replace(known, is_here=True) for known in known_runs(in_lab, kit, "incident")]
     assert [known.unreadable_run for known in runs] == [lost_run[-1].run] * 2
     next_week_ms = runs[-1].created_ms + 7 * DAY_MS
-    assert next_action(runs, OLD, Health.SERVES, next_week_ms) is Action.REPORT
+    assert next_action(runs, OLD, Health.SERVES, next_week_ms) is NextAction.REPORT
 
 
 def test_accepting_a_lost_journal_ends_its_warning_and_only_a_new_run_shows_protection(
@@ -299,9 +305,9 @@ def test_accepting_a_lost_journal_ends_its_warning_and_only_a_new_run_shows_prot
         names, signer = [f"journal-{later.run}"], kits.signer("olga")
         accept(kit, OLD, names, "its machine is lost", signer, find_lost_runs(kit))
     assert "are unknown" not in status("owner").out
-    assert states(night.site, "owner") == [State.UNKNOWN]
+    assert states(night.site, "owner") == [IncidentState.UNKNOWN]
     night.publish(night.estate.follow_up(recovery, hsm=OLD))
-    assert states(night.site, "owner") == [State.PROTECTED]
+    assert states(night.site, "owner") == [IncidentState.PROTECTED]
 
 
 def test_an_older_follow_up_whose_copy_is_gone_leaves_the_result_as_it_is(night):
@@ -309,7 +315,7 @@ def test_an_older_follow_up_whose_copy_is_gone_leaves_the_result_as_it_is(night)
     older = night.publish(night.estate.follow_up(recovery, LOCK, hsm=OLD))
     night.publish(night.estate.follow_up(recovery, hsm=OLD))
     shutil.rmtree(night.site.root / "journals" / older.run)
-    assert states(night.site, "owner") == [State.PROTECTED]
+    assert states(night.site, "owner") == [IncidentState.PROTECTED]
 
 
 def test_nobody_is_asked_to_approve_or_take_over_an_attempt_that_was_overtaken(night, status):
@@ -320,7 +326,7 @@ def test_nobody_is_asked_to_approve_or_take_over_an_attempt_that_was_overtaken(n
     printed = status("owner", "--all").out
     assert f"on the machine of olga: drengine cancel {attempt.run}" in printed
     assert ("Waiting" in printed, "--take-over" in printed) == (False, False)
-    with night.site.open("ines", Use.READ, words=night.site.words) as kit:
+    with night.site.open("ines", KitUse.READ, words=night.site.words) as kit:
         assert find_open_run(kit) == ""
 
 
@@ -421,7 +427,7 @@ def test_the_parts_of_a_copy_are_read_at_the_same_time(night, monkeypatch):
         return read(self, name, *limit)
 
     monkeypatch.setattr(Folder, "read", read_together)
-    assert states(night.site, "owner") == [State.RECOVERING]
+    assert states(night.site, "owner") == [IncidentState.RECOVERING]
 
 
 def test_status_reads_the_replica_of_a_kit_that_is_down_and_says_so(night, status, monkeypatch):
@@ -440,9 +446,9 @@ def test_status_reads_the_replica_of_a_kit_that_is_down_and_says_so(night, statu
 def test_an_approver_stops_asking_for_the_calls_of_a_run_that_has_ended(night, monkeypatch):
     recovery = night.publish(night.estate.recover(**UNDELETE))
     with night.site.open() as kit:
-        queue_call(kit, Call(recovery.run, "incident", "a recovery"), kits.signer("olga"))
+        queue_call(kit, KitCall(recovery.run, "incident", "a recovery"), kits.signer("olga"))
         kit.flush()
-    with night.site.open("ines", Use.READ, words=night.site.words) as kit:
+    with night.site.open("ines", KitUse.READ, words=night.site.words) as kit:
         IncidentWatch(kit, recovery.run).read_ending()
         listed, names = [], kit.storage.names
         monkeypatch.setattr(kit.storage, "names", lambda name: listed.append(name) or names(name))
@@ -454,7 +460,7 @@ def test_a_waiting_approver_downloads_no_earlier_incident(night):
     night.publish(night.estate.recover(**ELSEWHERE))
     recovery = night.publish(night.estate.recover(**UNDELETE))
     follow_up = night.publish(night.estate.follow_up(recovery, hsm=OLD))
-    with night.site.open("ines", Use.READ, words=night.site.words) as kit:
+    with night.site.open("ines", KitUse.READ, words=night.site.words) as kit:
         assert IncidentWatch(kit, follow_up.run).read_ending().endswith("Result: protected.")
         parts = [name for name in kit.local.files.names("journals") if "/parts/" in name]
     assert {name.split("/")[1] for name in parts} == {recovery.run, follow_up.run}
@@ -465,7 +471,7 @@ def test_an_approver_s_key_stays_unlocked_for_the_follow_up_but_not_for_another_
     follow_up = night.publish(night.estate.follow_up(recovery, hsm=OLD))
     other = night.publish(night.estate.begin(RECOVERY, **ELSEWHERE))
     signers = iter(["first unlock", "second unlock"])
-    with night.site.open("ines", Use.READ, words=night.site.words) as kit:
+    with night.site.open("ines", KitUse.READ, words=night.site.words) as kit:
         key = UnlockedKey(kit, lambda: next(signers), print)
         used = [
             key.signer_for(SimpleNamespace(root_run=story.run, sender="olga"))

@@ -17,7 +17,7 @@ from support.told_estate import ELSEWHERE, INCIDENT, LOCK, RECOVERY, Estate
 
 from drengine.app.evidence.seal import SealOptions, seal
 from drengine.app.home import bundle_folder
-from drengine.app.incident.wrap_up import final_report
+from drengine.app.incident.wrap_up import write_final_report
 from drengine.app.kit.journals import KitCopy
 from drengine.app.kit.results import record_result
 from drengine.app.kit.unpack import trust_folder
@@ -258,7 +258,7 @@ def test_a_report_that_cannot_be_written_is_only_a_warning_for_recover(night):
     (night.site.home().folder / "incidents").write_text("")
     warnings = []
     reporter = SimpleNamespace(warning=warnings.append)
-    assert final_report(night.site.home(), None, list_runs(night.store)[0], reporter) is None
+    assert write_final_report(night.site.home(), None, list_runs(night.store)[0], reporter) is None
     assert "To try again: drengine report r-" in warnings[0]
 
 

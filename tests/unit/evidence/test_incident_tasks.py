@@ -19,11 +19,11 @@ from drengine.app.runs import kit_transfer
 from drengine.app.status.checklist import CLOSURES
 from drengine.app.status.planned import planned_steps
 from drengine.app.status.view import read_run
-from drengine.cli.kit.person import Person
+from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.main import run
 from drengine.kit.people import remove
 from drengine.model.records import RecordType
-from drengine.web.run_page import Known, parts_of
+from drengine.web.run_page import PageContext, build_page_parts
 
 HSM = "contoso-hsm"
 UNDELETE = {"incident_at": INCIDENT, "target_hsm": HSM}
@@ -76,7 +76,7 @@ class Machines:
 def machines(tell, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("DRENGINE_LAB", raising=False)
-    monkeypatch.setattr(Person, "signer", lambda _, me: kits.signer(me.name))
+    monkeypatch.setattr(TerminalPerson, "signer", lambda _, me: kits.signer(me.name))
     roles, content = (
         {"otto": "operator", "opal": "operator", "ines": "approver"},
         kits.first_content(),
@@ -123,7 +123,7 @@ def test_the_page_and_the_notification_of_each_run_have_the_open_tasks_of_the_in
     ids = [row["id"] for row in machines.tasks("olga")]
     for story in (recovery, follow_up):
         view = read_run(store, story.run)
-        parts = parts_of(view, story.now, Known(planned_steps(view.plan)))
+        parts = build_page_parts(view, story.now, PageContext(planned_steps(view.plan)))
         assert sum(name.startswith("work:") for name in parts) == 2
         assert "Open manual tasks: 2 of 2." in str(parts["now"])
         assert re.findall(r"○ (MT-\w+)", str(news_of(store, view).details)) == ids

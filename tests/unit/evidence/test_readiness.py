@@ -6,21 +6,21 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.app.kit.history import History
+from drengine.app.kit.history import HsmHistory
 from drengine.app.kit.open_work import OpenWork
-from drengine.app.kit.results import Outcome
-from drengine.evidence.report.readiness import Check, Todo
-from drengine.evidence.report.readiness_losses import Followed
+from drengine.app.kit.results import RunOutcome
+from drengine.evidence.report.readiness import ReadinessCheck, Todo
+from drengine.evidence.report.readiness_losses import ResourceTracker
 from drengine.evidence.report.render import render_readiness
 
 DAY = 86_400_000
 FULL = Todo("backup", "the container is <full>", "Make room.", stops=True)
-DRILL = Outcome("r-drill", ("contoso-hsm",), practised_ms=1)
+DRILL = RunOutcome("r-drill", ("contoso-hsm",), practised_ms=1)
 OLD_KEY = Todo("expiry", "key a expires on 2027-01-01", "Rotate it.")
 
 
 def assess(checks, now_ms, drills=(DRILL,), refreshes=None):
-    history = History("contoso-hsm", (), Followed(), OpenWork(drills, (), {}), now_ms)
+    history = HsmHistory("contoso-hsm", (), ResourceTracker(), OpenWork(drills, (), {}), now_ms)
     for check in checks:
         history = history.with_check(check)
     return history.assess(90 * DAY).as_of(now_ms, DAY, refreshes or {})
@@ -29,7 +29,7 @@ def assess(checks, now_ms, drills=(DRILL,), refreshes=None):
 def ready(*days, drills=(DRILL,), now=None, hsm="contoso-hsm"):
     """Return how ready an HSM is after one check a day, each with its findings."""
     checks = [
-        Check(f"r-{day}", hsm, is_lab=False, at_ms=day * DAY, todo=todo)
+        ReadinessCheck(f"r-{day}", hsm, is_lab=False, at_ms=day * DAY, todo=todo)
         for day, todo in enumerate(days)
     ]
     now_ms = (len(days) - 1 if now is None else now) * DAY
@@ -61,7 +61,9 @@ def test_what_was_mended_is_shown_with_its_days():
 @pytest.mark.parametrize(("began", "is_left"), [(2, False), (0, True)])
 def test_a_standby_is_missed_no_longer_once_it_was_refreshed(began, is_left):
     lacks = Todo("standby", "Contoso-B lacks 1 keys in use", "Refresh it.", stops=True)
-    check = Check("r-1", "contoso-hsm", is_lab=False, at_ms=DAY, todo=(lacks,), ended_ms=DAY)
+    check = ReadinessCheck(
+        "r-1", "contoso-hsm", is_lab=False, at_ms=DAY, todo=(lacks,), ended_ms=DAY
+    )
     refreshes = {"contoso-b": began * DAY, "contoso": 3 * DAY}
     found = assess([check], DAY, refreshes=refreshes)
     assert [one.rule for one in found.todo] == ["standby"] * is_left
@@ -119,7 +121,7 @@ def test_a_gap_is_a_finding_only_on_the_day_when_it_first_appears():
     old, new = (Todo("gap", f"principal {name} may use all keys", "") for name in "ab")
     days = [(old,), (old,), None, (old, new), (old, new)]
     checks = [
-        Check(f"r-{day}", "contoso-hsm", is_lab=False, at_ms=day * DAY, todo=(), gaps=gaps)
+        ReadinessCheck(f"r-{day}", "contoso-hsm", is_lab=False, at_ms=day * DAY, todo=(), gaps=gaps)
         for day, gaps in enumerate(days)
     ]
     found = assess(checks, 4 * DAY)

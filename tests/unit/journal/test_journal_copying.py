@@ -345,7 +345,7 @@ def test_a_copy_costs_what_is_new_however_long_the_run_is(store, run, share, mon
 
 
 def test_a_run_is_brought_up_with_its_children(origin, share):
-    JournalCopy(origin, share).bring_up(CHILD)
+    JournalCopy(origin, share).update_all(CHILD)
     there = MemoryStore()
     bring(there, share / RUN)
     for run in (RUN, CHILD):
@@ -368,7 +368,7 @@ def test_a_share_that_vanishes_during_the_first_copy_is_not_made_again(
 
     monkeypatch.setattr(copies, "write_whole", write_and_vanish)
     with pytest.raises(StoreFailed):
-        JournalCopy(store, share).bring_up(RUN)
+        JournalCopy(store, share).update_all(RUN)
     assert not share.exists()
 
 

@@ -11,9 +11,9 @@ from drengine.ceremony.crypto.certificates import load_certificate, subject_of
 from drengine.ceremony.register import new_domain
 from drengine.cli.main import run
 from drengine.errors import CeremonyError, InputFileError
-from drengine.trust.approvers import TrustedKey
+from drengine.trust.approvers import TrustedPublicKey
 from drengine.trust.check_approval import verify_with
-from drengine.trust.keys import given_public
+from drengine.trust.keys import extract_public_key
 from drengine.trust.register import key_id
 from drengine.trust.signatures import cms_signer
 
@@ -62,7 +62,7 @@ def test_every_form_gives_the_certificate_at_the_end_of_the_chain(chain):
     wanted = key_id("cms", chain[1].read_text())
     for name, data in forms(chain).items():
         assert subject_of(load_certificate(data)) == "CN=ada", name
-        given = given_public(data)
+        given = extract_public_key(data)
         assert key_id("cms", given) == wanted, name
         assert given.count("-----BEGIN") == 1, name
 
@@ -76,7 +76,7 @@ def test_certificates_that_are_no_chain_are_refused(chain, tmp_path):
 
 def test_a_certificate_behind_the_number_that_openssl_writes_is_found(chain):
     mine = chain[1].read_bytes()
-    assert given_public(b"0 s:CN = ada\n" + mine) == given_public(mine)
+    assert extract_public_key(b"0 s:CN = ada\n" + mine) == extract_public_key(mine)
 
 
 def test_a_bundle_of_custodians_is_read_in_every_encoding(chain):
@@ -93,9 +93,9 @@ def test_a_file_of_a_vault_signs_as_its_own_certificate(chain, tmp_path):
     root, mine, key = chain
     vault = tmp_path / "vault.pem"
     vault.write_bytes(key.read_bytes() + root.read_bytes() + mine.read_bytes())
-    text = given_public(vault.read_bytes())
+    text = extract_public_key(vault.read_bytes())
     made = cms_signer(vault, text, str(vault)).sign(b"what is signed")
-    pinned = TrustedKey("cms", key_id("cms", mine.read_text()), mine.read_text())
+    pinned = TrustedPublicKey("cms", key_id("cms", mine.read_text()), mine.read_text())
     assert verify_with(pinned, made, b"what is signed")
 
 

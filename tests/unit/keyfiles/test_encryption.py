@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from drengine.errors import InputError
-from drengine.keyfiles.encryption import ROUNDS, lock_key
+from drengine.keyfiles.encryption import ROUNDS, encrypt_private_key
 from drengine.trust.keys import load_key, make_key, save_key
 
 PHRASE = "fünf Wörter — 五".encode()
@@ -37,7 +37,7 @@ def openssl(*words, **more):
 def test_a_locked_key_is_read_by_openssl_and_by_the_library_az_uses(kind, tmp_path):
     key = KEYS[kind]()
     path = tmp_path / "locked.key"
-    path.write_bytes(lock_key(key, PHRASE))
+    path.write_bytes(encrypt_private_key(key, PHRASE))
     assert public(load_pem_private_key(path.read_bytes(), PHRASE)) == public(key)
     (tmp_path / "phrase").write_bytes(PHRASE)
     given = ("pkey", "-in", path, "-passin", f"file:{tmp_path / 'phrase'}")
@@ -49,7 +49,7 @@ def test_a_locked_key_is_read_by_openssl_and_by_the_library_az_uses(kind, tmp_pa
 @pytest.mark.tools("openssl")
 def test_a_locked_key_has_six_hundred_thousand_rounds(tmp_path):
     path = tmp_path / "locked.key"
-    path.write_bytes(lock_key(ed25519.Ed25519PrivateKey.generate(), PHRASE))
+    path.write_bytes(encrypt_private_key(ed25519.Ed25519PrivateKey.generate(), PHRASE))
     shown = openssl("asn1parse", "-in", path).stdout.decode()
     assert f"INTEGER           :{ROUNDS:06X}" in shown
     assert ROUNDS >= 600_000
@@ -59,7 +59,7 @@ def test_a_locked_key_has_six_hundred_thousand_rounds(tmp_path):
 
 def test_no_two_locked_keys_share_salt_or_vector():
     key = ed25519.Ed25519PrivateKey.generate()
-    first, second = lock_key(key, PHRASE), lock_key(key, PHRASE)
+    first, second = encrypt_private_key(key, PHRASE), encrypt_private_key(key, PHRASE)
     assert first != second
     assert first.splitlines()[-2] != second.splitlines()[-2]
 
@@ -67,7 +67,7 @@ def test_no_two_locked_keys_share_salt_or_vector():
 @pytest.mark.tools("openssl")
 def test_a_passphrase_of_eleven_characters_is_refused_and_one_of_twelve_taken(tmp_path):
     with pytest.raises(InputError, match="fewer than 12 characters"):
-        lock_key(make_key(), "ääääääääääX".encode())  # 21 bytes
+        encrypt_private_key(make_key(), "ääääääääääX".encode())  # 21 bytes
     save_key(make_key(), tmp_path / "ada.pem", b"twelve chars")
     assert load_key(tmp_path / "ada.pem", b"twelve chars")
     shown = openssl("asn1parse", "-in", tmp_path / "ada.pem").stdout.decode()

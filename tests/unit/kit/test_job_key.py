@@ -12,9 +12,9 @@ from support.kits import CONFIG, Site, public_key, signer, with_person
 from drengine.app.init.roles import job_role
 from drengine.app.kit.inventories import inventory_files, put_inventory
 from drengine.app.kit.open_work import ACCEPTED, OpenWork
-from drengine.app.kit.results import OUTCOMES, Outcome
+from drengine.app.kit.results import OUTCOMES, RunOutcome
 from drengine.app.kit.unpack import trust_folder
-from drengine.app.library import find_shipped, shipped
+from drengine.app.library import find_shipped, shipped_runbook_names
 from drengine.app.plans.from_kit import kit_inputs
 from drengine.app.plans.make_plan import load_runbook
 from drengine.app.recover.options import REBUILD
@@ -29,7 +29,7 @@ def test_it_signs_an_inventory_but_no_acceptance_and_no_result_of_a_run(tmp_path
     with Site(tmp_path).open() as kit:
         put_inventory(kit, HSM, b"{}", signer("job"))
         kit.put_record(ACCEPTED, {"key": "lost disk"}, signer("job"))
-        kit.put_record(OUTCOMES, asdict(Outcome("r-1", (HSM,), open_ms=1)), signer("job"))
+        kit.put_record(OUTCOMES, asdict(RunOutcome("r-1", (HSM,), open_ms=1)), signer("job"))
         assert [file.read_bytes() for file in inventory_files(kit, HSM)] == [b"{}"]
         assert OpenWork.read(kit) == OpenWork([], [], {})
         assert set(kit.skipped.values()) == {"it isn't signed by an operator"}
@@ -68,7 +68,7 @@ def test_an_inventory_that_it_signed_names_no_administrator_of_a_new_hsm(tmp_pat
     with Site(tmp_path).open() as kit:
         put_inventory(kit, HSM, json.dumps({"hsm": hsm}).encode(), signer("job"))
         assert "the-job" not in str(kit_inputs(kit, load_runbook(REBUILD)[0], HSM, {}))
-    texts = (find_shipped(name).text.decode() for name in shipped())
+    texts = (find_shipped(name).text.decode() for name in shipped_runbook_names())
     values = {value for text in texts for value in re.findall(r"\badmins: *(\S.*)", text)}
     assert values == {'"${inputs.admins}"'}
 

@@ -10,8 +10,8 @@ from threading import Barrier
 import pytest
 from support.kits import Site, first_content, public_key, signer, with_person
 
-from drengine.app.kit.open import Use
-from drengine.app.kit.people import overtaken
+from drengine.app.kit.open import KitUse
+from drengine.app.kit.people import outdated_proposals
 from drengine.app.kit.publish import countersign, create_kit, proposals, propose, publish
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.sign_in import SignIn
@@ -38,7 +38,7 @@ def setting(**values):
 def plant(site, name, previous, content, *signers):
     version = sign_version(previous, content, 1, signer(signers[0]))
     for other in signers[1:]:
-        version = version.countersigned(signer(other))
+        version = version.countersign(signer(other))
     (site.root / "versions" / name).write_bytes(file_bytes(version.envelope))
 
 
@@ -54,7 +54,7 @@ def site(tmp_path):
     return site
 
 
-def refusal(site, name="olga", use=Use.CHANGE, **options):
+def refusal(site, name="olga", use=KitUse.CHANGE, **options):
     before = files(site)
     with pytest.raises(KitRefused) as caught, site.open(name, use, **options):
         pass
@@ -63,8 +63,8 @@ def refusal(site, name="olga", use=Use.CHANGE, **options):
 
 
 def test_an_empty_machine_needs_words_from_after_the_last_change_of_owners(site):
-    assert site.words not in refusal(site, "new", Use.READ)
-    assert "version 1" in refusal(site, "new", Use.READ, words=site.chain[0].words)
+    assert site.words not in refusal(site, "new", KitUse.READ)
+    assert "version 1" in refusal(site, "new", KitUse.READ, words=site.chain[0].words)
     with site.open("new", words=f"  {site.words.upper().replace(' ', ', ')} ") as kit:
         assert kit.chain == site.chain
 
@@ -96,8 +96,8 @@ def test_an_edited_version_is_refused_and_named(site, edit):
     EDITS[edit](doc)
     envelope["payload"] = base64.b64encode(json.dumps(doc).encode()).decode()
     path.write_text(json.dumps(envelope))
-    refusal(site, "new", Use.READ, words=site.words)
-    with site.open(use=Use.READ) as kit:
+    refusal(site, "new", KitUse.READ, words=site.words)
+    with site.open(use=KitUse.READ) as kit:
         assert (kit.chain, list(kit.skipped)) == (site.chain, ["versions/000002.json"])
 
 
@@ -124,11 +124,11 @@ def test_the_jobs_key_changes_no_configuration_and_becomes_no_person(site):
 def test_a_machine_keeps_its_version_in_an_older_kit_also_with_its_words_or_elsewhere(site):
     (site.root / "versions/000002.json").unlink()
     assert "lacks the version" in refusal(
-        site, "runner", Use.UNATTENDED, config=site.write_config()
+        site, "runner", KitUse.UNATTENDED, config=site.write_config()
     )
     for address in (site.address, str(shutil.copytree(site.root, site.folder / "elsewhere"))):
         site.address = address
-        with site.open(use=Use.READ, words=site.chain[0].words) as kit:
+        with site.open(use=KitUse.READ, words=site.chain[0].words) as kit:
             assert (kit.chain, kit.deleted, kit.problem) == (site.chain, site.chain[1:], None)
 
 
@@ -139,7 +139,7 @@ def test_a_removed_owners_fork_is_named_and_the_anchored_chain_is_kept(site, nam
     with site.open() as kit:
         assert (kit.chain, kit.problem) == (site.chain, None)
         assert kit.skipped == {f"versions/{name}": "it is one of two different versions 2"}
-    with site.open("new", Use.READ, words=site.words) as kit:
+    with site.open("new", KitUse.READ, words=site.words) as kit:
         assert (kit.version, kit.id) == (site.chain[-1], site.chain[0].digest)
 
 
@@ -156,9 +156,9 @@ def test_an_empty_runner_follows_a_removal_and_stops_before_the_owners_change(si
     site.change(without("ines"), second="ada")
     site.change(without("ben"), second="ada")
     for _ in range(2):
-        with site.open("runner", Use.UNATTENDED, config=config) as kit:
+        with site.open("runner", KitUse.UNATTENDED, config=config) as kit:
             assert (kit.version.number, kit.unconfirmed) == (4, 1)
-    assert "in version 4, ines lost a key" in refusal(site, "runner", Use.READ, config=config)
+    assert "in version 4, ines lost a key" in refusal(site, "runner", KitUse.READ, config=config)
 
 
 def test_a_foreign_kit_is_not_used_or_overwritten_until_its_words_are_given(site, tmp_path):
@@ -167,7 +167,7 @@ def test_a_foreign_kit_is_not_used_or_overwritten_until_its_words_are_given(site
     shutil.copytree(other.root, site.root)
     before = files(site)
     assert "foreign" in refusal(site)
-    with site.open(use=Use.READ) as kit:
+    with site.open(use=KitUse.READ) as kit:
         kit.put_record("checks", {}, signer("job"))
         assert (kit.flush(), kit.chain) == (False, site.chain)
     with (
@@ -215,7 +215,7 @@ def test_a_proposal_collects_an_owners_changes_until_another_owner_signs(site):
             countersign(kit, proposal, signer("olga"))
         countersign(kit, proposal, signer("ben"))
         assert [one.name for one in kit.content.people.register.people[3:]] == ["sam", "ines"]
-        assert proposals(kit) == overtaken(kit) == []
+        assert proposals(kit) == outdated_proposals(kit) == []
 
 
 def test_a_proposal_can_be_withdrawn_and_one_that_was_overtaken_is_reported(site):
@@ -226,7 +226,7 @@ def test_a_proposal_can_be_withdrawn_and_one_that_was_overtaken_is_reported(site
     proposal = site.change(add("ines"))
     site.change(setting(standby="spare"))
     with site.open() as kit:
-        assert (kit.config.standby, overtaken(kit)) == ("spare", [proposal])
+        assert (kit.config.standby, outdated_proposals(kit)) == ("spare", [proposal])
 
 
 def test_the_second_owner_is_shown_what_a_proposal_changes_besides_people(site):

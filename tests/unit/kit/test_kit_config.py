@@ -6,7 +6,7 @@ import pytest
 from support.kits import CONFIG, Site
 
 from drengine.app.kit.config_file import load_config, save_config
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitUse
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.publish import update_file
 from drengine.errors import RunbookError
@@ -91,7 +91,7 @@ def test_the_file_of_a_parent_folder_is_not_used(path, monkeypatch):
 def test_a_local_edit_counts_only_where_it_needs_no_signature(tmp_path):
     site = Site(tmp_path)
     config = site.write_config(standby="eves", objectives={"rpo": "1h"})
-    with site.open(use=Use.READ, config=config) as kit:
+    with site.open(use=KitUse.READ, config=config) as kit:
         assert (kit.config.standby, kit.config.objectives) == ("", {"rpo": "1h"})
 
 

@@ -14,7 +14,7 @@ from support.gated_run import Person, Place
 
 from drengine.app.evidence.seal import SealOptions, seal
 from drengine.app.evidence.verify import verify
-from drengine.app.incident.wrap_up import sealed_bundle, update_kit
+from drengine.app.incident.wrap_up import seal_and_verify, update_kit
 from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.journals import KitCopy, kit_runs, newest_head
 from drengine.app.kit.options import KitOptions
@@ -23,13 +23,13 @@ from drengine.app.kit.unpack import trust_folder
 from drengine.app.kit.unsigned_recoveries import unsigned_incidents
 from drengine.app.reporter import SILENT
 from drengine.app.runs import kit_transfer
-from drengine.app.runs.calls import UnverifiedSender, call_of
+from drengine.app.runs.calls import UnverifiedSender, build_call
 from drengine.app.runs.kit_transfer import copy_to_kit, import_from_kit
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.runs.transfer import export_journals, import_journals
 from drengine.app.runs.with_kit import RunKit
 from drengine.app.sign_in import SignIn
-from drengine.app.status.protection import Protection, Stage, _with_unsigned_journal
+from drengine.app.status.protection import Protection, ProtectionStage, _with_unsigned_journal
 from drengine.app.status.result import read_facts
 from drengine.app.status.run_marks import require_review, unsigned_starter
 from drengine.app.status.view import read_run
@@ -178,11 +178,11 @@ def test_the_evidence_does_not_call_an_approval_after_the_take_over_independent(
 def test_the_kit_names_an_incident_that_a_deputy_continued_until_an_operator_signs_it(story):
     dora = story.take_over("dora")
     story.resume(dora, then=story.pass_gate)
-    sender = UnverifiedSender.asking_to_join(dora.kit, identity("dora"), kits.signer("dora"))
+    sender = UnverifiedSender.with_join_request(dora.kit, identity("dora"), kits.signer("dora"))
     view = read_run(dora.store, story.run)
     assert sender.can_call_custodians(view)
     sender.announce(
-        dora.kit, dora.store, view, call_of(dora.kit, dora.store, story.place.world.plan, view)
+        dora.kit, dora.store, view, build_call(dora.kit, dora.store, story.place.world.plan, view)
     )
     dora.kit.flush()
     assert [run for run, _, _ in unsigned_incidents(story.olga.kit)] == [story.run]
@@ -201,7 +201,7 @@ def test_an_outage_does_not_make_an_operator_sign_a_run_without_a_review(story, 
     otto.kit.problem = KitUnavailable("the share isn't mounted")
     update_kit(otto.kit, story.access(), story.run)
     assert (otto.kit.is_reachable(), story.results) == (False, [])
-    assert sealed_bundle(otto.kit, story.access(), story.run) is None
+    assert seal_and_verify(otto.kit, story.access(), story.run) is None
     assert not (otto.home.folder / "evidence").exists()
 
 
@@ -283,6 +283,6 @@ def test_the_estate_is_not_protected_while_only_the_follow_up_run_is_unsigned(st
     dora = story.take_over("dora")
     story.resume(dora, then=story.end)
     compared = ProtectionFacts(recovery="r-recovery", is_protected=True, missing=(), at_ms=1)
-    protected = Protection("r-recovery", Stage.PROTECTED, "", story.run, compared)
+    protected = Protection("r-recovery", ProtectionStage.PROTECTED, "", story.run, compared)
     now = _with_unsigned_journal(dora.store, protected)
     assert (now.word, now.command.split()[-2:]) == ("not protected", ["copy", story.run])

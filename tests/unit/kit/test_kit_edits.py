@@ -8,7 +8,7 @@ import pytest
 from support.kits import CONFIG, GROUP, Site, first_content
 from support.notices import NoticesTo
 
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.sign_in import SignIn
 from drengine.kit.config import Config, effective_edits, names_secret, without_secrets
@@ -76,7 +76,7 @@ def test_a_file_without_a_signed_version_keeps_only_what_needs_no_secret():
 def test_the_signed_values_are_used_and_the_warning_says_how_to_sign(tmp_path):
     site, warnings = Site(tmp_path, first_content(config=SIGNED)), []
     options = KitOptions(site.write_config(container_url=OTHER, heartbeat="file:job.key"))
-    with open_kit(site.home(), options, SignIn(), Use.READ, NoticesTo(warnings.append)) as kit:
+    with open_kit(site.home(), options, SignIn(), KitUse.READ, NoticesTo(warnings.append)) as kit:
         assert (kit.config.container_url, kit.config.heartbeat) == (
             CONFIG.container_url,
             "env:BEAT",

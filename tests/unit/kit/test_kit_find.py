@@ -13,7 +13,7 @@ from drengine.app.kit import open as opening
 from drengine.app.kit.find import find_kit
 from drengine.app.kit.identity import Identity, read_identity, save_identity
 from drengine.app.kit.inventories import inventory_files, put_inventory
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.plans.from_kit import kit_for_planning
 from drengine.app.reporter import SILENT, Reporter
@@ -59,7 +59,7 @@ def site_of(folder, hsm="contoso-hsm", **config):
     return Site(folder, replace(content, known=(f"principal:{folder.name}",)))
 
 
-def opened(home, use=Use.READ, reporter=SILENT, **options):
+def opened(home, use=KitUse.READ, reporter=SILENT, **options):
     with open_kit(home, KitOptions(**options), SignIn(), use, reporter) as kit:
         return kit
 
@@ -151,7 +151,7 @@ def test_a_joined_kit_of_another_cloud_is_not_used_for_a_recovery(home, tmp_path
         opened(in_lab)
 
 
-@pytest.mark.parametrize("use", [Use.READ, Use.UNATTENDED])
+@pytest.mark.parametrize("use", [KitUse.READ, KitUse.UNATTENDED])
 def test_an_edited_file_does_not_move_a_machine_to_another_kit(home, site, tmp_path, use):
     forged, screen = site_of(tmp_path / "forged"), Screen()
     for _ in range(2):
@@ -163,18 +163,18 @@ def test_an_edited_file_does_not_move_a_machine_to_another_kit(home, site, tmp_p
 
 def test_a_machine_that_never_joined_is_not_moved_either(site, tmp_path):
     home = site.home("job")
-    opened(home, Use.UNATTENDED, config=site.write_config())
-    kit = opened(home, Use.UNATTENDED, config=site_of(tmp_path / "forged").write_config())
+    opened(home, KitUse.UNATTENDED, config=site.write_config())
+    kit = opened(home, KitUse.UNATTENDED, config=site_of(tmp_path / "forged").write_config())
     assert kit.address == site.address
 
 
 def test_nothing_is_changed_in_another_kit_without_its_words(home, tmp_path):
     with pytest.raises(KitRefused, match="another kit for contoso-hsm") as refusal:
-        opened(home, Use.CHANGE, config=site_of(tmp_path / "forged").write_config())
+        opened(home, KitUse.CHANGE, config=site_of(tmp_path / "forged").write_config())
     assert "--words" in refusal.value.hint
 
 
-@pytest.mark.parametrize("use", list(Use))
+@pytest.mark.parametrize("use", list(KitUse))
 def test_a_kit_for_another_hsm_needs_its_words_once_on_a_used_machine(home, site, tmp_path, use):
     other = site_of(tmp_path / "other", "fabrikam-hsm")
     config = other.write_config()
@@ -241,7 +241,7 @@ def test_a_machine_keeps_the_newest_inventory_for_when_the_kit_is_down(home, sit
             kit.flush()
     opened(home)
     shutil.rmtree(site.root)
-    with open_kit(home, KitOptions(), SignIn(), Use.READ) as kit:
+    with open_kit(home, KitOptions(), SignIn(), KitUse.READ) as kit:
         assert json.loads(next(inventory_files(kit, "contoso-hsm")).read_bytes()) == {"day": 2}
 
 
@@ -287,4 +287,4 @@ def test_a_printed_plan_command_names_the_kit_unless_it_finds_it_through_the_fil
     option = "" if is_beside_file else command(" --kit {}", site.address)
     printed = f"drengine plan mhsm-standby-build{option} --class incident"
     assert command_prefix.prefixed_json({"command": task}) == {"command": printed}
-    assert command_prefix.prefixed(printed) == printed
+    assert command_prefix.add_prefix(printed) == printed

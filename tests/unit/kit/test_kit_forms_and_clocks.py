@@ -12,14 +12,14 @@ from support.notices import NoticesTo
 
 from drengine.app.kit.join import submit
 from drengine.app.kit.messages import is_call_damaged, open_calls, queue_call
-from drengine.app.kit.people import waiting
+from drengine.app.kit.people import pending_join_requests
 from drengine.app.kit.storage import Folder
-from drengine.kit.call import Call, CeremonyCall
+from drengine.kit.call import CeremonyCall, KitCall
 from drengine.kit.people import JoinRequest
 from drengine.model.times import HOUR_MS, SKEW_MS
 
 RUN = "r-000000000001"
-CALL = Call(RUN, "incident", "Recover", (), (CeremonyCall(RUN, "blob", "hsm", ""),))
+CALL = KitCall(RUN, "incident", "Recover", (), (CeremonyCall(RUN, "blob", "hsm", ""),))
 FORMS = {
     "CRLF": lambda data: data.replace(b"\n", b"\r\n"),
     "BOM": lambda data: b"\xef\xbb\xbf" + data,
@@ -38,9 +38,9 @@ def site(tmp_path):
 def test_a_join_request_that_was_submitted_in_one_form_is_accepted_in_another(site, saved_again):
     with site.open() as kit:
         request = JoinRequest("ada", public_key("ada"), kit.home.clock().now_ms())
-        data = request.signed(signer("ada"))
+        data = request.sign(signer("ada"))
         assert submit(kit, saved_again(data)) == submit(kit, data)
-        assert [request.name for request in waiting(kit)] == ["ada"]
+        assert [request.name for request in pending_join_requests(kit)] == ["ada"]
 
 
 @in_every_form
@@ -72,7 +72,9 @@ def test_an_operator_whose_clock_is_fast_doesn_t_hide_her_request(site, hours):
         kit.put_record(f"calls/{RUN}", CALL.to_json(), signer("olga"), after_ms=ahead_ms)
         kit.flush()
         assert open_calls(approvers_kit) == [CALL]
-        queue_call(kit, Call(RUN, "incident", "Recover"), signer("olga"))  # her clock is corrected
+        queue_call(
+            kit, KitCall(RUN, "incident", "Recover"), signer("olga")
+        )  # her clock is corrected
         kit.flush()
         assert open_calls(approvers_kit) == []
 

@@ -14,7 +14,7 @@ from support import kits
 from support.gated_run import Person, Place
 
 from drengine.app.kit.identity import Identity, save_identity
-from drengine.app.kit.journals import KitCopy, doubts_about, kit_runs, newest_head
+from drengine.app.kit.journals import KitCopy, kit_runs, newest_head, retired_key_warnings
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.run_link import KitLink, link_to_kit
 from drengine.app.notify.addresses import stored_addresses
@@ -27,9 +27,9 @@ from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.runs.taken_over import notice_take_overs, refuse_if_taken_over
 from drengine.app.sign_in import SignIn
 from drengine.app.status.home_runs import is_open_here
-from drengine.app.status.needed import needs
+from drengine.app.status.needed import describe_needed
 from drengine.app.status.view import read_run
-from drengine.engine.create_run import targets_of
+from drengine.engine.create_run import reserved_targets
 from drengine.errors import DrError, HandedOver, JournalError, KitRefused, Locked, StoreFailed
 from drengine.kit.people import remove
 from drengine.model.records import RecordType as R
@@ -104,7 +104,7 @@ def test_a_run_that_was_taken_over_is_not_open_on_the_old_machine_and_cannot_be_
     notice_take_overs(it.kit)
     assert (is_open_here(it.store, it.run), it.store.head(it.run)) == (False, head)
     view = read_run(it.store, it.run)
-    assert (view.is_taken_over, needs(view)) == (True, [])
+    assert (view.is_taken_over, describe_needed(view)) == (True, [])
     with pytest.raises(HandedOver):
         refuse_if_taken_over(it.kit.home, it.store, it.run)
 
@@ -170,7 +170,7 @@ def test_a_request_does_not_wait_for_a_hanging_kit(it, monkeypatch):
     monkeypatch.setattr(found.kit.storage, "create", lambda *_: back.wait())
     with found.copying(lambda: False, no_copy=False):
         found.follow(None, SimpleNamespace(run=it.run, seq=0, type=R.INTENT))
-        asyncio.run(found.copied(it.place.chain.state))
+        asyncio.run(found.wait_until_copied(it.place.chain.state))
         assert len([*found.notes()]) == 1
         back.set()
 
@@ -185,7 +185,7 @@ def retire(it, name, **how):
 def test_a_copy_outlives_its_key_with_a_warning_unless_that_was_stolen(it, stolen, doubts):
     KitCopy(it.kit, it.store, it.run, kits.signer("otto")).update()
     retire(it, "otto", is_compromised=stolen)
-    assert [len([*doubts_about(it.kit, head)]) for head in open_runs(it.kit)] == doubts
+    assert [len([*retired_key_warnings(it.kit, head)]) for head in open_runs(it.kit)] == doubts
     it.copy.update()
     assert ([head.by for head in open_runs(it.kit)], it.kit.skipped) == (["olga"], {})
 
@@ -197,7 +197,7 @@ def test_a_retired_key_neither_outranks_nor_stops_a_current_one(it):
     it.copy.update()
     (head,) = open_runs(it.kit)
     assert head.by == "olga"
-    assert "otto" in next(doubts_about(it.kit, head))
+    assert "otto" in next(retired_key_warnings(it.kit, head))
 
 
 def test_whoever_resumes_a_run_has_started_it_also_under_an_edited_name(it):
@@ -234,7 +234,7 @@ def test_a_refused_plan_starts_after_the_people_have_changed(it):
         given = Start(kit_version=it.site.chain[-1])
         create_or_reserve(it.kit.home, env, SignIn(), given, SILENT, may_create=True)
 
-    it.store.claim(it.run, targets_of(world.plan, world.load, world.registry.actions))
+    it.store.claim(it.run, reserved_targets(world.plan, world.load, world.registry.actions))
     with pytest.raises(Locked):
         start()
     it.site.change(lambda old: kits.with_person(old, "ines", "commander"))

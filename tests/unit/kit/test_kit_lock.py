@@ -11,7 +11,7 @@ from drengine.app.check.findings import kit_findings
 from drengine.app.kit.identity import with_job_key
 from drengine.app.kit.kit import Anchor
 from drengine.app.kit.lock import lock_path, write_lock
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.publish import countersign
 from drengine.app.kit.review import changes_to_sign
@@ -61,7 +61,7 @@ def sign_as_released(previous, content, *names):
     document = {**place, "at_ms": 1, **content.to_json()}
     version = read_version(file_bytes(sign_document("version", document, signer(names[0]))))
     for name in names[1:]:
-        version = version.countersigned(signer(name))
+        version = version.countersign(signer(name))
     return version
 
 
@@ -83,7 +83,7 @@ def check_out(site):
 
 
 @contextmanager
-def opened(site, name, use=Use.READ, **options):
+def opened(site, name, use=KitUse.READ, **options):
     options = KitOptions(**{"address": site.address, **options})
     with open_kit(site.home(name), options, SignIn(), use, Heard()) as kit:
         yield kit
@@ -158,7 +158,7 @@ def test_an_admission_by_two_owners_and_a_setting_need_no_commit(site):
     config = check_out(site)
     site.change(add("sam", "database-owner"), second="ben")
     site.change(standby("spare"))
-    with opened(site, "runner", Use.UNATTENDED, config=config) as kit:
+    with opened(site, "runner", KitUse.UNATTENDED, config=config) as kit:
         assert (kit.version.number, kit.unconfirmed, kit.anchor) == (5, 0, Anchor.FINGERPRINT)
         assert list(kit_findings(kit)) == []
 
@@ -230,7 +230,7 @@ def test_a_revocation_that_was_deleted_from_the_kit_counts_and_is_put_back(site)
     with opened(site, "ada", config=config) as kit:
         assert (kit.version.number, kit.problem) == (4, None)
         assert [finding.rule for finding in kit_findings(kit)] == ["kit-versions"]
-    with opened(site, "ada", Use.CHANGE) as kit:
+    with opened(site, "ada", KitUse.CHANGE) as kit:
         assert kit.version.number == 4
     with opened(site, "new", words=site.words) as kit:
         assert (kit.chain, kit.deleted) == (site.chain, ())
@@ -239,7 +239,7 @@ def test_a_revocation_that_was_deleted_from_the_kit_counts_and_is_put_back(site)
 def test_a_kit_whose_versions_have_all_expired_is_known_by_its_records(site):
     put_inventory_record(site, "job")
     delete(site, 1, 2, 3)
-    with opened(site, "runner", Use.UNATTENDED, config=check_out(site)) as kit:
+    with opened(site, "runner", KitUse.UNATTENDED, config=check_out(site)) as kit:
         assert (kit.problem, kit.flush()) == (None, True)
     assert len(list((site.root / "versions").iterdir())) == 3
 

@@ -21,7 +21,7 @@ from drengine.app.kit import open as opening
 from drengine.app.kit.known import known_kits
 from drengine.app.kit.local_copy import LocalCopy
 from drengine.app.kit.lock import lock_path, read_lock, write_lock
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitUse
 from drengine.app.kit.publish import countersign, half_signed_proposals, publish
 from drengine.app.kit.storage import Folder, kit_address
 from drengine.errors import GuardError, InputError, KitRefused, KitUnavailable
@@ -91,7 +91,7 @@ def test_a_machine_keeps_the_versions_that_it_has_accepted(site, by_old_release,
     for _ in range(2):
         with opened(site, "bob") as kit:
             assert (kit.chain, kit.problem) == ((*site.chain, *by_old_release), None)
-            assert signing_keys(kit.content.people.named("ines")) == []
+            assert signing_keys(kit.content.people.find_person("ines")) == []
             assert list(findings(kit)) == ["kit-release"]
 
 
@@ -124,7 +124,7 @@ def test_a_second_signature_makes_the_versions_count_everywhere(
     take(site, "behind", ())
     take(site, "ahead", versions)
     take(site, "also-ahead", versions)
-    with opened(site, signs_on, Use.CHANGE) as kit:
+    with opened(site, signs_on, KitUse.CHANGE) as kit:
         [proposal] = half_signed_proposals(kit)
         assert (proposal.by, proposal.version) == ("bob", alone)
         with pytest.raises(GuardError, match="needs the signature of 2 owners, and has 1"):
@@ -145,7 +145,7 @@ def test_no_one_signs_another_version_with_the_number_of_the_one_that_waits(
 ):
     write_lock(lock_path(config := site.write_config()), (*site.chain, *by_old_release))
     delete(site, 3, 4)
-    with opened(site, "olga", Use.CHANGE, config=config) as kit:
+    with opened(site, "olga", KitUse.CHANGE, config=config) as kit:
         with pytest.raises(KitRefused, match="nothing was changed: version 3 changes runbooks"):
             publish(kit, change, signer("olga"))
         assert len(list((site.root / "versions").iterdir())) == 2
@@ -155,10 +155,10 @@ def test_no_one_signs_another_version_with_the_number_of_the_one_that_waits(
 
 def test_a_stripped_signature_takes_no_machine_back_and_is_put_back(site, by_old_release):
     take(site, "behind", ())
-    store(site, by_old_release[0].countersigned(signer("cy")))
+    store(site, by_old_release[0].countersign(signer("cy")))
     with opened(site, "olga"):
         store(site, by_old_release[0])
-    with opened(site, "olga", Use.CHANGE) as kit:
+    with opened(site, "olga", KitUse.CHANGE) as kit:
         assert (kit.version.number, kit.problem, kit.half_signed) == (4, None, None)
         assert list(kit.skipped) == ["versions/000003.json"]
     with opened(site, "behind") as kit:
@@ -206,7 +206,7 @@ class Container(Folder):
             raise KitUnavailable("it didn't respond")
         return (name for name in super().names(folder) if name not in self._archived)
 
-    def archived(self):
+    def archived_names(self):
         return self._archived
 
 
@@ -251,7 +251,7 @@ def test_a_machine_that_began_at_the_replica_uses_it_only_while_the_kit_is_down(
     with opened(site, "new", address="") as kit:
         assert (kit.problem, used) == (None, [SECONDARY, PRIMARY, SECONDARY])
         assert f"Reading its replica at {SECONDARY}" in kit.reporter.text
-    with opened(site, "new", Use.UNATTENDED, address=PRIMARY) as kit:
+    with opened(site, "new", KitUse.UNATTENDED, address=PRIMARY) as kit:
         assert kit.problem.message == "it didn't respond"
     down.clear()
     used.clear()

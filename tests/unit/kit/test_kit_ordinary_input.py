@@ -17,7 +17,7 @@ from drengine.app.kit.config_file import (
     save_config,
     warn_of_misreading,
 )
-from drengine.app.kit.join import shown_domain
+from drengine.app.kit.join import read_custodian_domain
 from drengine.app.kit.storage import kit_address
 from drengine.app.notify.addresses import read_addresses
 from drengine.app.plans.inputs_file import read_inputs
@@ -237,4 +237,4 @@ def test_the_original_domain_file_is_accepted_after_init_read_a_resaved_one(fold
     resaved = f"\ufeff{original.decode().strip()}\n".replace("\n", "\r\n").encode("utf-16-le")
     described = describe_domain(resaved)
     with Site(folder, first_content(domain=described)).open() as kit:
-        assert shown_domain(kit, folder / "sd.json").sha256 == described["sha256"]
+        assert read_custodian_domain(kit, folder / "sd.json").sha256 == described["sha256"]

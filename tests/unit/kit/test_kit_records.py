@@ -9,7 +9,7 @@ from support.kits import Site, public_key, signer, with_person
 
 from drengine.app.kit import remote
 from drengine.app.kit.identity import with_job_key
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitUse
 from drengine.app.kit.storage import Folder
 from drengine.errors import KitUnavailable
 from drengine.kit.records import sign_record
@@ -27,7 +27,7 @@ def write(site, at_ms, by="job", kit_id=""):
 
 
 def read(site, *, by_job=True):
-    with site.open("reader", Use.READ, words=site.words) as kit:
+    with site.open("reader", KitUse.READ, words=site.words) as kit:
         return [one.at_ms for one in kit.records("checks", by_job=by_job)], len(kit.skipped)
 
 
@@ -72,7 +72,7 @@ def test_a_changed_object_is_not_returned(site):
 def test_what_was_written_while_the_share_was_unmounted_reaches_it_later(site):
     mounted = site.root.rename(site.folder / "away")
     site.root.mkdir()
-    with site.open(use=Use.READ) as kit:
+    with site.open(use=KitUse.READ) as kit:
         kit.put_record("checks", {"inventory": kit.put_object(b"keys")}, signer("job"))
         assert (kit.flush(), list(site.root.iterdir())) == (False, [])
     mounted.rename(site.root)
@@ -93,7 +93,7 @@ def test_a_share_that_hangs_does_not_block_a_reader(site, monkeypatch):
 
     monkeypatch.setattr(Folder, "names", hanging)
     monkeypatch.setattr(remote, "_SECONDS", 0.01)
-    with site.open(use=Use.READ) as kit:
+    with site.open(use=KitUse.READ) as kit:
         assert (type(kit.problem), kit.chain) == (KitUnavailable, site.chain)
     released.set()
 

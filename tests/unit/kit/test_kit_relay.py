@@ -13,14 +13,14 @@ from support.gated_run import Person, Place
 from support.notices import NoticesTo
 
 from drengine.app.kit.lock import write_lock
-from drengine.app.kit.messages import Reply, open_calls, queue_call, read_call_file, send_reply
+from drengine.app.kit.messages import ReplyKind, open_calls, queue_call, read_call_file, send_reply
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.reporter import SILENT
 from drengine.app.runs import relay
 from drengine.app.runs.with_kit import RunKit
 from drengine.cli import output
 from drengine.errors import InputFileError
-from drengine.kit.call import Call, CeremonyCall
+from drengine.kit.call import CeremonyCall, KitCall
 from drengine.kit.people import JoinRequest, admit, remove
 from drengine.model.records import RecordType as R
 
@@ -64,7 +64,7 @@ def asked(it):
 
 def test_a_call_names_those_whose_approval_would_still_count(it):
     assert asked(it) == [("ada", "ben")]
-    send_reply(it.adas, it.run, Reply.DECISION, decision(it, ADA))
+    send_reply(it.adas, it.run, ReplyKind.DECISION, decision(it, ADA))
     one_round(it)
     one_round(it)
     assert (it.place.gate.approvers, asked(it)) == (("approver:ada",), [("ben",)])
@@ -86,7 +86,7 @@ def test_the_next_run_closes_the_call_of_one_that_was_cancelled_without_a_key(it
 
 
 def test_the_next_process_records_no_decision_twice(it):
-    send_reply(it.adas, it.run, Reply.DECISION, decision(it, ADA))
+    send_reply(it.adas, it.run, ReplyKind.DECISION, decision(it, ADA))
     one_round(it)
     head, it.relay = it.place.chain.state.head, new_relay(it)
     one_round(it)
@@ -97,7 +97,7 @@ def test_what_no_approver_signed_for_this_run_is_named_once_and_never_recorded(i
     head, elsewhere = it.place.chain.state.head, it.place.asked(run="r-000000000000")
     forged = decision(it, ADA, signer=Person("eve").signer)
     for data in (b"{", b"[" * 100_000, forged, decision(it, ADA, asked=elsewhere)):
-        send_reply(it.adas, it.run, Reply.DECISION, data)
+        send_reply(it.adas, it.run, ReplyKind.DECISION, data)
     one_round(it)
     one_round(it)
     assert it.place.chain.state.head == head
@@ -107,13 +107,13 @@ def test_what_no_approver_signed_for_this_run_is_named_once_and_never_recorded(i
 def test_files_carry_the_request_and_the_answer_until_the_kit_is_back(it, tmp_path):
     away = it.site.root.rename(tmp_path / "away")
     data = decision(it, ADA)
-    assert not send_reply(it.adas, it.run, Reply.DECISION, data)
+    assert not send_reply(it.adas, it.run, ReplyKind.DECISION, data)
     (it.folder / "answer (1).json").write_bytes(b"\xef\xbb\xbf" + data.replace(b"\n", b"\r\n"))
     one_round(it)
     one_round(it)
     assert read_call_file(it.adas, it.folder / CALL_FILE).gates[0].people == ("ben",)
     away.rename(it.site.root)
-    assert send_reply(it.adas, it.run, Reply.DECISION, decision(it, BEN))
+    assert send_reply(it.adas, it.run, ReplyKind.DECISION, decision(it, BEN))
     one_round(it)
     assert it.place.gate.approvers == ("approver:ada", "approver:ben")
 
@@ -130,7 +130,7 @@ def test_a_hanging_kit_blocks_neither_the_run_nor_carried_files(it, monkeypatch)
 
 @pytest.mark.parametrize("signer", ["job", "eve"])
 def test_only_an_operator_can_swap_the_exchange_certificate_of_a_call(it, signer, tmp_path):
-    swapped = Call(it.run, "incident", "", (), (CeremonyCall(it.run, "blob", "hsm", "", "PEM"),))
+    swapped = KitCall(it.run, "incident", "", (), (CeremonyCall(it.run, "blob", "hsm", "", "PEM"),))
     (file := tmp_path / "carried.json").write_bytes(
         queue_call(it.kit, swapped, kits.signer(signer))
     )
@@ -143,7 +143,7 @@ def test_only_an_operator_can_swap_the_exchange_certificate_of_a_call(it, signer
 def test_a_carried_call_brings_the_versions_that_owners_signed_and_no_others(it, tmp_path):
     it.site.change(lambda content: kits.with_person(content, "otto", "operator"))
     with it.site.open() as kit:
-        doc = json.loads(queue_call(kit, Call(it.run, "incident", ""), kits.signer("otto")))
+        doc = json.loads(queue_call(kit, KitCall(it.run, "incident", ""), kits.signer("otto")))
     it.site.root.rename(tmp_path / "away")
     open_calls(it.adas)
     first, second = doc["versions"]
@@ -164,7 +164,7 @@ def test_a_key_that_is_revoked_during_the_run_is_not_asked_and_passes_no_gate(it
     run_kit = RunKit(it.kit.home, world.store, world.plan, None, SILENT, it.kit)
     it.place.world = replace(world, judge=run_kit.without_removed_keys(world.judge))
     it.site.change(revoke)
-    send_reply(it.adas, it.run, Reply.DECISION, decision(it, ADA))
+    send_reply(it.adas, it.run, ReplyKind.DECISION, decision(it, ADA))
     one_round(it)
     one_round(it)
     assert (it.place.gate.approvers, asked(it)) == ((), [("ben",)])
@@ -207,11 +207,11 @@ def test_a_call_that_was_damaged_in_the_kit_is_written_again(it, monkeypatch):
 def test_the_operator_sees_once_how_to_reach_those_who_are_needed(it):
     contacts, notices = {"ben": "+353 1", "cyd": "+353 2"}, []
     it.kit.reporter = NoticesTo(notices.append)
-    output.forget()
+    output.forget_reported()
     it.site.change(lambda one: replace(one, people=replace(one.people, contacts=contacts)))
     it.kit.refresh()
     it.relay = new_relay(it)
-    send_reply(it.adas, it.run, Reply.DECISION, decision(it, ADA))
+    send_reply(it.adas, it.run, ReplyKind.DECISION, decision(it, ADA))
     one_round(it)
     one_round(it)
     assert notices == ["To reach ben: +353 1", "ada gave no contact when joining."]
@@ -234,7 +234,7 @@ def test_without_an_operator_s_key_the_run_says_once_how_to_send_a_request(it, m
 
 def test_a_resumed_run_doesn_t_ask_again_for_an_answer_that_it_has_yet_to_record(it):
     (sent,) = open_calls(it.adas)
-    send_reply(it.adas, it.run, Reply.DECISION, decision(it, ADA))
+    send_reply(it.adas, it.run, ReplyKind.DECISION, decision(it, ADA))
     it.relay = new_relay(it)
     with it.relay.running():
         pass

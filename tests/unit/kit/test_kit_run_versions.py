@@ -21,7 +21,7 @@ from drengine.app.kit.unpack import trust_folder
 from drengine.app.run_versions import add_newer_versions, versions_of
 from drengine.app.runs.kit_transfer import import_from_kit
 from drengine.app.runs.options import KitAccess
-from drengine.app.status.needed import needs
+from drengine.app.status.needed import describe_needed
 from drengine.app.status.view import read_run
 from drengine.app.status.waits import approver_names
 from drengine.engine.core.commands import Append, DriverSession
@@ -30,7 +30,7 @@ from drengine.engine.core.scope import first_invalid_gate
 from drengine.engine.run_documents import add_version
 from drengine.errors import JournalDamaged, KitRefused
 from drengine.evidence.bundle.seal import SealRequest, seal
-from drengine.evidence.bundle.verify_bundle import contradictions, verify_bundle
+from drengine.evidence.bundle.verify_bundle import internal_problems, verify_bundle
 from drengine.kit.people import JoinRequest, admit, change_roles, remove
 from drengine.kit.version import sign_version
 from drengine.model.canonical import digest
@@ -39,7 +39,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import UnverifiedOperator
 from drengine.trust.approval import Judged, Standing, read_approval
 from drengine.trust.register import read_trust
-from drengine.trust.signatures import signed
+from drengine.trust.signatures import sign_envelope
 
 ROLE = "security-officer"
 ADA, BEN, CYD, STARTER = (Person(name) for name in ("ada", "ben", "cyd", "ines"))
@@ -75,7 +75,7 @@ class OpenRun:
         newest = self.site.chain[-1]
         content = replace(newest.content, people=change_people(newest.content.people, now_ms))
         version = sign_version(newest, content, now_ms, kits.signer("olga"))
-        return self.publish(version.countersigned(kits.signer(second)) if second else version)
+        return self.publish(version.countersign(kits.signer(second)) if second else version)
 
     def publish(self, version):
         self.site.chain = (*self.site.chain, version)
@@ -213,7 +213,9 @@ def test_no_step_is_sent_on_the_unused_approval_of_a_compromised_key(run):
 
 def test_a_gate_without_enough_people_says_who_joins_and_who_admits(run):
     def shown():
-        return "\n".join(line for need in needs(read_run(run.store, run.run)) for line in need)
+        return "\n".join(
+            line for need in describe_needed(read_run(run.store, run.run)) for line in need
+        )
 
     assert "Too few" not in shown()
     run.change(lambda people, now_ms: remove(people, "ben", now_ms))
@@ -291,7 +293,7 @@ class TestBothVerifiers:
         run.refusal(NEW_ADA)
         bundle = run.seal()
         assert run.verify(bundle) == ("", "")
-        assert contradictions(bundle) == ()
+        assert internal_problems(bundle) == ()
         assert (bundle / "facts.json").read_text().count('"by_initiator": false') == 2
         own, alone = run.verify(bundle, version=0)
         assert "it was admitted during the run" in own
@@ -423,7 +425,7 @@ class TestBothVerifiers:
         )
         body = {"step": "agree", "request_seq": place.gate.seq, "digest": place.gate.digest}
         body |= {"role": ROLE, "reason": standing.reason}
-        body |= {"envelope": signed(standing.to_bytes(), ADA.signer).to_json()}
+        body |= {"envelope": sign_envelope(standing.to_bytes(), ADA.signer).to_json()}
         place.chain.append(R.GATE_APPROVED, body, ADA.entry.actor)
         for refused in run.verify(run.seal()):
             assert ("standing approval" in refused, bool(refused)) == (bool(marks), bool(marks))

@@ -20,7 +20,7 @@ from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, missing_members
 from drengine.app.kit.config_file import load_config, save_config
 from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.lock import write_lock
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.unpack import notify_addresses, trust_folder
 from drengine.app.plans.from_kit import with_kit
@@ -231,7 +231,7 @@ def assert_secrets_go_only_where_signed(kit, request):
     assert sas == USER_DELEGATION or (sas, container) == ("env:SAS", SIGNED.container_url)
 
 
-def use_the_kit(site, name, options, use=Use.READ):
+def use_the_kit(site, name, options, use=KitUse.READ):
     with open_kit(site.home(name), options, SignIn(), use) as kit:
         request = with_kit(kit, PlanRequest(REBUILD, RunClass.INCIDENT, {}))
         assert_revoked_key_does_not_count(kit, site)
@@ -244,7 +244,7 @@ def test_a_machine_that_has_seen_the_kit_is_never_misled_and_can_always_plan(tmp
     tampered = Tampered(tmp_path, seed)
     for _ in range(ROUNDS):
         tampered.change_something()
-        use = tampered.random.choice([Use.READ, Use.UNATTENDED])
+        use = tampered.random.choice([KitUse.READ, KitUse.UNATTENDED])
         with suppress(KitRefused, KitUnavailable):  # the file may name a place without a kit
             use_the_kit(tampered.site, "olga", KitOptions(tampered.file), use)
         use_the_kit(tampered.site, "olga", KitOptions(address=tampered.site.address))

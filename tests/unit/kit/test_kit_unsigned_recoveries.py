@@ -27,8 +27,8 @@ from drengine.app.runs.options import KitAccess
 from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
 from drengine.engine.request_gate import unverified_terms
-from drengine.evidence.report.readiness import Check
-from drengine.kit.call import Call, Stage, sign_unverified_call
+from drengine.evidence.report.readiness import ReadinessCheck
+from drengine.kit.call import KitCall, UnverifiedStage, sign_unverified_call
 from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.model.canonical import digest
 from drengine.model.ids import RunId
@@ -74,14 +74,14 @@ def tell(site):
         place.decide(ADA)
         place.chain.append(R.STEP_SUCCEEDED, {"step": "agree", "outputs": {}})
         sender, run = (
-            UnverifiedSender.asking_to_join(kit, DORA, kits.signer("dora")),
+            UnverifiedSender.with_join_request(kit, DORA, kits.signer("dora")),
             place.chain.run,
         )
         approvals, times = next(sender._confirmations(store, read_run(store, run))), []
 
         def send(stage, *, is_confirmed=True):
             times.append(clock.now_ms() + len(times))
-            call, confirmation = Call(run, "incident", "", stage=stage), None
+            call, confirmation = KitCall(run, "incident", "", stage=stage), None
             if is_confirmed:
                 confirmation = approvals
             request, signer = sender.join_request, sender.signer
@@ -100,7 +100,7 @@ def accept_run(kit, run):
 
 
 def test_another_machine_keeps_the_kit_for_the_target_that_two_people_confirmed(site, tell):
-    run = tell(Stage.RECOVERED)
+    run = tell(UnverifiedStage.RECOVERED)
     with kit_for_planning(site.home(), KitOptions(), SignIn(), SILENT, NEW) as kit:
         assert (is_of_estate(kit, NEW), is_of_estate(kit, "other")) == (True, False)
         assert named_hsm(RecoverRequest(kit=kit))[0] == OLD
@@ -110,14 +110,14 @@ def test_another_machine_keeps_the_kit_for_the_target_that_two_people_confirmed(
 
 
 def test_a_call_that_nobody_confirmed_adds_no_hsm_and_pauses_no_backup(site, tell):
-    tell(Stage.RECOVERING, is_confirmed=False)
+    tell(UnverifiedStage.RECOVERING, is_confirmed=False)
     with site.open() as kit:
         assert (is_of_estate(kit, NEW), open_recovery_times(kit, OLD)) == (False, [])
         assert list(unsigned_recovery_warnings(kit, OLD)) == []
 
 
 def test_the_warning_of_a_newer_hsm_outlasts_an_acceptance_and_a_month(site, tell, monkeypatch):
-    run = tell(Stage.RECOVERED)
+    run = tell(UnverifiedStage.RECOVERED)
     with site.open() as kit:
         accept_run(kit, run)
     later = StillClock(site.home().clock().now_ms() + 40 * DAY_MS)
@@ -129,37 +129,37 @@ def test_the_warning_of_a_newer_hsm_outlasts_an_acceptance_and_a_month(site, tel
         assert USE_NEWER not in "".join(unsigned_recovery_warnings(kit, NEW))
 
 
-@pytest.mark.parametrize("stage", Stage)
+@pytest.mark.parametrize("stage", UnverifiedStage)
 def test_only_an_open_recovery_pauses_backups_even_if_it_waits_for_nobody(site, tell, stage):
     tell(stage)
     with site.open() as kit:
-        assert len(open_recovery_times(kit, OLD)) == (stage is Stage.RECOVERING)
+        assert len(open_recovery_times(kit, OLD)) == (stage is UnverifiedStage.RECOVERING)
         assert open_recovery_times(kit, "other") == []
 
 
 @pytest.mark.parametrize(("days", "result"), [(0, "paused"), (1, "backed up")])
 def test_the_daily_job_pauses_for_a_day(site, tell, monkeypatch, days, result):
-    tell(Stage.RECOVERING)
+    tell(UnverifiedStage.RECOVERING)
     later = StillClock(site.home().clock().now_ms() + days * DAY_MS)
     monkeypatch.setattr(Home, "clock", lambda _: later)
     job = SimpleNamespace(home=site.home(), reporter=SILENT)
-    job.not_run = lambda *_: Check("paused", OLD, False, 0, ())
-    job.check = lambda *_: Check("backed up", OLD, False, 0, ())
+    job.not_run = lambda *_: ReadinessCheck("paused", OLD, False, 0, ())
+    job.check = lambda *_: ReadinessCheck("backed up", OLD, False, 0, ())
     with site.open() as kit:
         assert daily._back_up_and_check(job, kit, serving(kit)).run == result
 
 
 def test_a_later_call_does_not_extend_the_pause_and_an_acceptance_ends_it(site, tell):
-    run = tell(Stage.RECOVERING)
+    run = tell(UnverifiedStage.RECOVERING)
     with site.open() as kit:
         (began_ms,) = open_recovery_times(kit, OLD)
-        tell(Stage.RECOVERING)
+        tell(UnverifiedStage.RECOVERING)
         assert open_recovery_times(kit, OLD) == [began_ms]
         accept_run(kit, run)
         assert open_recovery_times(kit, OLD) == []
 
 
-@pytest.mark.parametrize("stage", [Stage.RECOVERING, Stage.ENDED])
+@pytest.mark.parametrize("stage", [UnverifiedStage.RECOVERING, UnverifiedStage.ENDED])
 def test_an_abandoned_run_is_accepted_as_its_finding_says(site, tell, stage):
     run = tell(stage)
     with site.open() as kit:
@@ -170,7 +170,7 @@ def test_an_abandoned_run_is_accepted_as_its_finding_says(site, tell, stage):
 
 
 def test_an_unverified_operator_can_tell_other_machines_that_their_run_was_cancelled(site, tell):
-    run, home, store = tell(Stage.RECOVERING), site.home("dora"), tell.place.store
+    run, home, store = tell(UnverifiedStage.RECOVERING), site.home("dora"), tell.place.store
     tell.place.chain.append(R.RUN_CANCELLED, {"reason": "false alarm"})
     save_identity(home, DORA)
     link_to_kit(store, run, KitLink(site.address, site.chain[-1].kit_id))
@@ -183,10 +183,10 @@ def test_an_unverified_operator_can_tell_other_machines_that_their_run_was_cance
 
 
 def test_a_run_that_was_accepted_as_abandoned_is_reported_again_if_it_finishes(site, tell):
-    run = tell(Stage.RECOVERING)
+    run = tell(UnverifiedStage.RECOVERING)
     with site.open() as kit:
         accept_run(kit, run)
-        tell(Stage.RECOVERED)
+        tell(UnverifiedStage.RECOVERED)
         assert [reported for reported, _, _ in unsigned_incidents(kit)] == [run]
 
 

@@ -15,14 +15,14 @@ from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.journals import kit_runs
 from drengine.app.kit.messages import open_calls, queue_call
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.people import waiting
+from drengine.app.kit.people import pending_join_requests
 from drengine.app.kit.run_link import CALL_FILE, KitLink, exchange_folder, link_to_kit
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unsigned_recoveries import unsigned_incidents, unverified_calls
-from drengine.app.recover.options import REBUILD, Way
+from drengine.app.recover.options import REBUILD, RecoveryOption
 from drengine.app.recover.people import needs_second_person
 from drengine.app.reporter import SILENT
-from drengine.app.runs.calls import UnverifiedSender, ask_gates_again, call_of
+from drengine.app.runs.calls import UnverifiedSender, ask_gates_again, build_call
 from drengine.app.runs.kit_transfer import copy_to_kit
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.runs.with_kit import RunKit
@@ -74,11 +74,11 @@ def it(tmp_path, monkeypatch):
 
 def sender(it, name="dora", says=""):
     me = replace(identity(name), name=says or name)
-    return UnverifiedSender.asking_to_join(it.kit, me, kits.signer(name))
+    return UnverifiedSender.with_join_request(it.kit, me, kits.signer(name))
 
 
 def current_call(it):
-    call = call_of(it.kit, it.store, it.place.world.plan, read_run(it.store, it.run))
+    call = build_call(it.kit, it.store, it.place.world.plan, read_run(it.store, it.run))
     return replace(call, ceremonies=(CeremonyCall(it.run, "blob", "hsm", "", "PEM"),))
 
 
@@ -131,7 +131,7 @@ def test_recover_names_a_second_person_unless_an_operator_is_here(it, who, run_c
         proposal=SimpleNamespace(given={}),
         switches_consumers=False,
     )
-    assert needs_second_person(situation, Way(REBUILD, "")) is is_needed
+    assert needs_second_person(situation, RecoveryOption(REBUILD, "")) is is_needed
 
 
 def test_the_second_person_cannot_reject(it):
@@ -151,7 +151,7 @@ def test_later_gates_need_a_second_person_again_only_for_another_key(it):
 def test_an_unverified_request_needs_the_code_of_a_request_that_an_owner_can_admit(it):
     send(it, dora := sender(it))
     (gate,), _ = open_gates(it.adas, None)
-    (request,) = waiting(it.adas)
+    (request,) = pending_join_requests(it.adas)
     assert (gate.needs_code, gate.call.operator) == (True, "dora (unverified)")
     assert (gate.call.unverified.code_digest, dora.code) == (request.digest, request.code)
     assert sender(it).code == dora.code

@@ -7,13 +7,13 @@ from support.kits import first_content, public_key, with_person
 
 from drengine.app.init.draft import with_trust
 from drengine.kit.people import change_roles, remove
-from drengine.trust.enroll import Entry, enrol, list_address
+from drengine.trust.enroll import KeyToEnrol, enrol, list_address
 
 PEOPLE = with_person(first_content(), "ada", "operator", "database-owner").people
 
 
 def entry(name, key="", **more):
-    return Entry(name, "p256", public_key(key or name).public, **more)
+    return KeyToEnrol(name, "p256", public_key(key or name).public, **more)
 
 
 def test_people_sealers_addresses_and_dates_are_taken_over_once(tmp_path):
@@ -22,9 +22,9 @@ def test_people_sealers_addresses_and_dates_are_taken_over_once(tmp_path):
     list_address(tmp_path, "https://dr.example.org")
     warnings = []
     people = with_trust(PEOPLE, tmp_path, warnings.append)
-    assert people.named("sam").roles == ("database-owner",)
+    assert people.find_person("sam").roles == ("database-owner",)
     assert "sam=owner" in warnings[0]
-    assert people.named("sam").keys[0].not_after_ms == 1_893_456_000_000
+    assert people.find_person("sam").keys[0].not_after_ms == 1_893_456_000_000
     assert public_key("engine") in people.sealers
     assert people.register.addresses == ("https://dr.example.org",)
     assert with_trust(people, tmp_path, warnings.append) == people

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.store import Store
 
 
 @pytest.fixture
-def clock(tmp_path: Path) -> LabClock:
-    return LabClock(tmp_path / "clock.json")
+def clock(tmp_path: Path) -> LabHomeClock:
+    return LabHomeClock(tmp_path / "clock.json")
 
 
 @pytest.fixture
-def store(tmp_path: Path, clock: LabClock) -> Iterator[Store]:
+def store(tmp_path: Path, clock: LabHomeClock) -> Iterator[Store]:
     opened = Store(tmp_path / "lab.db", clock.now_ms)
     yield opened
     opened.close()

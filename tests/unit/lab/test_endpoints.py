@@ -12,7 +12,7 @@ import pytest
 from drengine.lab import private_access, tokens
 from drengine.lab.arm import network_api, scope
 from drengine.lab.arm import resource as hsms
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.dispatch import Dispatcher, RawRequest
 from drengine.lab.faults import FaultBook
 from drengine.lab.hsm import regions, securitydomain
@@ -74,7 +74,7 @@ class Arm:
 
 
 @pytest.fixture
-def arm(store: Store, clock: LabClock) -> Arm:
+def arm(store: Store, clock: LabHomeClock) -> Arm:
     clock.set(speed=0)
     with store.transaction() as tx:
         tx.put(scope.META, scope.ESTATE, {"subscription": "s"})

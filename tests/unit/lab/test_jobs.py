@@ -10,7 +10,7 @@ from typing import Any, cast
 
 import pytest
 
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.jobs import MAX_FAILURES, JobRunner
 from drengine.lab.service import Lab
 from drengine.lab.store import Store, read_calls
@@ -19,7 +19,7 @@ Function = Callable[[Lab, dict[str, Any]], None]
 
 
 @pytest.fixture
-def world(store: Store, clock: LabClock) -> Lab:
+def world(store: Store, clock: LabHomeClock) -> Lab:
     """As much of a lab as the runner needs."""
     return cast("Lab", SimpleNamespace(store=store, clock=clock))
 

@@ -59,7 +59,7 @@ def test_an_operator_with_built_in_roles_may_do_only_what_they_allow(
     request = Request(method, "arm", f"/subscriptions/s/providers/{tail}", {}, "", {}, b"", None)
     everywhere = [("/", actions) for actions in actions_of(roles)]
     try:
-        rights.require(rights.Permissions(everywhere, [], is_operator=True), request)
+        rights.require(rights.CallerPermissions(everywhere, [], is_operator=True), request)
         status = 200
     except LabFault as fault:
         status = fault.status

@@ -27,7 +27,7 @@ def policy(expiry: str | None, kind: str, **trigger: str) -> dict[str, Any]:
 )
 def test_what_cannot_be_kept_is_refused(wanted: dict[str, Any], message: str) -> None:
     with pytest.raises(LabFault, match=message) as refused:
-        rotation.check(wanted)
+        rotation.validate_policy(wanted)
     assert (refused.value.status, refused.value.code) == (400, "BadParameter")
 
 
@@ -41,4 +41,4 @@ def test_what_cannot_be_kept_is_refused(wanted: dict[str, Any], message: str) ->
     ],
 )
 def test_what_can_be_kept_is_taken(wanted: dict[str, Any]) -> None:
-    assert rotation.check(wanted) is None
+    assert rotation.validate_policy(wanted) is None

@@ -12,7 +12,7 @@ import pytest
 from drengine.actions.consumers.find import key_on
 from drengine.azure.consumers import parse_graph_row
 from drengine.model.cloud import Consumer
-from drengine.model.consumers import KINDS, Switch, as_consumer, change_command, recorded
+from drengine.model.consumers import KINDS, Switch, as_consumer, change_command, consumer_entry
 
 OLD, NEW = "https://old.managedhsm.azure.net", "https://new.managedhsm.azure.net"
 KID, NEW_KID = f"{OLD}/keys/k/v1", f"{NEW}/keys/k/v1"
@@ -83,7 +83,7 @@ def found(kind: str, properties: dict[str, Any]) -> Consumer:
         "properties": properties,
     }
     return as_consumer(
-        json.loads(json.dumps(recorded(parse_graph_row(row, "old.managedhsm.azure.net"))))
+        json.loads(json.dumps(consumer_entry(parse_graph_row(row, "old.managedhsm.azure.net"))))
     )
 
 

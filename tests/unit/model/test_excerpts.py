@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine.model.canonical import canonical, sha256_hex
-from drengine.model.records import documents_of, excerpted, whole
+from drengine.model.records import documents_of, expand_excerpts, with_excerpts
 
 ROWS = [{"name": f"key-{number:05}", "status": "present"} for number in range(50_000)]
 
@@ -18,15 +18,15 @@ def kept(documents: dict[str, bytes], data: bytes) -> str:
 def test_a_long_list_stands_in_a_document_and_comes_back_whole():
     documents: dict[str, bytes] = {}
     seen = {"keys": ROWS, "inventory": {"taken_at": "now"}, "few": ROWS[:3]}
-    short = excerpted(seen, lambda data: kept(documents, data))
+    short = with_excerpts(seen, lambda data: kept(documents, data))
     assert len(canonical(short)) < 8 * 1024
     assert (short["keys"]["rows"], short["few"]) == (50_000, ROWS[:3])
     assert short["keys"]["first"][0] == ROWS[0]
     assert list(documents_of(short)) == list(documents)
-    assert whole(short, documents.__getitem__) == seen
+    assert expand_excerpts(short, documents.__getitem__) == seen
 
 
 def test_another_document_than_the_excerpt_names_is_refused():
-    short = excerpted({"keys": ROWS}, sha256_hex)
+    short = with_excerpts({"keys": ROWS}, sha256_hex)
     with pytest.raises(ValueError, match="other rows than its excerpt"):
-        whole(short, lambda _: canonical({"rows": ROWS[:7]}))
+        expand_excerpts(short, lambda _: canonical({"rows": ROWS[:7]}))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine.app.plans.make_plan import load_runbook
-from drengine.app.recover.options import WAYS
+from drengine.app.recover.options import OPTION_RUNBOOKS
 from drengine.model.findings import Severity
 from drengine.model.keep_known import summarize_kept
 from drengine.rules.catalogue import RULES
@@ -30,7 +30,7 @@ def test_an_unreadable_instance_and_a_stopped_one_are_one_warning_with_their_dat
     )
 
 
-@pytest.mark.parametrize("name", WAYS)
+@pytest.mark.parametrize("name", OPTION_RUNBOOKS)
 def test_the_first_gate_of_each_recovery_has_the_rule(name):
     runbook, _ = load_runbook(name)
     assert "kept-values" in next(step.gate for step in runbook.steps if step.gate).rules

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from drengine.app import library
-from drengine.app.library import Document, Library, catalogue, find_document, shipped
+from drengine.app.library import Document, Library, catalogue, find_document, shipped_runbook_names
 from drengine.cli.runbooks.commands import new_command
 from drengine.errors import InputError
 from drengine.model.runbook import Runbook
@@ -112,7 +112,7 @@ def test_a_step_before_the_switch_does_not_make_the_databases_wait_for_a_proof()
     ],
 )
 def test_what_would_weaken_or_misplace_is_refused_where_it_was_written(body, at):
-    first, *_ = check(text_of(body), "ours.yaml", catalogue(), LIBRARY.shipped)
+    first, *_ = check(text_of(body), "ours.yaml", catalogue(), LIBRARY.load_shipped)
     assert (first.line, first.column) == (5, body.index(at) + 1)
 
 
@@ -127,12 +127,12 @@ def test_what_would_weaken_or_misplace_is_refused_where_it_was_written(body, at)
 )
 def test_approvals_and_watching_times_can_only_be_raised(body, problems):
     text = text_of(body, "key-retirement")
-    assert len(check(text, "ours.yaml", catalogue(), LIBRARY.shipped)) == problems
+    assert len(check(text, "ours.yaml", catalogue(), LIBRARY.load_shipped)) == problems
 
 
 def test_roles_and_approvals_reach_the_frozen_text_of_a_grandchild():
     body = "roles: {database-owner: dba}\napprovals: {approve-repoint: 2}"
-    family = with_children(extended(body, "mhsm-region-failover"), LIBRARY.shipped)
+    family = with_children(extended(body, "mhsm-region-failover"), LIBRARY.load_shipped)
     child = next(one for one in family if one.name == "sqlmi-repoint")
     gate = load_planned(child.text, (), catalogue()).step("approve-repoint").gate
     assert (gate.roles, gate.approvals) == (("dba",), 2)
@@ -164,7 +164,7 @@ def test_a_gate_before_the_instances_also_holds_what_changes_production_beside_t
 )
 def test_a_late_instance_needs_as_many_approvals_as_the_takeover(approvals, needed):
     takeover = extended(f"approvals: {{{approvals}}}", "mhsm-standby-takeover")
-    child = load_child(takeover, takeover.step("late-groups"), LIBRARY.shipped, catalogue())
+    child = load_child(takeover, takeover.step("late-groups"), LIBRARY.load_shipped, catalogue())
     frozen = load_planned(child.text, (), catalogue())
     assert frozen.step("approve-repoint").gate.approvals == needed
 
@@ -177,7 +177,7 @@ def test_two_extensions_can_not_merge_roles_between_them():
 
 def test_a_file_can_not_pose_as_a_merged_runbook():
     edited = extended("").text.replace("security-officer", "anyone")
-    assert len(check(edited, "ours.yaml", catalogue(), LIBRARY.shipped)) == 1
+    assert len(check(edited, "ours.yaml", catalogue(), LIBRARY.load_shipped)) == 1
 
 
 def test_texts_that_look_like_other_values_survive_the_merge():
@@ -206,7 +206,9 @@ def test_an_extension_gets_a_new_shipped_step_and_an_earlier_plan_does_not(add_s
 def test_lint_tells_a_copy_when_its_original_has_changed(add_shipped_step):
     def is_outdated() -> bool:
         known = Library(catalogue())
-        advice = lint(known.load(find_document("copy.yaml")), catalogue(), known.shipped(REBUILD))
+        advice = lint(
+            known.load(find_document("copy.yaml")), catalogue(), known.load_shipped(REBUILD)
+        )
         return "original-changed" in {one.code for one in advice}
 
     CliRunner().invoke(new_command, ["copy", "--from", REBUILD], catch_exceptions=False)
@@ -218,15 +220,15 @@ def test_lint_tells_a_copy_when_its_original_has_changed(add_shipped_step):
 def test_shipped_runbooks_keep_their_step_ids_and_leave_the_prefix_our_to_companies():
     for line in (Path(__file__).parents[2] / "replay/step_ids.txt").read_text().splitlines():
         name, *promised = line.split()
-        runbook = LIBRARY.shipped(name)
+        runbook = LIBRARY.load_shipped(name)
         ids = [step.id for step in runbook.steps]
         assert set(promised) == set(ids), "add new steps to the file; never remove one"
         assert not [one for one in (*ids, *runbook.inputs) if one.startswith(("our-", "our_"))]
 
 
-@pytest.mark.parametrize("name", shipped())
+@pytest.mark.parametrize("name", shipped_runbook_names())
 def test_with_a_step_at_every_possible_place_each_shipped_step_is_unchanged(name):
-    base, places = LIBRARY.shipped(name), []
+    base, places = LIBRARY.load_shipped(name), []
     for anchor in (*base.phases, *(f"step/{step.id}" for step in base.steps)):
         for side in ("before", "after"):
             try:
@@ -272,11 +274,11 @@ def test_an_unmarked_step_stops_no_catch_up_or_switch_and_starts_no_rollback(bas
 def test_the_last_step_of_a_child_is_limited_while_a_parent_has_keys_to_restore(
     root, path, base, is_limited
 ):
-    last = [step.id for step in LIBRARY.shipped(base).steps if not step.clean_up][-1]
+    last = [step.id for step in LIBRARY.load_shipped(base).steps if not step.clean_up][-1]
     ours = extended(steps(f"id: x, after: step/{last}, timeout: 5m", "id: z, required: true"), base)
 
     def load(name):
-        return ours if name == base else LIBRARY.shipped(name)
+        return ours if name == base else LIBRARY.load_shipped(name)
 
     found = load(root)
     for step in path.split("/"):
@@ -299,7 +301,7 @@ def test_an_added_gate_without_a_question_asks_its_title():
     ],
 )
 def test_a_misspelled_or_misplaced_key_gets_one_error_with_its_remedy(text, remedy):
-    (error,) = check(text, "ours.yaml", catalogue(), LIBRARY.shipped)
+    (error,) = check(text, "ours.yaml", catalogue(), LIBRARY.load_shipped)
     assert remedy in error.message
 
 

@@ -33,7 +33,7 @@ def test_a_step_may_have_each_further_key(key):
 
 
 def test_the_extension_adds_three_steps_in_under_forty_lines():
-    runbook = load_runbook(EXTENSION, "ours.yaml", CATALOGUE, Library(CATALOGUE).shipped)
+    runbook = load_runbook(EXTENSION, "ours.yaml", CATALOGUE, Library(CATALOGUE).load_shipped)
     assert runbook.added == ("our-ticket", "our-dns", "our-smoke-test")
     assert EXTENSION.count("\n") < 40
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from drengine.app.library import Library, catalogue, shipped
+from drengine.app.library import Library, catalogue, shipped_runbook_names
 from drengine.model.runbook import Runbook
 
 STEPS = (
@@ -122,7 +122,7 @@ def settings(runbook: Runbook, name: str) -> Iterator[str]:
 def test_five_runbooks_upload_a_security_domain_and_have_the_steps_in_one_order():
     orders = {
         runbook.name: tuple(step.id for step in runbook.steps if step.id in STEPS)
-        for runbook in map(LIBRARY.by_name, shipped())
+        for runbook in map(LIBRARY.by_name, shipped_runbook_names())
         if any(step.action == "securitydomain.upload" for step in runbook.steps)
     }
     assert orders == dict.fromkeys((MODEL, *ALL), STEPS)

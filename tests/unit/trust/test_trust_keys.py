@@ -20,10 +20,10 @@ from support.gated_run import Token
 from drengine.errors import InputError, InputFileError
 from drengine.installation import template_folder
 from drengine.trust import enroll
-from drengine.trust.approvers import TrustedKey
+from drengine.trust.approvers import TrustedPublicKey
 from drengine.trust.check_approval import verify_with
 from drengine.trust.dsse import parse_json, read_envelope
-from drengine.trust.enroll import Entry, enrol, remove
+from drengine.trust.enroll import KeyToEnrol, enrol, remove
 from drengine.trust.keys import (
     is_signed_by,
     keyid_of,
@@ -33,8 +33,8 @@ from drengine.trust.keys import (
     public_text,
     save_key,
 )
-from drengine.trust.register import Register, key_id, read_trust
-from drengine.trust.signatures import cms_signer, key_signer, signed, ssh_signer
+from drengine.trust.register import ApproverRegister, key_id, read_trust
+from drengine.trust.signatures import cms_signer, key_signer, sign_envelope, ssh_signer
 
 SOFTHSM = Path("/usr/lib/softhsm/libsofthsm2.so")
 
@@ -86,7 +86,7 @@ def test_a_key_that_others_may_read_or_that_is_not_encrypted_is_not_used(tmp_pat
 
 def test_an_independent_implementation_accepts_our_envelope():
     key = make_key()
-    envelope = signed(b'{"a":1}', key_signer(key))
+    envelope = sign_envelope(b'{"a":1}', key_signer(key))
     value = {"public": public_pem(key)}
     other = SSlibKey(keyid_of(public_pem(key)), "ecdsa", "ecdsa-sha2-nistp256", value)
     doc = envelope.to_json()
@@ -106,7 +106,7 @@ def test_an_independent_implementation_accepts_our_envelope():
     ],
 )
 def test_an_envelope_in_another_form_is_refused(change, word):
-    doc = signed(b"{}", key_signer(make_key())).to_json()
+    doc = sign_envelope(b"{}", key_signer(make_key())).to_json()
     with pytest.raises(ValueError, match=word):
         read_envelope({**doc, **change})
 
@@ -124,7 +124,7 @@ def test_ssh_keys_sign_and_verify(tmp_path):
     )
     public = (tmp_path / "id.pub").read_text()
     signer = ssh_signer(tmp_path / "id", public)
-    key = TrustedKey("ssh", key_id("ssh", public), public)
+    key = TrustedPublicKey("ssh", key_id("ssh", public), public)
     made = signer.sign(b"what is signed")
     assert verify_with(key, made, b"what is signed")
     assert not verify_with(key, made, b"what is not")
@@ -132,7 +132,7 @@ def test_ssh_keys_sign_and_verify(tmp_path):
         ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / "no"], check=True
     )
     other = (tmp_path / "no.pub").read_text()
-    assert not verify_with(TrustedKey("ssh", "", other), made, b"what is signed")
+    assert not verify_with(TrustedPublicKey("ssh", "", other), made, b"what is signed")
 
 
 @pytest.fixture(scope="module")
@@ -151,7 +151,7 @@ def test_people_may_be_named_by_their_address_to_both_verifiers(single_file, tmp
     subprocess.run(
         ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / "id"], check=True
     )
-    entry = Entry("ada@contoso.com", "ssh", (tmp_path / "id.pub").read_text())
+    entry = KeyToEnrol("ada@contoso.com", "ssh", (tmp_path / "id.pub").read_text())
     enrol(tmp_path / "trust", entry)
     assert read_trust(tmp_path / "trust").register.people[0].name == "ada@contoso.com"
     assert len(single_file.Trust(tmp_path / "trust").owner) == 1
@@ -160,7 +160,7 @@ def test_people_may_be_named_by_their_address_to_both_verifiers(single_file, tmp
 @pytest.mark.tools("ssh-keygen")
 def test_a_security_key_must_say_that_it_was_touched_to_both_verifiers(single_file):
     token = Token()
-    key = TrustedKey("ssh", key_id("ssh", token.public), token.public)
+    key = TrustedPublicKey("ssh", key_id("ssh", token.public), token.public)
     for touched in (True, False):
         made = token.sign(b"what is signed", touched=touched)
         for data, wanted in ((b"what is signed", touched), (b"what is not", False)):
@@ -183,10 +183,10 @@ def test_certificates_sign_and_only_the_pinned_one_verifies(tmp_path):
     ada, eve = certificate(tmp_path, "ada"), certificate(tmp_path, "eve")
     signer = cms_signer(ada, ada.read_text(), str(tmp_path / "ada.key"))
     made = signer.sign(b"what is signed")
-    key = TrustedKey("cms", key_id("cms", ada.read_text()), ada.read_text())
+    key = TrustedPublicKey("cms", key_id("cms", ada.read_text()), ada.read_text())
     assert verify_with(key, made, b"what is signed")
     assert not verify_with(key, made, b"what is not")
-    assert not verify_with(TrustedKey("cms", "", eve.read_text()), made, b"what is signed")
+    assert not verify_with(TrustedPublicKey("cms", "", eve.read_text()), made, b"what is signed")
 
 
 @pytest.fixture
@@ -221,7 +221,7 @@ def test_a_key_that_never_leaves_its_card_signs(tmp_path, request):
         if "cannot open a pkcs11: address" not in error.message:
             raise
         pytest.skip(f"{error.message}: {error.hint}")
-    key = TrustedKey("cms", key_id("cms", ada.read_text()), ada.read_text())
+    key = TrustedPublicKey("cms", key_id("cms", ada.read_text()), ada.read_text())
     assert verify_with(key, made, b"what is signed")
     assert not verify_with(key, made, b"what is not")
 
@@ -247,7 +247,7 @@ def test_where_nothing_opens_a_card_it_is_said_what_to_install(tmp_path, monkeyp
 
 
 def entry(name, **more):
-    return Entry(name, "p256", public_pem(make_key()), **more)
+    return KeyToEnrol(name, "p256", public_pem(make_key()), **more)
 
 
 def test_a_trust_folder_says_who_is_who(tmp_path):
@@ -258,7 +258,7 @@ def test_a_trust_folder_says_who_is_who(tmp_path):
     (ada,) = trust.register.people
     assert ada.roles == ("commander", "officer")
     assert len(ada.keys) == 2
-    again = Register.from_json(json.loads(json.dumps(trust.register.to_json())))
+    again = ApproverRegister.from_json(json.loads(json.dumps(trust.register.to_json())))
     assert again == trust.register
     assert again.digest == trust.register.digest
 
@@ -269,19 +269,19 @@ def test_a_key_that_is_entered_again_only_gains_what_is_new(tmp_path):
     enrol(tmp_path / "trust", replace(one, roles=("incident-commander",)))
     (ada,) = read_trust(tmp_path / "trust").register.people
     assert ada.roles == ("incident-comander", "incident-commander")
-    assert [key.refuses(1_795_341_600_000) for key in ada.keys] == [""]
+    assert [key.why_invalid(1_795_341_600_000) for key in ada.keys] == [""]
     enrol(tmp_path / "trust", replace(one, revoked="2026-11-22T10:00:00.000Z"))
     (ada,) = read_trust(tmp_path / "trust").register.people
-    assert ["revoked" in key.refuses(1_795_341_600_000) for key in ada.keys] == [True]
+    assert ["revoked" in key.why_invalid(1_795_341_600_000) for key in ada.keys] == [True]
 
 
 def test_a_sealing_key_that_is_entered_again_stands_once_and_can_be_revoked(tmp_path):
     folder, one, other = tmp_path / "trust", entry("engine", sealer=True), make_key()
     enrol(folder, one)
-    enrol(folder, one, Entry("engine", "p256", public_pem(other), sealer=True))
+    enrol(folder, one, KeyToEnrol("engine", "p256", public_pem(other), sealer=True))
     enrol(folder, replace(one, revoked="2026-11-22T10:00:00.000Z"))
     sealers = read_trust(folder).sealers
-    assert ["revoked" in key.refuses(1_795_341_600_000) for key in sealers] == [True, False]
+    assert ["revoked" in key.why_invalid(1_795_341_600_000) for key in sealers] == [True, False]
     assert [key.public for key in sealers] == [one.public, public_pem(other)]
 
 
@@ -313,7 +313,7 @@ def test_a_list_in_which_a_sealing_key_stands_twice_is_refused_with_the_way_out(
 
 def test_a_sealing_key_that_was_entered_by_mistake_is_taken_out(tmp_path):
     folder, one, slip = tmp_path / "trust", entry("engine", sealer=True), make_key()
-    enrol(folder, one, entry("ada"), Entry("slip", "p256", public_pem(slip), sealer=True))
+    enrol(folder, one, entry("ada"), KeyToEnrol("slip", "p256", public_pem(slip), sealer=True))
     gone = keyid_of(public_pem(slip))
     with pytest.raises(InputError, match="ada has no key") as refused:
         remove(folder, "ada", gone)
@@ -352,7 +352,7 @@ def test_one_key_under_two_names_is_refused_and_leaves_no_list(tmp_path):
     with pytest.raises(
         InputFileError, match="already belongs to ada, and would count one person twice"
     ):
-        enrol(tmp_path / "trust", one, Entry("bruno", "p256", one.public))
+        enrol(tmp_path / "trust", one, KeyToEnrol("bruno", "p256", one.public))
     assert not (tmp_path / "trust" / "trust.json").exists()
 
 
@@ -372,7 +372,7 @@ def test_an_entry_that_is_refused_leaves_the_list_as_it_was(tmp_path):
     with pytest.raises(
         InputFileError, match="already belongs to ada, and would count one person twice"
     ):
-        enrol(tmp_path / "trust", Entry("bruno", "p256", one.public))
+        enrol(tmp_path / "trust", KeyToEnrol("bruno", "p256", one.public))
     (ada,) = read_trust(tmp_path / "trust").register.people
     assert (ada.name, ada.roles) == ("ada", ("officer",))
     assert [file.name for file in (tmp_path / "trust" / "approvers").iterdir()] == ["ada.pem"]
@@ -407,15 +407,15 @@ def test_a_key_may_end_at_a_planned_time(tmp_path):
     enrol(tmp_path / "trust", one)
     enrol(tmp_path / "trust", replace(one, until="2026-11-22T10:00:00Z"))
     (ada,) = read_trust(tmp_path / "trust").register.people
-    assert ada.keys[0].refuses(1_795_341_600_000) == ""
-    assert "has not been valid since" in ada.keys[0].refuses(1_795_341_600_001)
+    assert ada.keys[0].why_invalid(1_795_341_600_000) == ""
+    assert "has not been valid since" in ada.keys[0].why_invalid(1_795_341_600_001)
 
 
 def test_a_revoked_key_does_not_count_from_then_on(tmp_path):
     enrol(tmp_path / "trust", entry("ada", revoked="2026-11-22T10:00:00.000Z"))
     (ada,) = read_trust(tmp_path / "trust").register.people
-    assert ada.keys[0].refuses(1_795_341_599_999) == ""
-    assert "revoked" in ada.keys[0].refuses(1_795_341_600_000)
+    assert ada.keys[0].why_invalid(1_795_341_599_999) == ""
+    assert "revoked" in ada.keys[0].why_invalid(1_795_341_600_000)
 
 
 def test_a_signature_of_another_key_is_none():
@@ -472,7 +472,7 @@ def test_an_ssh_key_counts_whatever_letters_its_comment_has(tmp_path):
     made = ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(tmp_path / "id")]
     subprocess.run([*made, "-C", "CONTOSO\\müller@BÜRO-PC"], check=True)
     text = public_text((tmp_path / "id.pub").read_bytes())
-    enrol(tmp_path / "trust", Entry("mueller", "ssh", text, ("security-officer",)))
+    enrol(tmp_path / "trust", KeyToEnrol("mueller", "ssh", text, ("security-officer",)))
     (person,) = read_trust(tmp_path / "trust").register.people
     assert person.keys[0].keyid == key_id("ssh", text)
 
@@ -493,7 +493,7 @@ def test_a_certificate_has_one_id_in_every_form_that_windows_saves(tmp_path, sav
 
 def test_a_trust_list_that_notepad_saved_is_read(tmp_path):
     key = make_key()
-    enrol(tmp_path, Entry("ada", "p256", public_pem(key), ()))
+    enrol(tmp_path, KeyToEnrol("ada", "p256", public_pem(key), ()))
     before = read_trust(tmp_path).register
     text = (tmp_path / "trust.json").read_text()
     (tmp_path / "trust.json").write_bytes(text.replace("\n", "\r\n").encode("utf-8-sig"))

@@ -18,9 +18,9 @@ from drengine.installation import template_folder
 from drengine.model.canonical import canonical, digest
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
-from drengine.trust.approval import Approval, Terms, asked_to_deliver
+from drengine.trust.approval import ApprovalStatement, Terms, asked_to_deliver
 from drengine.trust.check_approval import judge
-from drengine.trust.enroll import Entry, enrol, list_address
+from drengine.trust.enroll import KeyToEnrol, enrol, list_address
 from drengine.trust.passkeys import (
     Assertion,
     new_passkey,
@@ -29,8 +29,8 @@ from drengine.trust.passkeys import (
     typed_address,
     why_invalid,
 )
-from drengine.trust.register import Register, read_trust
-from drengine.trust.signatures import signed
+from drengine.trust.register import ApproverRegister, read_trust
+from drengine.trust.signatures import sign_envelope
 
 LOCAL = "http://localhost:8400"
 OFFICER = "security-officer"
@@ -47,7 +47,7 @@ def bundled():
 
 
 def place_of(make_place, *people, pages=(PAGE,), **more):
-    register = Register(tuple(each.entry for each in people), tuple(pages))
+    register = ApproverRegister(tuple(each.entry for each in people), tuple(pages))
     return make_place(*people, register=register, **more)
 
 
@@ -137,13 +137,13 @@ def test_changing_any_byte_of_a_signature_makes_it_invalid(bundled):
 
 def test_a_trust_folder_keeps_passkeys_and_addresses(tmp_path, bundled):
     passkey = SoftPasskey()
-    enrol(tmp_path, Entry("ada", "passkey", passkey.text, (OFFICER,)))
+    enrol(tmp_path, KeyToEnrol("ada", "passkey", passkey.text, (OFFICER,)))
     assert list_address(tmp_path, f"{PAGE.upper()}:443/") == PAGE
     list_address(tmp_path, LOCAL)
     register = read_trust(tmp_path).register
     assert register.addresses == (LOCAL, PAGE)
     assert register.people[0].keys == (passkey.trusted,)
-    assert Register.from_json(register.to_json()) == register
+    assert ApproverRegister.from_json(register.to_json()) == register
     trust = bundled.Trust(tmp_path)
     assert trust.addresses == [LOCAL, PAGE]
     assert list(trust.owner) == [passkey.trusted.keyid]
@@ -204,9 +204,9 @@ def test_a_signature_for_a_delivered_file_counts_for_that_file_only():
         for file in files
     )
     times = {"issued_ms": 0, "expires_ms": 9, "nonce": "f" * 32}
-    said = Approval(asked=asked, decision="deliver", by="ada", role="", reason="", **times)
-    envelope = signed(said.to_bytes(), ada.signer).to_json()
-    register = Register((ada.entry,), (PAGE,))
+    said = ApprovalStatement(asked=asked, decision="deliver", by="ada", role="", reason="", **times)
+    envelope = sign_envelope(said.to_bytes(), ada.signer).to_json()
+    register = ApproverRegister((ada.entry,), (PAGE,))
     terms = Terms(asked=asked, roles=(), break_glass=False, first_record=first_record, at_ms=1)
     assert judge(envelope, terms, register).why == ""
     assert "the facts" in judge(envelope, replace(terms, asked=other), register).why

@@ -9,7 +9,7 @@ import pytest
 from drengine.model.canonical import digest
 from drengine.model.records import RecordType as R
 from drengine.trust.approval import Standing, is_standing, read_standing
-from drengine.trust.signatures import signed
+from drengine.trust.signatures import sign_envelope
 
 DAY = 86_400_000
 
@@ -33,7 +33,7 @@ def standing(place):
 
 def give(place, standing, signer=None):
     """Let the engine use a standing approval, and return the last record."""
-    doc = signed(standing.to_bytes(), signer or place.people[0].signer).to_json()
+    doc = sign_envelope(standing.to_bytes(), signer or place.people[0].signer).to_json()
     place.world = replace(place.world, standing=doc)
     return place.record_signals()
 
@@ -108,6 +108,8 @@ def test_where_the_gate_has_a_mark_a_person_must_look(place, standing):
 
 
 def test_one_that_was_changed_cannot_be_read(place, standing):
-    envelope = signed(replace(standing, nonce="x").to_bytes(), place.people[0].signer).to_json()
+    envelope = sign_envelope(
+        replace(standing, nonce="x").to_bytes(), place.people[0].signer
+    ).to_json()
     with pytest.raises(ValueError, match="nonce"):
         read_standing(envelope)

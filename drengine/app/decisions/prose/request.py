@@ -13,8 +13,8 @@ from drengine.app.decisions.prose.wording import (
     OTHER_WAY,
     SAID_BY_FACT,
     describe,
+    describe_hsms,
     first_rows,
-    hsms_of,
     in_full,
 )
 from drengine.evidence.text import visible
@@ -47,7 +47,7 @@ class Prose:
     failed_checks: tuple[str, ...]
     question: str
 
-    def marked(self) -> Iterator[str]:
+    def lines_with_symbols(self) -> Iterator[str]:
         """Yield everything that precedes the question; warnings and failures get their symbols."""
         yield from (f"  {line}" for line in self.lines)
         yield from (f"⚠ {line}" for line in self.warnings)
@@ -69,7 +69,7 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
         if not asked.facts.get(SAID_BY_FACT.get(sentence, ""))
     ]
     names = names_in([context, asked.facts])
-    lines = list(hsms_of(context))
+    lines = list(describe_hsms(context))
     warnings = [line for line in planned if line.startswith((OTHER_WAY, *MARK_PREFIXES))]
 
     known_facts = [name for name in FACTS if name in asked.facts]

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from drengine.model.canonical import plain
-from drengine.model.findings import counted
+from drengine.model.findings import format_count
 from drengine.model.hsm_roles import BUILT_IN
 from drengine.model.marks import marks_in
 from drengine.model.plan_summary import CommandLine, ComparedOption, GateEffect
@@ -88,7 +88,7 @@ def first_rows(fact: Any, excerpts: list[Any]) -> Any:
     return fact
 
 
-def listed(names: Iterable[str]) -> str:
+def join_names(names: Iterable[str]) -> str:
     """Join names as "a, b and c", without repeats and however many there are.
 
     Raises:
@@ -129,18 +129,18 @@ def _describe_effects(context: Any) -> Iterator[str]:
             admins = effect.get("admins") or []
             if isinstance(admins, str):  # an expression that isn't evaluated yet
                 admins = [admins]
-            yield template.format(operator=operator, admins=listed([operator, *admins]))
+            yield template.format(operator=operator, admins=join_names([operator, *admins]))
         elif effect.get("grants"):
             yield f"Grants permissions, as {operator}: {effect['title']}."
         for key, verb in _COMMANDS.items():
             if key in effect:
                 arguments = " ".join(map(_quote_argument, effect[key]))
-                yield f"{verb}: {arguments}{environment_of(effect)}"
+                yield f"{verb}: {arguments}{describe_environment(effect)}"
     if titles := [effect["title"] for effect in effects if effect.get("irreversible")]:
         yield f"Can't be undone: {'; '.join(dict.fromkeys(titles))}."
 
 
-def environment_of(command: CommandLine) -> str:
+def describe_environment(command: CommandLine) -> str:
     """Return the variables of a planned command, as text that follows the command."""
     settings = []
     for variable in command.get("environment", ()):
@@ -186,7 +186,7 @@ def _describe_context(context: Any) -> Iterator[str]:
             yield f"{OTHER_WAY}, as of the plan: {option['title']} ({timing})."
 
 
-def hsms_of(context: Any) -> Iterator[str]:
+def describe_hsms(context: Any) -> Iterator[str]:
     """Yield the line that names source and target, if the run has any."""
     source, target = context.get("source"), context.get("target")
     if source and target and source != target:
@@ -271,16 +271,16 @@ def _describe_standby(fact: Any) -> Iterator[str]:
         f" {_format_time(fact['refreshed_at'])}."
     )
     if missing := fact.get("younger_keys"):
-        yield f"It lacks the newer key versions {listed(map('/'.join, missing))}."
+        yield f"It lacks the newer key versions {join_names(map('/'.join, missing))}."
     if lost := [*fact.get("younger", ()), *fact.get("deleted", ())]:
-        yield f"The restore can destroy its key versions {listed(lost)}."
+        yield f"The restore can destroy its key versions {join_names(lost)}."
 
 
 def _describe_blob(fact: Any) -> Iterator[str]:
     provenance = fact["made"]
     if shares := provenance.get("custodians"):
-        signed = listed(provenance.get("signed") or ["no one"])
-        count = counted(len(shares), "share")
+        signed = join_names(provenance.get("signed") or ["no one"])
+        count = format_count(len(shares), "share")
         required = provenance["required"]
         yield f"The restore blob is from {count} ({required} needed); {signed} signed."
     else:
@@ -289,7 +289,7 @@ def _describe_blob(fact: Any) -> Iterator[str]:
 
 def _describe_target_keys(fact: Any) -> Iterator[str]:
     if fact["names"]:
-        yield f"A restore destroys the keys that the target has now: {listed(fact['names'])}."
+        yield f"A restore destroys the keys that the target has now: {join_names(fact['names'])}."
     else:
         yield "The target has no keys that a restore would destroy."
 
@@ -308,7 +308,7 @@ def _describe_assignments(rows: Any) -> Iterator[str]:
     for (role, scope), principals in holders.items():
         built_in = BUILT_IN.get(role.lower())
         name = built_in[0].removeprefix("Managed HSM ") if built_in else f"Role {role}"
-        yield f"- {name} on {scope}: {listed(principals)}"
+        yield f"- {name} on {scope}: {join_names(principals)}"
 
 
 def _describe_restored_roles(fact: Any, hsm: str = "The target") -> Iterator[str]:
@@ -339,13 +339,13 @@ def _describe_sql_groups(fact: Any) -> Iterator[str]:
     if not instances:
         yield "The plan has no SQL managed instances."
         return
-    databases = counted(sum(len(instance["databases"]) for instance in instances), "database")
-    names = listed(instance["name"] for instance in instances)
+    databases = format_count(sum(len(instance["databases"]) for instance in instances), "database")
+    names = join_names(instance["name"] for instance in instances)
     yield f"SQL instances that will use {fact['target']}: {names} ({databases})."
     for note in dict.fromkeys(
         instance["protector"] for instance in instances if "protector" in instance
     ):
-        names = listed(
+        names = join_names(
             instance["name"] for instance in instances if instance.get("protector") == note
         )
         yield f"TDE protector of {names}: {note}."
@@ -367,7 +367,7 @@ def _describe_reseed(fact: Any) -> Iterator[str]:
         if dropped := [
             database_id.rpartition("/managedInstances/")[2] for database_id in reseed["drop"]
         ]:
-            yield f"Permanently drops {listed(dropped).replace('/databases/', '/')}."
+            yield f"Permanently drops {join_names(dropped).replace('/databases/', '/')}."
             yield "The run first gives them time to heal, which can take an hour or more."
         verb = "Deletes and recreates" if reseed["delete_group_first"] else "Creates"
         yield f"{verb} the failover group {group}, from {primary} to {secondary}."
@@ -378,7 +378,7 @@ def _describe_changes(fact: Any) -> Iterator[str]:
     yield f"Changes to {fact['hsm']} and its users:"
     yield from (f"- {change}" for change in fact["changes"])
     if fact.get("new"):
-        yield f"NEW, not in the kit that an owner signed: {listed(fact['new'])}."
+        yield f"NEW, not in the kit that an owner signed: {join_names(fact['new'])}."
     yield from (f"The run can't restore {resource}." for resource in fact["left_to_people"])
     yield (
         "To leave an item out, reject this request. The operator then starts again with"
@@ -392,7 +392,7 @@ def _describe_accepted_missing(fact: Any) -> Iterator[str]:
 
 def _describe_abandoned_hsm(fact: Any) -> Iterator[str]:
     yield f"{fact['name']} was left by run {fact['run']} ({fact['ended']})."
-    yield f"Its administrators are {listed(fact['administrators'])}."
+    yield f"Its administrators are {join_names(fact['administrators'])}."
     yield f"It has {'its' if fact['domain'] else 'no'} security domain."
 
 

@@ -7,17 +7,17 @@ from contextlib import closing
 import click
 
 from drengine.app.ceremony.combiner import Collector, check_witness, finished_result, open_session
-from drengine.app.ceremony.mailbox import Mailbox, Need
-from drengine.app.kit.messages import Reply
+from drengine.app.ceremony.mailbox import Mailbox, NeededCeremony
+from drengine.app.kit.messages import ReplyKind
 from drengine.app.status.command_prefix import for_someone_else
 from drengine.ceremony.documents.result import CeremonyResult
 from drengine.ceremony.documents.spoken import blob_words, exchange_digest
-from drengine.ceremony.session.session import SWAP_TEXT, Session
+from drengine.ceremony.session.session import SWAP_TEXT, CeremonySession
 from drengine.ceremony.workers.keeper import KeyProcess
 from drengine.cli import output
 from drengine.cli.asking import show_mistake
 from drengine.cli.ceremony.guided import questions
-from drengine.cli.ceremony.open import catch_ends
+from drengine.cli.ceremony.open import interrupt_on_termination
 from drengine.errors import CeremonyError, DrError
 from drengine.kit.config import CONNECTED
 from drengine.model.canonical import sha256_hex
@@ -28,7 +28,7 @@ _REQUEST_NAME = "the operator's request"
 
 def guide_combiner(mailbox: Mailbox, name: str, *, again: bool) -> int:
     """Hold ceremonies until one has a result for the run's current exchange certificate."""
-    catch_ends()
+    interrupt_on_termination()
     need = questions.wait_for(
         mailbox, mailbox.refresh, "Waiting for the operator's request.", _REQUEST_NAME
     )
@@ -62,7 +62,7 @@ def guide_combiner(mailbox: Mailbox, name: str, *, again: bool) -> int:
     return 0
 
 
-def _ask_witness(mailbox: Mailbox, name: str, need: Need) -> str:
+def _ask_witness(mailbox: Mailbox, name: str, need: NeededCeremony) -> str:
     """Prompt until the witness is acceptable. Outside an incident, the name may be empty."""
     is_required = need.run_class == "incident"
     question = f"Name of the witness who watches you{'' if is_required else ' (optional)'}"
@@ -77,7 +77,7 @@ def _ask_witness(mailbox: Mailbox, name: str, need: Need) -> str:
             return witness
 
 
-def _confirm_swap(key_process: KeyProcess, need: Need) -> bool:
+def _confirm_swap(key_process: KeyProcess, need: NeededCeremony) -> bool:
     """Ask whether the one-time key of an incident may be swapped to disk; "no" aborts.
 
     Returns False if there is no need to ask.
@@ -88,14 +88,14 @@ def _confirm_swap(key_process: KeyProcess, need: Need) -> bool:
     return click.confirm("Continue anyway? The evidence will say so.", abort=True, err=True)
 
 
-def _confirm_certificate(mailbox: Mailbox) -> Need:
+def _confirm_certificate(mailbox: Mailbox) -> NeededCeremony:
     """Wait for the new HSM's exchange certificate, and have its words confirmed by voice."""
 
-    def need_with_certificate() -> Need | None:
+    def need_with_certificate() -> NeededCeremony | None:
         need = mailbox.refresh()
         return need if need and need.certificate else None
 
-    def needs_by_digest() -> dict[str, Need]:
+    def needs_by_digest() -> dict[str, NeededCeremony]:
         need = need_with_certificate()
         return {exchange_digest(need.exchange): need} if need else {}
 
@@ -112,7 +112,7 @@ def _confirm_certificate(mailbox: Mailbox) -> Need:
     )
 
 
-def _collect_shares(mailbox: Mailbox, session: Session) -> bool:
+def _collect_shares(mailbox: Mailbox, session: CeremonySession) -> bool:
     """Collect shares until the blob is created. Return False if the certificate has changed.
 
     Raises:
@@ -123,7 +123,7 @@ def _collect_shares(mailbox: Mailbox, session: Session) -> bool:
 
     def announce() -> None:
         file = mailbox.save("ceremony-request.json", request.to_bytes())
-        collector.is_sent = mailbox.send(Reply.CEREMONY_REQUEST, request.to_bytes())
+        collector.is_sent = mailbox.send(ReplyKind.CEREMONY_REQUEST, request.to_bytes())
         output.talk(f"✓ The words match. The ceremony for {request.target} is open.")
         recipients = "Custodians who can't reach the kit" if collector.is_sent else "The custodians"
         output.talk(f"  {recipients} need this file:\n  {file}")
@@ -159,14 +159,16 @@ def _confirm_unenrolled(name: str) -> bool:
     return click.confirm(f"Did {name} give you this share?", err=True)
 
 
-def _send_result(mailbox: Mailbox, need: Need, result: CeremonyResult) -> None:
+def _send_result(mailbox: Mailbox, need: NeededCeremony, result: CeremonyResult) -> None:
     """Save the result, send it through the kit if possible, and show the blob's words."""
     file = mailbox.save("ceremony-result.json", result.to_bytes())
     output.say(f"✓ Created the restore blob for {need.target}.")
     if need.rejected:
         deliver = command("drengine deliver {} {} FILE", need.run, need.step)
         output.say(f"Next: send this file to {need.operator}, who runs: {deliver}")
-    elif mailbox.channel == CONNECTED and mailbox.send(Reply.CEREMONY_RESULT, result.to_bytes()):
+    elif mailbox.channel == CONNECTED and mailbox.send(
+        ReplyKind.CEREMONY_RESULT, result.to_bytes()
+    ):
         output.say("✓ Sent through the kit. If it doesn't arrive, send this file:")
     else:
         output.say(f"Next: take this file to {need.operator}, who saves it next to request.json:")

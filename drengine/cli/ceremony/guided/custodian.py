@@ -9,12 +9,12 @@ from typing import NamedTuple
 import click
 
 from drengine.app.ceremony.custodian import Requests, enrolment_of, send_share
-from drengine.app.ceremony.mailbox import Mailbox, Need
-from drengine.app.ceremony.own_files import OwnFiles, own_files, remember
+from drengine.app.ceremony.mailbox import Mailbox, NeededCeremony
+from drengine.app.ceremony.own_files import OwnFiles, own_files, remember_own_files
 from drengine.app.kit.join import signing_key_file
 from drengine.ceremony.documents.register import Enrolment
 from drengine.ceremony.documents.request import CeremonyRequest
-from drengine.ceremony.register.enroll import Keys, check
+from drengine.ceremony.register.enroll import Keys, prove_possession
 from drengine.ceremony.workers.hardening import harden
 from drengine.ceremony.workers.messages import KeySource
 from drengine.cli import output
@@ -90,7 +90,7 @@ def guide_custodian(mailbox: Mailbox, name: str) -> int:
     return 0
 
 
-def _matches_operator_request(request: CeremonyRequest, need: Need | None) -> bool:
+def _matches_operator_request(request: CeremonyRequest, need: NeededCeremony | None) -> bool:
     """Return whether the combiner's request agrees with the operator's, which the custodian saw."""
     if not need:
         return False
@@ -151,7 +151,7 @@ def _unlock_keys(mailbox: Mailbox, files: OwnFiles, enrolment: Enrolment | None)
         custodian_key = files.holder(custodian_secret or passphrase)
         keys = Keys(custodian_key, KeySource(Path(files.signing_key), None, passphrase))
         try:
-            proof = check(keys, at_ms=home.clock().now_ms())
+            proof = prove_possession(keys, at_ms=home.clock().now_ms())
         except ShareError as error:
             if not error.locked_file:
                 raise
@@ -165,6 +165,6 @@ def _unlock_keys(mailbox: Mailbox, files: OwnFiles, enrolment: Enrolment | None)
             f"{files.signing_key} is not the signing key that you enrolled",
             hint="Run 'drengine join --custodian-key FILE' again, and ask an owner to admit you.",
         )
-    remember(home, **asdict(files))
+    remember_own_files(home, **asdict(files))
     output.talk("✓ Your custodian key works. Your share has not been opened.")
     return _UnlockedKeys(keys, proof.holder.encrypted)

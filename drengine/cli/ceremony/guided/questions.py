@@ -11,14 +11,14 @@ from typing import Final, TypeVar
 import click
 
 from drengine.app.ceremony.mailbox import Mailbox
-from drengine.app.ceremony.own_files import checked_domain, own_files, remember
-from drengine.app.kit.people import members
+from drengine.app.ceremony.own_files import own_files, read_expected_domain, remember_own_files
+from drengine.app.kit.people import list_members
 from drengine.ceremony.documents.spoken import compare_words
 from drengine.cli import output
 from drengine.cli.asking import show_mistake
 from drengine.errors import DrError
 from drengine.system import has_input
-from drengine.text import one_line, unquoted
+from drengine.text import one_line, strip_quotes
 
 T = TypeVar("T")
 
@@ -39,8 +39,8 @@ def find_domain(mailbox: Mailbox) -> bytes:
     while domain is None:
         path = Path(remembered_path) if remembered_path else _ask_for_domain(mailbox)
         try:
-            domain = checked_domain(path, mailbox.domain)
-            remember(kit.home, sd_file=path)
+            domain = read_expected_domain(path, mailbox.domain)
+            remember_own_files(kit.home, sd_file=path)
         except DrError as error:
             show_mistake(error)
             remembered_path = ""
@@ -64,7 +64,7 @@ def _where_to_get_domain(mailbox: Mailbox) -> Iterator[str]:
     )
     # `domain_shown` refers to the kit's file, but a run can ask for another one.
     is_kit_domain = mailbox.kit.content.domain["sha256"] == mailbox.domain
-    for person in members(mailbox.kit):
+    for person in list_members(mailbox.kit):
         if person.custodian:
             contact = f" ({person.contact})" if person.contact else ""
             state = "is a custodian"
@@ -139,12 +139,12 @@ def _take_pasted_file(mailbox: Mailbox, typed: str) -> bool:
     path = _parse_pasted_path(typed)
     if not os.path.isfile(path):  # noqa: PTH113 - never raises
         return False
-    mailbox.carry(path)
+    mailbox.read_transferred_file(path)
     return True
 
 
 def _parse_pasted_path(typed: str) -> Path:
-    text = unquoted(typed.strip())
+    text = strip_quotes(typed.strip())
     if not os.path.lexists(text):
         text = text.replace("\\ ", " ")  # as a terminal pastes a dragged file
     return Path(os.path.expanduser(text)).absolute()  # noqa: PTH111 - never raises

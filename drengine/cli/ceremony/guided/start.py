@@ -9,7 +9,7 @@ import click
 
 from drengine.app.ceremony.combiner import words_to_approve
 from drengine.app.ceremony.custodian import is_custodian
-from drengine.app.ceremony.mailbox import Mailbox, Need
+from drengine.app.ceremony.mailbox import Mailbox, NeededCeremony
 from drengine.app.decisions.waiting import OpenGate, open_gates
 from drengine.app.home import Home
 from drengine.app.kit.carried import open_with_files
@@ -52,7 +52,7 @@ def guide(
     with open_with_files(home, kit, SignIn(auth), Terminal(home), files, offline=offline) as opened:
         mailbox = Mailbox(opened)
         for file in files:
-            mailbox.carry(file)
+            mailbox.read_transferred_file(file)
         needs = mailbox.needs()
         part = "custodian" if is_custodian(mailbox, me.name) else "combiner"
         # If the kit can't be read, a ceremony may be waiting that this machine doesn't know of.
@@ -76,7 +76,7 @@ def guide(
 
 
 def _list_ceremonies(
-    mailbox: Mailbox, needs: list[Need], part: str, name: str, output_format: str
+    mailbox: Mailbox, needs: list[NeededCeremony], part: str, name: str, output_format: str
 ) -> int:
     """Print the ceremonies that are waiting or, if there are none, what else concerns `name`."""
     words_by_hsm = {} if needs else words_to_approve(mailbox)
@@ -98,7 +98,7 @@ def _list_ceremonies(
         lines.append("Next: run 'drengine ceremony' in a terminal.")
     else:
         lines.append("No ceremony is waiting. If you have a file: drengine ceremony --file FILE")
-    return output.result(output_format, "drengine/ceremonies/v1", facts, *lines)
+    return output.print_result(output_format, "drengine/ceremonies/v1", facts, *lines)
 
 
 def _unconfirmed_gates(mailbox: Mailbox) -> list[OpenGate]:
@@ -127,7 +127,7 @@ def _first_approval_advice(gates: list[OpenGate], name: str) -> str:
     return "\n".join([*lines, "  After that approval, run again: drengine ceremony"])
 
 
-def _describe_need(mailbox: Mailbox, need: Need) -> str:
+def _describe_need(mailbox: Mailbox, need: NeededCeremony) -> str:
     banner = output.banner(need.run_class, lab=mailbox.kit.home.lab is not None)
     text = f"{banner}  {need.operator} needs a restore blob for {need.target} (run {need.root})."
     if need.rejected:
@@ -137,7 +137,7 @@ def _describe_need(mailbox: Mailbox, need: Need) -> str:
     return text
 
 
-def _choose_ceremony(mailbox: Mailbox, needs: list[Need]) -> Need | None:
+def _choose_ceremony(mailbox: Mailbox, needs: list[NeededCeremony]) -> NeededCeremony | None:
     """Show the waiting ceremonies, and ask for one if there are several; None if there is none."""
     if not needs:
         return None

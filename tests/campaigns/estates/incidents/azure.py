@@ -15,7 +15,7 @@ from campaigns.estates.teams import Teams
 from campaigns.estates.truth import Truth, read_truth
 from drengine.drills.timekeeper import SteppedClock
 from drengine.lab import commands
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.consumers import disk_sets
 from drengine.lab.hsm import roles
 from drengine.lab.spec import MAIN, STANDBY
@@ -64,7 +64,7 @@ class Azure:
         """Let days pass. Instances check their keys only in the first hour, to save time."""
         until_ms = self.clock.now_ms() + days * _DAY_MS
         self.wait(minutes=60)
-        LabClock(self.home / "clock.json").set(now_ms=until_ms)
+        LabHomeClock(self.home / "clock.json").set(now_ms=until_ms)
         self.wait(minutes=1)
 
     def rotate_key(self) -> None:

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from drengine.app.status.view import Follower, RunView
+from drengine.app.status.view import RunFollower, RunView
 from drengine.app.status.waits import RESTORE_BLOB
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.ids import RunId
@@ -54,7 +54,7 @@ class Journal:
         self._gates: dict[tuple[str, str], PassedGate] = {}
         self._home, self._stack = home, stack
         self._store: SqliteStore | None = None
-        self._followers: dict[RunId, Follower] = {}
+        self._followers: dict[RunId, RunFollower] = {}
 
     @property
     def runs(self) -> list[RunView]:
@@ -75,7 +75,7 @@ class Journal:
                 return
             self._store = self._stack.enter_context(SqliteStore(self._home))
         for row in reversed(self._store.roots(routine=False)):
-            follower = self._followers.setdefault(row.run, Follower(self._store, row.run))
+            follower = self._followers.setdefault(row.run, RunFollower(self._store, row.run))
             if follower.view.states and follower.view.root.status.is_over:
                 continue
             for _, record in follower.advance():

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.app.decisions.approve import Answer, check_answer, decide, withdraw
+from drengine.app.decisions.approve import GateAnswer, check_answer, decide, withdraw
 from drengine.app.decisions.question import read_question
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.errors import GuardError, InputError
 from drengine.model.records import RecordType as R
 
-APPROVAL = Answer("approve", Person("ada", "security-officer"), "checked")
+APPROVAL = GateAnswer("approve", ActingPerson("ada", "security-officer"), "checked")
 
 
 def question_of(place):
@@ -63,7 +63,9 @@ def test_an_approval_can_be_withdrawn(home, place):
     decide(home, place.store, question_of(place), APPROVAL, ada.signer)
     place.record_signals()
     assert place.gate.approvers == ("approver:ada",)
-    withdraw(home, place.store, question_of(place), Person("ada"), "doubts", lambda: ada.signer)
+    withdraw(
+        home, place.store, question_of(place), ActingPerson("ada"), "doubts", lambda: ada.signer
+    )
     record = place.record_signals()
     assert (record.type, record.actor, place.gate) == (R.GATE_VOIDED, "approver:ada", None)
 
@@ -73,4 +75,4 @@ def test_no_key_is_opened_to_withdraw_an_approval_that_was_never_given(home, pla
         pytest.fail("asked for a passphrase")
 
     with pytest.raises(InputError, match="no approval to take back"):
-        withdraw(home, place.store, question_of(place), Person("ada"), "doubts", open_signer)
+        withdraw(home, place.store, question_of(place), ActingPerson("ada"), "doubts", open_signer)

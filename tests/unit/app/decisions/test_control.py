@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from drengine.app.decisions.control import cancel_run, pause_run
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.status.view import read_run
 from drengine.errors import InputError
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunStatus
 
-DANA = Person("dana")
+DANA = ActingPerson("dana")
 
 
 def test_a_pause_is_recorded_with_its_operator_and_reason(home, place):

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.app.decisions.approve import Answer
+from drengine.app.decisions.approve import GateAnswer
 from drengine.app.decisions.offline import export_request, read_request, read_signed, sign_request
 from drengine.app.decisions.question import read_question
 from drengine.app.decisions.signed import submit_signed
-from drengine.app.decisions.submit import Person
+from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.errors import InputFileError
 from drengine.model.records import RecordType as R
@@ -24,7 +24,7 @@ def request_file(home, place, tmp_path):
 def test_a_signed_request_file_counts_once(home, place, request_file, tmp_path):
     request, out = read_request(request_file), tmp_path / "signed.json"
     assert request.asked == place.asked()
-    answer = Answer("approve", Person("ada", "security-officer"))
+    answer = GateAnswer("approve", ActingPerson("ada", "security-officer"))
     now_ms = place.clock.now
     sign_request(request, answer, place.people[0].signer, out, at_ms=now_ms, valid_ms=3_600_000)
     first = submit_signed(home, place.store, *read_signed(out))

@@ -15,7 +15,7 @@ from drengine.app.decisions.offline import RequestFile
 from drengine.app.decisions.prose import describe_request
 from drengine.model.canonical import sha256_hex
 from drengine.model.hsm_roles import CRYPTO_USER
-from drengine.model.records import excerpted
+from drengine.model.records import with_excerpts
 from drengine.trust.approval import Asked
 
 RECORDED = Path(__file__).parents[3] / "replay" / "7725837a"
@@ -29,7 +29,7 @@ def prose(facts=None, **shown):
 
 
 def text(facts=None, **shown):
-    return "\n".join(prose(facts, **shown).marked())
+    return "\n".join(prose(facts, **shown).lines_with_symbols())
 
 
 def groups(*instances):
@@ -68,7 +68,7 @@ def test_every_destroyed_key_administrator_and_command_is_named():
 
 
 def test_a_list_that_the_request_has_only_in_part_is_a_warning():
-    facts = excerpted({"target-keys": {"names": ["k" * 100] * 400}}, sha256_hex)
+    facts = with_excerpts({"target-keys": {"names": ["k" * 100] * 400}}, sha256_hex)
     (warning,) = prose(facts).warnings
     assert facts["target-keys"]["names"]["sha256"] in warning
 
@@ -95,13 +95,15 @@ def test_no_text_of_a_request_can_move_the_cursor_or_begin_a_line():
     bad = "a\x1b[2J\n\u202eb"
     finding = {"rule": "r", "severity": "unknown", "message": bad}
     found = prose({bad: bad, **groups({**INSTANCE, "name": bad})}, ask=bad, findings=[finding])
-    assert all(line.isprintable() for line in (*found.marked(), found.question))
+    assert all(line.isprintable() for line in (*found.lines_with_symbols(), found.question))
     assert len(found.failed_checks) == 1
 
 
 def test_a_long_list_is_named_in_full_only_from_the_document_that_the_excerpt_signs():
     names, kept = [f"{n:0100}" for n in range(400)], []
-    facts = excerpted({"target-keys": {"names": names}}, lambda d: kept.append(d) or sha256_hex(d))
+    facts = with_excerpts(
+        {"target-keys": {"names": names}}, lambda d: kept.append(d) or sha256_hex(d)
+    )
     asked, document = Asked("r-1", "", "incident", False, "go", 1, "", "", facts), kept[0].decode()
     assert names[-1] in RequestFile(asked, {}, [document]).prose.lines[0]
     assert RequestFile(asked, {}, [document.replace(names[-1], "other")]).prose.warnings

@@ -10,11 +10,11 @@ import pytest
 from support.kits import CONFIG, GROUP, Site, first_content, signer
 
 from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, missing_members
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitUse
 from drengine.app.library import find_shipped
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest
-from drengine.app.recover.find_options import RecoverRequest, find_ways
+from drengine.app.recover.find_options import RecoverRequest, find_options
 from drengine.app.recover.options import REBUILD, TAKE_OVER, UNDELETE, AzureState
 from drengine.app.recover.plan_request import plan_request
 from drengine.app.recover.reader import AzureReader
@@ -59,7 +59,7 @@ def site_with(folder, runbook=""):
 
 
 def filled(site, runbook, *, use_shipped=False, **inputs):
-    with site.open("empty", Use.READ, words=site.words) as kit:
+    with site.open("empty", KitUse.READ, words=site.words) as kit:
         request = PlanRequest(runbook, RunClass.INCIDENT, inputs)
         return with_kit(kit, request, use_shipped=use_shipped)
 
@@ -127,7 +127,7 @@ def test_recover_takes_the_signed_runbook_and_an_inventory_from_before_the_loss(
     monkeypatch.setattr(AzureReader, "read", lambda *_: azure)
     nobody = (SignIn(), TerminalQuestions.for_format("json"))
     with site_with(tmp_path, OWN).open() as kit:
-        situation = find_ways(kit.home, RecoverRequest(inputs={"ticket": "7"}, kit=kit), *nobody)
+        situation = find_options(kit.home, RecoverRequest(inputs={"ticket": "7"}, kit=kit), *nobody)
         request = plan_request(kit.home, situation, *nobody).request
     assert (request.runbook.text.decode(), request.inputs["ticket"], day_of(request)) == (
         OWN,

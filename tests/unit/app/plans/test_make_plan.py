@@ -42,7 +42,7 @@ def plan(tmp_path, monkeypatch, warnings):
     @asynccontextmanager
     async def signed_in(_home, sign_in, _reporter, **_):
         where = CloudIdentity("AzureCloud", "t", sign_in.subscription, "p")
-        yield SimpleNamespace(cloud=Mock(), where=where, warnings=tuple(warnings))
+        yield SimpleNamespace(cloud=Mock(), identity=where, warnings=tuple(warnings))
 
     monkeypatch.setattr("drengine.app.plans.make_plan.signed_in", signed_in)
 

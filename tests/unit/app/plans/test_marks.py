@@ -11,12 +11,12 @@ from support.kits import CONFIG, GROUP, Site, first_content, signer
 
 from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, missing_members
 from drengine.app.decisions.prose import describe_request
-from drengine.app.init.draft import Draft, with_inventory
+from drengine.app.init.draft import KitDraft, with_inventory
 from drengine.app.kit.inventories import put_inventory
-from drengine.app.kit.people import advice
+from drengine.app.kit.people import safety_advice
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest
-from drengine.app.recover.find_options import RecoverRequest, find_ways
+from drengine.app.recover.find_options import RecoverRequest, find_options
 from drengine.app.recover.options import REBUILD, AzureState
 from drengine.app.recover.plan_request import plan_request
 from drengine.app.recover.reader import AzureReader
@@ -24,7 +24,7 @@ from drengine.app.sign_in import SignIn
 from drengine.cli.recover.operator import TerminalQuestions
 from drengine.errors import InputError
 from drengine.model.cloud import DeletedHsm
-from drengine.model.known import known_in, parties_among
+from drengine.model.known import entries_to_sign, parties_among
 from drengine.model.marks import UNSIGNED, Mark, MarkKind, summarize_marks
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass
@@ -46,7 +46,7 @@ def inventory(day=1, roles=(ROLE,), **hsm):
     }
 
 
-KNOWN = known_in(inventory())
+KNOWN = entries_to_sign(inventory())
 
 
 def site_with(folder, newest, known=KNOWN):
@@ -72,7 +72,7 @@ def recover(monkeypatch):
 
     def plan(site, config=None, **request):
         with site.open(config=config) as kit:
-            situation = find_ways(kit.home, RecoverRequest(kit=kit, **request), *nobody)
+            situation = find_options(kit.home, RecoverRequest(kit=kit, **request), *nobody)
             return situation, plan_request(kit.home, situation, *nobody)
 
     return plan
@@ -110,8 +110,8 @@ def test_a_kit_of_the_release_marks_only_what_it_can_compare_and_says_how_to_sig
         f"NOT COMPARED: the inventory's roles of known principals, {why}",
         f"{NEW}role assignment reader on /keys for eve",
     ]
-    assert [*advice(site.content)][-1].endswith("an owner signs them with: drengine init")
-    assert not any("firewall" in text for text in advice(replace(site.content, known=KNOWN)))
+    assert [*safety_advice(site.content)][-1].endswith("an owner signs them with: drengine init")
+    assert not any("firewall" in text for text in safety_advice(replace(site.content, known=KNOWN)))
 
 
 def test_a_named_inventory_is_marked_unless_the_kit_has_a_signature_for_it(tmp_path):
@@ -180,7 +180,7 @@ def test_each_gate_warns_of_the_marks_that_concern_it(gate, facts, expected):
 @pytest.mark.parametrize(("taken", "is_known"), [(inventory(network={}), False), (None, True)])
 def test_init_forgets_a_removed_rule_unless_it_can_take_no_inventory(monkeypatch, taken, is_known):
     monkeypatch.setattr("drengine.app.init.find.take_inventory", lambda *_: taken)
-    draft = with_inventory(None, Draft(first_content(known=KNOWN), None), None)
+    draft = with_inventory(None, KitDraft(first_content(known=KNOWN), None), None)
     assert ("firewall rule 192.0.2.0/24" in draft.content.known) == is_known
 
 

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.app.recover.compare import Loss, find_conditions
-from drengine.app.recover.documents import Documents
+from drengine.app.recover.compare import AssessedLoss, find_conditions
+from drengine.app.recover.documents import RecoveryDocuments
 from drengine.app.recover.duration import Conditions, time_to_key
-from drengine.app.recover.fill import Proposal
+from drengine.app.recover.fill import PlanProposal
 from drengine.app.recover.options import (
     CATCH_UP,
     REBUILD,
@@ -18,7 +18,7 @@ from drengine.app.recover.options import (
     UNDELETE,
     AzureState,
     LostHsm,
-    Way,
+    RecoveryOption,
 )
 from drengine.errors import NotAuthorized
 from drengine.model.plan import CloudIdentity
@@ -33,12 +33,14 @@ def conditions(policy, why_not="", hsm=None, **given):
         return policy(new)
 
     cloud = SimpleNamespace(subscription=SimpleNamespace(policies_against=policies_against))
-    session = SimpleNamespace(cloud=cloud, where=WHERE)
+    session = SimpleNamespace(cloud=cloud, identity=WHERE)
     reader = SimpleNamespace(read=lambda _, read: asyncio.run(read(session)))
-    proposal = Proposal(LostHsm("prod", None, None, None), given, known_id=ID)
+    proposal = PlanProposal(LostHsm("prod", None, None, None), given, known_id=ID)
     inventory = {"hsm": {"location": "westeurope", **(hsm or {})}}
-    loss = Loss(AzureState(WHERE), proposal, Documents("prod"), inventory, (), RunClass.INCIDENT, 0)
-    return find_conditions(reader, loss, [Way(REBUILD, "", why_not)])
+    loss = AssessedLoss(
+        AzureState(WHERE), proposal, RecoveryDocuments("prod"), inventory, (), RunClass.INCIDENT, 0
+    )
+    return find_conditions(reader, loss, [RecoveryOption(REBUILD, "", why_not)])
 
 
 def protected(new):

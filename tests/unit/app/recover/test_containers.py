@@ -8,7 +8,7 @@ from typing import Any
 from drengine.app.plans.choose_inventory import ChosenInventory
 from drengine.app.recover import documents
 from drengine.app.recover.backups import choose_backup
-from drengine.app.recover.documents import Documents
+from drengine.app.recover.documents import RecoveryDocuments
 from drengine.model.backup_folders import folder_time_ms, secondary_url
 from drengine.model.ids import RunId
 from drengine.model.lineage import Lineage
@@ -21,7 +21,7 @@ def test_the_next_loss_reads_the_container_that_took_the_closing_backup(monkeypa
     monkeypatch.setattr(documents, "is_check", lambda _: False)
     store: Any = SimpleNamespace(read=lambda _: (), has_object=lambda _: False)
     inputs = {"source_hsm": "old", "target_hsm": "new", "target_container_url": OTHER}
-    old, new = Documents("old"), Documents("new")
+    old, new = RecoveryDocuments("old"), RecoveryDocuments("new")
     for one in (old, new):
         one._add_run(store, RunId("r-1"), {**inputs, "container_url": secondary_url(FIRST)})
     assert (old.container_url, new.container_url) == (FIRST, OTHER)
@@ -29,7 +29,7 @@ def test_the_next_loss_reads_the_container_that_took_the_closing_backup(monkeypa
 
 def test_the_newest_recorded_backup_before_the_loss_is_chosen_and_no_restore_point():
     ended = {folder: (folder_time_ms(folder) or 0) + 60_000 for folder in (POINT, OLD, NEW)}
-    found = Documents(
+    found = RecoveryDocuments(
         "new",
         inventories=[ChosenInventory("i", ended[OLD], {}, {}, [OTHER], [OLD])],
         reported=[(OTHER, folder, ended[folder]) for folder in (POINT, NEW)],

@@ -8,26 +8,31 @@ from types import SimpleNamespace
 import pytest
 
 from drengine.app.recover.backups import Backup
-from drengine.app.recover.compare import Loss, OptionComparison, failovers_after, outcomes
+from drengine.app.recover.compare import (
+    AssessedLoss,
+    OptionComparison,
+    failovers_after,
+    predict_outcomes,
+)
 from drengine.app.recover.coverage import (
     KeyHistory,
     KeyInUse,
-    in_backup,
+    backup_coverage,
     keys_in_use,
-    on_standby,
     refine_by_age,
+    standby_coverage,
     with_recorded_roles,
 )
-from drengine.app.recover.documents import Documents
-from drengine.app.recover.fill import Proposal
+from drengine.app.recover.documents import RecoveryDocuments
+from drengine.app.recover.fill import PlanProposal
 from drengine.app.recover.options import (
     CATCH_UP,
     REBUILD,
     TAKE_OVER,
     AzureState,
     LostHsm,
-    best_way,
-    ways_back,
+    best_option,
+    list_options,
     with_coverage,
     with_unreachable_standby,
 )
@@ -77,14 +82,14 @@ def compared(needs, *, backup, inventory, versions=(V1,), **more):
     """Return the ways for a backup and an inventory of these times; None stands for none."""
     known = history(inventory)
     read = {} if versions is None else {"tde": versions}
-    spare = refine_by_age(on_standby(needs, read, 0), known, REFRESHED * HOUR)
+    spare = refine_by_age(standby_coverage(needs, read, 0), known, REFRESHED * HOUR)
     folder = backup and Backup("folder", backup * HOUR, backup * HOUR + 1000, 9)
-    stored = in_backup(needs, folder, known)
-    return with_coverage(ways_back(LOST), LOST, spare, folder, stored, **more)
+    stored = backup_coverage(needs, folder, known)
+    return with_coverage(list_options(LOST), LOST, spare, folder, stored, **more)
 
 
 def chosen(ways):
-    return best_way([one for one in ways if not one.why_not])
+    return best_option([one for one in ways if not one.why_not])
 
 
 def test_a_standby_that_cannot_be_reached_says_so_and_is_first_only_without_a_backup():
@@ -171,12 +176,12 @@ def test_a_key_is_needed_by_every_kind_of_user_unless_it_is_switched_or_written_
 def test_what_a_way_leaves_behind_and_what_was_not_searched_is_reported(capsys):
     role = {"scope": "/keys/tde", "role": CRYPTO_SERVICE_USER, "principal": "stranger"}
     users = with_recorded_roles(KeyUsers((), ("s",), host=HOST), {"roles": [role]}, "me")
-    ways, proposal = compared([NEW], backup=30, inventory=31), Proposal(LOST, {})
+    ways, proposal = compared([NEW], backup=30, inventory=31), PlanProposal(LOST, {})
     comparison = OptionComparison(ways, users, [NEW], is_quick=True)
     azure = AzureState(CloudIdentity("AzureCloud", "t", "s", "p"), users=users)
-    loss = Loss(azure, proposal, Documents("prod"), {}, (), RunClass.INCIDENT, 0)
-    found, searched = outcomes(loss, comparison), comparison.user_search
-    by_runbook = {one.way.runbook: one for one in found}
+    loss = AssessedLoss(azure, proposal, RecoveryDocuments("prod"), {}, (), RunClass.INCIDENT, 0)
+    found, searched = predict_outcomes(loss, comparison), comparison.user_search
+    by_runbook = {one.option.runbook: one for one in found}
     assert by_runbook[TAKE_OVER].at_risk.certain == ["mi (key tde/v2)"]
     assert by_runbook[CATCH_UP].at_risk.certain == []
     takes = [by_runbook[one].key_back_after_ms for one in (TAKE_OVER, CATCH_UP, REBUILD)]
@@ -184,7 +189,11 @@ def test_what_a_way_leaves_behind_and_what_was_not_searched_is_reported(capsys):
     assert (searched.whole_tenant, len(searched.gaps)) == (False, 1)
     show_situation(
         SimpleNamespace(
-            proposal=proposal, outcomes=found, chosen=chosen(ways), users=searched, earlier=()
+            proposal=proposal,
+            outcomes=found,
+            chosen=chosen(ways),
+            users=searched,
+            already_recovered=(),
         )
     )
     said = capsys.readouterr().out

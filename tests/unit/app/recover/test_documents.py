@@ -9,7 +9,7 @@ import pytest
 
 from drengine.app.plans.choose_inventory import ChosenInventory
 from drengine.app.recover import documents as documents_module
-from drengine.app.recover.documents import Documents, Domain, choose_domain
+from drengine.app.recover.documents import Domain, RecoveryDocuments, choose_domain
 from drengine.app.recover.fill import (
     report_unusable,
 )
@@ -28,7 +28,7 @@ def test_documents_are_known_by_their_content_whatever_their_names_and_encoding(
     (tmp_path / "a" / "b" / "list").write_text(json.dumps(inventory), "utf-16")
     (tmp_path / "cut.json").write_text(json.dumps(inventory)[:-9])
     (tmp_path / "other.json").write_text(json.dumps({**inventory, "hsm": {"name": "prod-dr"}}))
-    found = Documents("PROD")
+    found = RecoveryDocuments("PROD")
     found.add_folders([tmp_path])
     assert [(Path(one.path).name, one.containers) for one in found.inventories] == [
         ("list", [CONTAINER])
@@ -48,7 +48,7 @@ def test_damaged_documents_are_named(tmp_path: Path, capsys: pytest.CaptureFixtu
     }
     for name, text in files.items():
         (tmp_path / name).write_text(text)
-    found = Documents("prod")
+    found = RecoveryDocuments("prod")
     found.add_folders([tmp_path])
     assert [Path(one.split(": ")[0]).name for one in found.unusable] == [
         *("cut.json", "lacks.json", "list.json", "sd.json", "wrong-sd.json")
@@ -73,7 +73,7 @@ def test_where_too_many_files_end_the_search_is_told(tmp_path: Path, monkeypatch
     monkeypatch.setattr(documents_module, "_MAX_FILES", 2)
     for name in "abcd":
         (tmp_path / name).touch()
-    found = Documents("prod")
+    found = RecoveryDocuments("prod")
     found.add_folders([tmp_path])
     assert found.unusable == [f"{tmp_path / 'c'} and what follows: only 2 files are looked at"]
 
@@ -89,5 +89,5 @@ def test_where_too_many_files_end_the_search_is_told(tmp_path: Path, monkeypatch
 def test_a_wrong_file_is_refused_before_anything_is_asked(tmp_path: Path, name, text, why):
     (tmp_path / "file").write_text(text)
     with pytest.raises(InputError) as caught:
-        Documents("prod").add_named({name: str(tmp_path / "file")})
+        RecoveryDocuments("prod").add_named({name: str(tmp_path / "file")})
     assert why in caught.value.message

@@ -7,13 +7,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.app.recover.documents import Documents
+from drengine.app.recover.documents import RecoveryDocuments
 from drengine.app.recover.fill import (
-    Proposal,
+    PlanProposal,
 )
-from drengine.app.recover.options import REBUILD, LostHsm, Way
-from drengine.app.recover.safeguards import earlier_recoveries, refuse_second_rebuild
-from drengine.app.status.recoveries import Kind, KnownRun
+from drengine.app.recover.options import REBUILD, LostHsm, RecoveryOption
+from drengine.app.recover.safeguards import earlier_recovery_warnings, refuse_second_rebuild
+from drengine.app.status.recoveries import IncidentRunKind, KnownRun
 from drengine.errors import GuardError
 from drengine.model.cloud import HsmDeletion
 from drengine.model.ids import RunId
@@ -32,7 +32,7 @@ def after_recovery(hours=1, run_class="incident", new="target_hsm"):
     began_ms = BEGAN_MS + hours * HOUR
     known = KnownRun(
         RunId("r-1"),
-        Kind.UNPROVED,
+        IncidentRunKind.UNPROVED,
         "ours",
         "prod",
         "prod2",
@@ -41,7 +41,7 @@ def after_recovery(hours=1, run_class="incident", new="target_hsm"):
         run_class=run_class,
         inputs={new: "prod2"},
     )
-    return Documents("prod", attempts=[known])
+    return RecoveryDocuments("prod", attempts=[known])
 
 
 @pytest.mark.parametrize("new", ["target_hsm", "standby_hsm"])
@@ -54,7 +54,9 @@ def test_an_hsm_that_a_run_has_recovered_since_the_loss_is_not_recovered_unaware
 ):
     found = after_recovery(hours, run_class, new)
     azure = SimpleNamespace(live=[SimpleNamespace(name="prod2")])
-    told = list(earlier_recoveries(azure, Proposal(LOST, {}, BEGAN), found, RunClass.INCIDENT))
+    told = list(
+        earlier_recovery_warnings(azure, PlanProposal(LOST, {}, BEGAN), found, RunClass.INCIDENT)
+    )
     assert [one.startswith("The run r-1 has recovered it already, as prod2") for one in told] == (
         [True] if is_told else []
     )
@@ -63,7 +65,9 @@ def test_an_hsm_that_a_run_has_recovered_since_the_loss_is_not_recovered_unaware
 def test_a_successor_that_is_lost_too_is_named_as_the_hsm_to_recover():
     found = after_recovery()
     azure = SimpleNamespace(live=[])
-    (told,) = earlier_recoveries(azure, Proposal(LOST, {}, BEGAN), found, RunClass.INCIDENT)
+    (told,) = earlier_recovery_warnings(
+        azure, PlanProposal(LOST, {}, BEGAN), found, RunClass.INCIDENT
+    )
     assert "no other HSM is needed" not in told
     assert told.endswith("drengine recover --hsm prod2")
 
@@ -77,6 +81,12 @@ def test_a_second_rebuild_is_planned_only_on_request_while_the_first_exists(
 ):
     found = after_recovery()
     seen = SimpleNamespace(live=[SimpleNamespace(name=name) for name in live])
-    asked = seen, Proposal(LOST, given, BEGAN), found, RunClass.INCIDENT, Way(REBUILD, "")
+    asked = (
+        seen,
+        PlanProposal(LOST, given, BEGAN),
+        found,
+        RunClass.INCIDENT,
+        RecoveryOption(REBUILD, ""),
+    )
     with pytest.raises(GuardError, match="prod2") if is_refused else nullcontext():
         refuse_second_rebuild(*asked)

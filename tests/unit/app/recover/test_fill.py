@@ -11,16 +11,16 @@ from drengine.app.library import Library, catalogue, find_document
 from drengine.app.plans.choose_inventory import ChosenInventory
 from drengine.app.recover import documents as documents_module
 from drengine.app.recover.backups import Backup
-from drengine.app.recover.documents import Documents, Domain
+from drengine.app.recover.documents import Domain, RecoveryDocuments
 from drengine.app.recover.fill import (
-    Proposal,
+    PlanProposal,
     ask_for_missing,
     fill_catch_up,
     fill_rebuild,
 )
 from drengine.app.recover.options import LostHsm
 from drengine.app.recover.restore_options import RestoreOptions
-from drengine.app.status.recoveries import Kind, KnownRun
+from drengine.app.status.recoveries import IncidentRunKind, KnownRun
 from drengine.cli.recover.operator import TerminalQuestions
 from drengine.errors import InputError
 from drengine.model.cloud import HsmDeletion
@@ -50,13 +50,13 @@ def documents(*domains):
     inventories = [
         ChosenInventory(f"i{hours}", BEGAN_MS - hours * HOUR, HSM, {}, []) for hours in (1, 5)
     ]
-    return Documents("prod", inventories, [Domain(path, path, 2, ()) for path in domains])
+    return RecoveryDocuments("prod", inventories, [Domain(path, path, 2, ()) for path in domains])
 
 
 def test_everything_is_found_and_later_backups_are_named():
-    proposal = Proposal(LOST, {}, BEGAN, subscription="S")
+    proposal = PlanProposal(LOST, {}, BEGAN, subscription="S")
     fill_rebuild(proposal, documents("sd.json"), NO_ONE, around(-2, 4, 28))
-    assert proposal.found == {
+    assert proposal.found_inputs == {
         "source_hsm": "prod",
         "sd_file": "sd.json",
         "target_hsm": "prod2",
@@ -81,9 +81,9 @@ def test_everything_is_found_and_later_backups_are_named():
     ids=["by the activity log", "by the inventory", "not where nothing can be read"],
 )
 def test_an_hsm_of_another_subscription_is_rebuilt_in_its_own_resource_group(lost, group):
-    proposal = Proposal(lost, {}, BEGAN, "mine", "/subscriptions/t/resourceGroups/h/x/prod")
+    proposal = PlanProposal(lost, {}, BEGAN, "mine", "/subscriptions/t/resourceGroups/h/x/prod")
     fill_rebuild(proposal, documents("sd.json"), NO_ONE, around(4))
-    assert proposal.found.get("resource_group") == group
+    assert proposal.found_inputs.get("resource_group") == group
 
 
 @pytest.mark.parametrize(
@@ -97,9 +97,9 @@ def test_an_hsm_of_another_subscription_is_rebuilt_in_its_own_resource_group(los
 def test_a_catch_up_reads_the_backup_with_an_identity_that_the_standby_has(identities, access):
     typed = ["recover", "--way", "mhsm-standby-catch-up"]
     standby = SimpleNamespace(name="spare", resource_group="dr", identities=identities)
-    proposal = Proposal(LOST, {}, BEGAN, command_line=typed)
+    proposal = PlanProposal(LOST, {}, BEGAN, command_line=typed)
     fill_catch_up(proposal, documents(), standby, around(4, 28))
-    assert proposal.found == {
+    assert proposal.found_inputs == {
         "source_hsm": "prod",
         "standby_hsm": "spare",
         "resource_group": "dr",
@@ -113,16 +113,16 @@ def test_a_catch_up_reads_the_backup_with_an_identity_that_the_standby_has(ident
 
 def test_what_a_person_named_is_not_replaced():
     given = {"target_hsm": "mine", "backup": "b28", "storage_sas": "env:SAS"}
-    proposal = Proposal(LOST, given, BEGAN)
+    proposal = PlanProposal(LOST, given, BEGAN)
     fill_rebuild(proposal, documents("sd.json"), NO_ONE, around(-2, 4, 28))
-    assert not proposal.found.keys() & {*given, "storage_identity"}
+    assert not proposal.found_inputs.keys() & {*given, "storage_identity"}
     assert proposal.text("backup") == "b28"
 
 
 def test_without_an_identity_the_storage_is_reached_by_the_operators_sign_in():
-    proposal = Proposal(LOST, {}, BEGAN)
+    proposal = PlanProposal(LOST, {}, BEGAN)
     fill_rebuild(proposal, documents("sd.json"), NO_ONE, around(4, identity=""))
-    assert proposal.found["storage_sas"] == "mint:user-delegation"
+    assert proposal.found_inputs["storage_sas"] == "mint:user-delegation"
 
 
 def test_a_plan_that_uses_the_hsm_of_a_cancelled_run_has_its_name_and_place():
@@ -131,7 +131,7 @@ def test_a_plan_that_uses_the_hsm_of_a_cancelled_run_has_its_name_and_place():
     found.attempts = [
         KnownRun(
             RunId("r-1"),
-            Kind.RECOVERY,
+            IncidentRunKind.RECOVERY,
             "rebuild",
             "prod",
             "new",
@@ -140,16 +140,19 @@ def test_a_plan_that_uses_the_hsm_of_a_cancelled_run_has_its_name_and_place():
             inputs=inputs,
         )
     ]
-    proposal = Proposal(LOST, {"adopt": "r-1"}, BEGAN)
+    proposal = PlanProposal(LOST, {"adopt": "r-1"}, BEGAN)
     fill_rebuild(proposal, found, NO_ONE, around(4))
-    assert (proposal.found["target_hsm"], proposal.found["location"]) == ("prod7", "northeurope")
+    assert (proposal.found_inputs["target_hsm"], proposal.found_inputs["location"]) == (
+        "prod7",
+        "northeurope",
+    )
     assert proposal.warnings == [], "the old name is for another HSM"
 
 
 def test_the_newest_backup_is_left_to_the_plan_if_no_one_knows_when_the_loss_began():
-    proposal = Proposal(LOST, {})
+    proposal = PlanProposal(LOST, {})
     fill_rebuild(proposal, documents("sd.json"), NO_ONE, around(-2, 4))
-    assert "backup" not in proposal.found
+    assert "backup" not in proposal.found_inputs
     assert "No one knows when the loss began" in proposal.warnings[0]
 
 
@@ -165,17 +168,19 @@ def test_a_security_domain_that_cannot_be_told_from_another_is_asked_for(
     monkeypatch.setattr(
         TerminalQuestions, "documents_path", lambda _, *words: asked.append(words) or next(answers)
     )
-    proposal = Proposal(LOST, {}, BEGAN)
+    proposal = PlanProposal(LOST, {}, BEGAN)
     fill_rebuild(proposal, documents("a.json", "b.json"), NO_ONE, around(4))
-    assert proposal.found["sd_file"] == str(mine)
+    assert proposal.found_inputs["sd_file"] == str(mine)
     assert asked == [("prod", ["a.json", "b.json"])] * 2
     assert f"{other} is not a security-domain file" in capsys.readouterr().err
 
 
 def test_everything_that_is_missing_is_told_at_once_with_the_command():
     runbook = Library(catalogue()).load(find_document("mhsm-full-recovery"))
-    proposal = Proposal(LOST, {"location": "westeurope"})
-    fill_rebuild(proposal, Documents("prod", domains=documents("a", "b").domains), NO_ONE, around())
+    proposal = PlanProposal(LOST, {"location": "westeurope"})
+    fill_rebuild(
+        proposal, RecoveryDocuments("prod", domains=documents("a", "b").domains), NO_ONE, around()
+    )
     with pytest.raises(InputError) as caught:
         ask_for_missing(proposal, runbook, NO_ONE, print)
     assert "not known whose they are: a, b" in caught.value.message
@@ -187,7 +192,7 @@ def test_everything_that_is_missing_is_told_at_once_with_the_command():
 def test_what_could_not_be_read_is_told_with_what_is_missing(tmp_path: Path):
     (tmp_path / "vault.ZIP").write_bytes(b"PK\x03\x04")
     runbook = Library(catalogue()).load(find_document("mhsm-full-recovery"))
-    proposal, documents = Proposal(LOST, {}, BEGAN), Documents("prod")
+    proposal, documents = PlanProposal(LOST, {}, BEGAN), RecoveryDocuments("prod")
     documents.add_folders([tmp_path])
     proposal.note_unread(["listing the containers: forbidden"])
     fill_rebuild(proposal, documents, NO_ONE, around())
@@ -198,6 +203,6 @@ def test_what_could_not_be_read_is_told_with_what_is_missing(tmp_path: Path):
 
 
 def test_the_inventory_nearest_to_a_backup_is_taken_though_its_name_ends_with_a_slash():
-    proposal = Proposal(LOST, {"backup": "b4/"}, BEGAN)
+    proposal = PlanProposal(LOST, {"backup": "b4/"}, BEGAN)
     fill_rebuild(proposal, documents("sd.json"), NO_ONE, around(1, 4))
-    assert proposal.found["inventory"] == "i5"
+    assert proposal.found_inputs["inventory"] == "i5"

@@ -1,4 +1,4 @@
-"""`find_ways` and `plan_request` return values, without a command line."""
+"""`find_options` and `plan_request` return values, without a command line."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from support.fake_reads import target
 
 from drengine.app.home import Home
 from drengine.app.plans.make_plan import PlanRequest
-from drengine.app.recover.find_options import RecoverRequest, find_ways
+from drengine.app.recover.find_options import RecoverRequest, find_options
 from drengine.app.recover.options import REBUILD, TAKE_OVER, UNDELETE, AzureState
 from drengine.app.recover.plan_request import plan_request
 from drengine.app.recover.reader import AzureReader
@@ -54,7 +54,7 @@ class Answers:
 def find(tmp_path, monkeypatch):
     def find(azure, request, hsm=""):
         monkeypatch.setattr(AzureReader, "read", lambda *_: azure)
-        return find_ways(Home(tmp_path / "home"), request, SignIn(), Answers(hsm))
+        return find_options(Home(tmp_path / "home"), request, SignIn(), Answers(hsm))
 
     return find
 
@@ -64,14 +64,16 @@ def test_a_deleted_hsm_leads_to_the_request_that_undeletes_it(find, tmp_path, ca
     request = RecoverRequest(files=[tmp_path], inputs={"location": "northeurope"})
     situation = find(DELETED, request, hsm="prod")
     assert situation.chosen.runbook == UNDELETE
-    possible = {one.way.runbook: not one.way.why_not for one in situation.outcomes}
+    possible = {one.option.runbook: not one.option.why_not for one in situation.outcomes}
     assert possible == {UNDELETE: True, REBUILD: False}
 
     recovery = plan_request(Home(tmp_path / "home"), situation, SignIn(), Answers())
     inputs = {"hsm": "prod", "incident_at": DELETED_AT}  # the location is an input of a rebuild
     assert replace(recovery.request, ways=()) == PlanRequest(UNDELETE, RunClass.INCIDENT, inputs)
     assert recovery.warnings == [f"Not usable: {tmp_path / 'cut.json'}: it was cut off"]
-    assert situation.proposal.found == {"incident_at": DELETED_AT}, "the situation is unchanged"
+    assert situation.proposal.found_inputs == {"incident_at": DELETED_AT}, (
+        "the situation is unchanged"
+    )
     assert capsys.readouterr() == ("", "")
 
 

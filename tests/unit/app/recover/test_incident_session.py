@@ -13,7 +13,7 @@ from drengine.app.recover.next_action import Health
 from drengine.app.recover.options import AzureState
 from drengine.app.recover.questions import check_values
 from drengine.app.reporter import SILENT
-from drengine.app.status.recoveries import Kind, KnownRun
+from drengine.app.status.recoveries import IncidentRunKind, KnownRun
 from drengine.cli.recover.show import show_bundles
 from drengine.errors import GuardError, InputError
 from drengine.model.cloud import Consumer
@@ -30,12 +30,12 @@ def session(tmp_path):
     home = MagicMock(folder=tmp_path)
     home.clock().now_ms.return_value = 2 * 86_400_000
     request = RecoverRequest("old", "", (), RunClass.INCIDENT, {})
-    return module.Session(home, request, "old", Mock(), Mock(), Mock(), SILENT)
+    return module.RecoverySession(home, request, "old", Mock(), Mock(), Mock(), SILENT)
 
 
 def continue_run(session, monkeypatch, ends, inbox=(), open_steps=()):
     """Continue a recovery that began two days ago; return the runbooks planned after it."""
-    runs = [KnownRun("r-1", Kind.RECOVERY, "rebuild", "old", "new", 1)]
+    runs = [KnownRun("r-1", IncidentRunKind.RECOVERY, "rebuild", "old", "new", 1)]
     view = Mock(
         root_run="r-1", owner=None, has_workers=False, rolls_back=False, states={}, steps=[]
     )
@@ -116,8 +116,8 @@ def test_evidence_that_fails_verification_is_not_called_unsealed(session, tmp_pa
     assert f"drengine evidence seal r-2 --out {bundle_folder(tmp_path, 'r-2')}" in unsealed
 
 
-RECOVERY = KnownRun("r-1", Kind.RECOVERY, "rebuild", "old", "old", 1, is_over=True)
-FOLLOW_UP = KnownRun("r-2", Kind.PROTECTION, "protect", "old", "old", 2, follows="r-1")
+RECOVERY = KnownRun("r-1", IncidentRunKind.RECOVERY, "rebuild", "old", "old", 1, is_over=True)
+FOLLOW_UP = KnownRun("r-2", IncidentRunKind.PROTECTION, "protect", "old", "old", 2, follows="r-1")
 ROLE = "azure-roles-558db0da"
 
 
@@ -136,7 +136,7 @@ def leave_role_out(session, monkeypatch, follow_up):
     )
     monkeypatch.setattr(module, "known_runs", lambda *_: [RECOVERY, follow_up])
     monkeypatch.setattr(module, "read_run", lambda *_: view)
-    monkeypatch.setattr(module.Session, "_read_health", lambda *_: Health.SERVES)
+    monkeypatch.setattr(module.RecoverySession, "_read_health", lambda *_: Health.SERVES)
     monkeypatch.setattr(module, "make_plan", plan := Mock())
     session.operator.agrees = lambda _, unattended: unattended
     session.operator.keeps_run.side_effect = GuardError("a script isn't asked")
@@ -150,7 +150,7 @@ def test_after_no_to_another_try_only_the_runs_of_this_machine_are_sealed(
 ):
     runs = [RECOVERY, replace(FOLLOW_UP, is_over=True)]
     monkeypatch.setattr(module, "known_runs", lambda *_: runs)
-    monkeypatch.setattr(module.Session, "_read_health", lambda *_: Health.SERVES)
+    monkeypatch.setattr(module.RecoverySession, "_read_health", lambda *_: Health.SERVES)
     session.operator.agrees.return_value, session._has_imported = False, is_imported
     session.carry_out()
     assert list(session.bundles) == sealed
@@ -195,7 +195,9 @@ def test_an_item_is_wanted_again_only_if_leaving_it_out_was_rejected(fact, ids):
 
 
 def test_a_mistyped_id_is_refused_before_anyone_is_asked_to_cancel_a_run(session, monkeypatch):
-    monkeypatch.setattr(module.Session, "_plan_follow_up", Mock(side_effect=InputError("no item")))
+    monkeypatch.setattr(
+        module.RecoverySession, "_plan_follow_up", Mock(side_effect=InputError("no item"))
+    )
     with pytest.raises(InputError):
         leave_role_out(session, monkeypatch, FOLLOW_UP)
     session.operator.keeps_run.assert_not_called()
@@ -208,7 +210,7 @@ def test_a_follow_up_from_before_the_new_outage_is_replaced(
     triage = replace(RECOVERY, run="r-3", created_ms=2 * 86_400_000)
     runs = [RECOVERY, replace(FOLLOW_UP, accepted={ROLE}), triage]
     monkeypatch.setattr(module, "known_runs", lambda *_: runs)
-    monkeypatch.setattr(module.Session, "_read_health", lambda *_: Health.SERVES)
+    monkeypatch.setattr(module.RecoverySession, "_read_health", lambda *_: Health.SERVES)
     monkeypatch.setattr(module, "make_plan", plan := Mock())
     monkeypatch.setattr(module, "cancel_run", cancel := Mock(return_value=Mock(left=())))
     session.operator.agrees.return_value = agrees

@@ -15,7 +15,14 @@ from drengine.app.recover.lost_region import (
     confirm_lost_region,
     confirm_write_off,
 )
-from drengine.app.recover.options import FAIL_OVER, REBUILD, TAKE_OVER, AzureState, LostHsm, Way
+from drengine.app.recover.options import (
+    FAIL_OVER,
+    REBUILD,
+    TAKE_OVER,
+    AzureState,
+    LostHsm,
+    RecoveryOption,
+)
 from drengine.model.addresses import NamedHsm
 from drengine.model.consumers import SQL_SERVER
 from drengine.model.plan import CloudIdentity
@@ -81,13 +88,13 @@ def test_the_input_region_replaces_the_question():
 
 @pytest.mark.parametrize("groups", [("fog",), None])
 def test_groups_that_may_have_their_primary_there_fail_over_without_a_rebuild(groups):
-    (way,) = RegionLoss(WEST, ("mi",), groups=groups).ways
+    (way,) = RegionLoss(WEST, ("mi",), groups=groups).options
     assert (way.runbook, way.keeps_hsm, way.rebuilds) == (FAIL_OVER, True, False)
 
 
 def test_without_such_a_group_nothing_is_offered_and_every_consumer_is_named():
     loss = RegionLoss(WEST, ("mi-a", "mi-b"), ("disks (disk encryption set)",))
-    assert loss.ways == ()
+    assert loss.options == ()
     assert [line.partition(". ")[0] for line in loss.describe()] == [
         "Managed instances in westeurope: mi-a, mi-b",
         "Other consumers in westeurope: disks (disk encryption set)",
@@ -101,7 +108,9 @@ def test_an_hsm_elsewhere_is_known_to_leave_the_consumers_of_the_lost_region_beh
         SimpleNamespace(name=name, type=SQL_SERVER, location=region, key_uri=f"{lost.uri}keys/k/1")
         for name, region in (("shop", WEST), ("crm", NORTH))
     ]
-    at_risk = consumers_at_risk(Way(runbook, ""), lost, Regions(NORTH, lost=WEST), servers)
+    at_risk = consumers_at_risk(
+        RecoveryOption(runbook, ""), lost, Regions(NORTH, lost=WEST), servers
+    )
     assert [label.split()[0] for label in at_risk.certain] == ["shop"]
 
 

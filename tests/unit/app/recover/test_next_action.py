@@ -5,20 +5,20 @@ from dataclasses import replace
 import pytest
 
 from drengine.app.recover.next_action import (
-    Action,
     Health,
+    NextAction,
     current_runs,
     instances_to_switch,
     next_action,
 )
-from drengine.app.status.recoveries import Kind, KnownRun
+from drengine.app.status.recoveries import IncidentRunKind, KnownRun
 
 MONTHS = 90 * 86_400_000
-OPEN = KnownRun("r-1", Kind.RECOVERY, "takeover", "old", "new", 1)
+OPEN = KnownRun("r-1", IncidentRunKind.RECOVERY, "takeover", "old", "new", 1)
 DONE = replace(OPEN, is_over=True)
 FOUND_LATE = replace(DONE, late={"old": {"only_instances": "mi"}})
-SWITCHED = KnownRun("r-2", Kind.LATE_SWITCH, "repoint", "old", "new", 2, is_over=True)
-PROTECTING = KnownRun("r-3", Kind.PROTECTION, "protect", "old", "new", 3, follows="r-1")
+SWITCHED = KnownRun("r-2", IncidentRunKind.LATE_SWITCH, "repoint", "old", "new", 2, is_over=True)
+PROTECTING = KnownRun("r-3", IncidentRunKind.PROTECTION, "protect", "old", "new", 3, follows="r-1")
 INCOMPLETE = replace(PROTECTING, is_over=True)
 PROTECTED = replace(INCOMPLETE, is_protected=True)
 
@@ -28,31 +28,31 @@ def after(*runs, health=Health.SERVES, now_ms=9, hsm="new"):
 
 
 def test_each_run_leads_to_the_next():
-    assert after() is Action.COMPARE_WAYS
-    assert after(replace(DONE, kind=Kind.CATCH_UP)) is Action.COMPARE_WAYS
-    assert after(OPEN, health=None) is Action.RESUME
-    assert after(FOUND_LATE) is Action.SWITCH_LATE
-    assert after(FOUND_LATE, SWITCHED) is Action.PROTECT
-    assert after(DONE, PROTECTING) is Action.RESUME
-    assert after(DONE, PROTECTED) is Action.REPORT
+    assert after() is NextAction.COMPARE_WAYS
+    assert after(replace(DONE, kind=IncidentRunKind.CATCH_UP)) is NextAction.COMPARE_WAYS
+    assert after(OPEN, health=None) is NextAction.RESUME
+    assert after(FOUND_LATE) is NextAction.SWITCH_LATE
+    assert after(FOUND_LATE, SWITCHED) is NextAction.PROTECT
+    assert after(DONE, PROTECTING) is NextAction.RESUME
+    assert after(DONE, PROTECTED) is NextAction.REPORT
 
 
 def test_a_follow_up_that_was_cancelled_or_did_not_help_is_not_repeated():
-    assert after(FOUND_LATE, replace(SWITCHED, is_abandoned=True)) is Action.PROTECT
-    assert after(DONE, INCOMPLETE) is Action.REPORT
-    assert after(DONE, replace(INCOMPLETE, is_abandoned=True)) is Action.REPORT
+    assert after(FOUND_LATE, replace(SWITCHED, is_abandoned=True)) is NextAction.PROTECT
+    assert after(DONE, INCOMPLETE) is NextAction.REPORT
+    assert after(DONE, replace(INCOMPLETE, is_abandoned=True)) is NextAction.REPORT
 
 
 @pytest.mark.parametrize("later", [(), (PROTECTING,), (INCOMPLETE,), (PROTECTED,)])
 def test_a_second_loss_never_continues_the_first_recovery(later):
-    assert after(DONE, *later, health=None) is Action.READ_HEALTH
-    assert after(DONE, *later, health=Health.LOST) is Action.COMPARE_WAYS
+    assert after(DONE, *later, health=None) is NextAction.READ_HEALTH
+    assert after(DONE, *later, health=Health.LOST) is NextAction.COMPARE_WAYS
 
 
 @pytest.mark.parametrize("now_ms", [9, MONTHS])
 @pytest.mark.parametrize("later", [(), (PROTECTING,), (INCOMPLETE,), (PROTECTED,)])
 def test_a_new_outage_comes_before_every_follow_up_of_any_age(later, now_ms):
-    assert after(DONE, *later, health=Health.NEW_OUTAGE, now_ms=now_ms) is Action.COMPARE_WAYS
+    assert after(DONE, *later, health=Health.NEW_OUTAGE, now_ms=now_ms) is NextAction.COMPARE_WAYS
 
 
 def test_late_instances_belong_to_the_recovery_until_their_run_has_ended():
@@ -63,10 +63,10 @@ def test_late_instances_belong_to_the_recovery_until_their_run_has_ended():
 
 
 def test_runs_that_are_cancelled_or_ended_elsewhere_or_for_another_hsm_are_not_continued():
-    assert after(replace(DONE, is_abandoned=True)) is Action.COMPARE_WAYS
-    assert after(replace(OPEN, has_moved=True)) is Action.COMPARE_WAYS
-    assert after(OPEN, hsm="other") is Action.COMPARE_WAYS
+    assert after(replace(DONE, is_abandoned=True)) is NextAction.COMPARE_WAYS
+    assert after(replace(OPEN, has_moved=True)) is NextAction.COMPARE_WAYS
+    assert after(OPEN, hsm="other") is NextAction.COMPARE_WAYS
 
 
 def test_a_follow_up_on_another_machine_is_imported_and_not_started_again():
-    assert after(DONE, replace(PROTECTING, is_here=False)) is Action.IMPORT
+    assert after(DONE, replace(PROTECTING, is_here=False)) is NextAction.IMPORT

@@ -16,11 +16,11 @@ from drengine.app.recover import find_options as finding
 from drengine.app.recover import plan_request as planning
 from drengine.app.recover.backups import Backup
 from drengine.app.recover.consumers_at_risk import Regions, consumers_at_risk, regions_of
-from drengine.app.recover.coverage import Coverage, KeyInUse
-from drengine.app.recover.documents import Documents, Domain
+from drengine.app.recover.coverage import KeyCoverage, KeyInUse
+from drengine.app.recover.documents import Domain, RecoveryDocuments
 from drengine.app.recover.duration import USUAL, time_to_key
-from drengine.app.recover.find_options import RecoverRequest, find_ways
-from drengine.app.recover.options import REBUILD, TAKE_OVER, AzureState, LostHsm, Way
+from drengine.app.recover.find_options import RecoverRequest, find_options
+from drengine.app.recover.options import REBUILD, TAKE_OVER, AzureState, LostHsm, RecoveryOption
 from drengine.app.recover.people import people_for, steps_of
 from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.stranded import Stranded
@@ -80,7 +80,7 @@ def purged(tmp_path, monkeypatch):
         )
         hsm = {"name": "prod", "location": "westeurope", "tags": predecessor_tag("first", 1000)}
         inventory = Mock(hsm=hsm, read=lambda: {"hsm": hsm})
-        documents = Documents("prod", domains=[Domain("sd.json", "", 2, ())])
+        documents = RecoveryDocuments("prod", domains=[Domain("sd.json", "", 2, ())])
 
         async def read_versions(*_):
             if spare_has is None:
@@ -98,7 +98,7 @@ def purged(tmp_path, monkeypatch):
         monkeypatch.setattr(compare, "backup_to_restore", lambda *_: Backup("folder", 1, 2, 9))
         monkeypatch.setattr("drengine.app.recover.coverage.why_unusable", lambda *_: "")
         monkeypatch.setattr(compare, "read_versions", read_versions)
-        return find_ways(Home(tmp_path), RecoverRequest("prod", **request), SignIn(), NO_ONE)
+        return find_options(Home(tmp_path), RecoverRequest("prod", **request), SignIn(), NO_ONE)
 
     return compare_options
 
@@ -116,7 +116,7 @@ def option(way):
 
 
 def numbered(situation):
-    return [option(outcome.way) for outcome in situation.possible]
+    return [option(outcome.option) for outcome in situation.possible]
 
 
 @pytest.mark.parametrize(
@@ -183,27 +183,33 @@ def test_another_hsm_s_standby_is_no_option_unless_its_keys_were_read(purged, of
 
 def test_each_option_says_how_certain_it_is_that_a_consumer_stays_without_a_key():
     consumers, regions = [DISKS, FILES, SHOP, COSMOS], Regions("westeurope")
-    at_risk = consumers_at_risk(Way(REBUILD, ""), PROD, regions, consumers, ["application a"])
+    at_risk = consumers_at_risk(
+        RecoveryOption(REBUILD, ""), PROD, regions, consumers, ["application a"]
+    )
     assert at_risk.certain == ["cosmos (Cosmos DB accounts)"]
     assert at_risk.probable == ["files (storage accounts)"]
     assert at_risk.unconfirmed == ["disks (disk encryption sets)", "application a"]
-    old_name = consumers_at_risk(Way(REBUILD, "", keeps_name=True), PROD, regions, consumers, ["a"])
+    old_name = consumers_at_risk(
+        RecoveryOption(REBUILD, "", keeps_name=True), PROD, regions, consumers, ["a"]
+    )
     assert (old_name.certain, old_name.uncertain) == ([], [])
 
 
 def test_a_consumer_that_also_lacks_its_key_version_counts_once():
-    lacking = Coverage(missing=(KeyInUse("storage account files", "data", "v1"),))
-    at_risk = consumers_at_risk(Way(REBUILD, "", coverage=lacking), PROD, Regions(), [FILES])
+    lacking = KeyCoverage(missing=(KeyInUse("storage account files", "data", "v1"),))
+    at_risk = consumers_at_risk(
+        RecoveryOption(REBUILD, "", coverage=lacking), PROD, Regions(), [FILES]
+    )
     assert at_risk.stranded == ["storage account files (key data/v1)"]
 
 
 @pytest.mark.parametrize(
     ("way", "second", "certain", "delayed"),
     [
-        (Way(REBUILD, "", keeps_name=True), ["northeurope"], [], ["north"]),
-        (Way(REBUILD, ""), ["northeurope"], [], ["north"]),
-        (Way(TAKE_OVER, ""), ["northeurope"], [], ["disks"]),
-        (Way(TAKE_OVER, ""), [], ["disks"], []),
+        (RecoveryOption(REBUILD, "", keeps_name=True), ["northeurope"], [], ["north"]),
+        (RecoveryOption(REBUILD, ""), ["northeurope"], [], ["north"]),
+        (RecoveryOption(TAKE_OVER, ""), ["northeurope"], [], ["disks"]),
+        (RecoveryOption(TAKE_OVER, ""), [], ["disks"], []),
     ],
 )
 def test_disks_wait_for_the_second_region_and_are_stranded_without_one(
@@ -267,7 +273,7 @@ def test_a_takeover_names_who_would_approve_instances_that_are_found_late(purged
 @pytest.mark.parametrize(("skipped", "is_needed"), [([], True), (["approve-data-loss"], False)])
 def test_no_one_is_needed_for_a_gate_that_the_plan_skips(purged, skipped, is_needed):
     plan = Mock(summary={"skipped": skipped})
-    people = people_for(purged([SHOP]), Way("mhsm-region-failover", ""), plan)
+    people = people_for(purged([SHOP]), RecoveryOption("mhsm-region-failover", ""), plan)
     assert ("2 people as database-owner" in people) is is_needed
 
 
@@ -279,7 +285,7 @@ def test_a_consumer_without_its_key_on_a_working_hsm_gets_a_command(tmp_path, mo
     )
     monkeypatch.setattr(finding, "_read_loss", lambda *_: azure)
     with pytest.raises(GuardError) as stopped:
-        find_ways(Home(tmp_path), RecoverRequest("prod"), SignIn(), NO_ONE)
+        find_options(Home(tmp_path), RecoverRequest("prod"), SignIn(), NO_ONE)
     assert "az sql server tde-key revalidate" in stopped.value.hint
 
 
@@ -300,13 +306,16 @@ def test_a_working_hsm_with_consumers_on_its_predecessor_gets_the_plan_of_their_
     )
     monkeypatch.setattr(finding, "_read_loss", lambda *_: azure)
     with pytest.raises(GuardError, match="2 consumers") as stopped:
-        find_ways(Home(tmp_path), RecoverRequest("prod"), SignIn(), NO_ONE)
+        find_options(Home(tmp_path), RecoverRequest("prod"), SignIn(), NO_ONE)
     plan = "consumers-repoint --class incident --input source_hsm=first --input target_hsm=prod"
     assert f"{plan} --input resource_group={target().resource_group} " in stopped.value.hint
     assert "--input source_hsm=prod --input target_hsm=first" in stopped.value.hint
 
 
 def test_consumers_in_a_lost_region_are_stranded_wherever_the_new_hsm_will_be():
-    way, lost = Way(REBUILD, ""), LostHsm("prod", target(location="westeurope"), None, None)
+    way, lost = (
+        RecoveryOption(REBUILD, ""),
+        LostHsm("prod", target(location="westeurope"), None, None),
+    )
     at_risk = consumers_at_risk(way, PROD, regions_of(way, lost, {}, ""), [DISKS, SHOP])
     assert [label.split()[0] for label in at_risk.certain] == ["disks", "shop"]

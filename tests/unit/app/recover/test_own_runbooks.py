@@ -9,25 +9,25 @@ from unittest.mock import Mock
 import pytest
 from support.kits import CONFIG, Site, first_content
 
-from drengine.app.check.findings import runbook_findings, unchanged_gates
+from drengine.app.check.findings import runbook_findings, unchanged_gate_remarks
 from drengine.app.kit.roles import gates_of, known_roles
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unpack import local_path
 from drengine.app.plans.make_plan import load_runbook
 from drengine.app.recover.duration import USUAL, _sample_plan, time_to_key
-from drengine.app.recover.fill import Proposal
-from drengine.app.recover.find_options import RecoverRequest, find_ways
+from drengine.app.recover.fill import PlanProposal
+from drengine.app.recover.find_options import RecoverRequest, find_options
 from drengine.app.recover.options import (
     FAIL_OVER,
     REBUILD,
     REPOINT,
     UNDELETE,
     AzureState,
-    Way,
+    RecoveryOption,
     lost_hsm,
 )
 from drengine.app.recover.people import people_for
-from drengine.app.recover.plan_request import plan_request, prefer_defaults, with_way_file
+from drengine.app.recover.plan_request import plan_request, prefer_defaults, with_runbook_file
 from drengine.app.recover.reader import AzureReader
 from drengine.app.reporter import SILENT
 from drengine.app.sign_in import SignIn
@@ -78,8 +78,10 @@ def signed(tmp_path, monkeypatch):
 
 
 def recovery(kit, **request):
-    wanted = with_way_file(RecoverRequest(kit=kit, **request), NOBODY, SILENT)
-    return plan_request(kit.home, find_ways(kit.home, wanted, SignIn(), NOBODY), SignIn(), NOBODY)
+    wanted = with_runbook_file(RecoverRequest(kit=kit, **request), NOBODY, SILENT)
+    return plan_request(
+        kit.home, find_options(kit.home, wanted, SignIn(), NOBODY), SignIn(), NOBODY
+    )
 
 
 def test_a_way_has_the_time_and_the_people_of_the_signed_runbook(signed):
@@ -88,7 +90,7 @@ def test_a_way_has_the_time_and_the_people_of_the_signed_runbook(signed):
     assert time_to_key(REBUILD, USUAL, runbooks).takes_ms == time_to_key(REBUILD).takes_ms + 300_000
     situation = Mock(kit=None, runbooks=runbooks, consumers=(), switches_consumers=False)
     situation.proposal.given = {}
-    assert "2 people as dba" in people_for(situation, Way(REBUILD, ""))
+    assert "2 people as dba" in people_for(situation, RecoveryOption(REBUILD, ""))
     assert "dba" in known_roles(gates_of(kit))
 
 
@@ -137,10 +139,10 @@ def test_a_given_file_is_planned_and_a_default_that_is_not_used_is_named(signed,
 
 
 def test_defaults_come_before_assumptions_but_not_before_facts_or_typed_inputs():
-    proposal = Proposal(lost_hsm(AZURE, "contoso-hsm"), {"location": "typed"})
+    proposal = PlanProposal(lost_hsm(AZURE, "contoso-hsm"), {"location": "typed"})
     defaults = {"location": "x", "resource_group": "dr", "public_access": False, "backup": "latest"}
     prefer_defaults(proposal, defaults, rebuilds=True)
-    assert proposal.found == {"resource_group": "dr", "public_access": False}
+    assert proposal.found_inputs == {"resource_group": "dr", "public_access": False}
 
 
 @pytest.mark.parametrize(
@@ -192,7 +194,7 @@ def test_an_added_gate_takes_no_effect_out_of_a_shipped_request(signed, place):
 
 def test_the_daily_check_names_the_runbooks_that_keep_the_shipped_gates(signed):
     gates = "roles: {database-owner: dba}\napprovals: {approve-repoint: 2}"
-    found = unchanged_gates(signed(REBUILD, extension(REBUILD, gates)))
+    found = unchanged_gate_remarks(signed(REBUILD, extension(REBUILD, gates)))
     roles, numbers = (set(one.rpartition(": ")[2].split(", ")) for one in found)
     assert {"mhsm-protect-again", REPOINT} <= roles - {REBUILD} == roles
     assert numbers == {REPOINT, "mhsm-failback", "mhsm-standby-takeover", "sqlmi-repoint-group"}

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from drengine.app.recover import read_azure
-from drengine.app.recover.options import lost_hsm, ways_back
+from drengine.app.recover.options import list_options, lost_hsm
 from drengine.app.recover.read_azure import read_loss, read_orphaned_groups
 from drengine.app.recover.restore_options import read_restore_options
 from drengine.errors import NotAuthorized
@@ -213,7 +213,7 @@ def test_the_deletion_of_an_hsm_that_was_purged_long_after_it_is_found(read, now
 
 @pytest.mark.parametrize("known", ["", hsm_id("hub"), hsm_id("mine"), hsm_id("closed")])
 def test_a_deleted_hsm_is_found_in_another_subscription_whatever_id_it_had_earlier(read, known):
-    undelete, _ = ways_back(lost_hsm(read(Tenant("hub"), known), "prod"))
+    undelete, _ = list_options(lost_hsm(read(Tenant("hub"), known), "prod"))
     assert not undelete.why_not
 
 
@@ -230,7 +230,7 @@ def test_with_its_resource_id_the_tenant_is_not_searched_for_a_purged_hsm(read):
 
 @pytest.mark.parametrize("known", [hsm_id("closed"), ""])
 def test_the_undelete_is_not_called_impossible_if_the_subscription_is_unreadable(read, known):
-    undelete, _ = ways_back(lost_hsm(read(Tenant("closed"), known), "prod"))
+    undelete, _ = list_options(lost_hsm(read(Tenant("closed"), known), "prod"))
     assert not undelete.is_checked
 
 

@@ -18,12 +18,12 @@ from drengine.app.recover.options import (
     TRIAGE,
     UNDELETE,
     AzureState,
-    candidates,
     hsms_created_by,
+    list_options,
     lost_hsm,
-    ways_back,
+    lost_hsm_candidates,
 )
-from drengine.app.recover.safeguards import left_over_databases
+from drengine.app.recover.safeguards import left_over_database_warnings
 from drengine.model.cloud import DeletedHsm, HsmDeletion, HsmResource
 from drengine.model.consumers import DISK_SET
 from drengine.model.key_state import Cause, KeyState
@@ -56,7 +56,7 @@ BEGAN = utc_ms("2026-12-01T02:00:00.000Z")
 
 
 def open_ways(seen, **said):
-    ways = ways_back(lost_hsm(seen, "prod"), **said)
+    ways = list_options(lost_hsm(seen, "prod"), **said)
     return [way.runbook for way in ways if not way.why_not]
 
 
@@ -86,7 +86,7 @@ def test_instances_that_were_lost_with_their_hsm_fail_over_and_are_not_waited_fo
 def test_why_databases_miss_the_key_of_a_living_hsm_is_found_out():
     seen = AzureState(WHERE, live=[LIVE], locked_out={"prod": ["sql-a"]})
     assert open_ways(seen) == [TRIAGE]
-    assert candidates(seen) == {"prod": "answers, but databases are inaccessible on sql-a"}
+    assert lost_hsm_candidates(seen) == {"prod": "answers, but databases are inaccessible on sql-a"}
 
 
 def test_the_triage_is_offered_before_a_database_is_inaccessible():
@@ -147,13 +147,13 @@ def test_the_loss_began_with_the_deletion_even_if_databases_noticed_it_later():
 def test_an_hsm_that_a_drill_has_purged_is_no_candidate_beside_one_that_is_used():
     copy = HsmDeletion(f"{ID}prod-copy", "2026-12-01T03:00:00Z", "")
     seen = AzureState(WHERE, deletions=[copy, ENTRY], used={"prod": ["sql-a"]})
-    assert list(candidates(seen)) == ["PROD"]
-    assert list(candidates(replace(seen, used={}))) == ["prod-copy", "PROD"]
+    assert list(lost_hsm_candidates(seen)) == ["PROD"]
+    assert list(lost_hsm_candidates(replace(seen, used={}))) == ["prod-copy", "PROD"]
 
 
 def test_a_key_of_an_hsm_that_is_not_here_makes_it_a_candidate():
     seen = AzureState(WHERE, live=[LIVE], used={"old": ["sql-a", "sql-b"]})
-    assert candidates(seen) == {
+    assert lost_hsm_candidates(seen) == {
         "old": "not found in any readable subscription; 2 instances use its keys"
     }
 
@@ -280,7 +280,7 @@ def test_a_standby_that_took_over_is_offered_only_for_what_is_left():
         AzureState(WHERE, live=[replace(STANDBY, tags=tags)], deletions=[ENTRY]), "prod"
     )
     assert lost.is_taken_over
-    assert ways_back(lost)[1].title.startswith("switch what is left to its standby spare")
+    assert list_options(lost)[1].title.startswith("switch what is left to its standby spare")
 
 
 def test_a_rebuild_is_not_too_late_while_its_quickest_time_still_fits():
@@ -294,7 +294,7 @@ def test_databases_left_by_an_earlier_loss_lead_to_reseeding_and_new_ones_do_not
 
     def warnings(*databases):
         azure = AzureState(WHERE, inaccessible={"prod": databases})
-        return left_over_databases(azure, "Prod", RunClass.INCIDENT)
+        return left_over_database_warnings(azure, "Prod", RunClass.INCIDENT)
 
     assert warnings(primary) == []
     (warning,) = warnings(primary, copy)
@@ -305,8 +305,8 @@ def test_databases_left_by_an_earlier_loss_lead_to_reseeding_and_new_ones_do_not
 def test_a_deletion_is_not_called_a_purge_if_a_list_could_not_be_read():
     complete = AzureState(WHERE, deletions=[ENTRY])
     incomplete = replace(complete, unread=["listing the soft-deleted Managed HSMs: 403"])
-    assert candidates(complete)["PROD"].endswith("Z and purged")
-    assert candidates(incomplete)["PROD"].endswith("perhaps purged")
+    assert lost_hsm_candidates(complete)["PROD"].endswith("Z and purged")
+    assert lost_hsm_candidates(incomplete)["PROD"].endswith("perhaps purged")
 
 
 def test_the_name_of_a_recorded_hsm_is_not_doubted_while_the_activity_log_lags():

@@ -12,12 +12,12 @@ from campaigns.simulation.scene import plan, planned_runbook, runbook_of, shippe
 
 from drengine.actions.registry import REGISTRY
 from drengine.app.runs import give_way
-from drengine.app.runs.give_way import make_way, step_back
+from drengine.app.runs.give_way import refuse_during_recovery, resolve_reservations
 from drengine.app.status.view import read_run
 from drengine.clock import SystemClock
 from drengine.engine.cancel import cancel
 from drengine.engine.core.fold import fold
-from drengine.engine.create_run import create_run, targets_of
+from drengine.engine.create_run import create_run, reserved_targets
 from drengine.errors import Locked
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.ids import child_id
@@ -54,7 +54,7 @@ def env_of(store: Any, of: Plan) -> Any:
 
 def begun(store: Any, of: Plan) -> Plan:
     store.put_document(of.run_id, "plan", of.to_json())
-    make_way(env_of(store, of), TARGETS)
+    resolve_reservations(env_of(store, of), TARGETS)
     create_run(
         env_of(store, of),
         of.run_id,
@@ -97,11 +97,11 @@ def test_no_other_run_is_pushed_aside(store, first, second):
 def test_a_refresh_steps_back_until_the_recovery_of_its_hsm_has_ended(store):
     recovery = begun(store, planned("mhsm-recover-deleted"))
     with pytest.raises(Locked) as refused:
-        step_back(env_of(store, planned(REFRESH)))
+        refuse_during_recovery(env_of(store, planned(REFRESH)))
     assert refused.value.holder == recovery.run_id
-    step_back(env_of(store, planned(REFRESH, source_hsm="another")))
+    refuse_during_recovery(env_of(store, planned(REFRESH, source_hsm="another")))
     cancel(store, recovery.run_id, "me", "operator:ada", "not lost", SystemClock(), approvers=None)
-    step_back(env_of(store, planned(REFRESH)))
+    refuse_during_recovery(env_of(store, planned(REFRESH)))
 
 
 @pytest.mark.parametrize(
@@ -110,7 +110,7 @@ def test_a_refresh_steps_back_until_the_recovery_of_its_hsm_has_ended(store):
 )
 def test_practice_beside_the_production_hsm_stops_no_scheduled_run(store, runbook, run_class):
     begun(store, planned(runbook, run_class, target_hsm="copy"))
-    step_back(env_of(store, planned(REFRESH)))
+    refuse_during_recovery(env_of(store, planned(REFRESH)))
 
 
 def test_the_daily_check_backs_up_the_target_of_a_stuck_recovery_once_its_keys_are_proved(
@@ -120,13 +120,13 @@ def test_the_daily_check_backs_up_the_target_of_a_stuck_recovery_once_its_keys_a
     refresh = planned(REFRESH, source_hsm="target", target_hsm="spare")
     only_backs_up = replace(refresh, root=replace(refresh.root, inputs={"source_hsm": "target"}))
     with pytest.raises(Locked):
-        step_back(env_of(store, only_backs_up))
+        refuse_during_recovery(env_of(store, only_backs_up))
     state = fold(store.read(recovery.run_id))
     proved = {**state.steps, "prove-keys": StepState("prove-keys", StepStatus.SUCCEEDED)}
     monkeypatch.setattr(give_way, "fold", lambda _: replace(state, steps=proved))
-    step_back(env_of(store, only_backs_up))
+    refuse_during_recovery(env_of(store, only_backs_up))
     with pytest.raises(Locked):
-        step_back(env_of(store, refresh))
+        refuse_during_recovery(env_of(store, refresh))
 
 
 def part_of(name: str, inputs: dict[str, str], **more: Any) -> PlanPart:
@@ -140,7 +140,7 @@ def follow_up(store) -> Plan:
     attach = part_of("mhsm-standby-attach", {"target_hsm": "spare"}, discovery=groups)
     root = part_of("mhsm-protect-again", {"target_hsm": "target"}, children={"standby": attach})
     of = begun(store, replace(planned(REFRESH), root=root))
-    store.claim(of.run_id, targets_of(of, planned_runbook, REGISTRY.actions))
+    store.claim(of.run_id, reserved_targets(of, planned_runbook, REGISTRY.actions))
     return of
 
 
@@ -182,13 +182,16 @@ def test_a_follow_up_leaves_no_irreversible_request_unfollowed(
 def test_a_refresh_runs_beside_a_follow_up_only_after_the_attachment(store, follow_up, monkeypatch):
     refresh = planned(REFRESH, source_hsm="target", target_hsm="spare")
     env, wanted = env_of(store, refresh), ["group", "hsm:spare"]
-    step_back(env)
+    refuse_during_recovery(env)
     with pytest.raises(Locked):
-        store.claim(refresh.run_id, make_way(env, wanted))
+        store.claim(refresh.run_id, resolve_reservations(env, wanted))
     state = fold(store.read(follow_up.run_id))
     done = {**state.steps, "standby": StepState("standby", StepStatus.SUCCEEDED)}
     monkeypatch.setattr(give_way, "fold", lambda _: replace(state, steps=done))
-    assert make_way(env, wanted) == ["hsm:spare"]
+    assert resolve_reservations(env, wanted) == ["hsm:spare"]
     store.claim(refresh.run_id, ["hsm:spare"])
     assert store.holders(refresh.run_id, ["group"]) == [follow_up.run_id]
-    assert make_way(env_of(store, follow_up), [*wanted, *TARGETS]) == ["group", *TARGETS]
+    assert resolve_reservations(env_of(store, follow_up), [*wanted, *TARGETS]) == [
+        "group",
+        *TARGETS,
+    ]

@@ -15,14 +15,14 @@ from support.kits import CONFIG, GROUP, Site, first_content
 from support.notices import NoticesTo
 
 from drengine.app.check.daily import check_estate
-from drengine.app.check.run import Job
+from drengine.app.check.run import CheckJob
 from drengine.app.init.roles import job_role
 from drengine.app.kit.lock import lock_path, write_lock
 from drengine.app.kit.options import KitOptions
 from drengine.app.reporter import SILENT
 from drengine.app.runs.drive import Stop
 from drengine.app.schedule import write
-from drengine.app.schedule.estate import Estate
+from drengine.app.schedule.estate import JobEstate
 from drengine.app.schedule.notify import notify_findings, send_test
 from drengine.app.schedule.refresh import refresh_standby
 from drengine.app.sign_in import SignIn
@@ -41,7 +41,7 @@ CHECK, REFRESH = "drengine-check-contoso-hsm", "drengine-refresh-contoso-hsm"
 
 def estate(_kit=None, names=("contoso-hsm",), _sign_in=None, access="Enabled"):
     same = {"id": CONFIG.hsm, "public_access": access, "network": {}, "identities": ()}
-    return Estate(
+    return JobEstate(
         CloudIdentity("AzureCloud", "tenant", "subscription", ""),
         [
             SimpleNamespace(name=name, tags={"cost center": "7", "drengine-x": "y"}, **same)
@@ -234,21 +234,23 @@ def test_a_refused_refresh_sends_a_message(site, server):
 
 
 def test_an_empty_runner_with_the_lock_notifies_although_the_kit_is_down(site, server, monkeypatch):
-    monkeypatch.setattr(Job, "check", lambda job, *_: job.not_run("hsm", "no Azure", ""))
+    monkeypatch.setattr(CheckJob, "check", lambda job, *_: job.not_run("hsm", "no Azure", ""))
     config = site.sign_config(notify=[{"webhook": f"{server.url}/ok", "secret": "env:HOOK"}])
     write_lock(lock_path(config), site.chain)
     site.root.rename(site.folder / "away")
-    check_estate(Job(site.home("empty"), SignIn(), SILENT), KitOptions(config))
+    check_estate(CheckJob(site.home("empty"), SignIn(), SILENT), KitOptions(config))
     assert [event["type"] for event in server.events] == ["drengine.check.findings"]
 
 
 def test_a_runner_that_can_verify_no_version_sends_no_secret_and_says_why(
     site, server, monkeypatch
 ):
-    monkeypatch.setattr(Job, "back_up", lambda job, _, why: job.not_run("hsm", why.message, ""))
+    monkeypatch.setattr(
+        CheckJob, "back_up", lambda job, _, why: job.not_run("hsm", why.message, "")
+    )
     config = site.sign_config(notify=[{"webhook": f"{server.url}/ok", "secret": "env:HOOK"}])
     site.root.rename(site.folder / "away")
-    result, _ = check_estate(Job(site.home("empty"), SignIn(), SILENT), KitOptions(config))
+    result, _ = check_estate(CheckJob(site.home("empty"), SignIn(), SILENT), KitOptions(config))
     (finding,) = (todo for todo in result.todo if todo.rule == "unsigned")
     assert server.events == []
     assert finding.message.startswith("the secrets of notify aren't used")

@@ -9,7 +9,7 @@ from support.kits import CONFIG, Site, first_content, signer, with_person
 
 from drengine.app.check.findings import kit_findings
 from drengine.app.decisions.standing import REFRESH_RUNBOOK, StandingRequest
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitUse
 from drengine.app.runs.drive import Stop
 from drengine.app.schedule import refresh
 from drengine.app.schedule.refresh import refresh_standby
@@ -67,7 +67,7 @@ def test_an_unsigned_container_is_reported_and_does_not_reach_the_refresh(site, 
     config = site.write_config(container_url=other, objectives={"rpo": "90h"})
     monkeypatch.setattr(refresh, "standby_group", lambda *_: "standby-group")
     monkeypatch.setattr(refresh, "make_plan", make_plan := Mock(side_effect=GuardError("enough")))
-    with site.open(config=config, use=Use.UNATTENDED) as kit:
+    with site.open(config=config, use=KitUse.UNATTENDED) as kit:
         with pytest.raises(GuardError, match="enough"):
             refresh_standby(kit, SignIn(), Stop(), if_due=False)
         (finding,) = kit_findings(kit)
@@ -113,7 +113,7 @@ def test_an_empty_runner_with_an_outdated_file_refuses_to_refresh(site, change, 
     approve(site)
     config = site.write_config()
     site.change(change)
-    runner = site.open("runner", Use.UNATTENDED, config=config)
+    runner = site.open("runner", KitUse.UNATTENDED, config=config)
     with runner as kit, pytest.raises(error, match=why):
         refresh_standby(kit, SignIn(), Stop(), if_due=False)
 

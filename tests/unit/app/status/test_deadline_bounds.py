@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.app.status.auto_heal import expected, outage_summary, planned
+from drengine.app.status.auto_heal import estimate_for_plan, estimate_for_run, outage_summary
 from drengine.model.run import RunStatus
 from drengine.model.times import MINUTE_MS, instant_ms
 
@@ -39,7 +39,7 @@ def view_of(summary):
 def test_a_deadline_from_a_guess_or_a_partial_log_is_an_upper_bound(
     facts, is_assumed, deadline, is_upper_bound
 ):
-    back = planned(SUMMARY, INPUTS, [{"facts": facts}], 0, is_assumed=is_assumed)
+    back = estimate_for_plan(SUMMARY, INPUTS, [{"facts": facts}], 0, is_assumed=is_assumed)
     assert back.ends_ms == instant_ms(f"2026-11-18T{deadline}:00Z")
     assert back.is_upper_bound == is_upper_bound
 
@@ -56,7 +56,7 @@ def test_a_run_begins_with_the_deadline_that_its_plan_showed(
     facts, is_assumed, deadline, is_upper_bound
 ):
     summary = SUMMARY | outage_summary([{"facts": facts}], {}, is_assumed=is_assumed)
-    back = expected(view_of(summary), 0)
+    back = estimate_for_run(view_of(summary), 0)
     assert back.ends_ms == instant_ms(f"2026-11-18T{deadline}:00Z")
     assert back.is_upper_bound == is_upper_bound
 
@@ -87,5 +87,7 @@ def test_a_run_has_no_deadline_if_it_is_known_to_have_no_database(
     view = view_of(summary)
     first_record = {"inputs": child_inputs, "path": ["child"]}
     view.states["child"] = SimpleNamespace(status=RunStatus.RUNNING, first_record=first_record)
-    assert (expected(view, 0) is not None) == has_deadline
-    assert (planned(summary, INPUTS, [], 0) is not None) == (has_deadline and not child_inputs)
+    assert (estimate_for_run(view, 0) is not None) == has_deadline
+    assert (estimate_for_plan(summary, INPUTS, [], 0) is not None) == (
+        has_deadline and not child_inputs
+    )

@@ -15,8 +15,8 @@ from drengine.ceremony.documents.contribution import (
     public_bytes,
     sign_statement,
 )
-from drengine.ceremony.documents.request import CeremonyRequest, Invited
-from drengine.ceremony.documents.transcript import Made, Transcript, entries_of
+from drengine.ceremony.documents.request import CeremonyRequest, InvitedCustodian
+from drengine.ceremony.documents.transcript import BlobProvenance, Transcript, combining_entries
 from drengine.ceremony.session.verify import prove
 from drengine.engine.core.fold import apply
 from drengine.errors import VerificationError
@@ -46,7 +46,8 @@ def request_of(**changed):
         domain_sha256="0" * 64,
         required=2,
         custodians=tuple(
-            Invited(x5t, f"Custodian {at}", public_bytes(KEYS[at])) for at, x5t in enumerate(X5T)
+            InvitedCustodian(x5t, f"Custodian {at}", public_bytes(KEYS[at]))
+            for at, x5t in enumerate(X5T)
         ),
         combiner="Olga",
         combiner_host="host 1",
@@ -85,7 +86,7 @@ def attestation_of(at, request=None, *, signed=True, **changed):
 
 
 def made_of(request, head, members=(0, 1), **changed):
-    made = Made(
+    made = BlobProvenance(
         request=request.digest,
         head=head,
         at_ms=3000,
@@ -113,7 +114,7 @@ def transcript_of(request=None, members=(0, 1), **changed):
         body = {"attestation": attestation_of(at, request).to_json()}
         made.append("contributed", f"Custodian {at}", body, 2000 + at)
     facts = made_of(request, made.head, members, **changed)
-    for draft in entries_of(facts, SIGNS.sign(facts.signed_bytes()), request):
+    for draft in combining_entries(facts, SIGNS.sign(facts.signed_bytes()), request):
         made.append(*draft, 3000)
     made.append("closed", "Olga", {"why": "combined", "reason": "made"}, 3001)
     return made
@@ -257,7 +258,9 @@ def test_a_closing_entry_alone_does_not_prove_that_a_blob_was_made():
 
 def test_two_unenrolled_custodians_who_sign_with_one_key_count_once():
     request = request_of(
-        custodians=tuple(Invited(x5t, f"Custodian {at}", b"") for at, x5t in enumerate(X5T))
+        custodians=tuple(
+            InvitedCustodian(x5t, f"Custodian {at}", b"") for at, x5t in enumerate(X5T)
+        )
     )
     forged = Transcript()
     forged.append("opened", "Olga", {"request": request.to_json(), "digest": request.digest}, 1000)

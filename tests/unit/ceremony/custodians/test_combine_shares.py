@@ -10,10 +10,10 @@ import pytest
 from campaigns.ceremony_damage.mutations import Scene, campaign, readers
 
 from drengine.ceremony.crypto.sealed_shares import seal_share
-from drengine.ceremony.crypto.shamir import Share
+from drengine.ceremony.crypto.shamir import ShamirShare
 from drengine.ceremony.documents.contribution import Contribution, parse_contribution
 from drengine.ceremony.documents.encoding import decode_base64
-from drengine.ceremony.documents.register import Register
+from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_shares import JoinOrder
 from drengine.ceremony.workers.combine_shares import perform as join
@@ -39,7 +39,7 @@ class Room:
             Occasion("drill", "p", "t", "Olga", (), 3_600_000),
             domain=domain.data,
             exchange_certificate=exchange.certificate_pem,
-            register=Register(),
+            register=CustodianRegister(),
             combiner_key=one_time_key[1],
             combiner_signs=bytes(32),
             host="host 1",
@@ -64,7 +64,7 @@ class Room:
     def lie(self, data):
         """The same contribution with another share in it: what a dishonest custodian can make."""
         honest = parse_contribution(data)
-        false = Share("liar", 1, tuple(range(32)))
+        false = ShamirShare("liar", 1, tuple(range(32)))
         sealed = seal_share(false, self.request, honest.statement, os.urandom)
         return Contribution(honest.statement, sealed, b"").to_bytes()
 

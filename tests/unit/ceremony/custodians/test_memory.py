@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from support.memory_search import inverted
 
-from drengine.ceremony.documents.register import Register
+from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.session import combine as combine_module
 from drengine.ceremony.session.combine import KeySource, combine
 from drengine.ceremony.session.session import Occasion, make_request
@@ -69,7 +69,7 @@ def order_of(folder, domain, exchange, public):
         Occasion("drill", "probe", "target", "Olga", (), 3_600_000),
         domain=domain.data,
         exchange_certificate=exchange.certificate_pem,
-        register=Register(),
+        register=CustodianRegister(),
         combiner_key=public,
         combiner_signs=bytes(32),
         host="host 1",

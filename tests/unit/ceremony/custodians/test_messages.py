@@ -10,7 +10,7 @@ import pytest
 from drengine.ceremony.documents.fields import read_canonical
 from drengine.ceremony.documents.request import (
     CeremonyRequest,
-    Invited,
+    InvitedCustodian,
     check_request,
     parse_request,
 )
@@ -33,7 +33,7 @@ def request_of(**changed):
         exchange_subject="CN=t",
         domain_sha256="0" * 64,
         required=2,
-        custodians=tuple(Invited(one) for one in X5T),
+        custodians=tuple(InvitedCustodian(one) for one in X5T),
         combiner="Olga",
         combiner_host="host 1",
         combiner_key=b"k" * 422,
@@ -93,7 +93,8 @@ def test_a_request_of_ten_custodians_fits_one_qr_code():
     from drengine.ceremony.documents.qr import MAX_CODE_BYTES, png_code, terminal_code
 
     names = [
-        Invited(f"{n}" * 42 + "A", f"Custodian Number {n}", bytes([n]) * 32) for n in range(10)
+        InvitedCustodian(f"{n}" * 42 + "A", f"Custodian Number {n}", bytes([n]) * 32)
+        for n in range(10)
     ]
     data = request_of(custodians=tuple(names), witnesses=("Wanda",)).to_bytes()
     assert len(data) <= MAX_CODE_BYTES
@@ -109,8 +110,12 @@ def test_a_request_of_ten_custodians_fits_one_qr_code():
         ({"run_class": "incident"}, CeremonyError, "needs a witness"),
         ({"witnesses": ("olga",)}, CeremonyError, "witness is also combiner"),
         ({"witnesses": ("W", "w ")}, CeremonyError, "named twice"),
-        ({"custodians": (Invited(X5T[0], "OLGA"),)}, CeremonyError, "is one of the custodians"),
-        ({"custodians": (Invited(X5T[0]),) * 2}, QuorumError, "twice"),
+        (
+            {"custodians": (InvitedCustodian(X5T[0], "OLGA"),)},
+            CeremonyError,
+            "is one of the custodians",
+        ),
+        ({"custodians": (InvitedCustodian(X5T[0]),) * 2}, QuorumError, "twice"),
         ({"expires_ms": 1000}, CeremonyError, "no time at all"),
         ({"expires_ms": 10**12}, CeremonyError, "more than seven days"),
     ],

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from drengine.ceremony.documents.contribution import HolderFacts, public_bytes
-from drengine.ceremony.documents.register import Enrolment, Register
+from drengine.ceremony.documents.register import CustodianRegister, Enrolment
 from drengine.ceremony.documents.request import MAX_REQUEST_BYTES, parse_request
 from drengine.ceremony.register.store import verified_enrolment
 from drengine.ceremony.session.session import Occasion, make_request
@@ -39,7 +39,7 @@ def make(domain, exchange, one_time):
             Occasion(run_class, target="t", valid_ms=3_600_000, **given),
             domain=domain.data,
             exchange_certificate=exchange.certificate_pem,
-            register=Register() if register is None else register,
+            register=CustodianRegister() if register is None else register,
             combiner_key=one_time,
             combiner_signs=bytes(32),
             host=host,
@@ -94,12 +94,12 @@ def test_brackets_in_texts_are_text(make, entries, people, keys):
     """One name with many brackets made the request unreadable for all the others."""
     bracketed = entry(people[0], keys[0], "Ada " + "[" * 200, NOW - 500)
     assert verified_enrolment(bracketed.to_bytes()).name == bracketed.name
-    request = make(Register((*entries, bracketed)), purpose="{" * 200)
+    request = make(CustodianRegister((*entries, bracketed)), purpose="{" * 200)
     assert parse_request(request.to_bytes()) == request
 
 
 def test_the_longest_names_and_texts_fit_into_a_request(make, people, keys):
-    register = Register(
+    register = CustodianRegister(
         tuple(
             entry(person, key, f"{number}{LONG[1:]}")
             for number, (person, key) in enumerate(zip(people, keys, strict=False))
@@ -123,7 +123,7 @@ def test_who_took_anothers_name_is_named_with_the_files(make, entries, people, k
     """Ada calls herself Ben, by her own key: every open was refused without a word of whom."""
     renamed = entry(people[0], keys[0], "Ben", NOW - 500)
     with pytest.raises(QuorumError, match="the name 'Ben' twice") as refused:
-        make(Register((*entries, renamed)))
+        make(CustodianRegister((*entries, renamed)))
     for person in people[:2]:
         assert person.x5t in refused.value.message
     assert renamed.file in refused.value.hint
@@ -135,15 +135,15 @@ def test_who_took_anothers_name_is_named_with_the_files(make, entries, people, k
 def test_who_took_the_combiners_or_a_witness_name_is_named(make, entries, people, keys, name):
     renamed = entry(people[0], keys[0], name, NOW - 500)
     with pytest.raises(CeremonyError, match="no one can be both") as refused:
-        make(Register((*entries, renamed)))
+        make(CustodianRegister((*entries, renamed)))
     assert people[0].x5t in refused.value.message
     assert renamed.file in refused.value.hint
 
 
 def test_another_name_within_one_line_is_a_remark(entries, people, keys):
-    register = Register((*entries, entry(people[0], keys[0], "Dora", NOW - 500)))
+    register = CustodianRegister((*entries, entry(people[0], keys[0], "Dora", NOW - 500)))
     (told,) = register.remarks(NOW)
     for word in (people[0].x5t, "'Ada'", "'Dora'", entries[0].file, "custodian-Dora"):
         assert word in told
-    spelled = Register((*entries, entry(people[0], keys[0], "ADA", NOW - 500)))
+    spelled = CustodianRegister((*entries, entry(people[0], keys[0], "ADA", NOW - 500)))
     assert spelled.remarks(NOW) == ()

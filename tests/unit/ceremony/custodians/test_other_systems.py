@@ -10,7 +10,7 @@ import pytest
 from drengine import system
 from drengine.ceremony.documents.contribution import host_with_gaps
 from drengine.ceremony.documents.fields import is_plain_text
-from drengine.ceremony.session.contribute import with_digest
+from drengine.ceremony.session.contribute import reformat_to_digest
 from drengine.ceremony.session.verify import prove
 from drengine.ceremony.workers import hardening, spawn, token
 from drengine.ceremony.workers.messages import KeySource
@@ -81,8 +81,8 @@ def test_a_report_keeps_the_released_format_and_the_word_that_identifies_the_mac
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_domain_file_is_recognized_whichever_copy_was_saved_on_windows(encoding):
     plain, saved = b"{\n}", "{\r\n}\r\n".encode(encoding)
-    assert with_digest(saved, sha256_hex(plain)) == plain
-    assert with_digest(plain, sha256_hex(saved)) == saved
+    assert reformat_to_digest(saved, sha256_hex(plain)) == plain
+    assert reformat_to_digest(plain, sha256_hex(saved)) == saved
 
 
 def test_a_pasted_path_keeps_its_backslashes(tmp_path):

@@ -12,10 +12,10 @@ from support.kits import public_key
 from drengine.app.home import Home
 from drengine.app.kit.join import Custodian, prove_custody, signing_key_file
 from drengine.ceremony.crypto.certificates import load_certificate
-from drengine.ceremony.crypto.recover import refuse_custodian
+from drengine.ceremony.crypto.recover import refuse_custodian_certificate
 from drengine.ceremony.documents.domain import describe_domain, parse_security_domain
-from drengine.ceremony.documents.register import Register
-from drengine.ceremony.register.readiness import judge
+from drengine.ceremony.documents.register import CustodianRegister
+from drengine.ceremony.register.readiness import judge_readiness
 from drengine.ceremony.workers.messages import KeySource
 from drengine.errors import CeremonyError, ShareError
 from drengine.kit.people import JoinRequest, admit, share_holders
@@ -50,8 +50,8 @@ def test_a_custodian_joins_and_then_counts_for_the_quorum(domain, key_folder):
     request, described = join(domain, key_folder / "2.key"), describe_domain(domain.data)
     holders = share_holders(admit(People(), request, NOW), described)
     assert [entry.name for entry in holders] == ["ada"]
-    register = Register((request.custody.enrolment,), (request.custody.proof,))
-    readiness = judge(2, described["custodians"], register, now_ms=NOW, max_days=1)
+    register = CustodianRegister((request.custody.enrolment,), (request.custody.proof,))
+    readiness = judge_readiness(2, described["custodians"], register, now_ms=NOW, max_days=1)
     assert [status.is_ready for status in readiness.custodians] == [False, True, False]
 
 
@@ -63,7 +63,7 @@ def test_a_key_without_a_share_still_cannot_join(domain, key_folder):
 def test_a_custodians_certificate_is_refused_as_the_exchange_certificate(domain):
     certificate = load_certificate(domain.people[0].der)
     with pytest.raises(CeremonyError, match="is a custodian's"):
-        refuse_custodian(certificate, parse_security_domain(domain.data).custodians)
+        refuse_custodian_certificate(certificate, parse_security_domain(domain.data).custodians)
 
 
 @pytest.mark.slow

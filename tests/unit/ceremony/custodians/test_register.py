@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from drengine.ceremony.register.new_domain import check_custodians, check_people, names_in
-from drengine.ceremony.register.readiness import judge
+from drengine.ceremony.register.readiness import judge_readiness
 from drengine.ceremony.register.store import read_register
 from drengine.cli.ceremony.ready import ready_command
 from drengine.cli.ceremony.register import challenge_command
@@ -48,7 +48,7 @@ def enrolled(ceremony):
 def ready(ceremony, domain, *, days=0, max_days=365):
     register = read_register(ceremony.folder / "register")
     latest = max(one.at_ms for one in register.enrolments)
-    return judge(
+    return judge_readiness(
         2,
         [one.x5t for one in domain.people],
         register,

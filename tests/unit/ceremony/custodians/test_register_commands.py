@@ -18,7 +18,7 @@ from drengine.ceremony.register.store import read_register
 from drengine.cli.ceremony.init_domain import init_domain_command
 from drengine.cli.ceremony.ready import ready_command
 from drengine.errors import InputError, InputFileError, QuorumError
-from drengine.keyfiles.encryption import lock_key
+from drengine.keyfiles.encryption import encrypt_private_key
 
 pytestmark = pytest.mark.slow
 
@@ -315,7 +315,7 @@ def test_the_passphrase_of_a_new_key_is_asked_twice(ceremony, lines, ended):
 def test_a_locked_key_signs_a_proof(enrolled, plain):
     key = load_pem_private_key((enrolled.folder / "s1.key").read_bytes(), None)
     locked = enrolled.folder / "locked.key"
-    locked.write_bytes(lock_key(key, b"correct horse"))
+    locked.write_bytes(encrypt_private_key(key, b"correct horse"))
     locked.chmod(0o600)
     read_end, write_end = os.pipe()
     os.write(write_end, b"\ncorrect horse\n")

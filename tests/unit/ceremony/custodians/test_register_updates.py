@@ -10,14 +10,14 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from drengine.ceremony.documents.contribution import HolderFacts, public_bytes
-from drengine.ceremony.documents.register import Enrolment, Proof, Register
-from drengine.ceremony.register.readiness import judge
+from drengine.ceremony.documents.register import CustodianRegister, Enrolment, PossessionProof
+from drengine.ceremony.register.readiness import judge_readiness
 from drengine.ceremony.register.store import (
     add_to_register,
+    next_enrolment_ms,
     read_register,
-    require_following,
-    require_open,
-    time_for,
+    require_enrollable,
+    require_valid_successor,
 )
 from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.enroll import seal_challenge
@@ -39,7 +39,7 @@ def entry(person, key, at_ms=NOW - DAY_MS, name="Ada", earlier=None):
 
 
 def proof(person, key, at_ms=NOW - DAY_MS, *, challenger="self", nonce=None):
-    made = Proof(
+    made = PossessionProof(
         person.x5t, nonce or os.urandom(32), challenger, HELD, public_bytes(key), at_ms=at_ms
     )
     return replace(made, signature=key.sign(made.signed_bytes()))
@@ -68,7 +68,7 @@ def write(tmp_path):
 
 
 def standing(register, person, now_ms=NOW):
-    return judge(2, [person.x5t], register, now_ms=now_ms, max_days=365).custodians[0]
+    return judge_readiness(2, [person.x5t], register, now_ms=now_ms, max_days=365).custodians[0]
 
 
 def test_an_entry_dated_9999_takes_over_nothing_and_is_told(write, ada, keys):
@@ -76,7 +76,7 @@ def test_an_entry_dated_9999_takes_over_nothing_and_is_told(write, ada, keys):
     genuine = entry(ada, keys[0])
     register = write(genuine, proof(ada, keys[0]))
     register = write(entry(ada, keys[1], FAR, "Mallory"), proof(ada, keys[1], FAR))
-    assert register.of(ada.x5t, NOW) == genuine
+    assert register.current_enrolment(ada.x5t, NOW) == genuine
     found = standing(register, ada)
     assert (found.name, found.standing) == ("Ada", "ready")
     told = register.remarks(NOW)
@@ -89,25 +89,25 @@ def test_another_key_without_consent_makes_neither_count(write, ada, keys, at_ms
     """Dates are what the writer says: the forged entry may well be the older one."""
     register = write(entry(ada, keys[0]), proof(ada, keys[0]))
     register = write(entry(ada, keys[1], at_ms, "Mallory"), proof(ada, keys[1], at_ms))
-    assert register.of(ada.x5t, NOW) is None
+    assert register.current_enrolment(ada.x5t, NOW) is None
     assert standing(register, ada).standing == "contested"
     (told,) = register.remarks(NOW)
     for word in ("Ada", "Mallory", "two signing keys", "deleted the wrong file", "custodian-"):
         assert word in told
     with pytest.raises(CeremonyError, match="two signing keys"):
-        require_open(register, ada.x5t, NOW, another=False)
+        require_enrollable(register, ada.x5t, NOW, another=False)
 
 
 def test_the_key_before_consents_to_the_next(write, ada, keys):
     second = entry(ada, keys[1], NOW - 2 * MINUTE, "Ada Lovelace", earlier=keys[0])
     third = entry(ada, keys[2], NOW - MINUTE, "Ada Lovelace", earlier=keys[1])
     register = write(entry(ada, keys[0]), second, third)
-    assert register.of(ada.x5t, NOW) == third
+    assert register.current_enrolment(ada.x5t, NOW) == third
     (renamed,) = register.remarks(NOW)
     assert "is enrolled for 'Ada Lovelace'" in renamed
-    require_following(register, entry(ada, keys[2], NOW))
+    require_valid_successor(register, entry(ada, keys[2], NOW))
     with pytest.raises(CeremonyError, match="that key has not signed") as refused:
-        require_following(register, entry(ada, keys[1], NOW))
+        require_valid_successor(register, entry(ada, keys[1], NOW))
     assert "--old-signing-key" in refused.value.hint
     assert third.file == ""
     assert "custodian-" in refused.value.hint
@@ -116,10 +116,10 @@ def test_the_key_before_consents_to_the_next(write, ada, keys):
 def test_a_key_counts_until_it_was_replaced_and_no_longer(ada, keys):
     """A transcript is held against the key of its time: neither today's, nor any ever enrolled."""
     first, second = entry(ada, keys[0], NOW - DAY_MS), entry(ada, keys[1], NOW, earlier=keys[0])
-    register = Register((second, first))
+    register = CustodianRegister((second, first))
 
     def counted(at_ms):
-        return register.line(ada.x5t, at_ms).keys_at(at_ms)
+        return register.history(ada.x5t, at_ms).keys_at(at_ms)
 
     assert counted(NOW - 2 * DAY_MS) == frozenset()
     assert counted(NOW - 16 * MINUTE) == {first.key}
@@ -131,9 +131,9 @@ def test_a_replaced_key_consents_to_nothing_more(write, ada, keys):
     """Whoever finds the key that was replaced makes noise with it, and no entry that counts."""
     second = entry(ada, keys[1], NOW - 2 * MINUTE, earlier=keys[0])
     register = write(entry(ada, keys[0]), second)
-    assert register.of(ada.x5t, NOW) == second
+    assert register.current_enrolment(ada.x5t, NOW) == second
     register = write(entry(ada, keys[2], NOW - MINUTE, "Mallory", earlier=keys[0]))
-    assert register.of(ada.x5t, NOW) is None
+    assert register.current_enrolment(ada.x5t, NOW) is None
     assert "Mallory" in register.remarks(NOW)[0]
 
 
@@ -141,18 +141,18 @@ def test_the_same_key_may_change_place_and_contact_alone(write, ada, keys):
     moved = replace(entry(ada, keys[0], NOW), location="safe 9", signature=b"")
     moved = replace(moved, signature=keys[0].sign(moved.signed_bytes()))
     register = write(entry(ada, keys[0]))
-    require_following(register, moved)
-    assert write(moved).of(ada.x5t, NOW) == moved
+    require_valid_successor(register, moved)
+    assert write(moved).current_enrolment(ada.x5t, NOW) == moved
 
 
 def test_a_lost_key_is_replaced_after_the_keeper_took_the_old_entry_out(write, ada, keys, tmp_path):
     register = write(entry(ada, keys[0]))
     with pytest.raises(CeremonyError, match="that key has not signed"):
-        require_open(register, ada.x5t, NOW, another=True)
+        require_enrollable(register, ada.x5t, NOW, another=True)
     (old,) = (tmp_path / "register").glob("custodian-*")
     old.unlink()
     fresh = entry(ada, keys[1], NOW)
-    assert write(fresh).of(ada.x5t, NOW) == fresh
+    assert write(fresh).current_enrolment(ada.x5t, NOW) == fresh
 
 
 def test_a_consent_that_is_not_the_keys_is_refused(write, ada, keys):
@@ -171,8 +171,8 @@ def test_a_consent_for_one_entry_serves_no_other(write, ada, keys):
 
 
 def test_a_slower_clock_writes_its_entry_after_those_that_count(ada, keys):
-    register = Register((entry(ada, keys[0], NOW + MINUTE), entry(ada, keys[0], FAR)))
-    assert time_for(register, NOW) == NOW + MINUTE + 1
+    register = CustodianRegister((entry(ada, keys[0], NOW + MINUTE), entry(ada, keys[0], FAR)))
+    assert next_enrolment_ms(register, NOW) == NOW + MINUTE + 1
 
 
 # Proofs and challenges
@@ -282,7 +282,7 @@ def ask(domain, exchange):
 
 
 def test_an_incident_wants_everybody_enrolled_or_a_word(ask, people, keys):
-    register = Register((entry(people[0], keys[0]), entry(people[1], keys[1], name="Ben")))
+    register = CustodianRegister((entry(people[0], keys[0]), entry(people[1], keys[1], name="Ben")))
     assert [one.name for one in ask(register).custodians] == ["Ada", "Ben", ""]
     with pytest.raises(QuorumError, match="1 of 3 custodians are not enrolled") as refused:
         ask(register, "incident")
@@ -295,7 +295,11 @@ def test_an_incident_wants_everybody_enrolled_or_a_word(ask, people, keys):
 def test_nobody_is_invited_by_a_contested_entry(ask, people, keys, run_class):
     forged = entry(people[0], keys[1], 0, "Mallory")
     with pytest.raises(QuorumError, match="two signing keys"):
-        ask(Register((entry(people[0], keys[0]), forged)), run_class, accept_unenrolled=True)
+        ask(
+            CustodianRegister((entry(people[0], keys[0]), forged)),
+            run_class,
+            accept_unenrolled=True,
+        )
 
 
 # Names
@@ -305,7 +309,7 @@ NFD = unicodedata.normalize("NFD", NFC)
 
 
 def test_one_name_typed_on_two_keyboards_is_one_person(ask, people, keys):
-    register = Register((entry(people[0], keys[0], name=NFC),))
+    register = CustodianRegister((entry(people[0], keys[0], name=NFC),))
     with pytest.raises(CeremonyError, match="is one of the custodians"):
         ask(register, combiner=NFD)
     with pytest.raises(CeremonyError, match="a witness is also combiner or custodian"):
@@ -319,7 +323,7 @@ HIDDEN += ["\U0001d159", "\U00016fe4", "\U00013441", "\U00013442"]
 @pytest.mark.parametrize("hidden", HIDDEN)
 def test_a_name_with_characters_that_do_not_show_is_refused(ask, hidden):
     with pytest.raises(CeremonyError, match="hides some"):
-        ask(Register(), combiner=f"Olga{hidden}")
+        ask(CustodianRegister(), combiner=f"Olga{hidden}")
 
 
 def test_names_are_compared_as_people_read_them():

@@ -13,8 +13,8 @@ from click.testing import CliRunner
 
 from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.session import socket as wire
-from drengine.ceremony.session.session import Session
-from drengine.ceremony.session.socket import require_private, take_folder
+from drengine.ceremony.session.session import CeremonySession
+from drengine.ceremony.session.socket import prepare_folder, require_private
 from drengine.ceremony.workers import keeper as keeper_module
 from drengine.cli.ceremony import open as hold
 from drengine.cli.ceremony.combine import combine_in_session
@@ -35,7 +35,7 @@ def test_an_empty_folder_that_was_open_to_others_is_shut(tmp_path):
     folder = tmp_path / "session"
     folder.mkdir()
     folder.chmod(0o777)
-    take_folder(folder)
+    prepare_folder(folder)
     assert folder.stat().st_mode & 0o777 == 0o700
 
 
@@ -45,7 +45,7 @@ def test_another_users_folder_is_refused(tmp_path):
     folder.mkdir(mode=0o700)
     os.chown(folder, 12345, 12345)
     with pytest.raises(InputFileError, match="belongs to another user"):
-        take_folder(folder)
+        prepare_folder(folder)
 
 
 def test_no_session_listens_in_a_folder_that_others_may_enter(tmp_path):
@@ -218,7 +218,7 @@ def swapping(monkeypatch, one_time_key):
         announce()
         session.ask = session._answer_or_refuse({"do": "cancel", "by": "Olga", "reason": "r"})
 
-    monkeypatch.setattr(Session, "serve", serve)
+    monkeypatch.setattr(CeremonySession, "serve", serve)
     return key
 
 

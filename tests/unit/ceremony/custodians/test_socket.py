@@ -13,7 +13,7 @@ from campaigns.ceremony_damage.hall import Hall, Key
 from click.testing import CliRunner
 
 from drengine.ceremony.session import socket as wire
-from drengine.ceremony.session.session import Session
+from drengine.ceremony.session.session import CeremonySession
 from drengine.ceremony.workers import hardening
 from drengine.ceremony.workers import keeper as keeper_module
 from drengine.cli.ceremony import prompts, verify
@@ -41,7 +41,7 @@ def made_keys(monkeypatch, one_time_key):
         session._answer_or_refuse({"do": "cancel", "by": "Olga", "reason": "r"})
 
     monkeypatch.setattr(keeper_module, "KeyProcess", keeper)
-    monkeypatch.setattr(Session, "_answer_one", answer)
+    monkeypatch.setattr(CeremonySession, "_answer_one", answer)
     return made
 
 
@@ -141,7 +141,7 @@ def test_a_code_that_cannot_be_shown_ends_nothing_that_was_announced(ceremony, m
     def fail(*_, **__):
         raise CeremonyError("the message has 9999 bytes", hint="Carry the file.")
 
-    monkeypatch.setattr(prompts, "print_code", fail)
+    monkeypatch.setattr(prompts, "print_qr_code", fail)
     told = open_in(ceremony, "--session", ceremony.session)
     assert told.exception is None
     assert "⚠ the message has 9999 bytes. Carry the file." in told.stderr

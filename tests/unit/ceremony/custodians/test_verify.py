@@ -9,7 +9,7 @@ from campaigns.ceremony_damage.hall import HOUR, NOW, Hall, Key
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from drengine.ceremony.documents.contribution import HolderFacts, public_bytes
-from drengine.ceremony.documents.register import Enrolment, Register
+from drengine.ceremony.documents.register import CustodianRegister, Enrolment
 from drengine.ceremony.session.verify import prove
 from drengine.errors import VerificationError
 
@@ -37,7 +37,7 @@ def entry(person, key, name, at_ms=NOW - HOUR):
 
 def known(hall, *more):
     people, keys = hall.domain.people, hall.signing
-    return Register(
+    return CustodianRegister(
         (entry(people[0], keys["Ada"], "Ada"), entry(people[1], keys["Ben"], "Ben"), *more)
     )
 
@@ -63,12 +63,12 @@ def test_who_was_enrolled_and_was_invited_without_a_key_is_held_against_the_regi
 
 
 def test_who_was_invited_with_a_key_is_held_against_the_register(hall):
-    other = Register((entry(hall.domain.people[0], Ed25519PrivateKey.generate(), "Ada"),))
+    other = CustodianRegister((entry(hall.domain.people[0], Ed25519PrivateKey.generate(), "Ada"),))
     with pytest.raises(VerificationError, match=r"Ada .* signed with a key that is not"):
         prove(hall.transcript, register=other)
 
 
 def test_a_register_that_knows_nobody_of_the_ceremony_proves_nothing(hall, people):
-    stranger = Register((entry(people[3], Ed25519PrivateKey.generate(), "Dora"),))
+    stranger = CustodianRegister((entry(people[3], Ed25519PrivateKey.generate(), "Dora"),))
     with pytest.raises(VerificationError, match="it is another domain's"):
         prove(hall.transcript, register=stranger)

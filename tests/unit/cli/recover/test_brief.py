@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 from unit.app.recover.test_options import FILES, SHOP, purged  # noqa: F401 - `purged` is a fixture
 
-from drengine.app.recover.compare import Loss
-from drengine.app.status.events import Event, in_short
-from drengine.app.status.result import Ended
+from drengine.app.recover.compare import AssessedLoss
+from drengine.app.status.events import Event, condense_event
+from drengine.app.status.result import RunResult
 from drengine.cli import progress
 from drengine.cli.recover import show
 from drengine.cli.recover.operator import TerminalQuestions
@@ -157,13 +157,13 @@ def test_a_stopped_instance_in_a_lost_region_is_not_called_uncounted(purged, wri
     instance = SimpleNamespace(id="/managedInstances/nightly", name="nightly")
     nightly = SimpleNamespace(instance=instance, protector_uri=FILES.key_uri)
     azure = replace(situation.azure, users=replace(situation.azure.users, stopped=(nightly,)))
-    loss = Loss(azure, situation.proposal, situation.documents, {}, written_off, Mock(), 0)
+    loss = AssessedLoss(azure, situation.proposal, situation.documents, {}, written_off, Mock(), 0)
     assert loss.at_risk(situation.chosen).stopped == stopped
 
 
 @pytest.mark.parametrize(("with_key", "words"), [(1, "yet"), (2, "by the recovery run")])
 def test_the_objective_is_no_longer_open_once_every_consumer_has_its_key(with_key, words):
-    ended = Ended(0, unknown=("RTO not met yet: 1 consumer was without its key",))
+    ended = RunResult(0, unknown=("RTO not met yet: 1 consumer was without its key",))
     assert ended.with_key_count(KeyCount(with_key, 2)).unknown == (
         f"RTO not met {words}: 1 consumer was without its key",
     )
@@ -175,7 +175,7 @@ def test_a_step_that_the_run_can_skip_does_not_ask_for_a_resume(is_optional):
     view.runbook().step.return_value = Mock(optional=is_optional, is_optional_command=False)
     record = Mock(run="r-1", type=RecordType.OPERATION_FAILED, body={"step": "try-key"})
     text = "failed: it is disabled. Remove the cause, then: drengine resume r-1"
-    shown = in_short(view, record, Event(0, "✗", "try-key", text))
+    shown = condense_event(view, record, Event(0, "✗", "try-key", text))
     assert shown.text == ("failed: it is disabled." if is_optional else text)
 
 

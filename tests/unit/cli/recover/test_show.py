@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.app.recover.compare import Outcome, UserSearch
-from drengine.app.recover.fill import Proposal
-from drengine.app.recover.options import CATCH_UP, TAKE_OVER, LostHsm, Way
+from drengine.app.recover.compare import OptionOutcome, UserSearch
+from drengine.app.recover.fill import PlanProposal
+from drengine.app.recover.options import CATCH_UP, TAKE_OVER, LostHsm, RecoveryOption
 from drengine.cli.recover.show import proposal_json, show_situation
 from drengine.model.cloud import HsmDeletion
 
@@ -16,26 +16,26 @@ BEGAN = "2026-12-01T02:00:00Z"
 LOST = LostHsm(
     "prod", None, None, HsmDeletion("/subscriptions/s/resourceGroups/g/x/prod", BEGAN, "")
 )
-TAKEOVER = Way(TAKE_OVER, "switch")
+TAKEOVER = RecoveryOption(TAKE_OVER, "switch")
 
 
 def situation(proposal, *outcomes, earlier=(), chosen=TAKEOVER):
     users = UserSearch(found=0, instances=0, subscriptions=1, whole_tenant=True, gaps=())
     return SimpleNamespace(
-        proposal=proposal, outcomes=outcomes, chosen=chosen, users=users, earlier=earlier
+        proposal=proposal, outcomes=outcomes, chosen=chosen, users=users, already_recovered=earlier
     )
 
 
 def test_a_time_that_azure_does_not_confirm_is_shown_next_to_azures(capsys):
-    show_situation(situation(Proposal(LOST, {"incident_at": "x"}, "2025-12-01T02:00:00Z")))
+    show_situation(situation(PlanProposal(LOST, {"incident_at": "x"}, "2025-12-01T02:00:00Z")))
     assert f"Azure has another time, {BEGAN}: deleted" in capsys.readouterr().out
-    show_situation(situation(Proposal(LOST, {"incident_at": BEGAN}, BEGAN)))
+    show_situation(situation(PlanProposal(LOST, {"incident_at": BEGAN}, BEGAN)))
     assert "another time" not in capsys.readouterr().out
 
 
 def test_an_earlier_recovery_is_shown_before_the_ways(capsys):
-    outcome, earlier = Outcome(TAKEOVER, 1000, "no"), ["The run r-1 has recovered it already"]
-    show_situation(situation(Proposal(LOST, {}, BEGAN), outcome, earlier=earlier))
+    outcome, earlier = OptionOutcome(TAKEOVER, 1000, "no"), ["The run r-1 has recovered it already"]
+    show_situation(situation(PlanProposal(LOST, {}, BEGAN), outcome, earlier=earlier))
     said = capsys.readouterr().out
     assert said.index("r-1 has recovered") < said.index("Databases that still lack their key")
 
@@ -43,8 +43,11 @@ def test_an_earlier_recovery_is_shown_before_the_ways(capsys):
 @pytest.mark.parametrize(("chosen", "last"), [(TAKE_OVER, ["fail over"]), (CATCH_UP, [])])
 def test_the_json_warns_of_failovers_only_if_the_takeover_is_planned(chosen, last):
     ways = [
-        Outcome(Way(one, ""), 1, "no", failovers=["fail over"]) for one in (TAKE_OVER, CATCH_UP)
+        OptionOutcome(RecoveryOption(one, ""), 1, "no", failovers=["fail over"])
+        for one in (TAKE_OVER, CATCH_UP)
     ]
-    found = situation(Proposal(LOST, {}, BEGAN), *ways, earlier=["again"], chosen=Way(chosen, ""))
+    found = situation(
+        PlanProposal(LOST, {}, BEGAN), *ways, earlier=["again"], chosen=RecoveryOption(chosen, "")
+    )
     shown = proposal_json(found, SimpleNamespace(sources={}, warnings=["input"]))
     assert shown["warnings"] == ["input", "again", *last]

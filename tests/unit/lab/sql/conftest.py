@@ -18,7 +18,7 @@ import pytest
 from drengine.lab.arm import scope
 from drengine.lab.blob import domain as storage
 from drengine.lab.blob import routes as blob
-from drengine.lab.clock import LabClock
+from drengine.lab.clock import LabHomeClock
 from drengine.lab.dispatch import Dispatcher, RawRequest
 from drengine.lab.faults import FaultBook
 from drengine.lab.hsm import keystore, roles
@@ -242,7 +242,7 @@ def materials() -> Iterator[Callable[[int], list[bytes]]]:
 
 @pytest.fixture
 def world(tmp_path: Path, materials: Callable[[int], list[bytes]]) -> Iterator[World]:
-    clock = LabClock(tmp_path / "clock.json")
+    clock = LabHomeClock(tmp_path / "clock.json")
     clock.set(speed=0.001)  # time stands still but for `advance`
     store = Store(tmp_path / "lab.db", clock.now_ms)
     wire = InProcess()

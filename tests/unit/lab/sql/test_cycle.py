@@ -162,7 +162,7 @@ def rotate(world: Any, name: str = "sqlmi-tde-hr") -> str:
             "lifetimeActions": [trigger],
             "attributes": {"expiryTime": "P90D"},
         }
-        rotation.plan(tx, tx.get("hsm", "contoso--hsm"), document)
+        rotation.schedule_rotation(tx, tx.get("hsm", "contoso--hsm"), document)
     with world.lab.store.transaction() as tx:
         (job,) = (one for one in tx.jobs() if one.name == rotation.JOB)
     world.set(check_cycle=DAY, auto_rotation_check=DAY / 2)

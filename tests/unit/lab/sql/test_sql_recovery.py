@@ -144,7 +144,7 @@ def test_no_key_of_a_database_is_stored_in_the_clear(world: Any) -> None:
         ring = database_keys.ring_of(world.lab, tx, key, state.instance(tx, key))
         rows = state.databases(tx, key)
     assert ring is not None
-    dek, _ = ring.open_dek(rows[0][1], spares=False)
+    dek, _ = ring.unwrap_dek(rows[0][1], spares=False)
     raw = (world.lab.home / "lab.db").read_bytes()
     wal = world.lab.home / "lab.db-wal"
     raw += wal.read_bytes() if wal.exists() else b""
