@@ -19,7 +19,7 @@ from drengine.lab.hsm.state import host_of
 from drengine.lab.http_messages import LabFault
 from drengine.lab.service import Lab, LabCall
 from drengine.lab.sql import encrypted_rows, keycalls
-from drengine.lab.sql.keycalls import Caller, KeyRefused
+from drengine.lab.sql.keycalls import Caller, SqlKeyError
 from drengine.lab.store import Tx
 
 SIZES: Final = (2048, 3072, 4096)
@@ -68,7 +68,7 @@ def rewrap(lab: Lab, caller: Caller, held: Doc | None, uri: str, *, without_old:
             wrapped = base64.b64decode(held["wrapped"])
             try:
                 data_key = keycalls.use_key(lab, caller, uri_in_use, "unwrapkey", wrapped)
-            except KeyRefused:
+            except SqlKeyError:
                 if not without_old:
                     raise
                 data_key = keycalls.use_key(lab, caller, new_uri, "unwrapkey", wrapped)
@@ -76,7 +76,7 @@ def rewrap(lab: Lab, caller: Caller, held: Doc | None, uri: str, *, without_old:
         return _wrapped_key_document(
             new_uri, keycalls.use_key(lab, caller, new_uri, "wrapkey", data_key)
         )
-    except KeyRefused as refused:
+    except SqlKeyError as refused:
         raise KeyUnusable(uri_in_use, refused.refusal.code) from None
 
 

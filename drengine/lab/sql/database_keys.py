@@ -21,7 +21,7 @@ from cryptography.exceptions import InvalidTag
 from drengine.lab.service import Lab
 from drengine.lab.sql import encrypted_rows, keycalls, state
 from drengine.lab.sql.faults import refusal
-from drengine.lab.sql.keycalls import Caller, KeyRefused
+from drengine.lab.sql.keycalls import Caller, SqlKeyError
 from drengine.lab.store import Tx
 
 
@@ -37,22 +37,22 @@ class Ring:
     caller: Caller
     service_key: str
     linked: tuple[tuple[str, str], ...]
-    refused: dict[str, KeyRefused] = field(default_factory=dict)
+    refused: dict[str, SqlKeyError] = field(default_factory=dict)
 
     def unwrap_dek(self, database: state.Doc, *, spares: bool) -> tuple[bytes, str]:
         """Return a database's DEK and the URI of the key that unwrapped it.
 
         The URI is empty for the service-managed key. With `spares`, other linked keys of the same
-        material are tried too. If no key works, raise the first `KeyRefused`.
+        material are tried too. If no key works, raise the first `SqlKeyError`.
         """
         wrapped = base64.b64decode(database["wrapped"])
         if not database["key_uri"]:
             return self._open_service_managed(wrapped), ""
-        first_refusal: KeyRefused | None = None
+        first_refusal: SqlKeyError | None = None
         for uri in self._candidates(database, spares=spares):
             try:
                 return self._unwrap_and_verify(database, uri, wrapped), uri
-            except KeyRefused as refused:
+            except SqlKeyError as refused:
                 self.refused[uri] = refused
                 first_refusal = first_refusal or refused
         raise first_refusal or self.refused[database["key_uri"]]
@@ -61,7 +61,7 @@ class Ring:
         """Return whether the database's own key, or a linked key of the same material, works."""
         try:
             self.unwrap_dek(database, spares=True)
-        except KeyRefused:
+        except SqlKeyError:
             return False
         return True
 
@@ -81,7 +81,7 @@ class Ring:
             encrypted_rows.decrypt_rows(dek, database["name"], database["rows"])
         except encrypted_rows.WrongKey:
             reason = refusal("AzureKeyVaultKeyThumbprintIsDifferent", uri=uri)
-            raise KeyRefused(reason) from None
+            raise SqlKeyError(reason) from None
         return dek
 
     def _open_service_managed(self, wrapped: bytes) -> bytes:
@@ -89,7 +89,7 @@ class Ring:
             return encrypted_rows.unwrap_with_service_key(self.service_key, wrapped)
         except InvalidTag:
             reason = refusal("CMKOperationNotAllowed", server=self.caller.server)
-            raise KeyRefused(reason) from None
+            raise SqlKeyError(reason) from None
 
 
 def ring_of(lab: Lab, tx: Tx, instance_key: str, instance: state.Doc, *, prefer: str = "") -> Ring:

@@ -23,7 +23,7 @@ from drengine.lab.sql import (
     state,
 )
 from drengine.lab.sql.faults import SqlRefusal, fault, refusal
-from drengine.lab.sql.keycalls import KeyRefused
+from drengine.lab.sql.keycalls import SqlKeyError
 from drengine.lab.store import Tx
 
 _CANNOT_OPEN_CODE: Final = "40925"
@@ -358,7 +358,7 @@ def _reopen(
         return refusal("AzureKeyVaultNoServerIdentity", server=instance["name"])
     try:
         return ring.unwrap_dek(database, spares=True)[1]
-    except KeyRefused as refused:
+    except SqlKeyError as refused:
         return refusal(
             "ManagedInstanceNoConditionToMakeDatabaseAccessible",
             database=database["name"],
@@ -435,7 +435,7 @@ def canary(call: LabCall) -> Response:
 def _decrypt_rows(ring: database_keys.Ring, database: state.Doc) -> list[dict[str, Any]]:
     try:
         dek, _ = ring.unwrap_dek(database, spares=False)
-    except KeyRefused:
+    except SqlKeyError:
         raise _cannot_open_fault(database["name"]) from None
     return encrypted_rows.decrypt_rows(dek, database["name"], database["rows"])
 

@@ -24,7 +24,7 @@ from drengine.lab.hsm import regions
 from drengine.lab.service import Lab
 from drengine.lab.sql import activity, database_keys, keycalls, keys, protector, state
 from drengine.lab.sql.faults import SqlRefusal
-from drengine.lab.sql.keycalls import KeyRefused
+from drengine.lab.sql.keycalls import SqlKeyError
 from drengine.lab.sql.names import parse_key_uri
 from drengine.lab.store import Tx
 
@@ -97,7 +97,7 @@ def _check_key(ring: database_keys.Ring, databases: Databases) -> _Finding:
     try:
         keycalls.check_usable(ring.lab, ring.caller, sample["key_uri"])
         ring.unwrap_dek(sample, spares=False)
-    except KeyRefused as refused:
+    except SqlKeyError as refused:
         ring.refused[sample["key_uri"]] = refused
         if refused.outage and ring.can_unwrap(sample):
             return _Finding(None)
@@ -199,7 +199,7 @@ def _follow_newest_version(lab: Lab, instance_key: str) -> None:
         reason = _link_and_switch(
             lab, instance_key, keycalls.check_key(lab, caller, newest, is_new=False)
         )
-    except KeyRefused as refused:
+    except SqlKeyError as refused:
         reason = refused.refusal
     if reason is not None:
         _record_failed_rotation(lab, instance_key, reason)

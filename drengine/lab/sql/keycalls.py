@@ -6,7 +6,7 @@ HSM shows exactly where it would in Azure.
 
 Rules:
 - never call these functions while a transaction is open: the HSM needs one to respond;
-- an error response raises `KeyRefused`; no response, or an unreadable one, raises `KeyRefused`
+- an error response raises `SqlKeyError`; no response, or an unreadable one, raises `SqlKeyError`
   with `outage`, because SQL treats the two differently.
 """
 
@@ -55,7 +55,7 @@ class CheckedKey:
     thumbprint: str
 
 
-class KeyRefused(Exception):
+class SqlKeyError(Exception):
     """A key cannot be used, with SQL's code and text; `outage` if its host did not respond."""
 
     def __init__(self, refusal_: SqlRefusal, *, outage: bool = False) -> None:
@@ -70,28 +70,28 @@ def check_key(
     """Check that a key can protect an instance: type, size, state, dates, wrap and unwrap.
 
     `is_new` also checks the recovery level, which applies only to a key that is being linked.
-    `sizes` are the permitted key sizes in bits. Raise `KeyRefused` if a check fails.
+    `sizes` are the permitted key sizes in bits. Raise `SqlKeyError` if a check fails.
     """
     bundle = _send_key_request(lab, caller, uri, "GET", "", None)
     key = encrypted_rows.public_key(bundle["key"]) if bundle["key"].get("n") else None
     if key is None or key.key_size not in sizes or bundle["key"]["kty"] not in ("RSA", "RSA-HSM"):
-        raise KeyRefused(refusal("AzureKeyVaultRsaKeyNotSupported", uri=uri))
+        raise SqlKeyError(refusal("AzureKeyVaultRsaKeyNotSupported", uri=uri))
     _check_state(lab, uri, bundle)
     for operation in ("wrapKey", "unwrapKey"):
         if operation not in bundle["key"].get("key_ops", ()):
-            raise KeyRefused(refusal("AkvKeyOperationNotAllowed", uri=uri, operation=operation))
+            raise SqlKeyError(refusal("AkvKeyOperationNotAllowed", uri=uri, operation=operation))
     if is_new:
         _check_recovery_level(lab, uri, bundle)
     resolved = str(bundle["key"]["kid"])
     probe = secrets.token_bytes(encrypted_rows.DEK_BYTES)
     wrapped = use_key(lab, caller, resolved, "wrapkey", probe)
     if use_key(lab, caller, resolved, "unwrapkey", wrapped) != probe:
-        raise KeyRefused(refusal("AkvKeyOperationNotAllowed", uri=uri, operation="unwrapKey"))
+        raise SqlKeyError(refusal("AkvKeyOperationNotAllowed", uri=uri, operation="unwrapKey"))
     return CheckedKey(uri, resolved, encrypted_rows.thumbprint(key))
 
 
 def check_usable(lab: Lab, caller: Caller, uri: str) -> None:
-    """Raise `KeyRefused` unless a key exists, is enabled and is within its dates.
+    """Raise `SqlKeyError` unless a key exists, is enabled and is within its dates.
 
     An HSM still unwraps with a key that has expired; SQL no longer uses it.
     """
@@ -105,7 +105,7 @@ def newest_version(lab: Lab, caller: Caller, uri: str) -> str:
 
 
 def require_newest(lab: Lab, caller: Caller, uri: str) -> None:
-    """Raise `KeyRefused` unless a URI names the newest version of its key.
+    """Raise `SqlKeyError` unless a URI names the newest version of its key.
 
     The settings can turn this check off, or make it ignore disabled versions.
     """
@@ -123,22 +123,24 @@ def require_newest(lab: Lab, caller: Caller, uri: str) -> None:
         newest = max(enabled, key=lambda version: int(version["attributes"]["created"]))["kid"]
         if newest.lower() == uri.lower():
             return
-    raise KeyRefused(refusal("OldGenerationOfAKVKeyBeingUsedError"))
+    raise SqlKeyError(refusal("OldGenerationOfAKVKeyBeingUsedError"))
 
 
 def _check_state(lab: Lab, uri: str, bundle: dict[str, Any]) -> None:
     attributes = bundle.get("attributes", {})
     now = lab.clock.now_ms() // 1000
     if not attributes.get("enabled", True):
-        raise KeyRefused(refusal("AzureKeyVaultKeyDisabled", uri=uri))
+        raise SqlKeyError(refusal("AzureKeyVaultKeyDisabled", uri=uri))
     if attributes.get("nbf", 0) > now or attributes.get("exp", now + 1) <= now:
-        raise KeyRefused(refusal("AzureKeyVaultInvalidExpirationDate", uri=uri))
+        raise SqlKeyError(refusal("AzureKeyVaultInvalidExpirationDate", uri=uri))
 
 
 def _check_recovery_level(lab: Lab, uri: str, bundle: dict[str, Any]) -> None:
     level = bundle.get("attributes", {}).get("recoveryLevel", "")
     if lab.settings.enforce_recovery_level and "Purgeable" in level:
-        raise KeyRefused(refusal("SecurityInvalidAzureKeyVaultRecoveryLevel", uri=uri, level=level))
+        raise SqlKeyError(
+            refusal("SecurityInvalidAzureKeyVaultRecoveryLevel", uri=uri, level=level)
+        )
 
 
 def use_key(
@@ -152,12 +154,12 @@ def use_key(
 def _send_key_request(
     lab: Lab, caller: Caller, uri: str, method: str, path_suffix: str, body: dict[str, str] | None
 ) -> dict[str, Any]:
-    """Send a request about the key `uri` and return the JSON response, or raise `KeyRefused`."""
+    """Send a request about the key `uri` and return the JSON response, or raise `SqlKeyError`."""
     parsed = parse_key_uri(uri)
     if parsed is None:
-        raise KeyRefused(refusal("AzureKeyVaultInvalidUri", uri=uri))
+        raise SqlKeyError(refusal("AzureKeyVaultInvalidUri", uri=uri))
     if not caller.principal_id:
-        raise KeyRefused(refusal("AzureKeyVaultNoServerIdentity", server=caller.server))
+        raise SqlKeyError(refusal("AzureKeyVaultNoServerIdentity", server=caller.server))
     is_vault = parsed.host.endswith(".vault.azure.net")
     token = lab.token_for_identity(caller.principal_id, VAULT_AUDIENCE if is_vault else AUDIENCE)
     headers = {
@@ -170,9 +172,9 @@ def _send_key_request(
     try:
         response = lab.https.request(method, url, headers=headers, body=request_body)
     except TimeoutError:
-        raise KeyRefused(refusal("AkvKeyTimeout", uri=uri), outage=True) from None
+        raise SqlKeyError(refusal("AkvKeyTimeout", uri=uri), outage=True) from None
     except OSError:
-        raise KeyRefused(refusal("AkvKeyDNS", uri=uri), outage=True) from None
+        raise SqlKeyError(refusal("AkvKeyDNS", uri=uri), outage=True) from None
     if response.status != _OK:
         raise _translate_error(caller, uri, response.status, response.body)
     return _parse_response(uri, response.body)
@@ -184,14 +186,14 @@ def _parse_response(uri: str, body: bytes) -> dict[str, Any]:
     except ValueError:
         parsed = None
     if not isinstance(parsed, dict):
-        raise KeyRefused(refusal("AzureKeyVaultConnectionFailed", uri=uri), outage=True)
+        raise SqlKeyError(refusal("AzureKeyVaultConnectionFailed", uri=uri), outage=True)
     return parsed
 
 
 def _origin_header(lab: Lab, caller: Caller, uri: str, host: str) -> str:
     """Return the header that tells the HSM's firewall where the request comes from.
 
-    Raise `KeyRefused` as an outage if the instance's network has no route to the host.
+    Raise `SqlKeyError` as an outage if the instance's network has no route to the host.
     """
     if not caller.network:
         return json.dumps({"network": "", "region": caller.region})
@@ -199,26 +201,26 @@ def _origin_header(lab: Lab, caller: Caller, uri: str, host: str) -> str:
         with lab.store.transaction() as tx:
             private = network.route(tx, caller.network, host)
     except network.NoRoute as no_route:
-        raise KeyRefused(refusal(no_route.code, uri=uri), outage=True) from None
+        raise SqlKeyError(refusal(no_route.code, uri=uri), outage=True) from None
     reported = {"network": caller.network, "region": caller.region, "private": private}
     return json.dumps(reported, separators=(",", ":"))
 
 
-def _translate_error(caller: Caller, uri: str, status: int, body: bytes) -> KeyRefused:
+def _translate_error(caller: Caller, uri: str, status: int, body: bytes) -> SqlKeyError:
     """Return SQL's error for an error response of the HSM."""
     text = body.decode(errors="replace").lower()
     if status >= 500 or status in (409, 429):  # noqa: PLR2004 - an HSM that is busy or restored
-        return KeyRefused(refusal("AzureKeyVaultConnectionFailed", uri=uri), outage=True)
+        return SqlKeyError(refusal("AzureKeyVaultConnectionFailed", uri=uri), outage=True)
     if status == 404:  # noqa: PLR2004
-        return KeyRefused(refusal("AkvKeyDeleted", uri=uri))
+        return SqlKeyError(refusal("AkvKeyDeleted", uri=uri))
     if "not a trusted service" in text:
-        return KeyRefused(refusal("AkvKeyOperationNotAllowedByFirewall", uri=uri))
+        return SqlKeyError(refusal("AkvKeyOperationNotAllowedByFirewall", uri=uri))
     if "disabled" in text:
-        return KeyRefused(refusal("AzureKeyVaultKeyDisabled", uri=uri))
+        return SqlKeyError(refusal("AzureKeyVaultKeyDisabled", uri=uri))
     if "outside its dates" in text or "expired" in text or "not yet valid" in text:
-        return KeyRefused(refusal("AzureKeyVaultInvalidExpirationDate", uri=uri))
+        return SqlKeyError(refusal("AzureKeyVaultInvalidExpirationDate", uri=uri))
     if status in (401, 403) and "not permitted on this key" not in text:
-        return KeyRefused(
+        return SqlKeyError(
             refusal(
                 "AzureKeyVaultMissingPermissions",
                 server=caller.server,
@@ -226,4 +228,4 @@ def _translate_error(caller: Caller, uri: str, status: int, body: bytes) -> KeyR
                 principal=caller.principal_id,
             )
         )
-    return KeyRefused(refusal("AkvKeyOperationNotAllowed", uri=uri, operation="use"))
+    return SqlKeyError(refusal("AkvKeyOperationNotAllowed", uri=uri, operation="use"))

@@ -24,7 +24,7 @@ from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import Lab, LabCall
 from drengine.lab.sql import state
 from drengine.lab.sql.faults import SqlRefusal, fault, status_of
-from drengine.lab.sql.keycalls import KeyRefused
+from drengine.lab.sql.keycalls import SqlKeyError
 from drengine.lab.sql.names import ARM, PROVIDER, scope_of, time_text
 from drengine.lab.store import Tx
 
@@ -142,7 +142,7 @@ def fail_on_key_refusal(lab: Lab, payload: dict[str, Any]) -> Iterator[None]:
     """End a job's operation as failed if a key is refused in this block."""
     try:
         yield
-    except KeyRefused as refused:
+    except SqlKeyError as refused:
         with lab.store.transaction() as tx:
             finish(tx, payload, refusal=refused.refusal)
 

@@ -29,7 +29,7 @@ from drengine.lab.sql import (
     state,
 )
 from drengine.lab.sql.faults import SqlRefusal, fault, refusal
-from drengine.lab.sql.keycalls import KeyRefused
+from drengine.lab.sql.keycalls import SqlKeyError
 from drengine.lab.store import Tx
 
 
@@ -119,7 +119,7 @@ def set_job(lab: Lab, payload: dict[str, Any]) -> None:
         return
     try:
         rewrapped = _rewrap(lab, switch)
-    except KeyRefused as refused:
+    except SqlKeyError as refused:
         _fail_switch(lab, payload, refused.refusal)
         return
     _complete_switch(lab, payload, switch, rewrapped)
@@ -170,23 +170,23 @@ def _check_partner(
 def _rewrap(lab: Lab, switch: _Switch) -> dict[str, str]:
     """Check the target key and return the newly wrapped DEK of each database, by document key.
 
-    Raise `KeyRefused` if the target can't be used or a DEK can't be unwrapped.
+    Raise `SqlKeyError` if the target can't be used or a DEK can't be unwrapped.
     """
     if switch.target is not None:
         facts = keycalls.check_key(lab, switch.ring.caller, switch.target["uri"], is_new=False)
         if facts.thumbprint != switch.target["thumbprint"]:
             reason = refusal("AzureKeyVaultKeyThumbprintIsDifferent", uri=switch.target["uri"])
-            raise KeyRefused(reason)
+            raise SqlKeyError(reason)
         if switch.is_new:
             keycalls.require_newest(lab, switch.ring.caller, facts.resolved_uri)
     rewrapped = {}
     for database_key, database in switch.databases:
         try:
             dek, _ = switch.ring.unwrap_dek(database, spares=True)
-        except KeyRefused:
+        except SqlKeyError:
             # This error code tells the client to restore access to the current key first.
             reason = refusal("CMKOperationNotAllowed", server=switch.ring.caller.server)
-            raise KeyRefused(reason) from None
+            raise SqlKeyError(reason) from None
         rewrapped[database_key] = database_keys.wrap_dek(switch.ring, dek, switch.uri)
     return rewrapped
 
@@ -242,7 +242,7 @@ def rotate(lab: Lab, key: str, name: str) -> SqlRefusal | None:
         return switch
     try:
         rewrapped = _rewrap(lab, switch)
-    except KeyRefused as refused:
+    except SqlKeyError as refused:
         return refused.refusal
     with lab.store.transaction() as tx:
         instance = state.instance(tx, key)
