@@ -73,6 +73,12 @@ def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
             " az storage copy --recursive -s CONTAINER/FOLDER -d OTHER_CONTAINER"
         )
         return (block("H05", text, advice),)
+    if access.get("exists") is False:
+        advice = (
+            "az identity list --query '[].id' shows those that exist; the plan is frozen: make the"
+            " identity under this id, with its role on the storage, or plan again"
+        )
+        return (block("H05", f"the identity {access['identity']} does not exist", advice),)
     if container.get("legal_hold"):
         text = "a legal hold keeps the container's blobs: whether HSMs back up to it is not known"
         return (warn("H05", text, "Another container, with a copy of the backup, is safer."),)
@@ -82,12 +88,6 @@ def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
             " whether HSMs back up to it is not known"
         )
         return (warn("H05", text, "Another container, with a copy of the backup, is safer."),)
-    if access.get("exists") is False:
-        advice = (
-            "az identity list --query '[].id' shows those that exist; the plan is frozen: make the"
-            " identity under this id, with its role on the storage, or plan again"
-        )
-        return (block("H05", f"the identity {access['identity']} does not exist", advice),)
     if unread := access.get("unread"):
         text = f"whether identity {access['identity']} exists is not known: {unread}"
         advice = f"Ask someone who may read it: az identity show --ids {access['identity']}"

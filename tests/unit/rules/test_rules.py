@@ -692,6 +692,13 @@ def test_a_container_whose_blobs_are_kept_takes_no_backup():
         assert worst("H05", good | {"storage-container": {unclear: True}}) is Severity.WARN
 
 
+@pytest.mark.parametrize("unclear", ["legal_hold", "immutable_versions"])
+def test_a_warning_about_the_container_does_not_hide_that_the_identity_is_missing(unclear):
+    access = {"by": "identity", "identity": "/id", "problems": [], "exists": False}
+    facts = {"storage-access": access, "storage-container": {unclear: True}}
+    assert worst("H05", facts) is Severity.BLOCK
+
+
 @pytest.mark.parametrize(("inputs", "severity"), [({}, "ok"), ({"storage_sas": "env:SAS"}, "warn")])
 def test_a_sas_is_warned_of_since_it_is_deprecated(inputs, severity):
     assert worst("storage-identity", {"storage-role": {"writes": None}}, inputs=inputs) == severity
