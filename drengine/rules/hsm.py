@@ -211,7 +211,7 @@ def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
         if not has_same_quorum:
             text = (
                 f"security-domain file {domain['sha256'][:12]}… is not the one that the inventory"
-                f" records ({recorded['sha256'][:12]}…), and its custodians differ"
+                f" records ({recorded['sha256'][:12]}…), and its custodians or quorum differ"
             )
             advice = "Find the file that belongs to this HSM before anything is created."
             return (block(rule, text, advice),)

@@ -85,7 +85,7 @@ def _inactive_hsm_cause(hsm: JsonObject) -> AccessCause:
     cause_id = f"hsm:{name}"
     if state == DELETED:
         text = f"the HSM {name} was deleted; Azure keeps it until {hsm['purged_at']}"
-        how = command("drengine plan mhsm-recover-deleted --class incident --input hsm={}", name)
+        how = command("drengine plan mhsm-recover-deleted --input hsm={}", name)
         return AccessCause(cause_id, text, Fix.RUNBOOK, f"Bring it back: {how}")
     if why := hsm.get("unknown"):
         text = f"whether the HSM {name} exists is not known: {why}"
