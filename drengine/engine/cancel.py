@@ -59,8 +59,8 @@ def cancel(
             )
         if not state.status.is_over:
             inbox = store.peek_signals(run)
-            unread = [signal for signal in inbox if signal.id not in state.signals]
-            for signal in unread:
+            unrecorded_signals = [signal for signal in inbox if signal.id not in state.signals]
+            for signal in unrecorded_signals:
                 if signal.kind in NOTES:
                     judgement = judge_note(signal, state, store, approvers, clock.now_ms())
                 else:
@@ -72,6 +72,7 @@ def cancel(
             append(store, lease, state, cancellation)
             store.delete_signals(lease, [signal.id for signal in inbox])
             store.set_status(lease, "cancelled", None)
+        # Only a root run reserves targets; the id of a child run contains a slash.
         if "/" not in run:
             store.release_claims(run)
     finally:
@@ -88,7 +89,10 @@ def _record_unread(
     *,
     clock: Clock,
 ) -> RunState:
-    """Record a signal that no process will read, and return the state after the record."""
+    """Record a signal from a cancelled run's inbox as a note, and return the new state.
+
+    The note has the signal's content if it was accepted, and otherwise why it was ignored.
+    """
 
     def append_note(body: JsonObject, actor: str) -> None:
         nonlocal state

@@ -64,7 +64,10 @@ def append(
 
 
 def _refuse_if_not_allowed(state: RunState, new_record: Draft) -> None:
-    """Fold a record before writing it: an invalid one would make the run permanently unreadable."""
+    """Raise `InternalError` if the lifecycle does not allow a record after `state`.
+
+    Once written, such a record would make the run permanently unreadable.
+    """
     try:
         preview(state, new_record)
     except JournalDamaged as refusal:
@@ -79,7 +82,10 @@ def _refuse_if_not_allowed(state: RunState, new_record: Draft) -> None:
 
 
 def _new_starters(env: Environment, state: RunState) -> list[str]:
-    """Return the starters that the chain has not recorded yet."""
+    """Return the run's starters that its chain has not recorded yet.
+
+    A starter is anyone who counts as having started the run, and so may not approve it.
+    """
     return sorted((env.begun_by | stored_starters(env.store, state.run)) - state.begun_by)
 
 
@@ -99,6 +105,8 @@ def _opening_body(env: Environment, lease: Lease, state: RunState) -> JsonObject
 
 def refuse_other_principal(state: RunState, principal: str) -> None:
     """Refuse to continue a run as another principal than its approvers have seen.
+
+    Any Azure principal may open a run that has never been opened.
 
     Raises:
         GuardError: the run has begun as another principal.
@@ -157,6 +165,8 @@ class Chain:
     def open(cls, env: Environment, run: RunId) -> Chain:
         """Acquire the run's lease, read and verify its chain, and record the opening.
 
+        If the run has already ended, its chain is returned without a new record.
+
         Raises:
             Locked: another process holds the run.
             HandedOver: it was handed over to another host.
@@ -183,7 +193,7 @@ class Chain:
         return self.state.run
 
     def note_starters(self) -> None:
-        """Record who has become a starter of the run since it was opened."""
+        """Record the new names that count as having started the run, and so may not approve it."""
         if names := _new_starters(self._env, self.state):
             why = f"from now on, the run can't be approved by {', '.join(names)}"
             self.append(RecordType.NOTE, {"why": why, "begun_by": names})
@@ -282,7 +292,11 @@ def hand_over(
 def take_back(
     store: JournalStore, lease: Lease, state: RunState, reason: str, actor: str, clock: Clock
 ) -> None:
-    """Take back a run that was handed over but never arrived."""
+    """Take back a run that was handed over but never arrived.
+
+    This appends `run.imported`, which counts as another move between hosts. The caller holds the
+    lease, and has checked that the run may be taken back.
+    """
     head = {"run": state.run, "seq": state.head.seq, "sha256": state.head.sha256}
     body = {"owner": lease.owner, "token": lease.token, "chains": [head], "reason": reason}
     append(store, lease, state, draft(clock, RecordType.RUN_IMPORTED, body, actor))

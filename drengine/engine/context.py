@@ -111,7 +111,12 @@ class RunContext:
         return self.runbook.step(step_id), self.chain.state.steps[step_id]
 
     def step_context(self, step_id: str) -> StepContext:
-        """Return the context that this step's action, observers and rules are given."""
+        """Return the context that this step's action, observers and rules are given.
+
+        Raises:
+            InputError: an expression in the step's `with` can't be evaluated, or the step has not
+                begun and a value doesn't fit its type.
+        """
         step, step_state = self.step(step_id)
         state = self.chain.state
         env = self.env
@@ -165,7 +170,11 @@ class RunContext:
         return self.env.specs[step.action].repeat in _REPEATABLE
 
     def is_harmless(self, step_id: str) -> bool:
-        """Whether the step's request does no harm if it is sent too late or twice."""
+        """Whether the step's request does no harm if it is sent too late or twice.
+
+        That is true of an action that only reads, or whose spec lists in `alters` the reads that it
+        can affect. It is false for a step that is irreversible or is not an action.
+        """
         step = self.runbook.step(step_id)
         if step.kind is not StepKind.ACTION or step.irreversible is not None:
             return False
@@ -203,7 +212,9 @@ class RunContext:
     def start_reads(self, step_id: str) -> CachedReads:
         """Return the cache for a step's new probe, which its guards and its action then share.
 
-        It starts with the responses of an earlier verification, if `recent_reads` allows that.
+        If the step is repeatable, the cache starts with the recent responses of an earlier
+        verification. In order of preference, these are a needed step's listing of the tenant, the
+        reads after this step's previous request, and those of the steps that it needs.
         """
         previous_part = self.read_backs.pop(step_id, None)
         inherited: CachedReads | None
@@ -231,16 +242,20 @@ class RunContext:
         return CachedReads(self.env.cloud)
 
     def reads_before_send(self, step_id: str) -> CachedReads:
-        """Return the cache for the last checks before a request; empty if that may do harm."""
+        """Return the cache for the last checks before a request.
+
+        Only a harmless step reuses its recent responses; any other gets an empty cache.
+        """
         if self.is_harmless(step_id):
             return self.recent_reads(step_id)
         return CachedReads(self.env.cloud)
 
     def reads_for_verify(self, step_id: str) -> ReadBack:
-        """Return the cache for the verification of a step.
+        """Return the cache for the verification of a step, with the time when reading began.
 
-        Right after a harmless request, what it cannot have changed is not read again. If that
-        verification fails, the next one reads everything again.
+        The step's recent responses are reused if its probe has just found the effect. After a
+        harmless request, those that it cannot have changed are reused. Otherwise the cache is
+        empty. Responses are offered only once, so a repeated verification reads everything again.
         """
         began_ms, reads = self.step_reads.pop(step_id, (0, None))
         was_found = step_id in self.found_by_probe
@@ -291,7 +306,11 @@ class RunContext:
         )
 
     def _take_listing(self, step_id: str) -> ReadBack | None:
-        """Return the listing of a needed step once, unless anything was sent or decided since."""
+        """Remove and return the tenant listing that a needed step has kept for this step.
+
+        The result is None if there is none, if this step's action doesn't reuse listings, or if a
+        signal or a request since then may have made it outdated.
+        """
         step = self.runbook.step(step_id)
         spec = self.env.specs.get(step.action)
         if spec is None or not spec.reuses_listing:
@@ -308,12 +327,13 @@ class RunContext:
     def _reads_of_needed_steps(self, step_id: str) -> tuple[int, CachedReads | None]:
         """Return when the last verification of a needed step began, and its reads.
 
-        The result is `(0, None)` if this step may not reuse them.
+        Responses that other steps may have changed since are left out. The result is `(0, None)` if
+        this step may not reuse any. The caller checks whether they are recent enough.
         """
         step = self.runbook.step(step_id)
         spec = self.env.specs.get(step.action)
         if spec is not None and spec.leaves_listing:
-            return 0, None  # this step decides the verdict
+            return 0, None  # this step must list the tenant itself
         needs = self._performed_needs(step)
         if not needs or any(need not in self.read_backs for need in needs):
             return 0, None
@@ -353,7 +373,7 @@ class RunContext:
         return direct + [need for need in replacements if need not in superseded]
 
     def _reads_altered_since(self, read_back: ReadBack) -> set[str] | None:
-        """Return the reads whose responses parallel steps may have changed since a verification.
+        """Return the names of the reads that requests since a verification may have affected.
 
         None means that everything must be read again: a request that may do harm was sent, or a
         signal was recorded.
@@ -418,7 +438,11 @@ class ParentStep:
         return is_paused_or_over(self.active_run)
 
     def why_halted(self) -> str:
-        """Return why a parent's state forbids the child to send now; empty if none does."""
+        """Return why the child may not send now; empty if it may.
+
+        It may not if a parent is paused, rolling back or over, or if the journal shows that a gate
+        before the parent's step is no longer approved.
+        """
         active_run = self.active_run
         state = active_run.chain.state
         if why := why_not_sending(state):
@@ -448,9 +472,9 @@ class ParentStep:
         return ""
 
     def reuse_reads(self, child: RunContext, read_back: ReadBack) -> None:
-        """Let the steps after this one reuse what a child's verification has read of instances.
+        """Pass a child's cached reads of SQL managed instances on to the parent's next steps.
 
-        Nothing is reused if a signal was recorded since that verification began.
+        Nothing is passed on if a signal was recorded since the child's verification began.
         """
         read_backs = self.active_run.read_backs
         read_backs.pop(self.step, None)
@@ -528,7 +552,9 @@ async def drifted_gate(
 ) -> InvalidGate | None:
     """Return the first gate before a step whose approval is no longer valid; None if all are valid.
 
-    This checks the journal first, and then reads the approved facts again.
+    This checks the journal first, for an approval that is missing, expired or signed with a revoked
+    key. It then reads the approved facts again, and compares them. It records nothing, and an error
+    of a read is raised.
     """
     state = active_run.chain.state
     invalid_gate = first_invalid_gate(
@@ -555,7 +581,8 @@ async def drifted_gate(
 def _changed_facts(approved: GateState, facts: Mapping[str, Any]) -> list[str]:
     """Return the names of the facts that differ from what people approved.
 
-    The gate's request has a long fact as an excerpt, or in full if an earlier version recorded it.
+    A gate's request stores a long list as an excerpt with its digest, or in full if an earlier
+    release recorded it. Either form counts as unchanged.
     """
     return [
         name
@@ -565,7 +592,10 @@ def _changed_facts(approved: GateState, facts: Mapping[str, Any]) -> list[str]:
 
 
 def void_gate(active_run: RunContext, invalid_gate: InvalidGate) -> None:
-    """Void a gate's approval, so that it asks again, unless it is open or has a new decision."""
+    """Record that a gate's approval is void, so that the gate asks again.
+
+    Nothing is recorded if the gate is not approved now, or was decided again during the check.
+    """
     is_approved = active_run.chain.state.steps[invalid_gate.gate].status is StepStatus.SUCCEEDED
     if is_approved and not invalid_gate.was_decided_again:
         record_step(
@@ -610,7 +640,10 @@ def failure_body(active_run: RunContext, step_id: str, error: DrError) -> dict[s
 
 
 def new_role_retry(active_run: RunContext, step_id: str, error: DrError) -> dict[str, Any]:
-    """Return the fields that retry an error while a new role propagates; empty if none apply."""
+    """Return the fields that make a 403 retryable because the run has just changed a role.
+
+    A new role assignment takes minutes to propagate. The result is empty for any other error.
+    """
     _, step_state = active_run.step(step_id)
     return new_role_patience(
         error, step_state, _last_role_change_ms(active_run), active_run.env.clock.now_ms()

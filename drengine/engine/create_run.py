@@ -21,9 +21,11 @@ from drengine.model.runbook import Objectives, Runbook, RunClass
 def reserved_targets(
     plan: Plan, load: Callable[[PlanPart], Runbook], actions: Mapping[str, Action]
 ) -> list[str]:
-    """Return what a run reserves: its target HSMs, those that it creates, and its fan-outs' items.
+    """Return the targets that a run reserves, so that no other run works on them meanwhile.
 
-    A tabletop reserves nothing: it changes nothing, and must not block a recovery.
+    These are its target HSMs and the HSMs that it creates, as `hsm:NAME`, and the ids of the
+    resources that its plan has discovered. A tabletop reserves nothing: it changes nothing, and
+    must not block a recovery.
     """
     if plan.run_class is RunClass.TABLETOP:
         return []

@@ -105,6 +105,8 @@ async def drive(
         Locked: another process holds the run.
         HandedOver: the run was handed over to another host.
         JournalError: the run's chain is damaged, or a commit failed.
+        GuardError: the run has begun as another Azure principal.
+        NotCopied: the journal copy could not be updated; the run has recorded that it stopped.
     """
     chain = Chain.open(env, run)
     state = chain.state
@@ -171,6 +173,12 @@ class _Driver:
             await self._cancel_tasks(list(self._tasks))
 
     async def _loop(self) -> DriverOutcome:
+        """Read the inbox, decide and start the commands, until a decision stops the run.
+
+        Raises:
+            NotCopied: a task could not update the journal copy. It is raised after the run has
+                recorded that it stopped; any other error of a task is raised at once.
+        """
         while True:
             self._collect_finished_tasks()
             self._read_inbox()
@@ -202,7 +210,11 @@ class _Driver:
                 await self._wait(decision.wake_at_ms)
 
     def _read_inbox(self) -> None:
-        """Record the signals in this run's inbox, and follow a rollback of the parent."""
+        """Record the signals in this run's inbox, and start a rollback if the parent has one.
+
+        After a rollback request, an approval or the end of a pause, child runs that had stopped in
+        this process (`_parked`) may be started again.
+        """
         parent = self._parent
         parent_rolls_back = parent is not None and parent.rolls_back
         recorded_types = record_signals(
@@ -225,6 +237,7 @@ class _Driver:
             }
 
     def _decide(self) -> Decision:
+        """Return what to do next, from the run's state and what only this process knows."""
         active_run = self._active_run
         env = self._env
         session = DriverSession(
@@ -250,6 +263,7 @@ class _Driver:
     # Tasks
 
     def _start_task(self, command: StepCommand | RunChild) -> None:
+        """Start a background task that performs a step's command, or drives a child run."""
         if isinstance(command, RunChild):
             name = child_key(command.step, command.name)
             work = self._drive_child(command.step, command.name)
@@ -259,11 +273,16 @@ class _Driver:
         self._tasks[name] = asyncio.create_task(work, name=name)
 
     async def _perform(self, command: StepCommand) -> None:
+        """Perform a step's command; then end a child run that is stuck but no longer needed."""
         await _PERFORMERS[command.do](self._active_run, command.step)
         await end_child_if_needless(self._active_run, command.step)
 
     def _collect_finished_tasks(self) -> None:
-        """Remove the tasks that have finished, and raise the first error other than `NotCopied`."""
+        """Remove the tasks that have finished, and raise the first error other than `NotCopied`.
+
+        `NotCopied` (the journal copy can't be updated) is stored for `_loop` to raise later, and
+        asks the process to stop.
+        """
         for name, task in list(self._tasks.items()):
             if task.done():
                 del self._tasks[name]
@@ -289,7 +308,10 @@ class _Driver:
     # Child runs
 
     async def _drive_child(self, step_id: str, name: str) -> None:
-        """Start or resume one child run; record its end, or park it if it stops before that."""
+        """Start or resume one child run, and record its end.
+
+        If the child stops without ending, for example at a gate, only this process remembers why.
+        """
         step, step_state = self._active_run.step(step_id)
         child_run = child_id(self._chain.run, step_id)
         if step.foreach is not None:
@@ -426,9 +448,11 @@ class _Driver:
     # Stopping
 
     def _end_turn_if_over(self, decision: Decision) -> bool:
-        """Stop a worker's run if nothing is due soon, or its turn is over; return whether it stops.
+        """In a fleet worker, ask the run to stop if another process should continue it later.
 
-        Another process then continues the run.
+        That is so if nothing is due soon, or if the worker's time for this run is used up and
+        nothing is in progress. Only the root run decides; a child just reports when it is next
+        due. Return whether the stop is now requested; False if it had been requested before.
         """
         turn = self._env.turn
         if turn is None or self._stop.is_set():
@@ -442,7 +466,10 @@ class _Driver:
         return self._stop.is_set()
 
     def _must_stay_in_process(self, decision: Decision) -> bool:
-        """Whether another process can't continue the run now; it can if the run only waits."""
+        """Whether this process must keep the run, instead of leaving it to another worker.
+
+        It must while work is in progress, or while it has state that a new process would lose.
+        """
         steps = self._chain.state.steps.values()
         statuses = {step_state.status for step_state in steps}
         if StepStatus.IN_DOUBT in statuses or StepStatus.PROBING in statuses:
@@ -455,7 +482,11 @@ class _Driver:
         return bool(decision.commands or self._step_tasks())
 
     def _finish(self, decision: Decision, stop_reason: StopReason) -> DriverOutcome:
-        """Record why the run stops, and release its children and targets if it has ended."""
+        """Record why the run stops, and return the outcome.
+
+        A run that a worker leaves to the next one is recorded as waiting. The open children of a
+        cancelled run are cancelled, too, and a root run that has ended releases its targets.
+        """
         env = self._env
         run = self._chain.run
         due_ms = self._next_worker_due_ms(decision)
@@ -500,7 +531,11 @@ class _Driver:
                 pass  # the signal that caused it is already recorded
 
     def _next_worker_due_ms(self, decision: Decision) -> int | None:
-        """Return when a worker should continue an interrupted run; None for any other run."""
+        """Return when a worker should continue an interrupted run; None for any other run.
+
+        A run counts as interrupted if it or a child was asked to stop, or if it still had work due.
+        The time is the one that the worker chose when it decided to leave; otherwise it is now.
+        """
         if self._chain.state.status.is_over:
             return None
         is_interrupted = StopReason.INTERRUPTED in (decision.stop_reason, *self._parked.values())

@@ -71,7 +71,11 @@ class Turn:
         self._next_ms.pop(run, None)
 
     def is_over(self, now_ms: int) -> bool:
-        """Return whether the process should leave now; if so, set `due_ms`. That is final."""
+        """Return whether the worker should leave the run now; if so, set `due_ms`.
+
+        It should if nothing is due within `idle_ms`, or if the time `ends` has passed and no work
+        is in progress. Once the result is True, it stays True.
+        """
         if self.due_ms is not None:
             return True
         next_ms = min(self._next_ms.values(), default=BUSY)

@@ -74,7 +74,10 @@ class PendingSend:
 
 
 async def check_holder_tag(pending: PendingSend) -> RequestDelay | None:
-    """Read the target's holder tag, and return why the request must wait; None if it may be sent.
+    """Check that no other host has continued the run; return why the request must wait, or None.
+
+    The holder tag on the target HSM names the host that may send. The result is also None if
+    there is no tag to check: the HSM doesn't exist, or doesn't belong to this run.
 
     If the run has just moved to this host, the tag is set first. Reading the tag and sending are
     two requests, so the old host may still send once. After setting the tag, the new host therefore
@@ -103,10 +106,16 @@ async def check_holder_tag(pending: PendingSend) -> RequestDelay | None:
 
 
 async def _check_existing_hsm(pending: PendingSend, ctx: StepContext) -> RequestDelay | None:
-    """Check the holder tag of an HSM that the run did not create.
+    """Check which host may send to an HSM that the run did not create.
 
     Only a restore uses a tag there, and sets it only once the run has moved: setting it takes
     minutes, during which databases are without their key.
+
+    Return why the request must wait; None if it may be sent, or the HSM doesn't exist.
+
+    Raises:
+        HandedOver: the HSM's holder tag shows that another host has continued the run.
+        GuardError: the tag could not be set for half an hour.
     """
     listed = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
     hsm = await ctx.cloud.hsms.get(listed.resource_group, listed.name) if listed else None
@@ -120,7 +129,17 @@ async def _check_existing_hsm(pending: PendingSend, ctx: StepContext) -> Request
 
 
 async def _ensure_holder(pending: PendingSend, hsm: HsmResource, tag: str) -> RequestDelay | None:
-    """Hold the request until the tag names this host and the quiet period after that is over."""
+    """Set the HSM's holder tag to this host if necessary; return why the request must wait.
+
+    The result is None once the tag names this host, and a last request of the previous host has had
+    time to show its effect (`quiet_ms`). If other settings of the HSM changed while the tag was
+    set, a note records that.
+
+    Raises:
+        HandedOver: the tag shows that another host has continued the run.
+        GuardError: the tag could not be set for half an hour.
+        AzureError: Azure refuses to set the tag.
+    """
     root = pending.root
     ctx = pending.ctx
     refuse_if_superseded(hsm, ctx.holder, tag)
@@ -146,23 +165,27 @@ async def _ensure_holder(pending: PendingSend, hsm: HsmResource, tag: str) -> Re
 
 
 async def _set_holder_tag(pending: PendingSend, hsm: HsmResource, tag: str) -> RequestDelay:
-    """Try to set the holder tag, and return until when the request waits.
+    """Try to tag the HSM as this host's, and return why and until when the step's request waits.
+
+    The request waits even after a successful attempt. No attempt is made while the run may not
+    send, for example during a pause.
 
     Raises:
         GuardError: the tag is still not set after half an hour and at least four attempts.
+        AzureError: Azure refuses to set the tag.
     """
     if why := pending.why_blocked():
         return RequestDelay(why, not_before_ms=0)
-    hold = await _send_tag_update(pending, hsm, tag)
+    delay = await _send_tag_update(pending, hsm, tag)
     attempts_ms = pending.root.tag_attempts_ms
     attempts_ms.append(pending.ctx.now_ms)
     elapsed_ms = attempts_ms[-1] - attempts_ms[0]
     if len(attempts_ms) < _MIN_TAG_ATTEMPTS or elapsed_ms < OTHER_OPERATION_MS:
-        return hold
+        return delay
     minutes = elapsed_ms // 60_000
     attempts_ms.clear()  # a resume gets the full time again
     raise GuardError(
-        f"{hsm.name} could not be marked as this host's in {minutes} minutes: {hold.why}. The host"
+        f"{hsm.name} could not be marked as this host's in {minutes} minutes: {delay.why}. The host"
         " that had the run before might still change it, so the step's request was not sent",
         hint=command(
             "Find out what blocks the HSM: az keyvault show --hsm-name {}; then: drengine resume"
@@ -174,7 +197,14 @@ async def _set_holder_tag(pending: PendingSend, hsm: HsmResource, tag: str) -> R
 
 
 async def _send_tag_update(pending: PendingSend, hsm: HsmResource, tag: str) -> RequestDelay:
-    """Send the request that sets the tag, unless the HSM is busy; return when to check again."""
+    """Send the request that sets the tag, unless the HSM is busy; return when to check again.
+
+    A note is recorded before the request. A lost response or a transient error only leads to
+    another check.
+
+    Raises:
+        AzureError: Azure refuses permanently. The hint has the command that sets the tag manually.
+    """
     ctx = pending.ctx
     retry_at_ms = ctx.now_ms + _TAG_RETRY_MS
     if hsm.provisioning_state.lower() != "succeeded":
@@ -231,7 +261,10 @@ def last_host_may_have_sent(active_run: RunContext, step: Step) -> bool:
 
 
 def _last_lagging_import(store: JournalStore, run: RunId) -> Any:
-    """Return the body of the root run's last `run.imported` record with `may_lag`, or None."""
+    """Return the body of the root run's last `run.imported` record with `may_lag`, or None.
+
+    `may_lag` says that the run was imported from a journal copy that may lack the newest records.
+    """
     lines = (line for line in store.lines(root_of(run)) if b'"may_lag":true' in line)
     records: list[Any] = [parse_canonical(line[:-1]) for line in lines]
     imports = [record["body"] for record in records if record["type"] == RecordType.RUN_IMPORTED]
@@ -239,7 +272,10 @@ def _last_lagging_import(store: JournalStore, run: RunId) -> Any:
 
 
 def lacks_delivery(store: JournalStore, state: RunState, runbook: Runbook, step: Step) -> bool:
-    """Return whether a file that was delivered for the step's group stayed on the last host."""
+    """Return whether a file was delivered for the step's group, but isn't stored on this host.
+
+    That happens when the run was continued from a journal copy without the file.
+    """
     if not step.group:
         return False
     for member in runbook.steps:

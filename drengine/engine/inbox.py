@@ -52,6 +52,8 @@ def record_signals(
 
     The signals are deleted from the inbox afterwards. One that the chain already has is not
     recorded again.
+
+    Approvals are checked against the newest starters and kit versions, so those are recorded first.
     """
     handled_ids: list[str] = []
     recorded_types: list[RecordType] = []
@@ -85,6 +87,9 @@ def _incoming_signals(env: Environment, chain: Chain, runbook: Runbook) -> Itera
 
     If the standing approval is refused, the run is cancelled: it was started to run unattended, and
     would block other runs from its targets.
+
+    The caller must record each signal before it takes the next: the cancel signal that follows a
+    refused standing approval depends on that.
     """
     yield from in_reading_order(env.store.peek_signals(chain.run))
     if env.standing is None:
@@ -146,7 +151,7 @@ def _record_judgement(
 def _check_signal(
     env: Environment, state: RunState, runbook: Runbook, signal: Signal
 ) -> SignalCheck:
-    """Check the signature or the file that comes with a signal.
+    """Check the signature or the file that comes with a signal; `refusal` is empty if it passes.
 
     A signal that has neither, or names no step that takes it, is left to `judge`.
     """
@@ -187,7 +192,12 @@ def _check_signal(
 def check_deliverer(
     signal: Signal, state: RunState, store: JournalStore, approvers: Judge | None, at_ms: int
 ) -> SignalCheck:
-    """Check the signature of a person who delivers a file on a web page."""
+    """Check the signature of a person who delivers a file on a web page.
+
+    The signature must cover the step's delivery request and this file. The result also has a
+    `refusal` if the run has no register of approvers, the step has not asked for a file, or the
+    file isn't stored.
+    """
     step_state = state.steps[str(signal.body["step"])]
     if approvers is None or step_state.request_seq < 0:
         return SignalCheck("the run has no register of approvers, or asks for no file")
@@ -208,7 +218,11 @@ def check_deliverer(
 def check_stored_note(
     signal: Signal, state: RunState, store: JournalStore, approvers: Judge | None, at_ms: int
 ) -> SignalCheck:
-    """Check a note whose file is stored with the journal, and its signature if it has one."""
+    """Check a note whose file is stored with the journal, and its signature if it has one.
+
+    The result has a `refusal` if the text or the file is not accepted, or if the signature is
+    invalid or the run has no register of approvers to check it with.
+    """
     checked = check_person_note(signal, store.get_object)
     if "envelope" not in signal.body or checked.refusal:
         return checked
@@ -240,7 +254,7 @@ def judge_note(
 
 
 def note_request_of(store: JournalStore, note: Signal) -> Asked:
-    """Return what the signature of a note is bound to."""
+    """Return what the author of a note signs: its text and file, and the run's record 0."""
     record_0 = next(iter(store.read(note.run)))
     text = str(note.body.get("text", ""))
     first_record = as_first_record(record_0)
@@ -249,6 +263,8 @@ def note_request_of(store: JournalStore, note: Signal) -> Asked:
 
 def check_person_note(signal: Signal, load: Callable[[str], bytes]) -> SignalCheck:
     """Check the text of a person's note, and the file that is attached to it.
+
+    The result has a `refusal` if a finding blocks, or the file can't be loaded.
 
     Parameters:
         load: returns the file with a SHA-256.
@@ -270,6 +286,10 @@ def check_signature(
     signal: Signal, state: RunState, step: Step | None, approvers: Judge | None, at_ms: int
 ) -> SignalCheck:
     """Check the signature of an approval, a rejection or a withdrawal.
+
+    The result has a `refusal` if the signed decision doesn't count for the gate's current request.
+    Nothing is checked or refused here if the run has no register of approvers, or the step has no
+    gate request.
 
     Parameters:
         step: None if the runbook cannot be read.
@@ -294,7 +314,11 @@ def check_signature(
 
 
 def _check_envelope(signal: Signal, approvers: Judge, terms: Terms) -> SignalCheck:
-    """Verify a signal's signed envelope, and check that the signal claims only what was signed."""
+    """Verify a signal's signed envelope, and check that the signal claims only what was signed.
+
+    The decision, signer, nonce, role, reason and break-glass flag must all match; otherwise the
+    result has a `refusal`. If they do, it has the fields that the signal's record gets.
+    """
     claims = signal.body
     judged = approvers(claims.get("envelope"), terms)
     approval = judged.approval
@@ -351,7 +375,14 @@ def approval_request_of(state: RunState, step: str) -> Asked:
 def check_evidence(
     step: Step, step_state: StepState, read: Callable[[], bytes], registry: Registry
 ) -> Findings:
-    """Check the evidence that a step was done manually, if its action has a check for that."""
+    """Check the evidence that a step was done manually, if its action has a check for that.
+
+    Return the findings; none if the action has no check. The evidence is blocked if the step has
+    not yet produced its output `expects`, which the evidence is compared with.
+
+    Parameters:
+        read: returns the content of the evidence file.
+    """
     check = registry.evidence.get(step.action)
     if check is None:
         return ()
@@ -363,7 +394,11 @@ def check_evidence(
 def _check_delivery(
     signal: Signal, step_state: StepState, content: bytes, kind: str, registry: Registry
 ) -> SignalCheck:
-    """Check whether a file is what a delivery asks for, and note which ceremony created it."""
+    """Check whether a file is what a delivery asks for, and note which ceremony created it.
+
+    The result has a `refusal` if a finding blocks. Its `record` has the step's outputs: the file's
+    digest and size, the text of a note, and how the file was created (`made`).
+    """
     sha256 = str(signal.body["sha256"])
     findings = (
         *registry.deliveries[kind](content, step_state.expects),
@@ -394,7 +429,7 @@ def _checked_by_findings(findings: Findings, record: JsonObject, refusal: str) -
 
 
 def transcript_warnings(step: StepState, sha256: str) -> Findings:
-    """Return a warning if a delivery has transcripts, but none is about this file."""
+    """Return a warning if ceremony transcripts are attached to a step, but none is of this file."""
     if not step.transcripts or sha256 in step.transcripts:
         return ()
     other_files = ", ".join(f"{blob[:12]}…" for blob in step.transcripts)
@@ -408,7 +443,10 @@ def transcript_warnings(step: StepState, sha256: str) -> Findings:
 def _check_attachment(
     signal: Signal, state: RunState, content: bytes, registry: Registry
 ) -> SignalCheck:
-    """Check whether a document belongs to the delivery that it is attached to."""
+    """Check whether a document belongs to the delivery that it is attached to.
+
+    The result has a `refusal` if the kind of document is unknown, or a finding blocks.
+    """
     kind = str(signal.body.get("kind"))
     check = registry.attachments.get(kind)
     if check is None:

@@ -65,9 +65,8 @@ async def check_guards(active_run: RunContext, step_id: str) -> None:
     step, _ = active_run.step(step_id)
     spec = active_run.env.specs.get(step.action)
     if spec is not None and not spec.changes:
-        reads = active_run.start_reads(
-            step_id
-        )  # a read-only step has no probe that starts its reads
+        # A read-only step has no probe that starts its reads.
+        reads = active_run.start_reads(step_id)
     else:
         reads = active_run.recent_reads(step_id)
     with active_run.env.collect() as exchanges:
@@ -92,7 +91,11 @@ def _format_blocking(findings: Findings) -> str:
 
 
 async def run_read_action(active_run: RunContext, step_id: str) -> None:
-    """Run an action that only reads, and record its outputs. It needs no intent."""
+    """Run an action that only reads, and record its outputs. It needs no intent.
+
+    An error is recorded as a failure of the step. A failed command counts as transient, so the
+    step's retry policy applies.
+    """
     step, _ = active_run.step(step_id)
     action = active_run.env.registry.actions[step.action]
     with active_run.env.collect() as exchanges:
@@ -113,7 +116,11 @@ async def run_read_action(active_run: RunContext, step_id: str) -> None:
 
 
 async def fan_out(active_run: RunContext, step_id: str) -> None:
-    """Start a fan-out if the gates before it are still valid and nothing else blocks it."""
+    """Record that a step may start its child runs, after checking the gates before it again.
+
+    If a gate is no longer valid, it is voided. Then, or if the run may not send now, the step
+    returns to `pending`. A failed read fails the step.
+    """
     step, _ = active_run.step(step_id)
     with active_run.env.collect() as exchanges:
         try:
@@ -224,9 +231,13 @@ def _operation_error(run: RunId, spec: ActionSpec, status: OperationStatus) -> d
 
 
 async def verify(active_run: RunContext, step_id: str) -> None:
-    """Read the result back: this is the only way in which an action's step succeeds by itself.
+    """Read a step's result back, evaluate its `guards.after`, and record the outcome.
 
-    A verification that doesn't pass is repeated until `settle_ms` is over; then the step fails.
+    This is the only way in which an action's step succeeds by itself. If the action has more
+    requests to send, only this part is recorded as done, and the guards wait for the last part.
+
+    A verification that doesn't pass, or meets a transient error, is repeated until `settle_ms` is
+    over; then the step fails. Any other error fails it at once.
     """
     step, step_state = active_run.step(step_id)
     action = active_run.env.registry.actions.get(step.action)  # a fan-out has only guards
@@ -290,7 +301,11 @@ async def verify(active_run: RunContext, step_id: str) -> None:
 def _keep_reads(
     active_run: RunContext, step_id: str, spec: ActionSpec, read_back: ReadBack
 ) -> None:
-    """Offer the responses of a successful verification to the steps that follow."""
+    """Cache the responses of a successful verification for the steps that follow.
+
+    In a child run, a step that changes something also discards the parents' cached responses. A
+    read-only step passes its responses on to the parent.
+    """
     changes_something = spec.changes or spec.alters is not None
     if changes_something:
         active_run.read_backs[step_id] = read_back
@@ -305,9 +320,11 @@ def _keep_reads(
 
 
 async def end_child_if_needless(active_run: RunContext, step_id: str) -> None:
-    """Skip a child run's stuck step and all later ones, if an action says that it isn't needed.
+    """Skip a child run's failed or refused step and all later ones, if the run isn't needed.
 
-    Every action of the run is asked; see `Action.why_run_ends`.
+    Every action of the run is asked for a reason (`Action.why_run_ends`), such as a stopped
+    instance. Nothing happens in a root run, during a rollback, or while the step's request may
+    still take effect.
     """
     if active_run.parent is None or not _may_skip(active_run, step_id):
         return
@@ -337,7 +354,15 @@ def _may_skip(active_run: RunContext, step_id: str) -> bool:
 
 
 async def undo(active_run: RunContext, step_id: str) -> None:
-    """Check that the step can be undone, record the intent, send once and record the response."""
+    """Check that the step can be undone, record the intent, send once and record the response.
+
+    Nothing is sent if the action says that its effect must stay, or refuses the undo; both are
+    recorded. Nor is anything sent if the run was paused or has ended, the process is asked to stop,
+    or the intent doesn't reach the journal copy in time.
+
+    Raises:
+        JournalError: the journal or its copy cannot be written.
+    """
     step, _ = active_run.step(step_id)
     action = active_run.env.registry.actions[step.action]
     await wait_for_copy(active_run, step_id)
@@ -375,7 +400,11 @@ async def undo(active_run: RunContext, step_id: str) -> None:
 
 
 async def poll_undo(active_run: RunContext, step_id: str) -> None:
-    """Poll the operation that undoes a step. However it ends, the effect is then read back."""
+    """Poll the operation that undoes a step. However it ends, the effect is then read back.
+
+    A transient error, or a 403 while a new role propagates, counts as still running. Any other
+    error is recorded as a refusal of the undo.
+    """
     step, step_state = active_run.step(step_id)
     action = active_run.env.registry.actions[step.action]
     if step_state.undo_operation is None:
@@ -398,7 +427,11 @@ async def poll_undo(active_run: RunContext, step_id: str) -> None:
 
 
 async def check_undo(active_run: RunContext, step_id: str) -> None:
-    """Read back whether a step's effect is gone; after too many checks or requests, give up."""
+    """Read back whether a step's effect is gone after its undo, and record the result.
+
+    While the effect remains, another check is scheduled. After too many checks or undo requests, or
+    a read error that is not retried, the undo is recorded as refused.
+    """
     step, step_state = active_run.step(step_id)
     action = active_run.env.registry.actions[step.action]
     body: dict[str, Any]
@@ -416,16 +449,16 @@ async def check_undo(active_run: RunContext, step_id: str) -> None:
             return
     now_ms = active_run.env.clock.now_ms()
     body = {"findings": [finding.to_json() for finding in findings]}
-    remains = "; ".join(finding.message for finding in findings if not finding.holds)
+    remaining_effects = "; ".join(finding.message for finding in findings if not finding.holds)
     if all_hold(findings):
         record_step(active_run, RecordType.UNDO_DONE, step_id, body, exchanges)
     elif step_state.undo_checks < _MAX_UNDO_CHECKS and step_state.undo_sends <= _MAX_UNDO_SENDS:
         body["not_before"] = now_ms + max(_UNDO_CHECK_MS, action.spec.look_gap_ms)
-        body["why"] = remains
+        body["why"] = remaining_effects
         record_step(active_run, RecordType.UNDO_POLLED, step_id, body, exchanges)
     else:
         body["error"] = StepFailed(
-            f"it still exists after the request to remove it: {remains}",
+            f"it still exists after the request to remove it: {remaining_effects}",
             hint=resume_hint(active_run.chain.run),
             code="DR-S005",
         ).to_json()

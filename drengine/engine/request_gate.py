@@ -26,7 +26,11 @@ from drengine.trust.approval import read_standing
 
 
 async def request_gate(active_run: RunContext, step_id: str) -> None:
-    """Read the facts of a gate, and record the request for their approval."""
+    """Read the facts of a gate, and record the request for their approval.
+
+    A failed read fails the step. Nothing is recorded if the gate was reset during the reads.
+    Blocking findings of the gate's rules don't prevent the request; they are shown in it.
+    """
     step, step_state = active_run.step(step_id)
     gate = step.gate
     if gate is None:
@@ -73,9 +77,10 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
 
 
 def _may_rejection_end_run(state: RunState) -> bool:
-    """Whether a rejection can delete what the run creates while people decide.
+    """Whether a rejection may end the run, and delete what it has created while people decide.
 
-    That is so until the step named by `clean_up_until` has sent its request or is done.
+    That is so only in a runbook with `clean_up_until`, until the step that it names has sent its
+    request or is done.
     """
     until_step = state.steps.get(state.clean_up_until)
     if until_step is None:
@@ -86,7 +91,9 @@ def _may_rejection_end_run(state: RunState) -> bool:
 def unverified_terms(env: Environment, state: RunState, step_id: str, gate: Gate) -> dict[str, Any]:
     """Return the fields that a gate's request gets if an unverified person has driven the run.
 
-    The result is empty if only verified operators have driven it.
+    An unverified person is one without an admitted operator's key. The fields name that person
+    and, if they still have to be confirmed, raise the required approvals to two. The result is
+    empty if only verified operators have driven the run.
     """
     operator = state.unverified
     if operator is None:
@@ -99,7 +106,11 @@ def unverified_terms(env: Environment, state: RunState, step_id: str, gate: Gate
 
 
 def _needs_second_person(env: Environment, state: RunState, step_id: str, keyid: str) -> bool:
-    """Whether two people must approve this gate to confirm the unverified person with a key."""
+    """Whether this gate needs two approvals, because an unverified person drives the run.
+
+    Parameters:
+        keyid: that person's key; empty if they have none.
+    """
     if state.run_class is RunClass.TABLETOP:
         return False  # a tabletop changes nothing
     if env.standing is not None and state.run_class is not RunClass.INCIDENT:

@@ -59,11 +59,12 @@ async def evaluate_planned_guards(
     ctx: StepContext,
     load: Callable[[str], Runbook],
 ) -> dict[str, Findings]:
-    """Return, by step, the warnings and refusals of the steps that no changing request precedes.
+    """Check a plan's guards in advance; return their warnings and refusals by step.
 
-    Their guards check the inputs and the current state of the cloud. What they find now, they would
-    also find in the run, after someone was woken up to approve. A guard that cannot be checked now
-    is left to the run. Findings of a gate's rules are included if no guard has them.
+    Only the steps that no changing request precedes are checked. Their guards check the inputs and
+    the current state of the cloud, so what they find now, they would also find in the run, after
+    someone was woken up to approve. A guard that cannot be checked now is left to the run.
+    Findings of a gate's rules are included if no guard has them.
 
     Parameters:
         ctx: a context that belongs to no step; its cloud and clock are used.
@@ -131,10 +132,14 @@ async def check_permissions(
     ctx: StepContext,
     load: Callable[[str], Runbook],
 ) -> Findings:
-    """Return the permissions that the steps of a plan lack, whether or not a gate asks for them.
+    """Return findings about the permissions that a plan's steps need and the operator lacks.
+
+    They cover reads in Resource Manager and access to the data planes. Those of the rule `rights`
+    are included only if no guard or gate of the plan has that rule.
 
     Parameters:
-        ctx, load: as in `evaluate_planned_guards`.
+        ctx: a context that belongs to no step; its cloud and clock are used.
+        load: returns a child's runbook by its name.
     """
     steps = list(_planned_steps(runbook, part, ctx, load))
     specs = [registry.specs[step.action] for step in steps if step.kind is StepKind.ACTION]

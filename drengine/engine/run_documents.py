@@ -28,7 +28,10 @@ _VERSION_PREFIX: Final = "version-"
 
 
 def stored_starters(store: JournalStore, run: RunId) -> frozenset[str]:
-    """Return the starters that are stored for a run or its root."""
+    """Return the stored names of those who count as having started a run, and can't approve it.
+
+    A child run has those of its root run.
+    """
     root = root_of(run)
     starters: set[str] = set()
     for document_name in store.documents(root):
@@ -38,7 +41,10 @@ def stored_starters(store: JournalStore, run: RunId) -> frozenset[str]:
 
 
 def add_starters(store: JournalStore, run: RunId, names: Iterable[str]) -> None:
-    """Store more starters for a root run, ignoring empty names. Starters are never removed."""
+    """Store more names that count as having started a root run, and so can't approve it.
+
+    Empty names are ignored. Names are never removed.
+    """
     new_names = sorted(set(names) - {""} - stored_starters(store, run))
     if new_names:
         store.put_document(run, f"{_STARTERS_PREFIX}{digest(new_names)[:16]}", {"names": new_names})
@@ -73,10 +79,10 @@ def current_register(store: JournalStore, run: RunId, first_record: FirstRecord)
 
 
 def version_notes(store: JournalStore, state: RunState) -> Iterator[JsonObject]:
-    """Yield a note for each version that a chain lacks, and store the file that it attaches.
+    """Yield the body of a note for each kit version that a run has stored but not yet recorded.
 
-    The run's first version is attached only when a second one follows, which can't be verified
-    without it.
+    Each note attaches the signed version, which this function stores as an object. The run's
+    first version gets a note only when a second one follows, which can't be verified without it.
     """
     numbers = version_numbers(store, state.run, state.first_record)
     if len(numbers) <= 1:

@@ -94,7 +94,11 @@ _MISSING_PERMISSION: Final = re.compile(
 
 
 async def send(active_run: RunContext, step_id: str) -> None:
-    """Wait until the journal copy is up to date, then send a step's request at most once."""
+    """Wait until the journal copy is up to date, then send a step's request at most once.
+
+    Raises:
+        JournalError: the journal or its copy cannot be written.
+    """
     if not await _is_copied_in_time(active_run, step_id):
         return
     if active_run.parent is not None:
@@ -118,8 +122,8 @@ async def _send_once(active_run: RunContext, step_id: str) -> None:
     with env.collect() as exchanges:
         try:
             reads = active_run.reads_before_send(step_id)
-            hold = await _check_gates_and_holder(active_run, step, action.spec, reads)
-            if hold is None:
+            delay = await _check_gates_and_holder(active_run, step, action.spec, reads)
+            if delay is None:
                 before = await _read_state_before(active_run, step_id, action, reads)
         except DrError as error:
             if is_still_cleared(active_run, step_id):
@@ -133,9 +137,9 @@ async def _send_once(active_run: RunContext, step_id: str) -> None:
     # 2. Apply the signals that arrived during those reads, such as a pause or a withdrawn approval.
     # Nothing may be awaited between this and the intent, or a later signal would be missed.
     if why := why_blocked(active_run, step):
-        hold = RequestDelay(why, not_before_ms=0)
-    if hold is not None:
-        postponement = {"why": hold.why, "not_before": hold.not_before_ms}
+        delay = RequestDelay(why, not_before_ms=0)
+    if delay is not None:
+        postponement = {"why": delay.why, "not_before": delay.not_before_ms}
         record_step(active_run, RecordType.STEP_HELD, step_id, postponement, exchanges)
         return
 
@@ -205,7 +209,12 @@ async def _send_once(active_run: RunContext, step_id: str) -> None:
 
 
 async def probe(active_run: RunContext, step_id: str) -> None:
-    """Check whether the step's effect exists, and record what that means for the step."""
+    """Check whether the step's effect exists, and record what that means for the step.
+
+    After a move to another host, an absent effect may not be enough to send. The step's group
+    restarts if its delivered file is missing here. The step is put in doubt if the previous host
+    may have sent a request that must never be repeated.
+    """
     step, _ = active_run.step(step_id)
     action = active_run.env.registry.actions[step.action]
     with active_run.env.collect() as exchanges:
@@ -240,10 +249,12 @@ async def probe(active_run: RunContext, step_id: str) -> None:
 def _interpret_probe(
     active_run: RunContext, spec: ActionSpec, step_state: StepState, result: ProbeResult
 ) -> ProbeResult:
-    """Adjust a probe's result for the quiet period and for what is known about the last request.
+    """Adjust a probe's result for what is known about the step's last request.
 
-    Before the quiet period is over, only an effect that was found decides anything. That is also
-    true if a person reported it as absent, because no one can see an effect that is late.
+    During the quiet period, an effect may still be invisible. If the response was lost, or a person
+    reported the effect as absent, a result that finds nothing then becomes `Busy`. An effect that
+    someone else must have caused becomes `Undecidable`. An undecidable result becomes `Absent` if a
+    person or the service has said that the request had no effect.
     """
     quiet_left_ms = quiet_until_ms(step_state, spec.quiet_ms) - active_run.env.clock.now_ms()
     is_too_early = quiet_left_ms > 0
@@ -341,7 +352,11 @@ def _steps_in_group(runbook: Runbook, step: Step) -> list[str]:
 def _undecidable_record(
     active_run: RunContext, step: Step, step_state: StepState, why: str, advice: str
 ) -> tuple[RecordType, dict[str, Any]]:
-    """Return the record that leaves a step to a person, because a probe can't decide it."""
+    """Return the record that leaves a step to a person, because a probe can't decide it.
+
+    A step in doubt gets an unknown outcome; any other step is refused. Both records have the
+    command for doing the step manually.
+    """
     run = active_run.chain.run
     # What the last request was based on may no longer hold, so people aren't told to repeat it.
     ctx = replace(active_run.step_context(step.id), before={})
@@ -356,7 +371,11 @@ def _undecidable_record(
 def _record_failed_probe(
     active_run: RunContext, step_id: str, error: DrError, exchanges: list[Exchange]
 ) -> None:
-    """Record that a probe raised an error. That fails the step, unless the step is in doubt."""
+    """Record that a probe raised an error. That fails the step, unless the step is in doubt.
+
+    A step in doubt is probed again later. Only after the quiet period, and for an error that is not
+    from Azure, is its outcome recorded as unknown.
+    """
     step, step_state = active_run.step(step_id)
     if step_state.status is not StepStatus.IN_DOUBT or isinstance(error, JournalError):
         record_failure(active_run, step_id, error, exchanges)
@@ -390,6 +409,10 @@ async def _check_gates_and_holder(
     """Read the approved facts and the holder tag again; return why the request must wait, or None.
 
     A gate whose approval is no longer valid is voided, so that it asks again.
+
+    Raises:
+        HandedOver: the holder tag on the target HSM shows that another host has continued the run.
+        DrError: a read failed, or the tag could not be set.
     """
     invalid_gate = await drifted_gate(active_run, step, reads)
     if invalid_gate is not None:
@@ -405,7 +428,7 @@ async def _check_gates_and_holder(
     # The holder tag is read last, because another host may have continued the run while the gates'
     # facts were read. If those needed only the target HSM, that read is already the last one.
     if not active_run.is_harmless(step.id) and not reads.has_read_only("get"):
-        reads.forget("get")
+        reads.forget("get")  # the cached responses of `hsms.get`
     pending = PendingSend(
         root=root,
         ctx=replace(active_run.step_context(step.id), cloud=reads),
@@ -421,7 +444,8 @@ async def _read_state_before(
 ) -> JsonObject:
     """Return the state that the action's probe compares with after a lost response.
 
-    If that takes new reads, a request that can't be repeated reads the target HSM again.
+    If that takes new reads and the request can't be repeated, the cached responses of `hsms.get`
+    are dropped, so that the action reads the target HSM again.
     """
     cached_count = reads.response_count
     before = await action.before(replace(active_run.step_context(step_id), cloud=reads))
@@ -431,7 +455,10 @@ async def _read_state_before(
 
 
 def is_still_cleared(active_run: RunContext, step_id: str) -> bool:
-    """Whether a step is still cleared to start; its group may have restarted during a read."""
+    """Whether a step still has the status `cleared`: its guards passed, and it may send.
+
+    It loses that status if its group is restarted while the caller awaits a read.
+    """
     return active_run.chain.state.steps[step_id].status is StepStatus.CLEARED
 
 
@@ -460,7 +487,7 @@ def why_blocked(active_run: RunContext, step: Step) -> str:
 
 
 def _may_have_taken_effect(exchange: Exchange) -> bool:
-    """Whether a request was sent and not clearly refused; only a 4xx except 408 is a refusal."""
+    """Whether a changing request was sent and not clearly refused, by a 4xx other than 408."""
     if not exchange.sent:
         return False
     is_refused = exchange.status in _CLIENT_ERRORS and exchange.status != _REQUEST_TIMEOUT
@@ -564,7 +591,10 @@ async def copy_intent(active_run: RunContext, step_id: str, refusal_type: Record
 def _record_not_sent(
     active_run: RunContext, step_id: str, kind: RecordType, cause: DrError, *, transient: bool
 ) -> None:
-    """Record that no request was sent because of the copy; if `transient`, the step is retried."""
+    """Record a failure which says that no request was sent, because the journal copy lags.
+
+    With `transient`, the step is retried for a limited time.
+    """
     error = error_body(cause, active_run.chain.run)
     error["message"] = f"nothing was sent: {cause.message}"
     if transient:

@@ -127,7 +127,10 @@ class KitCall:
 
     @property
     def needs_code(self) -> bool:
-        """Whether the sender is unverified and unconfirmed, so must read out a code."""
+        """Whether the sender must read out their join code to prove who they are.
+
+        That is so if they are not an operator, and no approvals have confirmed their key yet.
+        """
         return self.unverified is not None and not self.unverified.confirmed_by
 
     @property
@@ -199,7 +202,7 @@ class CallFile:
 def pack_call(call: bytes, chain: Chain) -> bytes:
     """Return a file for offline transfer with a signed call and the kit's versions.
 
-    With these versions, a recipient needs only the kit's words to verify the call.
+    With these versions, a recipient needs only the kit's fingerprint to verify the call.
     """
     versions = [version.envelope.to_json() for version in chain]
     return canonical({"schema": _CALL_FILE_SCHEMA, "call": parse_json(call), "versions": versions})
@@ -207,6 +210,8 @@ def pack_call(call: bytes, chain: Chain) -> bytes:
 
 def unpack_call(data: bytes) -> CallFile:
     """Read a file that `pack_call` wrote, even if its encoding or layout has changed.
+
+    No signature is checked.
 
     Raises:
         ValueError: it is another kind of file, or is damaged.
@@ -269,7 +274,9 @@ def read_unverified_call(
     unless admitted people have recently approved a gate of the run for the caller's key.
 
     Raises:
-        ValueError: the whole call is refused. The message says why.
+        ValueError: the call is malformed, is not signed with the key that it contains, is signed
+            with a retired key, is for another kit, is dated more than a day ahead, or has a gate
+            of another run.
     """
     with untrusted():
         envelope, doc = read_unverified(_UNVERIFIED_KIND, data)
@@ -305,15 +312,20 @@ def read_unverified_call(
 
 
 def _root_of_gate(request: Any) -> str:
+    """Return the id of the root run that a gate's request belongs to."""
     return root_of(RunId(request["asked"]["run"]))
 
 
 def _confirming_approvals(
     confirmation: Any, call: KitCall, keyid: str, people: People, now_ms: int
 ) -> list[ApprovalStatement]:
-    """Return the approval of each person who confirmed this key for this run.
+    """Return the valid approvals with which admitted people confirmed a caller's key for a run.
 
     The list is empty unless two people did, or one person used a permitted break-glass approval.
+
+    Parameters:
+        confirmation: a gate request that names the key (`shown`), and its signed `approvals`; None
+            if the call has none.
     """
     if confirmation is None:
         return []

@@ -82,7 +82,7 @@ class HalfSigned:
 
 
 def _removals(before: People, after: People) -> Iterator[str]:
-    """Yield a description of each key or role that was lost or revoked."""
+    """Yield a description of each key or role that `after` takes away from `before`, or revokes."""
     yield from losses(before, after)
     for person in before.register.people:
         for key in person.keys:
@@ -120,18 +120,20 @@ def verify_chain(
     kit_id: str = "",
     by_earlier_rule: bool = False,
 ) -> VerifiedChain:
-    """Return the longest valid chain through an anchor.
+    """Return the longest chain of validly signed versions through a trusted one, the anchor.
 
-    At a fork, the chain follows the branch of the anchor or the words. Otherwise it ends there.
+    At a fork, the chain follows the branch of the anchor or of `words`. Otherwise it ends there.
 
     Parameters:
         versions: name -> unverified version, from any number of sources.
-        seen: a chain that was verified before. The result contains all of it.
-        words: name the anchor if `seen` is empty. Otherwise they only choose a branch after `seen`.
+        seen: a chain that was verified before; its last version is the anchor. The result contains
+            all of it.
+        words: the fingerprint of a version, as twelve words. That version is the anchor if `seen`
+            is empty. Otherwise it only chooses a branch after `seen`.
         kit_id: used only if no version shows the id, because the first two are missing and an
             earlier release signed the others. Without it, that chain's id is empty.
-        by_earlier_rule: the version with the words may be half-signed, because this machine has
-            already accepted it.
+        by_earlier_rule: the version with the words may change runbooks with only one owner's
+            signature, because this machine has already accepted it.
 
     Raises:
         KitRefused: `seen` is empty, and no valid version has these words.
@@ -165,7 +167,10 @@ def verify_chain(
 
 
 def _no_anchor_error(candidates: Collection[Version], words: str) -> KitRefused:
-    """Return the error for words that name no valid version."""
+    """Return the error for a fingerprint (`words`) that names no valid version.
+
+    If its version only waits for a second owner's signature, the error says so.
+    """
     if refused_version := find_by_words(candidates, words):
         half_signed = find_half_signed(_with_predecessors(refused_version, candidates), candidates)
         if half_signed:
@@ -202,6 +207,10 @@ def requires_two_owners(before: Content, after: Content) -> bool:
 
 def why_not_after(chain: Chain, version: Version, *, by_earlier_rule: bool = False) -> str:
     """Return why a version can't continue a chain, or start an empty chain; empty if it can.
+
+    The version must have the next number, the digest of the chain's last version and the same kit
+    id. Enough owners of that last version must have signed it, and its people must be valid. A
+    first version is checked against its own owners.
 
     Parameters:
         by_earlier_rule: judge as an earlier release does, which lets one owner change runbooks.
@@ -256,7 +265,7 @@ def read_versions(files: Iterable[tuple[str, bytes]], skip: Skip) -> dict[str, V
 
 
 def find_by_words(versions: Iterable[Version], words: str) -> Version | None:
-    """Return the version whose words someone typed, or None if no version has them."""
+    """Return the version with a typed fingerprint (`words`), or None if no version has it."""
     if not words:
         return None
     by_digest = {version.digest: version for version in reversed(list(versions))}
@@ -264,7 +273,11 @@ def find_by_words(versions: Iterable[Version], words: str) -> Version | None:
 
 
 def why_words_outdated(chain: Chain, words: str) -> str:
-    """Return why a machine that has never seen the kit needs newer words; empty if it doesn't."""
+    """Return why a fingerprint (`words`) is too old to verify the kit with; empty if it isn't.
+
+    It is too old if no version of the chain has it, or if a later version has a change that must
+    not be hidden from a new machine, such as a removed key or a change of owners.
+    """
     version = find_by_words(chain, words)
     return (
         why_outdated(versions_since(chain, version))
@@ -279,13 +292,14 @@ def versions_since(chain: Chain, first: Version) -> Chain:
 
 
 def _kit_id_of(chain: Chain) -> str:
+    """Return the kit's id from the first version that has it; empty if none does."""
     return next((version.kit_id for version in chain if version.kit_id), "")
 
 
 def _chain_for_words(
     candidates: Collection[Version], words: str, *, by_earlier_rule: bool
 ) -> Chain:
-    """Return the chain that ends with the version that has these words.
+    """Return the chain that ends with the version whose fingerprint is `words`.
 
     The chain is empty if no version has the words, or if that version is invalid.
     """
@@ -303,7 +317,11 @@ def _chain_for_words(
 
 
 def _with_predecessors(last: Version, candidates: Collection[Version]) -> Chain:
-    """Return the chain that ends with `last` and goes back as far as it can without a gap."""
+    """Return `last`, preceded by its earlier versions among `candidates`, the oldest first.
+
+    The chain goes back until a predecessor is missing, or a version doesn't validly follow its
+    predecessor. It always contains `last`, or a copy of it with other signatures.
+    """
     chain: Chain = ()
     while True:
         predecessor = tuple(other for other in candidates if other.digest == last.previous)[:1]
@@ -343,9 +361,10 @@ def _successors(
 
 
 def _why_fork_matters(last: Version, candidates: Collection[Version]) -> str:
-    """Return why a chain that ends at a fork needs newer words; empty if it doesn't.
+    """Return why a newer fingerprint is needed for a chain that ends at a fork; else empty.
 
-    Ignoring the branches would let a fork undo the removal of a person or key.
+    It is needed if a candidate after `last` takes away a key or role, changes the owners, or
+    starts to protect runbooks. Ignoring the branches would let a fork undo such a change.
     """
     later_versions = (version for version in candidates if version.number > last.number)
     if any(why_outdated((last, version)) for version in later_versions):
@@ -356,15 +375,19 @@ def _why_fork_matters(last: Version, candidates: Collection[Version]) -> str:
 def _explain_unused(
     chain: Chain, versions: Mapping[str, Version]
 ) -> tuple[dict[str, str], tuple[str, ...]]:
-    """Return why each version outside a chain doesn't count, by name, and the names of forks."""
+    """Return why each version outside a chain doesn't count, by name, and the names of forks.
+
+    A fork is a validly signed version that follows a version of the chain, but is not in it.
+    Versions from before the chain's start are left out.
+    """
     unused = {}
     forks = []
-    links = {version.number: version for version in chain}
+    chain_by_number = {version.number: version for version in chain}
     for name, version in versions.items():
-        link = links.get(version.number)
-        if link and link.envelope == version.envelope:
+        chain_version = chain_by_number.get(version.number)
+        if chain_version and chain_version.envelope == version.envelope:
             continue
-        is_start = link is chain[0] and link.digest == version.digest
+        is_start = chain_version is chain[0] and chain_version.digest == version.digest
         if is_start or version.number < chain[0].number:
             continue  # without its predecessor, nothing can be said about it
         before = tuple(earlier for earlier in chain if earlier.number < version.number)
@@ -372,7 +395,7 @@ def _explain_unused(
             unused[name] = why
         elif not before:
             unused[name] = _NOT_OF_THIS_KIT
-        elif link is None or link.digest != version.digest:
+        elif chain_version is None or chain_version.digest != version.digest:
             unused[name] = f"it is one of two different versions {version.number}"
             forks.append(name)
     return unused, tuple(forks)
@@ -405,6 +428,9 @@ def judge_in_version(
     """Check a signed decision in a run whose journal has recorded a version of the kit.
 
     The engine and `drengine verify` both use this rule, and `templates/verify.py` repeats it.
+
+    Besides the checks of `judge`, the signer's key must be valid in `version`. The result's `why`
+    is empty if the decision is accepted.
 
     Parameters:
         register: the version's people, as far as the caller trusts their keys.

@@ -1,10 +1,4 @@
-"""Compare versions of a kit: describe the changes, and find those that make its words outdated.
-
-Decide when the words of a version are outdated, so that cards must be printed again.
-
-A machine that has only older words can be shown a kit without the later versions. That is
-harmless if they only add people or change settings, but not if they take something away.
-"""
+"""Compare versions of a kit: describe the changes, and decide when a fingerprint is outdated."""
 
 from __future__ import annotations
 
@@ -56,6 +50,7 @@ def _facts(content: Content) -> Iterator[tuple[str, str]]:
 
 
 def _people_facts(people: People) -> Iterator[tuple[str, str]]:
+    """Yield the roles, keys, contacts and trust settings as pairs of a subject and a fact."""
     for person in people.register.people:
         yield from ((person.name, f"role {role}") for role in person.roles)
         yield from _key_facts(person.name, person.keys)
@@ -78,6 +73,7 @@ def _people_facts(people: People) -> Iterator[tuple[str, str]]:
 
 
 def _key_facts(subject: str, keys: Iterable[TrustedPublicKey]) -> Iterator[tuple[str, str]]:
+    """Yield a pair of `subject` and a fact for each key, and for each limit of its validity."""
     for key in keys:
         name = f"key {key.keyid[:24]}"
         yield subject, name
@@ -97,11 +93,12 @@ def _checksum(value: str | Mapping[str, str]) -> str:
 
 
 def why_outdated(versions: Sequence[Version]) -> str:
-    """Return why the words of the first of these versions no longer suffice; empty if they do.
+    """Return why the fingerprint of the first of these versions is outdated; empty if it isn't.
 
-    A machine that has only older words can be shown a kit without the later versions. That is
-    harmless if those versions only add people or change settings, but not if they take something
-    away. Cards with outdated words must be printed again.
+    A machine that has only that fingerprint can be shown a kit without the later versions. That is
+    harmless if those only add people or change settings. It is not if they take away a key or role,
+    change the owners, or start to require two signatures for runbooks. Cards with an outdated
+    fingerprint must be printed again.
     """
     was_protected = False
     for before, after in pairwise(versions):
@@ -131,7 +128,11 @@ def changes_owners(before: Version, after: Version) -> bool:
 
 
 def losses(before: People, after: People) -> Iterator[str]:
-    """Yield a description of each key and role that someone had before, and no longer has."""
+    """Yield a description of each key and role that someone had before, and no longer has.
+
+    A key also counts as lost if its dates have changed, so retiring or revoking it is a loss. The
+    keys of custodians, of the daily job and for sealing evidence are included.
+    """
     for person in before.register.people:
         later_person = after.find_person(person.name)
         if later_person is None or not set(person.keys) <= set(later_person.keys):
@@ -155,10 +156,12 @@ def revives_a_key(before: People, after: People) -> bool:
 
 
 def _key_ids(people: People, *, is_ended: bool) -> set[str]:
+    """Return the ids of the personal and daily-job keys that are retired or revoked, or are not."""
     personal_keys = (key for person in people.register.people for key in person.keys)
     return {key.keyid for key in (*personal_keys, *people.job_keys) if has_end(key) == is_ended}
 
 
 def _owner_keys(people: People) -> set[tuple[str, str]]:
+    """Return the name and key id for each key with which an owner can sign versions."""
     owners = people.with_role(OWNER)
     return {(owner.name, key.keyid) for owner in owners for key in signing_keys(owner)}

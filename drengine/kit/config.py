@@ -161,7 +161,10 @@ class Config:
         return {name: getattr(self, name) for name in names if getattr(self, name)}
 
     def changes_from(self, base: Config) -> dict[str, Any]:
-        """Return the keys of the signed part that differ from `base`, with their values here."""
+        """Return the settings that differ from `base`, with their values here.
+
+        The kit's address and fingerprint are not compared.
+        """
         own_settings = self.signed_part()
         base_settings = base.signed_part()
         return {
@@ -175,7 +178,8 @@ def read_config(tree: YamlTree) -> Config:
     """Return the configuration in a parsed file.
 
     Raises:
-        RunbookError: an unknown key, a wrong type or a secret, with its line and the remedy.
+        RunbookError: a key is unknown or missing, a value is invalid, or a line contains a
+            secret. The error names the line and the remedy.
     """
     for number, line in enumerate(tree.text.split("\n"), 1):  # comments go into git, too
         if looks_secret(line):
@@ -259,7 +263,11 @@ def _read_value(tree: YamlTree, path: Path, value: Any, shape: Any) -> Any:
 
 
 def config_text(config: Config, existing: YamlTree | None = None) -> str:
-    """Return the file's text. In an existing file, only the keys that differ are rewritten."""
+    """Return the file's text. In an existing file, only the keys that differ are rewritten.
+
+    Raises:
+        RunbookError: the existing file is not a valid configuration.
+    """
     before = Config()
     lines = ["# Commit this file: it has no secrets. After you change it, run: drengine init"]
     first_line_of = {}
@@ -343,7 +351,10 @@ def without_secrets(config: Config) -> Config:
 
 
 def keys_with_unsigned_secrets(signed: Config, edited: Config) -> set[str]:
-    """Return the keys whose edits use an unsigned secret, or send a signed secret elsewhere."""
+    """Return the keys whose edits use an unsigned secret, or send a signed secret elsewhere.
+
+    If the use of `storage_sas` is new, all three storage keys are returned.
+    """
     new_uses = set(_secret_uses(edited)) - set(_secret_uses(signed))
     return {key for keys, _ in new_uses for key in keys}
 
@@ -360,7 +371,11 @@ def names_secret(value: object) -> bool:
 
 
 def _secret_uses(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
-    """Yield each use of a secret: the keys that control it, and its reference and recipient."""
+    """Yield a pair for each use of a stored secret in a configuration.
+
+    The pair has the settings that control the use, and a text for comparing uses: the secret's
+    reference together with where it is sent.
+    """
     for setting in fields(config):
         key = setting.name
         value = getattr(config, key)

@@ -95,7 +95,8 @@ def read_request(data: bytes) -> JoinRequest:
     """Read a request to join, and check its signatures.
 
     Raises:
-        ValueError: the data is not such a request, or was changed.
+        ValueError: the data is not such a request, its name is invalid, a signature doesn't
+            verify, or its custodian's entry and proof don't match it.
     """
     with untrusted():
         envelope, doc = read_unverified(_JOIN_KIND, data)
@@ -124,6 +125,7 @@ def read_request(data: bytes) -> JoinRequest:
 
 
 def _enrolments_by_file(people: People) -> dict[str, Enrolment]:
+    """Return the entries of the custodians' register by file name, without the proofs."""
     files = people.custodians.items()
     return {
         name: parse_enrolment(text.encode())
@@ -133,7 +135,7 @@ def _enrolments_by_file(people: People) -> dict[str, Enrolment]:
 
 
 def custodians(people: People) -> dict[str, Enrolment]:
-    """Return the newest register entry of each certificate, by its thumbprint."""
+    """Return each custodian certificate's newest register entry, by its thumbprint."""
     oldest_first = sorted(
         _enrolments_by_file(people).values(), key=lambda enrolment: enrolment.at_ms
     )
@@ -141,7 +143,7 @@ def custodians(people: People) -> dict[str, Enrolment]:
 
 
 def share_holders(people: People, domain: Mapping[str, Any]) -> list[Enrolment]:
-    """Return the newest register entry of each certificate that has a share of a domain."""
+    """Return the register entries of the custodians who have a share of a security domain."""
     domain_custodians = domain.get("custodians", ())
     return [
         enrolment
@@ -197,7 +199,10 @@ def _unusable_key_error(name: str, reason: str) -> InputError:
 
 
 def _with_custodian(people: People, custody: Custody) -> People:
-    """Return the people with a custodian's entry and proof in the custodians' register."""
+    """Return the people with a custodian's entry and proof in the custodians' register.
+
+    If the certificate was registered with another signing key, its earlier entries are removed.
+    """
     enrolment = custody.enrolment
     current = custodians(people).get(enrolment.x5t_256)
     # Entries with different signing keys would contest each other. The owners keep the register.
@@ -211,6 +216,7 @@ def _with_custodian(people: People, custody: Custody) -> People:
 
 
 def _without_certificates(people: People, thumbprints: set[str]) -> People:
+    """Return the people without the custodians' register entries of these certificates."""
     removed_names = {
         name
         for name, enrolment in _enrolments_by_file(people).items()
@@ -228,7 +234,8 @@ def change_roles(
     """Give a person roles, and take others away.
 
     Raises:
-        InputError: there is no such person, or they have no key for a role.
+        InputError: there is no such person with a valid key, or the person would be an owner or
+            operator without a key that can sign files of the kit.
     """
     person = people.find_person(name)
     if person is None or all(key.why_invalid(now_ms + 1) for key in person.keys):
@@ -246,7 +253,9 @@ def change_roles(
 
 
 def remove(people: People, name: str, now_ms: int, *, is_compromised: bool = False) -> People:
-    """Take away a person's roles and register entries, and end their keys.
+    """Return the people with a person's roles, contact and custodian entries removed.
+
+    The person stays listed, with retired keys, so that earlier evidence can still be verified.
 
     Parameters:
         is_compromised: revoke the keys, which also voids their seals that have no time stamp.
@@ -285,7 +294,8 @@ def _retire_key(key: TrustedPublicKey, now_ms: int) -> TrustedPublicKey:
 def _with_person(people: People, person: Approver, now_ms: int) -> People:
     """Return the people with a new or changed person, and with the sealing keys updated.
 
-    An operator's key file seals evidence, until the key ends or the person loses the role.
+    An operator's P-256 key is also listed as a key that seals evidence. That entry is retired when
+    the key is retired or revoked, or the person is no longer an operator.
     """
     earlier_person = people.find_person(person.name)
     was_operator = earlier_person is not None and OPERATOR in earlier_person.roles

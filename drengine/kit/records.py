@@ -132,6 +132,17 @@ def verify_record(
 def _verify_signature(
     name: str, data: bytes, chain: Chain, *, by_job: bool, with_revoked: bool
 ) -> KitRecord:
+    """Return a record if an operator or, with `by_job`, the daily job has validly signed it.
+
+    Parameters:
+        with_revoked: also accept a revoked key, if the record is dated no later than the version in
+            which the key ceased to be an operator's.
+
+    Raises:
+        RevokedKeyError: the operator's key is revoked.
+        ValueError: the record is malformed, renamed or of another kit, no such key has signed it,
+            or it is dated after its key ceased to be an operator's.
+    """
     with untrusted():
         envelope, doc = read_unverified(_KIND, data)
         at_ms = int(doc["at_ms"])

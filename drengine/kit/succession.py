@@ -48,6 +48,13 @@ class ProductionHsm:
 def read_succession(records: Sequence[Record], chain: Chain, operator: str) -> HsmSuccession:
     """Return the recovery that a journal proves. The caller has checked `operator`'s signature.
 
+    The run must be an incident, use the approvers of a version of the kit, and have a valid
+    approval by someone with a role other than operator. An approval doesn't count if keys of both
+    its signer and `operator` were revoked after the run began.
+
+    Parameters:
+        operator: the name of the operator who signed the journal copy.
+
     Raises:
         ValueError: the journal doesn't show a finished and validly approved recovery of this
             estate. The message says why.
@@ -124,7 +131,7 @@ def _valid_approvals(
 
 
 def changed_ms(chain: Chain) -> dict[str, int]:
-    """Return when owners last changed each key of the configuration."""
+    """Return when owners last changed each setting; one that never changed is left out."""
     return {
         key: after.at_ms
         for before, after in pairwise(chain)

@@ -32,7 +32,7 @@ def has_end(key: TrustedPublicKey) -> bool:
 
 
 def signing_keys(person: Approver) -> list[TrustedPublicKey]:
-    """Return the keys with which a person may sign files of the kit.
+    """Return the keys with which a person may sign files of the kit; never a passkey.
 
     A key with an end date doesn't count at all, because the signer chooses a file's date.
     """
@@ -119,6 +119,7 @@ class Content:
     is_lab: bool = False
 
     def __post_init__(self) -> None:
+        """Drop the kit's address and fingerprint from the configuration: they are not signed."""
         object.__setattr__(self, "config", Config(**self.config.signed_part()))
 
     def to_json(self) -> dict[str, Any]:
@@ -162,6 +163,7 @@ class Content:
 
 
 def _read_named_texts(doc: Any) -> dict[str, str]:
+    """Return a mapping of names to texts; raise `ValueError` if a name is no safe file name."""
     for name in doc:
         if not NAME.fullmatch(name):  # it becomes a file's name on every machine
             raise ValueError(f"{name[:70]!r} is not a plain name of at most 64 characters")

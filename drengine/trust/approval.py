@@ -311,8 +311,8 @@ class Standing:
     """One person's approval of a gate in all runs of a runbook that have the same inputs.
 
     The approval names the runbook by the digest of its text, the gate, and the inputs that a run
-    must have, so it counts for nothing else. A gate that shows a warning, a failed check or a mark
-    still asks a person.
+    must have, so it counts for nothing else. A gate that shows a warning, a failed check or a value
+    that no owner has signed still asks a person.
 
     Attributes:
         runbook: the runbook's `name`, and the `sha256` of its text.

@@ -77,7 +77,11 @@ class Approver:
         return f"{'simulated:' if self.simulated else ''}approver:{self.name}"
 
     def is_initiator(self, *starters: str) -> bool:
-        """Return whether one of the actors who started a run is this person or their account."""
+        """Return whether one of the actors who started a run is this person or their account.
+
+        An actor has the form `KIND:ACCOUNT`. Letter case is ignored only for a planner, submitter,
+        worker or driver.
+        """
         names = (self.name, *self.accounts)
         lowered_names = {name.lower() for name in names}
         for starter in starters:

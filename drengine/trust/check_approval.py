@@ -32,7 +32,7 @@ from drengine.trust.signatures import cms_verifies, ssh_verifies
 
 
 def judge(doc: object, terms: Terms, register: ApproverRegister) -> Judged:
-    """Check a signed decision, and return who made it and, if it is refused, the first reason.
+    """Check a signed decision; the result's `why` is the first reason to refuse it, or empty.
 
     The checks are, in order: the format, the signature, the request that was signed, the signer's
     name, the signer's permission to decide, and the dates.
@@ -140,9 +140,10 @@ def why_not_sealed(envelope: Envelope, sealers: Sequence[TrustedPublicKey]) -> s
 
 
 def why_revoked(key: TrustedPublicKey, stamped_ms: Iterable[int]) -> str:
-    """Return why a seal by a revoked key is not accepted; empty if it is.
+    """Return why a seal doesn't count because its key is revoked; empty if it counts.
 
-    A thief of the key can write any time into a bundle, but cannot get a time stamp of the past.
+    It counts if the key is not revoked, or a time stamp shows that it was made before that. A
+    thief of the key can write any time into a bundle, but cannot get a time stamp of the past.
 
     Parameters:
         stamped_ms: the times of the time stamps that cover the seal.
@@ -177,13 +178,18 @@ def _why_other_request(signed: Asked, asked: Asked) -> str:
 
 
 def _why_other_signer(approval: ApprovalStatement, person: Approver) -> str:
+    """Return why the name in an approval is not that of the key's owner; empty if it is."""
     if approval.by != person.name:
         return f"it names {approval.by[:40]!r}, but the key is {person.name}'s"
     return ""
 
 
 def _why_not_allowed(approval: ApprovalStatement, person: Approver, terms: Terms) -> str:
-    """Return why a person may not make this decision at this gate; empty if they may."""
+    """Return why a person may not make this decision at this gate; empty if they may.
+
+    Someone who started the run may not approve it. A break-glass approval is exempt from that and
+    from the roles, and a withdrawal needs no role.
+    """
     asked = terms.asked
     if person.simulated and not (asked.lab and asked.run_class == "drill"):
         return f"{person.name} is simulated by drills, and this is not a drill in a lab"
@@ -205,6 +211,7 @@ def _why_not_allowed(approval: ApprovalStatement, person: Approver, terms: Terms
 
 
 def _why_not_independent(person: Approver, terms: Terms) -> str:
+    """Return why a person counts as having started the run, and so can't approve it; else empty."""
     if person.is_initiator(str(terms.first_record["initiator"])):
         return f"{person.name} started the run and cannot approve it"
     if person.is_initiator(*terms.begun_by):
@@ -213,6 +220,7 @@ def _why_not_independent(person: Approver, terms: Terms) -> str:
 
 
 def _why_no_break_glass(approval: ApprovalStatement, terms: Terms) -> str:
+    """Return why a break-glass decision is refused; empty if it is a permitted approval."""
     if not terms.break_glass:
         return "break-glass: the runbook does not allow it at this gate"
     if approval.decision != "approve":

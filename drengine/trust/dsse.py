@@ -84,6 +84,7 @@ def _read_signature(doc: object) -> Signature:
 
 
 def _decode_base64(text: object, what: str) -> bytes:
+    """Decode base64; raise `ValueError`, naming `what`, unless the text is in canonical form."""
     if not isinstance(text, str):
         raise ValueError(f"its {what} is not a string")
     try:

@@ -105,6 +105,7 @@ def enrol(folder: Path, *entries: KeyToEnrol) -> None:
 
 
 def _check_entry(entry: KeyToEnrol) -> None:
+    """Raise `InputError` if an entry's name is invalid, or its roles to take away make no sense."""
     if not NAME.fullmatch(entry.name):
         raise InputError(describe_invalid_name(entry.name))
     if entry.sealer and entry.dropped:
@@ -197,7 +198,11 @@ def _empty_list() -> dict[str, Any]:
 
 
 def _read_list_text(folder: Path) -> str:
-    """Check a trust folder, and return the text of its list; empty if there is no list yet."""
+    """Return the text of a trust folder's `trust.json`; empty if there is none yet.
+
+    Raises:
+        InputFileError: the file exists, but the folder is not a valid trust folder.
+    """
     list_path = folder / TRUST_FILE
     if not list_path.exists():
         return ""
@@ -206,7 +211,11 @@ def _read_list_text(folder: Path) -> str:
 
 
 def _read_list(folder: Path) -> dict[str, Any]:
-    """Check a trust folder, and return its parsed list; an empty list if there is none yet."""
+    """Return a trust folder's parsed `trust.json`, or a new one without people or keys.
+
+    Raises:
+        InputFileError: the file exists, but the folder is not a valid trust folder.
+    """
     text = _read_list_text(folder)
     return parse_strict(text) if text else _empty_list()
 
@@ -216,6 +225,10 @@ def _lock_folder(folder: Path) -> Iterator[None]:
     """Lock the folder, so that changes by different processes don't overwrite each other.
 
     The folder is created if it is missing, and removed again if an error leaves it empty.
+
+    Raises:
+        InputFileError: the folder can't be opened, or another process keeps it locked for about ten
+            seconds.
     """
     is_new = not folder.exists()
     try:
@@ -246,7 +259,11 @@ def _wait_for_lock(folder: Path, descriptor: int) -> None:
 
 
 def _key_fields(entry: KeyToEnrol) -> dict[str, Any]:
-    """Return the kind and end dates of a key, as the list stores them."""
+    """Return the kind and end dates of a key, as `trust.json` stores them.
+
+    Raises:
+        InputError: a typed time can't be parsed.
+    """
     key: dict[str, Any] = {"kind": entry.kind}
     for field, typed_time in (("revoked", entry.revoked), ("not_after", entry.until)):
         if not typed_time:
@@ -259,7 +276,7 @@ def _key_fields(entry: KeyToEnrol) -> dict[str, Any]:
 
 
 def _add_sealer_key(folder: Path, doc: dict[str, Any], entry: KeyToEnrol) -> None:
-    """Add a sealing key to the list `doc` and write its file, or update it if it is listed."""
+    """Add a sealing key to the parsed `trust.json` and write its file, or update its end dates."""
     key = _key_fields(entry)
     sealers = doc.setdefault("sealers", [])
     if listed_key := _find_key(folder, sealers, entry):
@@ -272,10 +289,13 @@ def _add_sealer_key(folder: Path, doc: dict[str, Any], entry: KeyToEnrol) -> Non
 
 
 def _add_approver_key(folder: Path, doc: dict[str, Any], entry: KeyToEnrol) -> None:
-    """Add a person's key to the list `doc` and write its file, or update it if it is listed.
+    """Add a person's key to the parsed `trust.json` and write its file, or update its end dates.
+
+    The person is added, or gets the entry's roles and accounts.
 
     Raises:
         InputFileError: the key belongs to another person.
+        InputError: a time can't be parsed, or a role to take away is not held.
     """
     key = _key_fields(entry)
     person = _add_or_update_person(doc, entry)
@@ -377,7 +397,9 @@ def _find_key(folder: Path, keys: list[dict[str, Any]], entry: KeyToEnrol) -> di
 
 
 def _add_or_update_person(doc: dict[str, Any], entry: KeyToEnrol) -> dict[str, Any]:
-    """Return the entry's person in the list `doc`, with the entry's roles and accounts applied.
+    """Add or update the entry's person in the parsed `trust.json`, and return that person.
+
+    The entry's roles and accounts are added, and its `dropped` roles are taken away.
 
     Raises:
         InputError: the person doesn't hold a role that is to be taken away.

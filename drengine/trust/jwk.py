@@ -28,7 +28,8 @@ def is_signed_by(
 ) -> bool:
     """Whether a signature over a digest verifies with a public key.
 
-    ECDSA signatures are raw `r || s`, as Key Vault returns them.
+    ECDSA signatures are raw `r || s`, as Key Vault returns them. The result is also False for an
+    unknown algorithm or a malformed key.
     """
     try:
         if algorithm in _RSA_PADDINGS:

@@ -103,6 +103,7 @@ def _der_to_pem(der: bytes) -> str:
 
 
 def _load_public_key(pem: str) -> ec.EllipticCurvePublicKey:
+    """Parse a public key in PEM; raise `ValueError` unless it is an ECDSA key on P-256."""
     try:
         key = load_pem_public_key(pem.encode())
     except (ValueError, UnsupportedAlgorithm):
@@ -144,6 +145,7 @@ def save_key(key: PrivateKey, path: Path, passphrase: bytes) -> Path:
 
 
 def _exposure(path: Path) -> Exposure | None:
+    """Return why other users may be able to read a file; None if they can't."""
     with path.open("rb") as stream:
         return exposure(stream.fileno(), path)
 

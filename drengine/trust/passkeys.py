@@ -114,6 +114,7 @@ def _sync_state(authenticator: bytes) -> str | None:
 
 
 def _require_accepted_key(key: object) -> _PublicKey:
+    """Return a P-256, Ed25519 or RSA (at least 2048 bits) key; raise `ValueError` for any other."""
     if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name == "secp256r1":
         return key
     if isinstance(key, rsa.RSAPublicKey) and key.key_size >= _MIN_RSA_BITS:
@@ -206,7 +207,11 @@ def why_invalid(public: str, signature: bytes, covered: bytes) -> str:
 
 
 def _why_not_signed(key: _PublicKey, assertion: Assertion, host: str) -> str:
-    """Return why the authenticator data or the signature is refused; empty if neither is."""
+    """Return why the authenticator data or the signature is refused; empty if neither is.
+
+    The data must be for `host`, show that the user was present and verified, and have consistent
+    sync flags. `key` must have signed it together with the client data.
+    """
     authenticator = assertion.authenticator
     if (
         len(authenticator) < _MIN_AUTHENTICATOR_BYTES

@@ -138,6 +138,12 @@ def read_trust(folder: Path) -> Trust:
 
 
 def _parse_trust(doc: Any, folder: Path) -> Trust:
+    """Return the content of a trust folder from its parsed `trust.json` and the files it names.
+
+    Raises:
+        ValueError: the schema, a field, a person or a key is invalid.
+        InputFileError: a file can't be read, or a sealing key is listed twice.
+    """
     if not isinstance(doc, dict) or doc.get("schema") != SCHEMA:
         raise ValueError(f"its schema is not {SCHEMA}")
     _require_known_fields(doc, _LIST_FIELDS, "the list")
@@ -158,6 +164,11 @@ def _parse_trust(doc: Any, folder: Path) -> Trust:
 
 
 def _read_addresses(addresses: Any) -> tuple[str, ...]:
+    """Return the addresses of the pages on which passkeys may sign.
+
+    Raises:
+        ValueError: it is not a list of at most 100 valid addresses in normalized form.
+    """
     if not isinstance(addresses, (list, tuple)) or len(addresses) > _MAX_ADDRESSES:
         raise ValueError("addresses is not a list")
     for address in addresses:
@@ -186,7 +197,7 @@ def _require_unique_sealers(sealers: tuple[TrustedPublicKey, ...], folder: Path)
 
 
 def without_passkeys(person: Approver) -> Approver:
-    """Return a person without passkeys, which can't sign unless a page is listed."""
+    """Return a person with all keys except passkeys, which sign only on a listed web page."""
     return replace(person, keys=tuple(key for key in person.keys if key.kind != passkeys.KIND))
 
 
@@ -209,7 +220,11 @@ def read_member(folder: Path, name: str) -> bytes:
 
 
 def _read_people(person_docs: Any, read_public: Any) -> tuple[Approver, ...]:
-    """Read a list of people. `read_public` returns the public key's text for a key's entry."""
+    """Read a list of people. `read_public` returns the public key's text for a key's entry.
+
+    Raises:
+        ValueError: the list is too long, an entry is invalid, or a name or a key appears twice.
+    """
     if not isinstance(person_docs, (list, tuple)) or len(person_docs) > _MAX_PEOPLE:
         raise ValueError("people is not a list")
     people = tuple(_read_person(person_doc, read_public) for person_doc in person_docs)
@@ -234,6 +249,7 @@ def _require_known_fields(doc: Any, known_fields: tuple[str, ...], what: str) ->
 
 
 def _read_person(doc: Mapping[str, Any], read_public: Any) -> Approver:
+    """Read a person's entry; raise `ValueError` for an unknown field or an invalid name or key."""
     _require_known_fields(doc, _PERSON_FIELDS, "a person")
     name = doc["name"]
     if not isinstance(name, str) or not NAME.fullmatch(name):
@@ -245,7 +261,7 @@ def _read_person(doc: Mapping[str, Any], read_public: Any) -> Approver:
 
 
 def key_from_json(doc: Any) -> TrustedPublicKey:
-    """Read a key that `TrustedKey.to_json` wrote.
+    """Read a key that `TrustedPublicKey.to_json` wrote.
 
     Raises:
         ValueError: `doc` is not a valid key.
@@ -254,6 +270,11 @@ def key_from_json(doc: Any) -> TrustedPublicKey:
 
 
 def _read_key(doc: Mapping[str, Any], read_public: Any) -> TrustedPublicKey:
+    """Read a key's entry and compute its id. `read_public` returns the key's text for the entry.
+
+    Raises:
+        ValueError: a field is unknown, the key or a time is invalid, or the stated id is wrong.
+    """
     _require_known_fields(doc, _KEY_FIELDS, "a key")
     kind = str(doc["kind"])
     public = str(read_public(doc))

@@ -66,14 +66,14 @@ def _was_touched(signature: bytes) -> bool:
     """
     try:
         armoured = b"".join(signature.split(b"-----")[2].split())
-        rest = base64.b64decode(armoured, validate=True)[_SSHSIG_HEAD:]
+        remaining_bytes = base64.b64decode(armoured, validate=True)[_SSHSIG_HEAD:]
         strings = []
         for _ in range(_SSHSIG_STRINGS):
-            content, rest = _split_ssh_string(rest)
+            content, remaining_bytes = _split_ssh_string(remaining_bytes)
             strings.append(content)
-        _, rest = _split_ssh_string(strings[-1])
-        _, rest = _split_ssh_string(rest)
-        return bool(rest[0] & _USER_PRESENT)
+        _, remaining_bytes = _split_ssh_string(strings[-1])
+        _, remaining_bytes = _split_ssh_string(remaining_bytes)
+        return bool(remaining_bytes[0] & _USER_PRESENT)
     except (IndexError, ValueError):
         return False
 
@@ -156,7 +156,13 @@ def cms_sign(certificate: Path, key: str, data: bytes) -> bytes:
 
 
 def _pkcs11_options(address: str) -> Sequence[str]:
-    """Return the options that make openssl open a `pkcs11:` address."""
+    """Return the options that make openssl open a `pkcs11:` address.
+
+    They select the PKCS #11 provider if openssl has it, and otherwise the engine.
+
+    Raises:
+        InputError: the address contains a PIN, or openssl has neither.
+    """
     if "pin-value=" in address:
         raise InputError(
             "--certificate-key contains a PIN, and every user of this machine can read a command"

@@ -120,9 +120,10 @@ class _RunSnapshot:
 
     @property
     def why_held(self) -> str:
-        """Why a checked step goes back to pending; empty if it does not.
+        """Why a step that is about to send must go back to pending; empty if it need not.
 
-        What was checked before a pause may have changed after it, so it is checked again.
+        It must if this run is paused, or a parent run allows nothing to start. What was checked
+        before may have changed by the time the run continues, so it is checked again.
         """
         if self.session.halted:
             return self.session.halted
@@ -246,10 +247,12 @@ def _do_when_due(run: _RunSnapshot, do: Do, step: Step, step_state: StepState) -
 
 
 def _record(step: Step, kind: RecordType, /, **body: Any) -> _StepDecision:
+    """Return the decision to append a record about a step."""
     return _StepDecision((Append(step.id, kind, {"step": step.id, **body}),))
 
 
 def _fail(step: Step, **error: Any) -> _StepDecision:
+    """Return the decision to record that a step failed, with these fields in its error."""
     return _record(
         step, RecordType.STEP_FAILED, error={"kind": "StepFailed", "exit_code": 4, **error}
     )
@@ -259,7 +262,12 @@ def _fail(step: Step, **error: Any) -> _StepDecision:
 
 
 def _decide_pending(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
-    """Begin or skip a step once its needs are done."""
+    """Begin or skip a step once its needs are done.
+
+    It is skipped if the engine has ended the run early, if its `when` is false, or if it is a
+    clean-up step with `clean_up_until` outside a rollback. It fails if an expression can't be
+    evaluated.
+    """
     if not run.may_begin or not run.are_needs_done(step):
         return _NOTHING
     if step_state.status is StepStatus.PENDING and step_state.not_before_ms > run.now_ms:
@@ -331,7 +339,11 @@ def _decide_probing(run: _RunSnapshot, step: Step, step_state: StepState) -> _St
 
 
 def _decide_checking(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
-    """Check the step's guards, unless too many of its requests in a row were lost."""
+    """Have a step's guards checked, unless the run is paused or too many responses were lost.
+
+    A pause, or a parent that allows nothing to start, returns the step to pending. Too many lost
+    requests in a row that had no effect fail it with an error that is retried later.
+    """
     if run.why_held:
         return _record(step, RecordType.STEP_HELD, why=run.why_held)
     if not run.may_begin:
@@ -392,19 +404,20 @@ def _decide_in_doubt(run: _RunSnapshot, step: Step, step_state: StepState) -> _S
 
 
 def _record_unknown_outcome(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    """Return the decision to record that a person must find out whether a request took effect."""
     if step_state.sends > 1:
-        history = f"the request was sent {step_state.sends} times"
+        sent_text = f"the request was sent {step_state.sends} times"
     elif step_state.sends:
-        history = "the request was sent"
+        sent_text = "the request was sent"
     else:
-        history = "someone else may have begun it"
+        sent_text = "someone else may have begun it"
     if step_state.looks:
-        checks = f"{step_state.looks} checks did not show it"
+        checks_text = f"{step_state.looks} checks did not show it"
     else:
-        checks = "no check could show it"
+        checks_text = "no check could show it"
     message = (
-        f"{run.spec(step).title}: {history}, its result is not known ({step_state.detail}), and"
-        f" {checks}. It is not sent again."
+        f"{run.spec(step).title}: {sent_text}, its result is not known ({step_state.detail}), and"
+        f" {checks_text}. It is not sent again."
     )
     error = {
         "kind": "UnknownOutcome",
@@ -423,7 +436,7 @@ def _record_unknown_outcome(run: _RunSnapshot, step: Step, step_state: StepState
 
 
 def _decide_running(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
-    """Poll the step's operation until it ends or times out."""
+    """Poll the step's operation when that is due; fail the step after its timeout."""
     limit_ms = step.timeout_ms or run.spec(step).timeout_ms
     if run.is_timed_out(step_state, step_state.entered_ms, limit_ms):
         last_check = f" (last check: {step_state.detail})" if step_state.detail else ""
@@ -481,7 +494,12 @@ def _decide_nothing(_run: _RunSnapshot, _step: Step, _step_state: StepState) -> 
 
 
 def _decide_fanning_out(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
-    """Start the next child runs of a fan-out, or end it when all of them have ended."""
+    """Start the next child runs of a fan-out, or end it when all of them have ended.
+
+    No new child starts after too many failures, and none at all while a gate before the step is
+    invalid; that gate is voided. A parked child is one that has stopped in this process without
+    ending, and is not started again.
+    """
     items = fan_out_items(step, run.scope)
     names = [str(fan_out_item["name"]) for fan_out_item in items]
     ended = [
@@ -537,9 +555,10 @@ def _children_in(keys: Container[str], step: Step, names: list[str]) -> list[str
 
 
 def _has_too_many_failures(run: _RunSnapshot, step: Step, parked: list[str]) -> bool:
-    """Whether so many of the parked children have failed that no new child may start.
+    """Whether so many children have failed that no new child may start.
 
-    Children that a person abandoned don't count.
+    `parked` names the children that have stopped without ending. The limit is the fan-out's
+    `stop_after_failures`, or 1 for a single child. Cancelled children don't count.
     """
     failures = 0
     for name in parked:
@@ -558,7 +577,10 @@ def _has_too_many_failures(run: _RunSnapshot, step: Step, parked: list[str]) -> 
 
 
 def _canaries(step: Step, step_state: StepState, names: list[str]) -> list[str]:
-    """Return the children that must finish before others start; an abandoned one is replaced."""
+    """Return the first `foreach.canary` children, which must finish before the others start.
+
+    A child that was cancelled or rolled back is replaced by the next one.
+    """
     if step.foreach is None:
         return []
     abandoned = _abandoned_children(step_state)
@@ -587,7 +609,11 @@ def _start_children(
 def _end_fan_out(
     run: _RunSnapshot, step: Step, step_state: StepState, names: list[str]
 ) -> _StepDecision:
-    """End a fan-out whose children have all ended. It fails only if all of them were abandoned."""
+    """End a fan-out whose children have all ended.
+
+    It fails only if all of them were cancelled or rolled back. Otherwise its outputs list the child
+    runs, and the names of any that did not finish.
+    """
     abandoned = _abandoned_children(step_state)
     if names and len(abandoned) >= len(names):
         endings = [f"{name} was {step_state.children[name].status}" for name in abandoned]
@@ -614,9 +640,10 @@ def _end_fan_out(
 def _decide_stuck_in_rollback(
     _run: _RunSnapshot, step: Step, step_state: StepState
 ) -> _StepDecision:
-    """Find out the outcome of a step's request that may still be in progress.
+    """In a rollback, put a step in doubt if its request may still be in progress.
 
-    A failed or refused step gets one such attempt each time that it is reopened.
+    The step is then probed, so that the rollback knows whether there is something to undo. A
+    failed or refused step gets one such attempt after each rollback request or resume.
     """
     if step_state.effect is not Effect.IN_FLIGHT:
         return _NOTHING
@@ -711,7 +738,7 @@ def _stop_or_clean_up(run: _RunSnapshot) -> Decision:
 
 
 def _stop_reason(run: _RunSnapshot) -> StopReason:
-    """Return why a run with nothing to do stops. Parked children count like its own steps."""
+    """Return why a run with nothing to do stops; stopped child runs count like its own steps."""
     steps = run.state.steps.values()
     statuses = {step_state.status for step_state in steps}
     child_reasons = set(run.session.parked.values())
@@ -738,7 +765,11 @@ def _stop_reason(run: _RunSnapshot) -> StopReason:
 
 
 def _only_lacks_secrets(run: _RunSnapshot, child_reasons: set[StopReason]) -> bool:
-    """Whether something has failed, and only for a secret that a new process must be given."""
+    """Whether something has failed, and only because it waits for what a person must provide.
+
+    Such a step has failed with the exit code of `Waiting`, for example for a missing secret. Such a
+    child run has stopped with `StopReason.NEEDS`.
+    """
     if StopReason.FAILED in child_reasons:
         return False
     errors = [

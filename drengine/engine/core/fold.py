@@ -186,6 +186,7 @@ def preview(state: RunState, draft: Draft) -> RunState:
 
 
 def _require_step(state: RunState, step_id: str, record: Record) -> StepState:
+    """Return the state of a step; raise `JournalDamaged` if the run has no such step."""
     if step_id not in state.steps:
         message = f"record {record.seq} names step {step_id!r}, which the run has not"
         raise JournalDamaged(message, hint=FOREIGN_JOURNAL_HINT)
@@ -193,7 +194,11 @@ def _require_step(state: RunState, step_id: str, record: Record) -> StepState:
 
 
 def _apply_to_step(step: StepState, record: Record, apply_changes: ApplyChanges) -> StepState:
-    """Return a step after one record that moves it through its lifecycle."""
+    """Return a step after one record that moves it through its lifecycle.
+
+    Raises:
+        JournalDamaged: the lifecycle does not allow the record in the step's status.
+    """
     body: Body = record.body
     status = next_step_status(record.type, step.status, step=step.id, seq=record.seq)
     changes: Changes = {
@@ -215,7 +220,8 @@ def _apply_to_step(step: StepState, record: Record, apply_changes: ApplyChanges)
 
 
 def _on_run_opened(state: RunState, body: Body, record: Record) -> Changes:
-    # Continuing a run that a worker left is not a new start.
+    """Return what changes when a process opens the run, to start or resume it."""
+    # `is_left`: a fleet worker has left the run to the next one, which is not a new start.
     is_new_start = not state.is_left
     is_first = not state.openings
     steps = {
@@ -231,13 +237,17 @@ def _on_run_opened(state: RunState, body: Body, record: Record) -> Changes:
         "acts_as": str(body.get("acts_as", "")) if is_first else state.acts_as,
         "begun_by": state.begun_by.union(body.get("begun_by", ())),
         "copies_to": str(body.get("copies_to", "")),
+        # A process that stops in order changes the status, so the previous one must have died.
         "cut_off": not is_first and state.status is RunStatus.RUNNING,
         "unverified_marks": state.unverified_marks + _unverified_marks(record, state.holder),
     }
 
 
 def _unverified_marks(record: Record, holder: str) -> tuple[UnverifiedMark, ...]:
-    """Return a mark if a record names an unverified operator; else an empty tuple."""
+    """Return the entry for `RunState.unverified_marks` that a record adds, as a tuple.
+
+    It is empty unless the record names someone who drives the run without an operator's key.
+    """
     operator = unverified_operator(record.body)
     return (UnverifiedMark(operator, record.seq, holder),) if operator else ()
 
@@ -264,6 +274,7 @@ def _step_after_opening(step: StepState, at_ms: int, is_new_start: bool) -> Step
 
 
 def _on_run_status(state: RunState, body: Body, record: Record) -> Changes:
+    """Return the run's new status, what it waits for, and when it ended if it has."""
     status = next_run_status(record.type, state)
     changes: Changes = {
         "status": status,
@@ -298,12 +309,17 @@ def _on_run_handed_over(_state: RunState, body: Body, _record: Record) -> Change
 
 
 def _on_run_imported(state: RunState, _body: Body, record: Record) -> Changes:
+    """Count a move to this host: the run gets a new value for its holder tag, not yet set."""
     moves = int(state.holder.partition(".")[0]) + 1
     return {"handed_to": "", "holder": f"{moves}.{record.sha256[:12]}", "marked_ms": None}
 
 
 def _on_note(state: RunState, body: Body, record: Record) -> Changes:
-    """Apply a note about starters, a kit version, the holder tag or an attachment."""
+    """Return what a note changes in the run's state; most notes change nothing.
+
+    A note may add names that can't approve the run, record a new kit version, say that the holder
+    tag is being set on the target HSM, or attach a document to a delivery step.
+    """
     if "begun_by" in body:
         return {"begun_by": state.begun_by.union(body["begun_by"])}
     if KIT_VERSION in body:
@@ -318,7 +334,12 @@ def _on_note(state: RunState, body: Body, record: Record) -> Changes:
 
 
 def _attachment_changes(step: StepState, body: Body) -> Changes:
-    """Return what a ceremony's attestation or transcript changes in its delivery step."""
+    """Return what a ceremony's attestation or transcript changes in its delivery step.
+
+    An attestation adds a custodian to those who have contributed. A transcript is stored as a
+    summary, under the digest of the restore blob that it describes. Other attachments change
+    nothing.
+    """
     facts = body.get("facts", {})
     if body["attached"] == "ceremony_attestation":
         attestation = (str(facts["request"]), str(facts["custodian"]))
@@ -395,16 +416,19 @@ def _on_step_begun(step: StepState, body: Body, record: Record) -> Changes:
 
 
 def _on_probe_absent(step: StepState, body: Body, _record: Record) -> Changes:
+    """Count a probe that did not find the step's effect."""
     return {"looks": step.looks + 1, "detail": str(body.get("why", ""))}
 
 
 def _on_probe_busy(step: StepState, body: Body, record: Record) -> Changes:
+    """Keep why a probe could not decide yet; unless the step is in doubt, an outage is over."""
     if step.status is StepStatus.IN_DOUBT:
         return _on_detail(step, body, record)  # here it may also stand for a probe that failed
     return {**_on_detail(step, body, record), **_OUTAGE_ENDED}
 
 
 def _on_intent(step: StepState, body: Body, record: Record) -> Changes:
+    """Count a request that is about to be sent, and start its quiet period."""
     return {
         "sends": step.sends + 1,
         "intent_at_ms": record.at_ms,
@@ -417,16 +441,19 @@ def _on_intent(step: StepState, body: Body, record: Record) -> Changes:
 
 
 def _on_answer_refused(step: StepState, body: Body, record: Record) -> Changes:
+    """Record a failure, and that the request was refused and so had no effect."""
     changes = _on_failure(step, body, record)
     return {**changes, "absent_by": AbsentBy.SERVICE, "refused": step.refused + 1}
 
 
 def _on_answer_lost(step: StepState, body: Body, record: Record) -> Changes:
+    """Put a step in doubt because its response was lost, and keep the reason."""
     changes = _on_doubt(step, body, record)
     return {**changes, **_on_outputs(step, body, record), "lost_why": changes["detail"]}
 
 
 def _on_doubt(step: StepState, body: Body, record: Record) -> Changes:
+    """Start the time in which it is unknown whether a request took effect; no probe counts yet."""
     return {
         "in_doubt_since_ms": record.at_ms,
         "quiet_from_ms": step.quiet_from_ms or record.at_ms,
@@ -437,6 +464,7 @@ def _on_doubt(step: StepState, body: Body, record: Record) -> Changes:
 
 
 def _on_doubt_cleared(step: StepState, _body: Body, _record: Record) -> Changes:
+    """Count a request whose response was lost, and that the probes showed to have no effect."""
     return {"lost_sends": step.lost_sends + 1}
 
 
@@ -445,14 +473,17 @@ def _on_outcome_unknown(step: StepState, body: Body, record: Record) -> Changes:
 
 
 def _on_outcome_absent(_step: StepState, _body: Body, _record: Record) -> Changes:
+    """Note that a person has reported that the request had no effect."""
     return {"absent_by": AbsentBy.PERSON}
 
 
 def _on_outcome_found(step: StepState, body: Body, record: Record) -> Changes:
+    """Apply a person's report that the request took effect."""
     return {**_on_outputs(step, body, record), "effect": _effect_after_report(step)}
 
 
 def _on_step_marked(step: StepState, body: Body, record: Record) -> Changes:
+    """Apply a person's report that the step was done manually, with the evidence's digest."""
     return {
         "effect": _effect_after_report(step),
         "marked_by": record.actor,
@@ -463,11 +494,15 @@ def _on_step_marked(step: StepState, body: Body, record: Record) -> Changes:
 
 
 def _effect_after_report(step: StepState) -> Effect:
-    """Return the effect after a person's report; only reading it back ends a request in flight."""
+    """Return what is known about a step's effect after a person has reported it as done.
+
+    A request that may still be in progress stays `IN_FLIGHT` until its result is read back.
+    """
     return Effect.IN_FLIGHT if step.effect is Effect.IN_FLIGHT else Effect.TOOK_EFFECT
 
 
 def _on_operation(_step: StepState, body: Body, _record: Record) -> Changes:
+    """Keep the long-running operation that the step has started, or that a probe has found."""
     operation = Operation.from_json(body["operation"])
     return {"operation": operation, "in_doubt_since_ms": None, "polls": 0}
 
@@ -481,11 +516,13 @@ def _on_operation_polled(step: StepState, body: Body, _record: Record) -> Change
 
 
 def _on_verify_missed(_step: StepState, body: Body, _record: Record) -> Changes:
+    """End an outage if a verification that did not pass could at least read the result."""
     could_read = "could_not_read" not in body.get("evidence", {})
     return _OUTAGE_ENDED if could_read else {}
 
 
 def _on_part_done(step: StepState, body: Body, record: Record) -> Changes:
+    """Keep the outputs of one verified request of a step, and reset the step for its next one."""
     return {
         **_on_outputs(step, body, record),
         "operation": None,
@@ -526,6 +563,7 @@ def _on_failure(step: StepState, body: Body, record: Record) -> Changes:
 
 
 def _on_gate_requested(step: StepState, body: Body, record: Record) -> Changes:
+    """Open a gate with a new request, which has no approvals yet."""
     gate = GateState(record.seq, body["digest"], body["facts"], sha256=record.sha256)
     roles = tuple(str(role) for role in body.get("roles", ()))
     if operator := unverified_operator(body):
@@ -558,6 +596,7 @@ def _on_gate_approved(step: StepState, body: Body, record: Record) -> Changes:
 
 
 def _on_gate_voided(step: StepState, body: Body, record: Record) -> Changes:
+    """Discard a gate's request and its approvals, so that it asks again."""
     return {**_on_detail(step, body, record), "gate": None, "outputs": {}}
 
 
@@ -586,7 +625,10 @@ def _on_child_finished(step: StepState, body: Body, _record: Record) -> Changes:
 
 
 def _on_generation_ended(step: StepState, body: Body, record: Record) -> Changes:
-    """Reset a step, except for the counts of its requests and the time when it first began."""
+    """Reset a step so that it starts again, because its result has become outdated.
+
+    The counts of its requests and the time when it first began are kept.
+    """
     return {
         **_on_detail(step, body, record),
         "generation": step.generation + 1,
@@ -717,7 +759,10 @@ def apply_undo_record(step: StepState, record: Record) -> StepState:
 
 
 def _undo_checks(step: StepState, record: Record) -> int:
-    """Return how many checks found the effect still there, not counting polls or failed reads."""
+    """Return how many checks found the effect still there, not counting polls or failed reads.
+
+    Any record other than `undo.polled` resets the count to 0.
+    """
     if record.type is not RecordType.UNDO_POLLED:
         return 0
     if "running" in record.body or "unread" in record.body:
@@ -726,7 +771,10 @@ def _undo_checks(step: StepState, record: Record) -> int:
 
 
 def _undo_failure_changes(step: StepState, record: Record) -> Changes:
-    """Count and time the failures of an undo; the step's earlier failures don't count."""
+    """Return a step's failure count and outage fields after a record of its undo.
+
+    Failures from before the undo don't count. An outage or a failed read is timed, not counted.
+    """
     failures = step.failures
     outage_fields: Changes = {}
     if step.undo is UndoStatus.NONE:

@@ -26,9 +26,10 @@ _CAUSE_END_LENGTH: Final = 120
 
 
 def time_allowed_ms(step: Step, step_state: StepState, timeout_ms: int, now_ms: int) -> int:
-    """Return how long this process may spend on a step that has begun before.
+    """Return how much of an optional command's timeout is left when it is resumed or retried.
 
-    The time since the step first began counts, unless its changing command was never started.
+    The time since the step first began is deducted, but at least ten seconds of the timeout
+    remain. A command that changes something and was never started gets its whole timeout.
     """
     if step_state.began_ms is None:
         return timeout_ms
@@ -43,7 +44,9 @@ def abandon_record(
 ) -> Append | None:
     """Return the next record that ends an optional command; None while it may still succeed.
 
-    A step in progress first gets a record that makes it stuck, and is skipped at the next call.
+    A failed command is skipped and left as a manual task if it may have run, or if no retry is
+    due before the deadline. A step in progress first gets a record of a failure or an unknown
+    outcome, and is skipped at the next call.
     """
     if step_state.status.is_stuck:
         if _may_have_run(step_state):
@@ -72,10 +75,12 @@ def _may_have_run(step_state: StepState) -> bool:
         return True
     if step_state.sends > step_state.refused:
         return True
+    # Every attempt has failed, but a resume doesn't run the command again either.
     return step_state.sends > 0 and step_state.reopened
 
 
 def _skip_record(runbook: Runbook, step: Step, step_state: StepState) -> Append:
+    """Return the record that skips a failed optional command, and leaves it as a manual task."""
     outputs = manual_task_outputs(runbook, step, step_state)
     reason = f"the run continues without it: {_format_cause(step_state)}"
     return Append(

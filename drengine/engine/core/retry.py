@@ -260,10 +260,11 @@ def patience_field(code: str, status: int = 0, *, transient: bool = False) -> di
 def new_role_patience(
     error: DrError, step: StepState, changed_ms: int | None, now_ms: int
 ) -> dict[str, Any]:
-    """Return the fields that retry a 403 because this run has just changed a role; else nothing.
+    """Return the error fields that retry a 403 while a role that the run changed propagates.
 
-    Any other 403 is final: waiting does not grant a role. That includes Resource Manager's, because
-    no step changes the operator's Azure roles.
+    The result is empty for any other error, and once the change is 12 minutes old. Any other 403
+    is final: waiting does not grant a role. That includes Resource Manager's, because no step
+    changes the operator's Azure roles.
 
     Parameters:
         changed_ms: when the run last changed a role; None if it has not.
@@ -300,6 +301,10 @@ def error_body(error: DrError, run: RunId) -> dict[str, Any]:
 
 
 def is_denied(state: RunState) -> bool:
-    """Whether a run failed only because it is not permitted to change its resource."""
+    """Whether a run failed only because it is not permitted to change its resource.
+
+    Every failed step must have met a missing permission, a resource lock or a disabled
+    subscription.
+    """
     failed_steps = [step for step in state.steps.values() if step.status is StepStatus.FAILED]
     return bool(failed_steps) and all(step.last_code in _DENIAL_CODES for step in failed_steps)

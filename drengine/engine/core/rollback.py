@@ -78,7 +78,10 @@ def decide_undo(
 
 
 def _effect_visible_ms(step_state: StepState, spec: ActionSpec) -> int:
-    """Return when the effect of a step's request can be seen, and so undone; 0 for at once."""
+    """Return the earliest time at which a step may be undone; 0 for at once.
+
+    An effect that was not read back may stay invisible until the end of its quiet period.
+    """
     if step_state.status is StepStatus.SUCCEEDED:
         return 0  # the effect was read back
     if step_state.effect is Effect.NONE:
@@ -103,7 +106,11 @@ def _next_undo_command(step_state: StepState) -> Do:
 
 
 def must_end_early(state: RunState) -> bool:
-    """Whether a run that stopped must clean up now: it has created something, and is not done."""
+    """Whether a run that fails or is killed now must start a rollback to clean up.
+
+    It must if it has clean-up steps, has created something that they delete, and has other steps
+    that are not done.
+    """
     if state.clean_up_until:
         return False  # only a rejection or a cancel cleans up such a run
     if state.rolling_back or not state.must_clean_up:
@@ -192,14 +199,16 @@ def _settle_next_step(
 
     The rollback ends when every step that has sent a request has such a record.
     """
-    is_hsm_kept = any(state.steps[step_id].outputs.get(KEPT_COPY) for step_id in state.clean_up)
+    person_keeps_hsm = any(
+        state.steps[step_id].outputs.get(KEPT_COPY) for step_id in state.clean_up
+    )
     for step in reversed(runbook.steps):
         step_state = state.steps[step.id]
         if not step_state.sends or step_state.undo.is_settled or step.clean_up:
             continue
         if lasting_effect := specs[step.action].outlasts:
             kind, why = RecordType.UNDO_KEPT, lasting_effect
-        elif is_hsm_kept:
+        elif person_keeps_hsm:
             kind, why = RecordType.UNDO_KEPT, "the HSM is kept"
         else:
             kind, why = RecordType.UNDO_DONE, "it is gone with the HSM"

@@ -48,7 +48,7 @@ def evaluate_text(text: str, scope: dict[str, Json]) -> str:
 
 
 def evaluate_count(count: int | str, scope: dict[str, Json]) -> int:
-    """Return a runbook's number, which may be given as an expression; at least 1."""
+    """Return a runbook's number, which may be an expression; 1 if it is less or not an integer."""
     number = evaluate(count, scope) if isinstance(count, str) else count
     return max(number, 1) if isinstance(number, int) else 1
 
@@ -120,7 +120,7 @@ def first_invalid_gate(
 
 
 def why_compromised(step_state: StepState, state: RunState) -> str:
-    """Return why a gate must ask again after owners have revoked a key; empty if it needn't."""
+    """Return why a gate's approval is void because a signer's key was revoked; else empty."""
     if step_state.gate is None or step_state.gate.signers.isdisjoint(state.revoked_keys):
         return ""
     return f"{step_state.id} was approved with a key that has since been revoked as compromised"
@@ -132,7 +132,10 @@ def gates_before(step: Step, runbook: Runbook) -> tuple[Step, ...]:
 
 
 def confirms_operator(step_state: StepState, keyid: str) -> bool:
-    """Return whether a step is a gate that two people have passed for an unverified operator.
+    """Return whether a step is a gate that two people have approved for an unverified operator.
+
+    That is someone who drives the run without an admitted operator's key. One break-glass approval
+    counts, too.
 
     Parameters:
         keyid: the operator's key; empty for a person without a key.

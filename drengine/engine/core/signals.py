@@ -129,7 +129,10 @@ class _StepSignal:
         return AcceptedSignal(kind, {"step": self.step_state.id, **body}, before)
 
     def ignore_for_status(self, *expected: StepStatus) -> IgnoredSignal:
-        """Ignore the signal because the step is not in an expected status, or never can be."""
+        """Return why the signal is ignored: the step's status is not one of `expected`.
+
+        If the step's kind rules the signal out, such as skipping a gate, the message says that.
+        """
         kind = self.step.kind if self.step else None
         step_id = self.step_state.id
         if kind in _HUMAN_STEPS and StepStatus.PENDING in expected:
@@ -192,7 +195,10 @@ def in_reading_order(signals: Sequence[Signal]) -> list[Signal]:
 
 
 def _judge_note(signal: Signal, checked: SignalCheck) -> Judgement:
-    """Accept a person's note in any state of the run, because it decides nothing."""
+    """Accept a person's note in any state of the run, unless its content or signature is refused.
+
+    A signed note is also ignored if its signature was not checked.
+    """
     if checked.refusal:
         return IgnoredSignal(checked.refusal, Reason.NOT_ALLOWED, findings=checked.findings)
     note = signal.body
@@ -207,7 +213,11 @@ def _judge_note(signal: Signal, checked: SignalCheck) -> Judgement:
 
 
 def _judge_run_signal(signal: Signal, state: RunState) -> Judgement:
-    """Judge a request to cancel, pause, continue or roll back a run."""
+    """Judge a request to cancel, pause, continue or roll back a run.
+
+    A cancel becomes a rollback if the run has created something that it must delete. A request is
+    ignored if it would change nothing, or would roll back only a child run.
+    """
     kind = signal.kind
     if kind == "cancel" and state.must_clean_up:
         kind = "rollback"  # a cancel would leave behind what the run has created
@@ -229,7 +239,11 @@ def _judge_run_signal(signal: Signal, state: RunState) -> Judgement:
 def _judge_step_signal(
     signal: Signal, state: RunState, runbook: Runbook | None, checked: SignalCheck
 ) -> Judgement:
-    """Judge a signal that names a step, by the rules for its kind and then by `checked`."""
+    """Judge a signal that names a step, by the rules for its kind and then by `checked`.
+
+    It is ignored if its kind or its step is unknown, or if it would skip a clean-up step or mark
+    one as done. During a rollback, only `resolve` and `withdraw` are accepted.
+    """
     step_id = str(signal.body.get("step"))
     step_state = state.steps.get(step_id)
     judge_kind = _JUDGES.get(signal.kind)
@@ -263,7 +277,11 @@ def _judge_step_signal(
 
 
 def _judge_decision(incoming: _StepSignal) -> Judgement:
-    """Check an approval or a rejection against what the gate currently asks."""
+    """Check an approval or a rejection against what the gate currently asks.
+
+    It is ignored if the gate is not open, if it is for another request, if it lacks the required
+    role or reason, or if it repeats a person's approval.
+    """
     signal = incoming.signal
     decision = signal.body
     step_id = incoming.step_state.id
@@ -342,7 +360,11 @@ def check_role_and_reason(
 
 
 def _judge_withdrawal(incoming: _StepSignal) -> Judgement:
-    """Withdraw a person's own approval, unless a request that depends on it was already sent."""
+    """Withdraw a person's own approval, unless a request that depends on it was already sent.
+
+    The gate is voided with all its approvals, and asks again. The signal is also ignored if this
+    person has not approved the gate's current request.
+    """
     step_state = incoming.step_state
     run = incoming.state.run
     actor = incoming.signal.actor
@@ -369,9 +391,14 @@ def _judge_withdrawal(incoming: _StepSignal) -> Judgement:
 
 
 def _steps_using_approval(runbook: Runbook | None, gate_id: str, state: RunState) -> list[str]:
-    """Return the steps directly after a gate that have begun to use its approval."""
+    """Return the steps directly after a gate that have begun to use its approval.
+
+    A step that will still check the gate before it sends doesn't count. The list is empty if the
+    runbook can't be read.
+    """
     if runbook is None:
         return []
+    # `runbook.added` has the steps that a company has added to a shipped runbook.
     is_shipped_gate = gate_id not in runbook.added
     step_ids = []
     for step in runbook.steps:
@@ -411,7 +438,8 @@ def _judge_delivery(incoming: _StepSignal) -> Judgement:
 def _judge_attachment(incoming: _StepSignal) -> Judgement:
     """Record a document that is attached to a delivery.
 
-    A transcript that arrives after the file reopens the delivery, because the gate must show it.
+    It is accepted while the step waits for its file. After that, only a new transcript of the
+    ceremony for a restore blob is accepted. It reopens the delivery, because the gate must show it.
     """
     step_state = incoming.step_state
     attachment = incoming.signal.body
@@ -429,7 +457,7 @@ def _judge_attachment(incoming: _StepSignal) -> Judgement:
 def _reopen_delivery(
     incoming: _StepSignal, kind: RecordType, why: str, **body: object
 ) -> Judgement:
-    """Reopen a finished delivery and the gates after it, unless a step uses its file.
+    """Reopen a finished delivery and the open gates after it, unless a step uses its file.
 
     The signal is then accepted as a record of type `kind`.
     """
@@ -497,7 +525,11 @@ def _steps_after_delivery(
 
 
 def _judge_resolution(incoming: _StepSignal) -> Judgement:
-    """Accept a person's report of whether a request with an unknown outcome took effect."""
+    """Accept a person's report of whether a request with an unknown outcome took effect.
+
+    It is ignored if the step's outcome is not unknown now, or the report is about an earlier
+    request.
+    """
     step_state = incoming.step_state
     report = incoming.signal.body
     if step_state.status is not StepStatus.UNKNOWN:
@@ -516,7 +548,12 @@ def _judge_resolution(incoming: _StepSignal) -> Judgement:
 
 
 def _judge_skip(incoming: _StepSignal) -> Judgement:
-    """Skip an idle step, unless it is a gate or delivery, or has an open request or child run."""
+    """Accept a request to skip a step that is pending, has failed or was refused.
+
+    It is ignored for a gate or a delivery, and while the step's request may still be running or a
+    child run is open. A company's own command or added action that has failed is left as a manual
+    task.
+    """
     step_state = incoming.step_state
     step = incoming.step
     runbook = incoming.runbook
@@ -554,6 +591,9 @@ def _judge_mark_done(incoming: _StepSignal) -> Judgement:
 
     The engine then reads the result back. If that fails, a second person can confirm the report by
     submitting the same evidence.
+
+    The report is ignored for a gate or a delivery, and unless the step is pending, failed, refused
+    or of unknown outcome.
     """
     step_state = incoming.step_state
     report = incoming.signal.body
@@ -578,6 +618,7 @@ def _judge_mark_done(incoming: _StepSignal) -> Judgement:
 
 
 def _why_only_people(step_id: str) -> str:
+    """Return the message that a gate or a delivery can't be skipped or marked as done."""
     return f"{step_id} is a decision or a delivery, which can be neither skipped nor done manually"
 
 
