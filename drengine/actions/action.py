@@ -150,7 +150,7 @@ class PastRun:
     """An earlier run in this state directory, read from its journal.
 
     Attributes:
-        by_action: as in `StepContext`.
+        by_action: action name -> the state of the step that ran it.
         plan: the discovery results that were frozen in its plan.
         incident_at: when its incident began, as UTC text; empty if no one has named that time.
     """
@@ -179,12 +179,12 @@ class StepContext(RuleContext):
 
     Attributes:
         intent_at_ms: when the last request was recorded in the journal; None if there was none.
-        sends: how many requests this step has sent, in all generations.
+        sends: how many requests this step has sent, including those before its group restarted.
         refused: how many of these requests the service refused.
         operation: the last known operation of this step.
         last_code: the service's error code for this step's last failure; empty if there was none.
-        holder: the expected value of the target's holder tag. A newer value means that another
-            host has taken the run over.
+        holder: the value of the target's holder tag that identifies this host as the one that
+            executes the run. A newer value on the HSM means that another host has continued it.
         before: what `Action.before` returned for the last request.
         past_run: reads an earlier run in this state directory. Only for planning.
         past_lineage: returns what the journals in this state directory record about an HSM's
@@ -266,7 +266,7 @@ class Busy:
 
 @dataclass(frozen=True, slots=True)
 class Stale:
-    """The request is out of date, so the steps of its group start again as a new generation."""
+    """The request is out of date, so all steps of its group start again (a new generation)."""
 
     why: str
 
@@ -334,7 +334,10 @@ class Action(ABC):
         return Absent()
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Return the state that `probe` compares with after a lost response; it is journaled."""
+        """Read the state just before a request, for `probe` to compare with if no response comes.
+
+        The engine records the result in the journal, and passes it back as `ctx.before`.
+        """
         del ctx
         return {}
 
@@ -359,7 +362,7 @@ class Action(ABC):
         """Read the result back, and report whether it is as intended."""
 
     async def why_run_ends(self, ctx: StepContext) -> str:
-        """Return why this action's child run is neither possible nor needed; empty otherwise.
+        """Return why the child run that this step belongs to can't and needn't continue, or "".
 
         The engine asks after any step of that run has failed or was refused. If there is a reason,
         it skips that step and all that haven't begun. This only reads, and raises no Azure error.
@@ -368,7 +371,9 @@ class Action(ABC):
         return ""
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Return why the action is not undone, or None if it can be. This only reads.
+        """Return why a rollback leaves the action's result in place; None if it can be undone.
+
+        This only reads. By default, no action is undone.
 
         Raises:
             GuardError: undoing it now would do harm.
@@ -377,7 +382,7 @@ class Action(ABC):
         return Kept(self.stays)
 
     async def undo(self, ctx: StepContext) -> Operation | JsonObject:
-        """Undo the action.
+        """Undo the action in a rollback. This default always refuses.
 
         Raises:
             GuardError: this action can't be undone.
@@ -388,7 +393,7 @@ class Action(ABC):
         )
 
     async def verify_undone(self, ctx: StepContext) -> Findings:
-        """Check that the action was undone."""
+        """Check that the action was undone. This default checks nothing."""
         del ctx
         return ()
 
@@ -407,9 +412,10 @@ class ReadAction(Action):
 
 
 async def probe_recorded_operation(ctx: StepContext, action: Action) -> ProbeResult | None:
-    """Return the probe result that follows from the step's recorded operation, if any.
+    """Poll the step's recorded operation: `InProgress` if it runs, `Present` if it succeeded.
 
-    Return None if there is no operation, or if it failed or is gone. Read the resource then.
+    Return None if the step has no operation, or if it failed or is no longer known to Azure. The
+    caller must then read the resource itself.
     """
     if ctx.operation is None:
         return None
@@ -433,7 +439,7 @@ class FactSpec:
     """A fact that rules check and gates show, with the function that reads it.
 
     Attributes:
-        needs, reads: its required and its optional inputs and discoveries, as in `ActionSpec`.
+        needs, reads: the inputs and discoveries that it requires, and those that it uses if given.
     """
 
     name: str

@@ -78,14 +78,17 @@ class _CachedPort:
         return self._wrap_with_log(method)
 
     async def locate(self, *arguments: Any, **options: Any) -> Any:
-        """Locate HSMs, and drop the cached lists of HSMs, which may lack their subscriptions."""
-        unread = await self._port.locate(*arguments, **options)
-        self.forget("all")
+        """Add the subscriptions of some HSMs to those that are listed; drop the cached HSM lists.
+
+        Return the port's result: for each subscription that can't be read, the reason.
+        """
+        unreadable_subscriptions = await self._port.locate(*arguments, **options)
+        self.forget("all")  # the list of existing HSMs
         self.forget("deleted")
-        return unread
+        return unreadable_subscriptions
 
     def _wrap_with_log(self, method: Callable[..., Any]) -> Callable[..., Any]:
-        """Return a function that calls `method` and adds its target to `request_targets`."""
+        """Wrap `method`, so that each call adds its first argument to `request_targets`."""
 
         def send(*arguments: Any, **options: Any) -> Any:
             self.request_targets.extend(arguments[:1])
@@ -96,7 +99,11 @@ class _CachedPort:
     def _wrap_with_cache(
         self, name: str, method: Callable[..., Coroutine[Any, Any, Any]]
     ) -> Callable[..., Any]:
-        """Return a function that calls `method` once for each set of arguments."""
+        """Return a function that calls `method` once for each set of arguments.
+
+        Concurrent and later callers get the same result, or the same exception. A read that was
+        cancelled is sent again.
+        """
 
         async def read(*arguments: Any) -> Any:
             key = _cache_key(name, arguments)
@@ -147,7 +154,7 @@ class _CachedPort:
         return len(self._responses)
 
     def forget(self, name: str) -> None:
-        """Drop the cached responses to a read."""
+        """Drop the cached responses of the method `name`, for all arguments."""
         for key in [key for key in self._responses if key[0] == name]:
             del self._responses[key]
 
@@ -193,7 +200,11 @@ class _SharedListing:
     async def using(
         self, host: str, subscriptions: Sequence[str] = (), scopes: bool = True, /
     ) -> KeyUsers:
-        """Match an HSM against the listing of these subscriptions, which the first search reads."""
+        """Return the resources that use a key of the HSM at `host`.
+
+        The first search of these subscriptions lists their resources. Later searches, for any HSM,
+        reuse that listing. `scopes` says whether storage encryption scopes are included.
+        """
         key = (frozenset(subscription.lower() for subscription in subscriptions), scopes)
         users = await self._port.using(host, subscriptions, scopes, self._listings.get(key))
         self._listings[key] = users.listing
@@ -242,7 +253,10 @@ class CachedReads:
 
     @property
     def consumers(self) -> Consumers:
-        """The other consumers. Only the search is cached, and only `of_listing` copies it."""
+        """The port for consumers other than managed instances, created on first use.
+
+        Only its searches are cached, and only `keep_listing` passes them on to a copy.
+        """
         if self._consumers is None:
             port = self._cloud.consumers
             # A cache below this one already keeps the listing.
@@ -266,7 +280,7 @@ class CachedReads:
         return [target for port in self._cached_ports() for target in port.request_targets]
 
     def has_read_only(self, name: str) -> bool:
-        """Return whether the cache has no reads other than those called `name`."""
+        """Return whether `name` is the only method with cached reads; true for an empty cache."""
         return all(port.read_names <= {name} for port in self._cached_ports())
 
     @property
@@ -275,7 +289,7 @@ class CachedReads:
         return sum(port.response_count for port in self._cached_ports())
 
     def forget(self, name: str) -> None:
-        """Drop the cached responses to a read, so that it is sent again when it is next needed."""
+        """Drop the cached responses of the method `name`, so that it is sent again when needed."""
         for port in self._cached_ports():
             port.forget(name)
 
@@ -311,7 +325,10 @@ class CachedReads:
         return copy
 
     def keep_listing(self) -> CachedReads:
-        """Return a copy that keeps only the listing that a search of the tenant has read."""
+        """Return a copy that keeps only the responses that a search for consumers can reuse.
+
+        These show what exists, which keys it names and who may use them, but not its health.
+        """
         copy = CachedReads(self._cloud)
         copy.sql = cast("SqlInstances", cast("_CachedPort", self.sql).only(_LISTING_READS))
         copy._consumers = cast(

@@ -81,6 +81,7 @@ def _with_container(ctx: StepContext) -> StepContext:
 
 
 def _is_overdue(ctx: StepContext) -> bool:
+    """Whether the backup was requested at least `_BACKUP_MS` ago; false if it wasn't requested."""
     return ctx.intent_at_ms is not None and ctx.now_ms - ctx.intent_at_ms >= _BACKUP_MS
 
 
@@ -88,7 +89,7 @@ def _task_message(error: DrError) -> str:
     """Return the message of an error that becomes a manual task.
 
     Raises:
-        JournalError: `error` itself. Without its journal the run can't continue.
+        JournalError: `error` itself, if it is one. The run can't continue without its journal.
     """
     if isinstance(error, JournalError):
         raise error
@@ -105,10 +106,14 @@ def _urgent_outputs(*tasks: str) -> dict[str, Any]:
 
 
 async def why_not_current(ctx: StepContext, folder: str, *, is_own: bool) -> str:
-    """Return why a backup doesn't protect the keys that the target has now; empty if it does.
+    """Return why the backup `folder` may lack a key version of the target; empty if it has all.
+
+    It has all if it exists and began after each version was created. A read that fails permanently
+    is returned as the reason.
 
     Parameters:
-        is_own: this run wrote the backup, so it counts even if only the HSM can list the container.
+        is_own: this run wrote the backup. It then counts even if a firewall keeps this machine from
+            listing it, and is assumed to have the versions whose creation time is unknown.
 
     Raises:
         AzureError: a read failed with a transient error.
@@ -135,7 +140,11 @@ async def why_not_current(ctx: StepContext, folder: str, *, is_own: bool) -> str
 
 
 async def _find_reusable_backup(ctx: StepContext) -> Present | None:
-    """Return the step's `earlier` backup as its result; None if a new backup is needed."""
+    """Return `Present` for the folder in the parameter `earlier`, if no new backup is needed.
+
+    That takes a backup of the target that is newer than all of its key versions. Otherwise return
+    None, also if the parameter `changed` rules the folder out, or it can't be checked.
+    """
     folder = str(ctx.values.get("earlier") or "")
     if not is_folder_of(ctx.target.name, folder):
         return None
@@ -158,8 +167,10 @@ class BackUpServing(BackUpHsm):
         """Return the target, if it can be backed up.
 
         Raises:
-            GuardError: Azure doesn't list it, no container is known, or it has neither a managed
-                identity nor a SAS to write with.
+            GuardError: no container is known, Azure doesn't list the HSM, or it has neither a
+                managed identity nor a SAS to write with. Or this run has tagged it as its own, and
+                it no longer is.
+            HandedOver: another host has continued the run.
         """
         hint = self.manual(ctx)
         if not _container_url(ctx):
@@ -186,7 +197,10 @@ class BackUpServing(BackUpHsm):
         return hsm
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Note the newest folder, so that a restore point is not mistaken for this backup."""
+        """Record the target's newest backup folder, so that it is not mistaken for the new backup.
+
+        The result is empty if no container is known, or if it can't be listed.
+        """
         with suppress(DrError):
             if _container_url(ctx):
                 folders = await folders_since(_with_container(ctx), 0)
@@ -194,6 +208,11 @@ class BackUpServing(BackUpHsm):
         return {}
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Look for an earlier backup that is enough, or for the one that this step requested.
+
+        An error gives `Present` with the output `problem`, which `verify` makes a manual task. Only
+        errors of the journal are raised, and transient errors until the backup is overdue.
+        """
         try:
             return await _find_reusable_backup(ctx) or await super().probe(_with_container(ctx))
         except DrError as error:
@@ -202,6 +221,11 @@ class BackUpServing(BackUpHsm):
             return Present({"problem": _task_message(error)}, "the result can't be read")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Start the backup job; if that fails, return the output `problem` instead of raising.
+
+        A transient error or an unknown outcome is raised for a retry, until `_MAX_SENDS` requests
+        were sent. An error of the journal is always raised.
+        """
         try:
             hsm = await self.hsm(ctx)
             storage = await storage_of(_with_container(ctx), BACKUP_RIGHTS)
@@ -213,7 +237,11 @@ class BackUpServing(BackUpHsm):
             return {"problem": _task_message(error)}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Poll the backup job. If it fails, can't be read or takes too long, it has ended."""
+        """Poll the backup job, and report a failure as success with an `error_code`.
+
+        The step then continues to `verify`. A job that can't be read or takes too long counts as
+        failed. A transient error is raised until the backup is overdue.
+        """
         try:
             status = await super().poll(ctx, operation)
         except AzureError as error:
@@ -229,6 +257,10 @@ class BackUpServing(BackUpHsm):
         return problem_outputs(status) if status.error_code else super().outputs_of(status)
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Check that the backup's folder has blobs. While it may still appear, the step waits.
+
+        After that, or if the job failed, the step passes with a warning and an urgent manual task.
+        """
         problem = ctx.outputs[ctx.step].get("problem")
         if not problem:
             try:
@@ -259,7 +291,7 @@ class BackUpServing(BackUpHsm):
 
 
 def _may_settle(ctx: StepContext) -> bool:
-    """Return whether the backup's folder may still appear.
+    """Return whether the backup step is still within the time in which its folder may appear.
 
     The engine would fail the step only after twice this time.
     """
@@ -277,6 +309,10 @@ class InventoryOfServing(TakeInventory):
     """Take the inventory for the next recovery. This run is not verified against it."""
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Take the target's inventory. After an error or a timeout, return the output `problem`.
+
+        Only an error of the journal is raised.
+        """
         try:
             async with asyncio.timeout(_INVENTORY_SECONDS):
                 return await self.take(ctx, ctx.target.name, await _readable_container(ctx))
@@ -315,6 +351,10 @@ class InventoryOfServing(TakeInventory):
         }
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Report the new inventory, or warn that none was taken. The step passes either way.
+
+        A missing inventory, and a backup step that has failed, each become an urgent manual task.
+        """
         step_outputs = ctx.outputs[ctx.step]
         tasks = []
         backup = ctx.by_action.get(BACK_UP_SERVING.spec.name)
@@ -361,7 +401,10 @@ def _working_groups(ctx: StepContext, sha256: str) -> list[str]:
 def _with_missing_endpoints(
     ctx: StepContext, existing: Sequence[EndpointEntry]
 ) -> list[EndpointEntry]:
-    """Return the HSM's endpoints, and those that it should have: the next recovery needs both."""
+    """Return the `existing` private endpoints, and the expected ones in subnets that have none.
+
+    The next recovery must create both. If as many exist as are expected, none is added.
+    """
     expected = _expected_endpoints(ctx, has_endpoints=bool(existing))
     subnets = {str(endpoint.get("subnet")).lower() for endpoint in existing}
     missing = [
@@ -373,7 +416,11 @@ def _with_missing_endpoints(
 
 
 def _expected_endpoints(ctx: StepContext, *, has_endpoints: bool) -> list[EndpointEntry]:
-    """Return the endpoints that the HSM should have, from the plan or else the last inventory."""
+    """Return the private endpoints that the HSM should have, from the plan or the last inventory.
+
+    If the inventory has only their ids, return entries that are marked as `unread`, unless the HSM
+    already has endpoints (`has_endpoints`).
+    """
     previous = inventory_if_any(ctx)
     if network := planned_network(ctx):
         left_out = (omission["endpoint"] for omission in network.get("left_out", ()))
@@ -404,7 +451,7 @@ async def _readable_container(ctx: StepContext) -> str:
 
 
 def _full_lineage(ctx: StepContext) -> Lineage:
-    """Return the lineage that was known before this run, together with the run's own."""
+    """Return the target's predecessors and restore points: those known before, and this run's."""
     folders = (str(outputs.get("folder")) for outputs in ctx.outputs.values())
     return known_lineage(ctx) | lineage_of_run(ctx.inputs, ctx.by_action, folders)
 

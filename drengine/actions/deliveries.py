@@ -39,7 +39,10 @@ def check_file(data: bytes, expects: JsonObject) -> Findings:
 
 
 def check_note(data: bytes, expects: JsonObject) -> Findings:
-    """Accept a short text. The finding contains the text, so that the report shows it."""
+    """Accept a short text without control characters or secrets; block anything else.
+
+    The finding of an accepted note contains its text, so that the report shows it.
+    """
     del expects
     try:
         text = decode_note(data)

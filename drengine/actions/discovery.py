@@ -85,11 +85,18 @@ _BACKUPS_COMPARED: Final = 4
 
 
 async def discover_backup(ctx: StepContext) -> dict[str, Any]:
-    """Resolve `latest` to a folder of the source, or check the folder that was named.
+    """Choose the backup to restore, and return its facts for the plan.
+
+    The parameter `folder` is a folder's name, or `latest` for the source's newest complete backup.
+    Besides size and digest, the facts say what rules warn about, such as newer backups, archived
+    blobs, or signs that the backup is empty or unfinished.
 
     Raises:
-        InputError: the container has no backup of the source, or the named folder is empty or
-            belongs to another HSM.
+        InputError: the source has no usable backup; the folder is empty, belongs to an unrelated
+            HSM, or has changed since the inventory; the SAS is unusable; or a container is missing,
+            or is read-only although the run must write to it.
+        AzureError: the container can't be listed. If only a firewall prevents that, a named folder
+            is accepted without a listing.
     """
     source = str(ctx.values["source_hsm"])
     url = str(ctx.values["container_url"]).rstrip("/")
@@ -104,6 +111,7 @@ async def discover_backup(ctx: StepContext) -> dict[str, Any]:
         backups = await list_backups(ctx.cloud, target, source, lineage)
     except AzureError as error:
         return await _discover_unlisted_backup(ctx, inventory, lineage, error)
+    # Set if the named folder is a backup of another HSM that has the same key material.
     relative = await _named_relative(ctx, inventory, lineage)
     incomplete: list[str] = []
     if relative:
@@ -193,7 +201,11 @@ async def _discover_unlisted_backup(
 
 
 async def _lost_region(ctx: StepContext, error: AzureError) -> str:
-    """Return the region of a written-off source if its loss can explain `error`; else empty."""
+    """Return the region that the plan declares lost, if `error` is transient; otherwise empty.
+
+    It is the region of the HSM in the parameter `region_lost_with`, and empty if Azure doesn't list
+    that HSM.
+    """
     hsm_name = ctx.values.get("region_lost_with")
     if not error.transient or not hsm_name:
         return ""
@@ -204,10 +216,13 @@ async def _lost_region(ctx: StepContext, error: AzureError) -> str:
 
 
 async def _check_writable(ctx: StepContext) -> None:
-    """Check the container for the restore point, which Azure requires before a restore.
+    """Check the container for the target's own backup, which Azure requires before a restore.
+
+    Nothing is written. A container other than the source's is listed, to show that it exists.
 
     Raises:
-        InputError: it is read-only, or doesn't exist.
+        InputError: it is a read-only secondary endpoint, or doesn't exist.
+        AzureError: the listing failed, and not just at a firewall that the HSM may pass.
     """
     target_url = ctx.values.get("target_container_url")
     ctx = replace(ctx, inputs={**ctx.inputs, "target_container_url": target_url})
@@ -254,12 +269,18 @@ def _check_sas(ctx: StepContext, target: StorageTarget) -> None:
 
 
 def _is_rollback(ctx: StepContext) -> bool:
-    """Return whether the run restores the HSM's own restore point. No other HSM counts then."""
+    """Return whether the plan undoes an earlier restore, with the HSM's backup from before it.
+
+    The backups of predecessors and related HSMs don't count then.
+    """
     return bool(ctx.values.keys() & {"restored_at", "restored_by"})
 
 
 async def _source_relatives(ctx: StepContext, inventory: Inventory) -> list[Relative]:
-    """Return the HSMs that share key material with the source. The plan reuses this search."""
+    """Return the other HSMs that have the source's key material, as its consumers show.
+
+    The result is empty in a rollback of a restore. The plan reuses this search for consumers.
+    """
     if _is_rollback(ctx):
         return []
     source = str(ctx.values["source_hsm"])
@@ -273,9 +294,9 @@ async def _source_relatives(ctx: StepContext, inventory: Inventory) -> list[Rela
 async def _named_relative(
     ctx: StepContext, inventory: Inventory, lineage: Lineage
 ) -> Relative | None:
-    """Return the related HSM that the named folder belongs to.
+    """Return the HSM that owns the named backup folder, if it has the source's key material.
 
-    Return None if the folder is restorable anyway, or belongs to no related HSM.
+    Return None otherwise, and also for `latest` or a folder that is restorable anyway.
     """
     source = str(ctx.values["source_hsm"])
     folder = str(ctx.values["folder"])
@@ -287,7 +308,11 @@ async def _named_relative(
 async def _empty_backup_facts(
     ctx: StepContext, target: StorageTarget, folder: str, inventory: Inventory
 ) -> dict[str, Any]:
-    """Return what rule H04 needs to know about a folder that may be an empty restore point."""
+    """Return `may_be_empty` with the reasons, if a backup may be from before the HSM had keys.
+
+    Rule H04 warns about it. The result is empty if nothing suggests that, or if the check takes
+    longer than `_DOUBT_SECONDS`.
+    """
     with suppress(TimeoutError):
         async with asyncio.timeout(_DOUBT_SECONDS):
             relatives = await _source_relatives(ctx, inventory)
@@ -313,7 +338,11 @@ async def discover_lineage(ctx: StepContext) -> dict[str, Any]:
 
 
 def _origin_facts(source: str, folder: str, backups: Backups, lineage: Lineage) -> dict[str, Any]:
-    """Return what rule H04 needs to know about a predecessor's folder or a restore point."""
+    """Return the facts by which rule H04 judges a folder that is no ordinary backup of `source`.
+
+    For another HSM's folder, that is the source's predecessors. The source's own folder is marked
+    `restore_point` if it is from before the source got its current keys, and otherwise gets none.
+    """
     if not is_folder_of(source, folder):
         return {LINEAGE: Lineage(lineage.successions).to_json()}
     return {"restore_point": True} if folder in backups.set_aside else {}
@@ -327,6 +356,8 @@ async def _choose_folder(
     ctx: StepContext, backups: Backups, lineage: Lineage
 ) -> tuple[str, list[str]]:
     """Return the folder to restore, and the newer folders that seem to be incomplete.
+
+    A named folder is only checked to be the source's or a predecessor's; the list is empty then.
 
     Raises:
         InputError: the source has no usable backup, or the named folder is another HSM's.
@@ -388,6 +419,7 @@ async def _find_latest_complete(ctx: StepContext, folders: Sequence[str]) -> tup
 
 
 async def _folder_sizes(ctx: StepContext, folders: Iterable[str]) -> dict[str, int]:
+    """Return folder -> the total size of its blobs, in bytes."""
     requests = {folder: folder_blobs(ctx, folder) for folder in folders}
     listings = await gather(*requests.values())
     return {
@@ -426,10 +458,15 @@ def _find_recorded_backup(ctx: StepContext, folder: str) -> BackupEntry | None:
 
 
 def _copied_from(recorded: BackupEntry, facts: Mapping[str, Any], contents: str, url: str) -> str:
-    """Return the original container of a folder whose listing differs from the inventory's.
+    """Return the container from which a backup folder was copied, or refuse a changed folder.
 
-    A copy in another account has new ETags, but the names and sizes of the original. The content of
-    the blobs is sealed by the HSM itself, which refuses a backup that was changed.
+    This is for a folder whose listing differs from the inventory's record. A copy in another
+    account has new ETags, but the names and sizes of the original. The content of the blobs is
+    sealed by the HSM itself, which refuses a backup that was changed.
+
+    Parameters:
+        facts, contents, url: the folder as it is now: its facts, the digest of its blobs' names and
+            sizes, and its container.
 
     Raises:
         InputError: the folder is no copy, so it has changed since the inventory was taken.

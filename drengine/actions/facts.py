@@ -83,9 +83,10 @@ async def observe_source_unknown(ctx: StepContext) -> dict[str, str]:
 
 
 async def observe_source_regions(ctx: StepContext) -> dict[str, Any]:
-    """Return the extended regions of the source, and whether it still responds.
+    """Return the source's additional regions (multi-region replication), and whether it responds.
 
-    One region is enough: such an HSM still reads and writes when the other region is lost.
+    One region is enough: such an HSM still reads and writes when the other region is lost. An HSM
+    that isn't listed or has no additional region is not contacted, and `answers` is false.
     """
     hsm = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
     if hsm is None or not hsm.regions:
@@ -103,7 +104,8 @@ async def observe_target(ctx: StepContext) -> dict[str, Any]:
     """Return the target as Resource Manager shows it.
 
     People approve these facts, so an update of tags or network rules that is in progress counts as
-    provisioned. Otherwise, writing drengine's own holder tag would void the approval twice.
+    provisioned. Otherwise, drengine's own update of the tag that names the run's host would void
+    the approval twice.
     """
     facts = {"name": ctx.target.name, **_hsm_facts(await target_hsm(ctx))}
     state = facts.pop("provisioning", None)
@@ -113,10 +115,13 @@ async def observe_target(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_target_name(ctx: StepContext) -> dict[str, Any]:
-    """Return whether the target's name is used by an HSM, a soft-deleted one, or elsewhere."""
+    """Return whether the target's name is used by an HSM, a soft-deleted one, or elsewhere.
+
+    `free` is the result of Azure's name check. If that fails, it is None and `message` says why.
+    """
     name = ctx.target.name
     listed = await find_listed_hsm(ctx, name)
-    name_check, unread = await try_read(ctx.cloud.hsms.check_name(name))
+    name_check, read_error = await try_read(ctx.cloud.hsms.check_name(name))
     facts: dict[str, Any] = {
         "name": name,
         "live": "",
@@ -124,7 +129,7 @@ async def observe_target_name(ctx: StepContext) -> dict[str, Any]:
         "soft_deleted": None,
         "free": None,
         "reason": "",
-        "message": unread,
+        "message": read_error,
     }
     if listed.live:
         facts["live"] = listed.live.id
@@ -145,7 +150,7 @@ async def observe_target_place(ctx: StepContext) -> dict[str, Any]:
     read, and `exists` is None.
     """
     group = str(ctx.inputs["resource_group"])
-    offer, unread = await try_read(ctx.cloud.subscription.hsm_offer())
+    offer, read_error = await try_read(ctx.cloud.subscription.hsm_offer())
     usable = offer is None or offer.is_usable
     exists = await ctx.cloud.hsms.has_group(group) if usable else None
     return {
@@ -155,7 +160,7 @@ async def observe_target_place(ctx: StepContext) -> dict[str, Any]:
         "registration": offer.registration if offer else "",
         "usable": usable,
         "regions": list(offer.regions) if offer else [],
-        "unread": unread,
+        "unread": read_error,
     }
 
 
@@ -183,7 +188,7 @@ async def observe_network_before(ctx: StepContext) -> dict[str, Any]:
 
 async def observe_geography(ctx: StepContext) -> dict[str, Any]:
     """Return the regions and geographies of the lost HSM and of the target."""
-    geographies, unread = await try_read(ctx.cloud.subscription.geographies())
+    geographies, read_error = await try_read(ctx.cloud.subscription.geographies())
     regions = {
         "source": await source_region(ctx),
         "target": region_key(str(ctx.inputs.get("location") or "")),
@@ -192,7 +197,7 @@ async def observe_geography(ctx: StepContext) -> dict[str, Any]:
         role: {"location": region, "geography": (geographies or {}).get(region, "")}
         for role, region in regions.items()
     }
-    return {**facts, "unread": unread}
+    return {**facts, "unread": read_error}
 
 
 async def observe_target_keys(ctx: StepContext) -> dict[str, Any]:
@@ -204,13 +209,15 @@ async def observe_target_keys(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_exchange_key(ctx: StepContext) -> dict[str, Any]:
-    """Return the thumbprint of the target's exchange key; empty if it is absent or active.
+    """Return the thumbprint of the key to which the target's security domain is encrypted.
 
-    Reading that key puts an HSM into recovery mode, so it is only read from this run's own target.
+    It is empty if the target doesn't exist or is already active. Reading this exchange key puts an
+    HSM into recovery mode, so it is only read from this run's own target. If another read would
+    replace the key, the thumbprint that the run has recorded is returned.
 
     Raises:
-        GuardError: the target carries another run's tag or none.
-        HandedOver: another host took the run over.
+        GuardError: the target is not proved to be this run's.
+        HandedOver: another host has continued the run.
     """
     hsm = await target_hsm(ctx)
     if hsm is None or hsm.activation_status == "Active":
@@ -224,7 +231,10 @@ async def observe_exchange_key(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_restore_blob(ctx: StepContext) -> dict[str, Any]:
-    """Return what the delivered restore blob shows without a key; empty if there is none."""
+    """Describe the encrypted security domain that was delivered for upload; empty if none was.
+
+    Nothing is decrypted. `exchange` is the thumbprint of the key to which it is encrypted.
+    """
     blob_steps = {
         step.id for step in ctx.steps if step.delivery and step.delivery.kind == "restore_blob"
     }
@@ -252,7 +262,11 @@ async def observe_backup(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_target_backup(ctx: StepContext) -> dict[str, Any]:
-    """Return the facts of the backup that this run has taken of the target."""
+    """Return the facts of the backup that this run has taken of the target.
+
+    That is the first folder in any step's outputs, other than the one that the plan restores. If
+    there is none, `folder` is empty.
+    """
     for outputs in ctx.outputs.values():
         folder = str(outputs.get("folder", ""))
         if folder and folder != (ctx.plan.get("backup") or {}).get("folder"):
@@ -276,7 +290,10 @@ async def observe_inventory(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_kept_values(ctx: StepContext) -> dict[str, Any]:
-    """Return which values of the inventory were kept from an earlier inventory."""
+    """Return a sentence on the inventory's values that were copied from an earlier inventory.
+
+    They could not be read when this one was taken. `summary` is empty if there are none.
+    """
     return {"summary": summarize_kept(inventory_if_any(ctx))}
 
 
@@ -306,7 +323,10 @@ async def observe_target_access(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_group(ctx: StepContext) -> dict[str, Any]:
-    """Return the roles, protectors, keys, databases and running operations of the step's group."""
+    """Return the roles, protectors, keys, databases and operations of the step's instances.
+
+    The step's group is the managed instances of a failover group, or one standalone instance.
+    """
     members = _member_ids(ctx)
     states, keys, databases = await gather(
         each(partial(_instance_state, ctx), members),
@@ -327,6 +347,10 @@ async def observe_group_state(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _instance_state(ctx: StepContext, instance: str) -> dict[str, Any]:
+    """Return an instance's state, identities and running operations (`busy`).
+
+    The state is "gone" if the instance doesn't exist.
+    """
     live = await ctx.cloud.sql.get(instance)
     # Azure doesn't list the operations of a stopped instance.
     busy = () if live and live.is_stopped else await ctx.cloud.sql.busy(instance)
@@ -339,7 +363,11 @@ async def _instance_state(ctx: StepContext, instance: str) -> dict[str, Any]:
 
 
 async def observe_group_keys(ctx: StepContext) -> dict[str, Any]:
-    """Return the roles, protectors and keys of the step's group."""
+    """Return the failover role, protector and linked keys of each instance of the step's group.
+
+    The roles are empty if the failover group no longer exists. `elsewhere` marks a protector that
+    is on neither the target nor the lost HSM.
+    """
     group = _step_group(ctx)
     roles, members = await gather(
         _roles_if_any(ctx, group), each(partial(_instance_keys, ctx), _member_ids(ctx))
@@ -356,6 +384,7 @@ async def observe_group_keys(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _instance_keys(ctx: StepContext, instance: str) -> dict[str, Any]:
+    """Return an instance's protector, and its linked keys as sorted [name, URI, thumbprint]."""
     sql = ctx.cloud.sql
     keys, protector = await gather(sql.keys(instance), sql.protector(instance))
     protector = protector.with_row(keys)
@@ -367,7 +396,11 @@ async def _instance_keys(ctx: StepContext, instance: str) -> dict[str, Any]:
 
 
 def _step_group(ctx: StepContext) -> Mapping[str, Any]:
-    """Return the step's group. During planning a step has no values, so the plan's is used."""
+    """Return the managed instances that a step works on, as a group with `name` and `members`.
+
+    They come from the input or parameter `group`. During planning a step has no values, so the
+    group of the plan's discovery `pair` is used.
+    """
     group: Mapping[str, Any] | None = ctx.inputs.get("group") or ctx.values.get("group")
     return group or ctx.plan.get("pair", {})["group"]
 
@@ -377,9 +410,10 @@ def _member_ids(ctx: StepContext) -> list[str]:
 
 
 async def _roles_if_any(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
-    """Return the roles in a group; empty if it is gone, as after a late heal (rule T02).
+    """Return role -> instance id for a failover group; empty if the group no longer exists.
 
-    Steps that write in the order of the roles are guarded by rule G01, which doesn't accept that.
+    Azure removes it if key access is restored after the auto-heal deadline (rule T02). Steps that
+    write in the order of the roles are guarded by rule G01, which doesn't accept a missing group.
     """
     try:
         return await read_roles(ctx, group)
@@ -388,12 +422,23 @@ async def _roles_if_any(ctx: StepContext, group: Mapping[str, Any]) -> dict[str,
 
 
 async def observe_roles(ctx: StepContext) -> dict[str, str]:
-    """Return which instance has which role in the step's group."""
+    """Return "Primary" and "Secondary" -> instance id, for the step's group.
+
+    A standalone instance is the primary. If the failover group no longer exists, these are the
+    roles that the run read first.
+
+    Raises:
+        GuardError: the failover group no longer exists, and this run never read its roles.
+    """
     return await roles_for_writes(ctx, _step_group(ctx))
 
 
 async def observe_group_roles(ctx: StepContext) -> dict[str, Any]:
-    """Return only the group's roles and protectors, to which the approval of a switch is bound."""
+    """Return only the group's roles and protectors, to which the approval of a switch is bound.
+
+    Raises:
+        GuardError: the failover group no longer exists, and this run never read its roles.
+    """
     roles, members = await gather(
         observe_roles(ctx), each(partial(_instance_keys, ctx), _member_ids(ctx))
     )
@@ -429,9 +474,13 @@ async def observe_planned(ctx: StepContext) -> dict[str, Any]:
 
 
 def _protector_remark(protector: Mapping[str, Any] | None) -> dict[str, str]:
-    """Return a remark on a protector that stays or loses automatic rotation; empty for others."""
+    """Return a remark for approvers on a planned protector; empty if there is nothing to say.
+
+    It says that the run doesn't switch the protector, or that the switch ends automatic rotation.
+    """
     if protector is None:  # the plan was made by an earlier release
         return {}
+    # `moves` is true if the protector is on the HSM whose consumers the plan switches.
     if not protector["moves"]:
         return {"protector": f"{protector['uri'] or 'of the service'}: left as it is"}
     if protector["auto_rotation"]:
@@ -444,7 +493,10 @@ _WHY_INCOMPLETE: Final = ("written_off", "elsewhere", "unread")
 
 
 async def observe_planned_groups(ctx: StepContext) -> dict[str, Any]:
-    """Return the instances that the plan switches to the target, by group."""
+    """Return the instances that the plan switches to the target, by group.
+
+    `written_off` has the instances that the operator has declared permanently lost, if any.
+    """
     facts: dict[str, Any] = {}
     if written_off := as_names(ctx.inputs.get("written_off_instances")):
         reason = ctx.inputs.get("write_off_reason")

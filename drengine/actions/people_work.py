@@ -32,7 +32,7 @@ TaskCheck = Callable[[StepContext, HsmResource], Awaitable[bool]]
 
 
 async def _has_endpoints(ctx: StepContext, hsm: HsmResource) -> bool:
-    """Whether the HSM has as many approved private endpoints as before, or needs none."""
+    """Whether the HSM has as many approved private endpoints as before, and admits instances."""
     return len(hsm.private_endpoints) >= count_recorded_endpoints(ctx) and await lets_instances_in(
         ctx, hsm
     )
@@ -47,11 +47,12 @@ async def _admits_instances(ctx: StepContext, hsm: HsmResource) -> bool:
 
 async def _has_regions(ctx: StepContext, hsm: HsmResource) -> bool:
     """Whether the HSM is in every region that the inventory names."""
-    before = (inventory_if_any(ctx).get("hsm") or {}).get("regions") or ()
-    return set(before) <= {*hsm.regions, region_key(hsm.location)}
+    recorded_regions = (inventory_if_any(ctx).get("hsm") or {}).get("regions") or ()
+    return set(recorded_regions) <= {*hsm.regions, region_key(hsm.location)}
 
 
 async def _has_extension(kind: str, ctx: StepContext, hsm: HsmResource) -> bool:
+    """Whether the HSM has an extension resource of the type `kind`, such as a lock."""
     return await ctx.cloud.subscription.has_extension(hsm.id, kind)
 
 
@@ -86,10 +87,10 @@ class PeopleWork(ReadAction):
     """
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Check each task.
+        """Check each manual task, and return the open ones as outputs. The step passes anyway.
 
         Raises:
-            Waiting: an open task must be done before the run can continue.
+            Waiting: an open task has `wait`, so it must be done before the run can continue.
         """
         tasks = ctx.values[WORK]
         open_tasks = [task for task in await each(partial(_remaining_task, ctx), tasks) if task]
@@ -116,14 +117,18 @@ class PeopleWork(ReadAction):
 
 
 def _format_task(task: Mapping[str, Any]) -> str:
-    how = f": {name_subscriptions(str(task['command']))}" if task.get("command") else ""
-    return f"{task['who']}: {task['do']}{how}"
+    command_suffix = f": {name_subscriptions(str(task['command']))}" if task.get("command") else ""
+    return f"{task['who']}: {task['do']}{command_suffix}"
 
 
 async def _remaining_task(ctx: StepContext, task: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """Return what remains of a task; None if it is done.
+    """Return a manual task if it is still open; None if it is done.
 
-    If recorded resources are missing, the task gets the commands that create exactly those.
+    If locks, diagnostic settings or endpoints from the inventory are missing, the task's text and
+    command are replaced by those that create exactly these.
+
+    Raises:
+        AzureError: a read for the check of a task with `wait` failed.
     """
     check = str(task.get("check"))
     if check in _RECORDED_RESOURCES and not task.get("wait"):

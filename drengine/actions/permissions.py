@@ -168,7 +168,7 @@ async def observe_rights(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _run_permissions(ctx: StepContext) -> ActionsByScope:
-    """Return the permissions that the planned steps declare, by scope."""
+    """Return the Resource Manager actions that the planned steps declare, by scope."""
     switched = (ctx.plan.get("consumers") or {}).get("switched") or ()
     consumers = [str(consumer["id"]) for consumer in switched if _needs_request(ctx, consumer)]
     specs = ctx.planned_actions()
@@ -183,7 +183,8 @@ async def _run_permissions(ctx: StepContext) -> ActionsByScope:
 def _needs_request(ctx: StepContext, consumer: Mapping[str, Any]) -> bool:
     """Return whether the run sends a request to a consumer.
 
-    If the HSM keeps its name, only SQL servers get one, to revalidate their key.
+    A consumer whose key URI already names the target gets none: the new HSM has the old name. Only
+    a SQL server always gets one, to revalidate its key.
     """
     if consumer["type"] == SQL_SERVER or "target_hsm" not in ctx.inputs:
         return True
@@ -191,7 +192,10 @@ def _needs_request(ctx: StepContext, consumer: Mapping[str, Any]) -> bool:
 
 
 async def _hsm_location_inputs(ctx: StepContext, name: str) -> dict[str, str]:
-    """Return the inputs that locate an HSM's resource group; empty if the HSM isn't found."""
+    """Return `resource_group` for the HSM `name`, as a run input; empty if the HSM isn't found.
+
+    For a soft-deleted HSM in the plan, `target_hsm` is blanked, so that only its group is checked.
+    """
     if deleted := (ctx.plan.get("deleted") or {}).get("hsm_id"):
         # Its own role assignments and locks were deleted with it: only its group's apply.
         return {"resource_group": group_of(str(deleted)), "target_hsm": ""}
@@ -201,14 +205,18 @@ async def _hsm_location_inputs(ctx: StepContext, name: str) -> dict[str, str]:
 
 
 async def read_findings(ctx: StepContext) -> list[Finding]:
-    """Return a warning if the steps read resources that this principal may not read."""
+    """Return a warning if this principal lacks a read permission that the planned steps need.
+
+    These are the reads that go with the declared changes, such as polling their results. A scope
+    whose permissions can't be read gives no warning.
+    """
     specs = ctx.planned_actions()
-    changes = await _run_permissions(ctx)
-    declared = {action for actions in changes.values() for action in actions}
+    declared_by_scope = await _run_permissions(ctx)
+    declared = {action for actions in declared_by_scope.values() for action in actions}
     recovers = any(spec.brings_key_back for spec in specs)
     creates = any(spec.creates for spec in specs)
     required: ActionsByScope = {}
-    for scope, actions in changes.items():
+    for scope, actions in declared_by_scope.items():
         reads = [_RESULT_READS[action] for action in actions if action in _RESULT_READS]
         if _HSM_WRITE in actions:
             reads.append("Microsoft.KeyVault/managedHSMs/read")
@@ -245,7 +253,7 @@ def _format_actions(pairs: Iterable[Sequence[str]]) -> str:
 
 
 async def observe_failover_rights(ctx: StepContext) -> dict[str, Any]:
-    """Return what would keep this principal from failing over the groups in the plan."""
+    """Return what would keep this principal from failing over the plan's SQL failover groups."""
     members = [member for group in ctx.plan["lost"]["failovers"] for member in group["members"]]
     scopes = sorted({group_of(str(member["id"])) for member in members})
     return await check_permissions(
@@ -254,7 +262,7 @@ async def observe_failover_rights(ctx: StepContext) -> dict[str, Any]:
 
 
 async def restriction_findings(ctx: StepContext, hsm_id: str = "") -> list[Finding]:
-    """Return the locks and deny assignments that would refuse a recovery of today's estate.
+    """Return the locks and deny assignments that would block a recovery of the HSM today.
 
     This is for the daily check, whose principal need not be the operator of a recovery. So only a
     lock on a consumer or on the network is a warning: it applies to everyone, and another resource
@@ -295,7 +303,13 @@ async def operator_findings(ctx: StepContext, hsm_id: str = "") -> list[Finding]
 
 
 def _recovery_permissions(ctx: StepContext, hsm_id: str, identity: object = None) -> ActionsByScope:
-    """Return the permissions to create the HSM and its endpoints, and to switch its consumers."""
+    """Return the permissions to create the HSM and its endpoints, and to switch its consumers.
+
+    Parameters:
+        hsm_id: the new HSM is assumed to be in this HSM's resource group. If it is empty, the
+            permissions to create the HSM are left out.
+        identity: resource id of the managed identity for backups, if there is one.
+    """
     actions = (create.CREATE, *protectors.ACTIONS, *repoint_consumer.ACTIONS)
     consumers = [str(consumer["id"]) for consumer in inventory_if_any(ctx).get("consumers") or ()]
     inputs = {"resource_group": hsm_id and group_of(hsm_id), "storage_identity": identity}
@@ -304,6 +318,7 @@ def _recovery_permissions(ctx: StepContext, hsm_id: str, identity: object = None
         specs, inputs, ctx.where.subscription, _switched_instance_ids(ctx), consumers
     )
     for endpoint in map(Endpoint.from_json, inventory_if_any(ctx).get("endpoints") or ()):
+        # `unread` says why the inventory has no details of the endpoint.
         if endpoint.unread:
             continue
         for scope, action in replacement_permissions(endpoint):
@@ -321,7 +336,11 @@ async def observe_groups(ctx: StepContext) -> list[str] | None:
 
 
 async def check_permissions(ctx: StepContext, required: ActionsByScope) -> dict[str, Any]:
-    """Return the missing permissions, and the locks and deny assignments that refuse an action."""
+    """Check whether this principal can do the `required` actions, and return the facts.
+
+    `lacking` has [scope, action] for each missing permission, and `restricted` the locks and deny
+    assignments that refuse an action. Failed reads are in `unread` and `restrictions_unread`.
+    """
     roles, restrictions = await gather(
         _check_roles(ctx, required), _check_restrictions(ctx, required)
     )
@@ -329,19 +348,21 @@ async def check_permissions(ctx: StepContext, required: ActionsByScope) -> dict[
 
 
 async def _check_restrictions(ctx: StepContext, required: ActionsByScope) -> dict[str, Any]:
-    """Return the locks and deny assignments that refuse a required action.
+    """Return the locks and deny assignments that refuse a required action, as `restricted`.
 
-    Both are listed once for each subscription. `restrictions_unread` has the lists that failed.
+    Both are listed once for each subscription. `restrictions_unread` has [subscription, reason] for
+    each list that failed. `may_be_excluded` means that a restriction exempts some principals, and
+    this principal's groups are unknown.
     """
     port = ctx.cloud.subscription
     restrictions: list[Restriction] = []
-    unread: list[list[str]] = []
+    failed_lists: list[list[str]] = []
 
     async def read(subscription: str) -> None:
         lists = try_read(port.locks(subscription)), try_read(port.deny_assignments(subscription))
         for listed, why in await gather(*lists):
             if listed is None:
-                unread.append([subscription, why])
+                failed_lists.append([subscription, why])
             else:
                 restrictions.extend(listed)
 
@@ -351,11 +372,11 @@ async def _check_restrictions(ctx: StepContext, required: ActionsByScope) -> dic
         for restriction in restrictions
     )
     groups = await observe_groups(ctx) if depends_on_principal else []
-    ids = {ctx.where.principal.lower(), *(groups or ())}
+    principal_ids = {ctx.where.principal.lower(), *(groups or ())}
     by_id = {restriction.id: restriction for restriction in restrictions}
     restricted = []
     for _, restriction in sorted(by_id.items()):
-        refused = refused_by(restriction, required, ids)
+        refused = refused_by(restriction, required, principal_ids)
         if not refused:
             continue
         facts = {
@@ -369,13 +390,13 @@ async def _check_restrictions(ctx: StepContext, required: ActionsByScope) -> dic
         if restriction.notes:
             facts["notes"] = restriction.notes
         restricted.append(facts)
-    return {"restricted": restricted, "restrictions_unread": sorted(unread)}
+    return {"restricted": restricted, "restrictions_unread": sorted(failed_lists)}
 
 
 def refused_by(
     restriction: Restriction, required: ActionsByScope, ids: Collection[str]
 ) -> list[list[str]]:
-    """Return each scope and action that a lock or a deny assignment refuses.
+    """Return the [scope, action] pairs of `required` that a lock or a deny assignment refuses.
 
     Parameters:
         ids: the object ids of the principal and its groups, in lower case.
@@ -423,6 +444,8 @@ def _changed_resource_id(scope: str, action: str) -> str:
 async def _check_roles(ctx: StepContext, required: ActionsByScope) -> dict[str, Any]:
     """Return the required actions that this principal lacks, and the scopes that can't be read.
 
+    `lacking` has [scope, action] pairs, and `unread` has [scope, reason] pairs.
+
     A resource inherits from its resource group. So the permissions on the resource itself are only
     read if those on the group are not enough.
     """
@@ -456,6 +479,7 @@ def _switched_instance_ids(ctx: StepContext) -> list[str]:
 async def _read_permissions(
     ctx: StepContext, scopes: Iterable[str]
 ) -> dict[str, _PermissionsOrError]:
+    """Return scope -> this principal's permissions there, or the error message of a failed read."""
     ordered = sorted(scopes)
     permissions = await gather(*(_read_scope_permissions(ctx, scope) for scope in ordered))
     return dict(zip(ordered, permissions, strict=True))
@@ -469,6 +493,7 @@ async def _read_scope_permissions(ctx: StepContext, scope: str) -> _PermissionsO
 
 
 def _may_lack(allowed: _PermissionsOrError, actions: Iterable[str]) -> bool:
+    """Whether `allowed` lacks one of the actions, or is the error message of a failed read."""
     return isinstance(allowed, str) or bool(find_missing_actions(allowed, actions))
 
 
@@ -513,7 +538,7 @@ def _restores(spec: ActionSpec) -> bool:
 
 
 def _data_actions(specs: Iterable[ActionSpec]) -> set[str]:
-    """Return the data actions of some steps, except those that are only needed for deleted keys."""
+    """Return the HSM data actions that `specs` declare, except those for deleted keys."""
     declared = {action for spec in specs for action in spec.permissions.inside_hsm}
     return {action for action in declared if not action.startswith("keys/deletedKeys/")}
 
@@ -528,9 +553,10 @@ async def _run_with_timeout(check: Awaitable[list[Finding]]) -> list[Finding]:
 
 
 async def _check_hsm_roles(ctx: StepContext, input_name: str, actions: set[str]) -> list[Finding]:
-    """Warn of missing `actions` in the HSM that an input names.
+    """Warn of the data `actions` that this principal lacks in the HSM that an input names.
 
-    The HSM's own role assignments decide. For a deleted target, those in the inventory do.
+    The HSM's own role assignments decide. For a deleted target, those in the inventory do. There is
+    no warning if the HSM isn't listed, or if its roles don't give a definite answer.
     """
     hsm = find_named(await ctx.cloud.hsms.all(), str(ctx.inputs.get(input_name) or ""))
     if hsm is None:
@@ -564,7 +590,10 @@ async def _check_hsm_roles(ctx: StepContext, input_name: str, actions: set[str])
 
 
 async def _check_recorded_roles(ctx: StepContext, actions: set[str]) -> list[Finding]:
-    """Warn of the `actions` that the role assignments in the inventory don't allow."""
+    """Warn of the `actions` that the role assignments in the inventory don't allow this principal.
+
+    There is no warning if the inventory has no assignments, or they give no definite answer.
+    """
     recorded = inventory_if_any(ctx).get("roles")
     if not recorded:
         return []
@@ -576,7 +605,10 @@ async def _check_recorded_roles(ctx: StepContext, actions: set[str]) -> list[Fin
 
 
 async def _allowed_actions(ctx: StepContext, roles: Sequence[_Role]) -> set[str] | None:
-    """Return what this principal and its groups may do with all keys; None if that isn't known."""
+    """Return the data actions that `roles` allow this principal and its groups for all keys.
+
+    Return None if that can't be known: its groups are unknown, or it has a custom role.
+    """
     groups = await observe_groups(ctx)
     if groups is None:
         return None
@@ -602,6 +634,7 @@ def _warn_if_missing(
 
 
 def _grant_advice(ctx: StepContext, hsm: str, lacking: set[str]) -> str:
+    """Return advice with the az commands that assign this principal roles for `lacking`."""
     grant = "az keyvault role assignment create --hsm-name {} --scope / --role {}"
     commands = (
         command(f"{grant} --assignee-object-id {{}}", hsm, role, ctx.where.principal)

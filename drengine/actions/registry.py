@@ -157,13 +157,17 @@ class OtherPackages:
     packages: dict[str, str] = field(default_factory=dict)
 
     def tool_facts(self) -> ToolFacts:
-        """Return the names and versions of the packages for record 0; empty if there are none."""
+        """Return the packages' names and versions for a journal's first record; empty if none."""
         packages = (f"{name} {version}" for name, version in sorted(self.packages.items()))
         return {"other_packages": ", ".join(packages)} if self.packages else {}
 
 
 def load_others(taken: Collection[str]) -> OtherPackages:
-    """Load the entry points of other packages; `taken` has the names that drengine itself uses."""
+    """Load the actions, facts and rules that other packages provide as entry points.
+
+    One that fails to load, is invalid, or has a name in `taken` (drengine's own names) raises no
+    error. It is listed in the result's `unusable`.
+    """
     others = OtherPackages()
     loaded_by_group: tuple[tuple[str, dict[str, Any]], ...] = (
         (ACTIONS_GROUP, others.actions),
@@ -256,7 +260,7 @@ REGISTRY: Final = Registry(
 
 
 def _list_input_readers() -> Iterator[tuple[str, Needs, tuple[str, ...]]]:
-    """Yield each action, fact and rule with its required and its optional inputs."""
+    """Yield (label, required inputs, optional inputs) for each action, fact and rule."""
     for name, spec in REGISTRY.specs.items():
         yield f"action {name}", spec.needs, spec.reads
     for name, fact in _ALL_FACTS.items():

@@ -59,7 +59,11 @@ class RunCommand(Action):
     stays = "what the command did stays, unless a step that cleans up has taken it away"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Run the check. Wait first for a command that an earlier drengine process left running.
+        """Find out whether the command's work is done, by running its `check` command.
+
+        The result is `Busy` while a command from an earlier drengine process still runs. It is
+        `Undecidable` if the check gives no clear answer, or if there is no check and the command
+        was started before.
 
         Raises:
             GuardError: the command has failed before and the check can't tell whether it is done,
@@ -72,12 +76,12 @@ class RunCommand(Action):
             if ctx.sends:
                 return _unknown_outcome(ctx)
             return Absent()
-        ended = await _run_command(ctx, _CHECK, _CHECK_SECONDS)
-        if ended.exit_code == DONE:
-            return Present(_step_outputs(ctx, ended), "its check says that it is done")
-        if ended.exit_code == NOT_DONE:
+        check_result = await _run_command(ctx, _CHECK, _CHECK_SECONDS)
+        if check_result.exit_code == DONE:
+            return Present(_step_outputs(ctx, check_result), "its check says that it is done")
+        if check_result.exit_code == NOT_DONE:
             return Absent("its check says that it is not done")
-        why = f"its check could not tell: {_describe_exit(ended)}"
+        why = f"its check could not tell: {_describe_exit(check_result)}"
         if ctx.refused:
             raise GuardError(f"{why}; nothing was started", hint=_resume_hint(ctx, "the check"))
         if ctx.sends:
@@ -85,40 +89,43 @@ class RunCommand(Action):
         return Undecidable(why, _resume_hint(ctx, "the check"))
 
     async def start(self, ctx: StepContext) -> JsonObject:
-        """Run the command and wait until it exits.
+        """Run the command, wait until it exits, and return the step's outputs.
+
+        A command that fails still counts as successful if its check says that the work is done.
 
         Raises:
-            CommandFailed: it failed, and no check says that its work is done.
+            CommandFailed: it failed or timed out, and no check says that its work is done.
+            StepFailed: it could not be started.
         """
-        ended = await _run_command(ctx, _RUN, ctx.timeout_ms / 1000)
-        if ended.exit_code == DONE:
-            return _step_outputs(ctx, ended)
+        run_result = await _run_command(ctx, _RUN, ctx.timeout_ms / 1000)
+        if run_result.exit_code == DONE:
+            return _step_outputs(ctx, run_result)
         failure = "the command failed"
         is_unknown = self.spec.changes
         if _CHECK in ctx.values:
             with suppress(StepFailed):  # the command has run, even if its check can't start
                 check_result = await _run_command(ctx, _CHECK, _CHECK_SECONDS)
                 if check_result.exit_code == DONE:
-                    return _step_outputs(ctx, ended)
+                    return _step_outputs(ctx, run_result)
                 if check_result.exit_code == NOT_DONE:
                     failure = f"{failure}, and its check says it is not done"
                     is_unknown = False
-        outputs = {"exit_code": ended.exit_code, "output": _last_lines(ended)}
+        outputs = {"exit_code": run_result.exit_code, "output": _last_lines(run_result)}
         hint = _resume_hint(ctx, "the cause")
         raise CommandFailed(
-            f"{failure}: {_describe_exit(ended)}", outputs, hint=hint, is_unknown=is_unknown
+            f"{failure}: {_describe_exit(run_result)}", outputs, hint=hint, is_unknown=is_unknown
         )
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Run the check, and require every output that the runbook declares."""
         outputs: Mapping[str, Any] = ctx.outputs.get(ctx.step, {})
         if _CHECK in ctx.values:
-            ended = await _run_command(ctx, _CHECK, _CHECK_SECONDS)
-            if ended.exit_code != DONE:
+            check_result = await _run_command(ctx, _CHECK, _CHECK_SECONDS)
+            if check_result.exit_code != DONE:
                 return Verified(
-                    (block(_CHECK, f"the check does not hold: {_describe_exit(ended)}"),)
+                    (block(_CHECK, f"the check does not hold: {_describe_exit(check_result)}"),)
                 )
-            outputs = {**outputs, **_parse_declared_outputs(ctx, ended)}
+            outputs = {**outputs, **_parse_declared_outputs(ctx, check_result)}
         missing = [name for name in ctx.values.get("outputs", ()) if name not in outputs]
         if missing:
             advice = "Let the command or its check print a line NAME=VALUE, without a secret."
@@ -152,6 +159,7 @@ def _resume_hint(ctx: StepContext, subject: str) -> str:
 
 
 def _process_name(ctx: StepContext) -> str:
+    """Return the name by which a later drengine process finds this step's running command."""
     return f"{ctx.run} {ctx.step}"
 
 
@@ -176,10 +184,13 @@ def _format_argument(value: object) -> str:
 
 
 async def _run_command(ctx: StepContext, part: str, seconds: float) -> CommandResult:
-    """Run the step's `run` or `check` command for at most `seconds`.
+    """Run the step's `run` or `check` command (`part`) for at most `seconds`.
+
+    A failure or a timeout is returned in the result, not raised.
 
     Raises:
         StepFailed: the step has no time left, or the command could not be started.
+        GuardError: an argument or an environment variable has no value.
     """
     variables: Mapping[str, Any] = ctx.values.get("environment", {})
     step = next(step for step in ctx.steps if step.id == ctx.step)

@@ -76,6 +76,7 @@ class TabletopAction(Action):
         return {**self._placeholders(ctx), WOULD_SEND: self._describe_request(ctx)}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Always pass, with a finding that says what a real run would have sent."""
         request = str(ctx.outputs[ctx.step].get(WOULD_SEND, ""))
         text = f"talked through, nothing was sent; outside a tabletop: {request}"
         return Verified((Finding("tabletop", Severity.INFO, text),))
@@ -84,6 +85,7 @@ class TabletopAction(Action):
         return self.real.manual(ctx)
 
     def _describe_request(self, ctx: StepContext) -> str:
+        """Describe the real action's request, with its manual command if that can be built."""
         spec = self.real.spec
         request = f"{spec.title}: {spec.rest}" if spec.rest else spec.title
         try:
@@ -92,6 +94,7 @@ class TabletopAction(Action):
             return request  # its command needs what only a real run has
 
     def _placeholders(self, ctx: StepContext) -> dict[str, Any]:
+        """Return a stand-in value for each declared output, so that later steps can refer to it."""
         placeholders: dict[str, Json] = {**_PLACEHOLDERS, "since": ctx.now_ms}
         if ctx.inputs.get("target_hsm"):
             placeholders |= {"name": ctx.target.name, "uri": ctx.target.uri}
@@ -104,9 +107,11 @@ class TabletopAction(Action):
 
 
 def _tabletop_observer(name: str, observer: Observer) -> Observer:
-    """Return an observer that skips the resources that a real run would have created or changed.
+    """Wrap the function that reads the fact `name`, for use in a tabletop exercise.
 
-    For those, and after a failed read, the fact is `not_checked` with the reason.
+    The wrapper returns `{"not_checked": reason}` if the read fails, or if the fact is about a
+    resource that only a real run would have created or changed. Internal errors and errors of the
+    journal are still raised.
     """
 
     async def observe(ctx: StepContext) -> Any:
@@ -149,6 +154,7 @@ def _tabletop_rule(rule: Rule) -> Rule:
 
 
 def _why_not_checked(fact: object) -> str:
+    """Return why a tabletop didn't read a fact; empty if it did."""
     return str(fact.get("not_checked", "")) if isinstance(fact, Mapping) else ""
 
 

@@ -41,7 +41,11 @@ class ConsumerCheck:
     unread: Sequence[str]
 
     def add_to(self, protected: Protected) -> Protected:
-        """Count a stranded consumer as present, so that it is not reported as deleted or moved."""
+        """Return the daily check's record of resources, with the consumers still on a predecessor.
+
+        They count as present, so that they are not reported as deleted or switched to another key.
+        The scopes that could not be read are added, too.
+        """
         stranded = {
             Resource(consumer.id.lower(), kind_of(consumer.type).singular)
             for consumer in self.stranded
@@ -58,6 +62,12 @@ async def check_consumers(ctx: StepContext, hsms: Sequence[HsmResource]) -> Cons
 
     The HSM's own managed instances are left out: the rules of a recovery report them, with their
     deadlines.
+
+    Parameters:
+        hsms: all HSMs that Azure lists.
+
+    Raises:
+        AzureError: transient; the network or throttling kept a consumer from being checked.
     """
     inventory = inventory_of(ctx)
     own_consumers = recorded_consumers(ctx)
@@ -99,17 +109,17 @@ async def check_consumers(ctx: StepContext, hsms: Sequence[HsmResource]) -> Cons
             stranded.append(consumer)
             is_down = state.answer is HasKey.NO and not find_named(hsms, hsm.name)
             findings.append(_consumer_finding(ctx, regions, consumer, state, is_down=is_down))
-    # The inventory keeps stranded consumers, too.
+    # The inventory also lists the consumers on a predecessor, which are reported above.
     reported = {consumer.id.lower() for consumer in stranded}
     own_consumers = [consumer for consumer in own_consumers if consumer.id.lower() not in reported]
     own_states = await each(reader.read_consumer, own_consumers)
     own_findings = [
         _consumer_finding(ctx, regions, consumer, state, is_down=state.answer is HasKey.NO)
         for consumer, state in zip(own_consumers, own_states, strict=True)
-        if state.is_open
+        if state.is_open  # it is running, and may lack its key
     ]
     findings = own_findings + findings
-    reader.raise_if_passing()
+    reader.raise_if_passing()  # raises an error from the network or throttling, for a retry
 
     findings.sort(key=lambda finding: finding.severity is Severity.INFO)
     if overflow := findings[_MOST_FINDINGS:]:
@@ -137,6 +147,10 @@ def _consumer_finding(
     """Return the finding for a consumer that lacks its key, or may lack it.
 
     An unknown state is only information, because it can be the same every day.
+
+    Parameters:
+        regions: the regions of the source HSM.
+        is_down: it has no key now. If false, it may still work with the key of a predecessor.
     """
     remedy = find_remedy(consumer, state, ctx.source, ctx.where.subscription, regions)
     advice = f"{remedy.advice[0].upper()}{remedy.advice[1:]}: {remedy.command}"

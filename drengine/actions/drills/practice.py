@@ -80,7 +80,11 @@ _TRIAL_TIMEOUT_MS: Final = 15 * 60_000
 
 
 def _source_as_target(ctx: StepContext) -> StepContext:
-    """Return a context with source and target swapped, so that the practice HSM is the target."""
+    """Return a context with source and target swapped, so that the practice HSM is the target.
+
+    `by_action` then has only the practice HSM's own create, activate and delete steps, under the
+    action names that the ownership checks look for.
+    """
     names = {"target_hsm": ctx.source.name, "source_hsm": ctx.target.name}
     steps = {
         action: ctx.by_action[practice_action]
@@ -136,6 +140,7 @@ class Activate(security_domain.DownloadDomain):
     """Activate a new HSM of this run by downloading its security domain for the first time."""
 
     async def _hsm(self, ctx: StepContext) -> HsmResource:
+        """Return the target, or refuse if it is missing, not this run's, or another host has it."""
         return await our_target(ctx)
 
 
@@ -151,6 +156,7 @@ class MakeKeys(Action):
         return Present({}, "all keys exist")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Create the first missing practice key, after checking that the HSM is this run's."""
         target = await our_target(ctx)
         missing = await _missing_keys(ctx)
         if missing:
@@ -159,6 +165,7 @@ class MakeKeys(Action):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Report how many practice keys exist, and ask for another request if one is missing."""
         missing = await _missing_keys(ctx)
         text = f"{len(_KEYS) - len(missing)} of {len(_KEYS)} keys exist"
         return Verified((ok("practice-keys", text),), more=bool(missing))
@@ -213,6 +220,7 @@ _TRIALS: Final = {
 
 
 def _chosen_trial(ctx: StepContext) -> _Trial:
+    """Return the trial that the parameter `kind` names, or raise `InputError` if there is none."""
     kind = str(ctx.values["kind"])
     if kind not in _TRIALS:
         raise InputError(f"{kind!r} is no kind of update", hint=f"Use one of {', '.join(_TRIALS)}.")
@@ -220,6 +228,7 @@ def _chosen_trial(ctx: StepContext) -> _Trial:
 
 
 def _is_overdue(ctx: StepContext) -> bool:
+    """Whether the trial's request is `_TRIAL_TIMEOUT_MS` old, or its time isn't recorded."""
     return ctx.intent_at_ms is None or ctx.now_ms - ctx.intent_at_ms >= _TRIAL_TIMEOUT_MS
 
 
@@ -238,10 +247,11 @@ class TryUpdate(UpdateTarget):
         return Absent("it has not been tried")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """Send the update.
+        """Send the trial update. If the request fails, return its message as the output `failure`.
 
         Raises:
-            GuardError: the HSM may be in use, and a trial would cut its users off.
+            GuardError: the HSM is missing, is not proved to be this run's, or has purge protection.
+                It may then be in use, and a trial would cut its consumers off.
         """
         hsm = await our_target(ctx)
         trial = _chosen_trial(ctx)
@@ -260,7 +270,10 @@ class TryUpdate(UpdateTarget):
             return {_FAILURE: error.message}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Follow the operation. However it ends, `verify` comes next and reports it."""
+        """Poll the update, and report every end as success, so that `verify` comes next.
+
+        If the update failed, is overdue or permanently can't be read, `result` has the reason.
+        """
         try:
             status = await super().poll(ctx, operation)
         except AzureError as error:
@@ -277,6 +290,11 @@ class TryUpdate(UpdateTarget):
         return {_FAILURE: status.result} if status.result else {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Report whether Azure applied the trial update, and whether other settings changed.
+
+        This blocks only while the update may still be in progress. A failed trial is a warning and
+        a manual task.
+        """
         hsm = await target_hsm(ctx)
         trial = _chosen_trial(ctx)
         if hsm is None:
@@ -311,6 +329,7 @@ class TryUpdate(UpdateTarget):
 
 
 def _report_failure(ctx: StepContext, why: str) -> Verified:
+    """Return a passing result with a warning and a manual task for a failed trial update."""
     text = f"the trial update ({ctx.values['kind']}) of {ctx.target.name} failed: {why}"
     advice = "A recovery sends the same kind of request: find the cause before you rely on it."
     return Verified(

@@ -98,6 +98,7 @@ _MOST_DATES: Final = 50
 
 
 def _stopping_warning(rule: str, message: str, advice: str) -> Finding:
+    """Return a warning that is marked as one that would stop a recovery, or stops databases now."""
     return warn(rule, message, advice, **{STOPS: True})
 
 
@@ -110,7 +111,8 @@ def _as_target(ctx: StepContext, resource_group: str = "") -> StepContext:
 def _is_finding(ctx: StepContext, error: DrError) -> bool:
     """Whether an error is reported as a finding instead of failing the step.
 
-    That applies to a lasting problem of the HSM or its storage, unless the step is `required`.
+    That applies to a permanent Azure error and to `Waiting` (as for an expired SAS), unless the
+    step has the parameter `required`.
     """
     if ctx.values.get("required"):
         return False
@@ -120,7 +122,10 @@ def _is_finding(ctx: StepContext, error: DrError) -> bool:
 
 
 def treat_failure_as_ended(status: OperationStatus) -> OperationStatus:
-    """Let a failed job count as ended, so that its step can report the failure and succeed."""
+    """Return a FAILED status as SUCCEEDED with an `error_code`; any other status as it is.
+
+    The step then continues to `verify`, which can report the failure and still pass.
+    """
     if status.state is not OperationState.FAILED:
         return status
     code = status.error_code or "Failed"
@@ -140,6 +145,7 @@ class BackUpSource(BackupTarget):
         return await super().probe(_as_target(ctx))
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Start the backup job. Unless `required`, a permanent error is returned as `problem`."""
         try:
             place = await place_of(with_writable_container(ctx), BACKUP_RIGHTS)
             return await ctx.cloud.hsm(ctx.source.uri).start_backup(place)
@@ -149,6 +155,7 @@ class BackUpSource(BackupTarget):
             return {"problem": error.message}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
+        """Poll the job. Unless `required`, a failure is reported as success with an error code."""
         status = await super().poll(ctx, operation)
         return status if ctx.values.get("required") else treat_failure_as_ended(status)
 
@@ -157,6 +164,7 @@ class BackUpSource(BackupTarget):
         return problem_outputs(status) if status.error_code else super().outputs_of(status)
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Check the new backup's folder, or warn that the backup failed and name the last one."""
         problem = ctx.outputs[ctx.step].get("problem")
         try:
             if not problem:
@@ -179,6 +187,7 @@ class BackUpSource(BackupTarget):
 
 
 async def _describe_last_backup(ctx: StepContext) -> str:
+    """Return a clause with the time of the source's newest backup, or that it has none."""
     name = ctx.source.name
     folders = await ctx.cloud.storage.list_folders(
         await place_of(with_writable_container(ctx)), folder_prefix(name)
@@ -197,7 +206,10 @@ class CheckBackup(Action):
         return await probe_recorded_operation(ctx, self) or Absent("not checked yet")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """PUT the check, if there is a backup and the HSM's API version supports the check."""
+        """Start Azure's pre-restore check. A permanent error is returned as the output `problem`.
+
+        Nothing is sent if there is no backup, or if the HSM's API version has no such check.
+        """
         data = ctx.cloud.hsm(ctx.source.uri)
         folder = str(ctx.values["folder"])
         if not folder or not data.checks_restores():
@@ -217,6 +229,7 @@ class CheckBackup(Action):
         return problem_outputs(status) if status.error_code else {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Warn if the pre-restore check failed. The step passes even then, or if none was sent."""
         folder = str(ctx.values["folder"])
         if problem := ctx.outputs[ctx.step].get("problem"):
             text = f"the service would not restore {folder}: {problem}"
@@ -239,7 +252,11 @@ class TakeInventory(Action):
         return await self.take(ctx, ctx.source.name, str(ctx.inputs["container_url"]))
 
     async def take(self, ctx: StepContext, hsm_name: str, container_url: str) -> JsonObject:
-        """Take the inventory of an HSM, store it, and return the step's outputs."""
+        """Take the inventory of an HSM, store it, and return the step's outputs.
+
+        These are its `sha256`, the number of key versions (`keys`), and a summary of what could not
+        be read (`unread`, empty if all was read).
+        """
         notes: Notes = {}
         inventory = await take_inventory(
             ctx.cloud,
@@ -285,6 +302,7 @@ class TakeInventory(Action):
         return inventory
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Report the number of key versions, and warn of each item that could not be read."""
         outputs = ctx.outputs[ctx.step]
         summary = ok("inventory", f"{outputs['keys']} key versions are recorded")
         unread = outputs["unread"]
@@ -311,7 +329,11 @@ class CheckReadiness(ReadAction):
     """Find what a recovery of the production HSM would lack, and what expires soon."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Check the storage, instances, consumers, expiry dates, custodians and standbys."""
+        """Check the storage, instances, consumers, expiry dates, custodians and standbys.
+
+        Problems are warnings or information, so the step passes. The outputs name a stored record
+        of the protected resources, and list those that could not be read.
+        """
         await ctx.cloud.hsms.locate((), standbys_of=ctx.source.name)
         hsms = await ctx.cloud.hsms.all()
         hsm = find_named(hsms, ctx.source.name)
@@ -400,9 +422,9 @@ async def _check_rule(ctx: StepContext, rule: Rule) -> Findings:
 def _without_repeated_gaps(
     ctx: StepContext, groups: Iterable[Mapping[str, Any]], findings: Iterable[Finding]
 ) -> list[Finding]:
-    """Drop the findings that a group can't be switched, if an unchecked scope is the cause.
+    """Drop the findings that a group can't be switched only because it could not be read.
 
-    That scope has a finding of its own.
+    That applies if the inventory records the same failed read, which has a finding of its own.
     """
     inventory = inventory_of(ctx)
     unread_ids = kept_resources(inventory)
@@ -438,6 +460,7 @@ def _missing_role_findings(
 
 
 def _external_key_findings(ctx: StepContext) -> Iterator[Finding]:
+    """Warn if the HSM has keys that refer to keys outside Azure: its backup can't be restored."""
     if names := sorted(
         {str(key["name"]) for key in inventory_of(ctx)["keys"] if key.get("external")}
     ):
@@ -560,8 +583,8 @@ def _gap_findings(ctx: StepContext) -> Iterator[Finding]:
     subjects = inventory_of(ctx).get(GAP_SUBJECTS) or {}
     gaps = [str(gap) for gap in inventory_of(ctx).get("gaps") or ()]
     principals = [gap for gap in gaps if principal_of(gap)]
-    unread = [gap for gap in gaps if not principal_of(gap)]
-    for texts, severity in ((unread, Severity.WARN), (principals, Severity.INFO)):
+    unchecked_scopes = [gap for gap in gaps if not principal_of(gap)]
+    for texts, severity in ((unchecked_scopes, Severity.WARN), (principals, Severity.INFO)):
         if overflow := texts[_MOST_GAPS:]:
             text = f"the inventory of this check lists {len(overflow)} more gaps"
             texts[_MOST_GAPS:] = [f"{text} (checksum {_checksum(overflow)})"]
@@ -572,12 +595,18 @@ def _gap_findings(ctx: StepContext) -> Iterator[Finding]:
 
 
 def _checksum(texts: Iterable[str]) -> str:
-    """Identify findings that are only counted, so that accepting them doesn't accept others."""
+    """Return a short digest of the findings that a message only counts instead of listing.
+
+    Accepting that message then doesn't accept other findings with the same count.
+    """
     return sha256_hex("\n".join(texts).encode())[:8]
 
 
 def _kept_value_findings(ctx: StepContext) -> Iterator[Finding]:
-    """Report the values kept from earlier inventories. Why they are unread is another finding."""
+    """Report the values that could not be read, and were copied from an earlier inventory.
+
+    This is only information: the failed read has a finding of its own.
+    """
     advice = "A recovery uses these values, and doesn't know of later changes."
     if kept_resources(inventory_of(ctx)):
         accept = "drengine ready --accept RESOURCE --by NAME --note WHY"
@@ -589,7 +618,7 @@ def _kept_value_findings(ctx: StepContext) -> Iterator[Finding]:
 
 
 def _stopped_instance_findings(ctx: StepContext) -> Iterator[Finding]:
-    """Report the instances that were stopped whenever an inventory was taken."""
+    """Report the stopped instances whose keys no inventory has been able to record."""
     advice = "Run the check once while it is running, so that the inventory records them."
     for instance in inventory_of(ctx)["instances"]:
         if is_stopped(instance["state"]) and not instance["keys"]:
@@ -598,7 +627,10 @@ def _stopped_instance_findings(ctx: StepContext) -> Iterator[Finding]:
 
 
 def _custodian_findings(ctx: StepContext) -> Iterator[Finding]:
-    """Report whether a quorum can be reached, and each custodian who is not ready."""
+    """Warn if too few custodians are ready to open the security domain, and of each who isn't.
+
+    If no register of custodians is named, or it can't be read, that is the only finding.
+    """
     from drengine.ceremony.register.readiness import judge_readiness  # noqa: PLC0415 - loads cryptography
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - as above
 

@@ -54,7 +54,11 @@ class ProveCopy(ReadAction):
     """
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Prove each key, at a limited rate, and retry it after transient errors."""
+        """Prove each key of the source on the rehearsal HSM; block if one is missing or fails.
+
+        Keys are tested at a limited rate, and retried after transient errors. One that is newer
+        than the backup, or can't be tested, is only a warning.
+        """
         source, copy = ctx.cloud.hsm(ctx.source.uri), ctx.cloud.hsm(ctx.target.uri)
         backup = str(ctx.values.get("backup") or "")
         taken_ms = folder_time_ms(backup) or ctx.now_ms
@@ -93,13 +97,17 @@ class ProveCopy(ReadAction):
 async def prove_key(
     source: HsmData, copy: HsmData, name: str, *, taken_ms: int, now_ms: int, host: str = ""
 ) -> dict[str, Any] | None:
-    """Prove that a key's newest version works on the copy, and return a row with the `outcome`.
+    """Prove that the newest version of a key of `source` works on `copy`; return a result row.
 
-    The result is None if the key was deleted from the source since it was listed.
+    The row's `outcome` is that of the canary test, or "missing", "different" or "newer than the
+    backup". The result is None if the key was deleted from the source since it was listed.
 
     Parameters:
         taken_ms: when the backup was taken. A newer version need not be on the copy.
         host: the host name at which `copy` is reached, if its keys are listed under another one.
+
+    Raises:
+        AzureError: a key can't be read, or the test failed with a transient error.
     """
     key = await source.newest(name)
     if key is None:
@@ -173,7 +181,7 @@ PROVE_COPY = ProveCopy(
 
 
 async def observe_removal_rights(ctx: StepContext) -> dict[str, Any]:
-    """Check that this principal may delete and purge the HSM that the run creates.
+    """Return what this principal lacks to delete and purge the HSM that the run creates.
 
     Both requests first list the instances that may use the HSM, so that permission is checked too.
     Trying the listing would prove nothing, because Azure filters the list by permission.

@@ -93,7 +93,11 @@ def against_name(ctx: StepContext) -> Iterator[str]:
 
 
 def against_delete(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
-    """Yield each reason to doubt that an HSM is this run's copy, and is used for nothing else."""
+    """Yield each reason not to delete `hsm`; none if it is proved to be this run's rehearsal HSM.
+
+    The reasons are a protected name, doubt that this run created it, and signs of another use:
+    purge protection, or a security domain or private endpoint that is not from this run.
+    """
     yield from against_name(ctx)
     if not hsm.tags and hsm.created_at and was_sent(ctx.by_action.get(TRIAL_ACTION)):
         # The run's own trial update may have cleared the tags. Id and time of creation must match.
@@ -113,7 +117,10 @@ def against_delete(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
 
 
 def against_purge(ctx: StepContext, deleted: DeletedHsm) -> Iterator[str]:
-    """Yield each reason to doubt that a soft-deleted HSM is the copy that this run deleted."""
+    """Yield each reason to doubt that a soft-deleted HSM is the one that this run deleted.
+
+    Its id, deletion time and run tag must match the journal, and its name must not be protected.
+    """
     yield from against_name(ctx)
     step = ctx.by_action.get(DELETE_ACTION)
     if step is None or not was_sent(step):
@@ -135,15 +142,16 @@ def against_purge(ctx: StepContext, deleted: DeletedHsm) -> Iterator[str]:
 
 
 def _lost_run_tag(ctx: StepContext, tags: Mapping[str, str]) -> bool:
-    """Whether Azure may have dropped the run tag: no tag is left, or this run's holder tag is.
+    """Whether a soft-deleted HSM's `tags` may lack the run tag only because Azure dropped it.
 
-    It isn't known whether a deleted HSM keeps its tags. Any other tags are another HSM's.
+    It isn't known whether a deleted HSM keeps its tags. So this is true if it has no tags, or has
+    no run tag but the holder tag of this host. Any other tags are another HSM's.
     """
     return not tags or (RUN_TAG not in tags and tags.get(HOLDER_TAG) == ctx.holder)
 
 
 def _was_deleted_by(step: StepState, deleted: DeletedHsm) -> bool:
-    """Whether an HSM was deleted at the time of a step's request."""
+    """Whether an HSM is known to have been deleted within `_DELETE_MS` of a step's request."""
     deleted_ms, sent_ms = instant_ms(deleted.deletion_date), step.intent_at_ms
     if deleted_ms is None or sent_ms is None:
         return False
@@ -154,6 +162,9 @@ async def _linked_consumers(ctx: StepContext) -> list[str]:
     """Return a reason not to remove the copy for each consumer that has one of its keys linked.
 
     Unchecked scopes are no reason: the journal proves that the copy belongs to this run.
+
+    Raises:
+        AzureError: transient; the network or throttling interrupted the search.
     """
     users = await users_of(ctx, ctx.target, roles=False)
     return [f"{user} has a key of it linked" for user in users.names]
@@ -175,7 +186,7 @@ def _refuse_if_unproved(ctx: StepContext, request: str, reasons: list[str], reme
 
 
 async def _copy_to_delete(ctx: StepContext) -> HsmResource:
-    """Read the copy and its consumers again, bypassing the cache, and prove that it may be deleted.
+    """Return the rehearsal HSM, after proving with uncached reads that it may be deleted.
 
     Raises:
         GuardError: the copy doesn't exist, is in use, or is not proved to be this run's.
@@ -191,6 +202,15 @@ async def _copy_to_delete(ctx: StepContext) -> HsmResource:
 
 
 async def _read_and_prove_copy(ctx: StepContext, uses: list[str]) -> HsmResource:
+    """Read the target HSM, and return it if nothing speaks against deleting it.
+
+    Parameters:
+        uses: a reason against it for each consumer of its keys.
+
+    Raises:
+        GuardError: it doesn't exist, is in use, or is not proved to be this run's.
+        HandedOver: another host has continued the run.
+    """
     hsm = await target_hsm(ctx)
     if hsm is None:
         raise GuardError(
@@ -203,7 +223,10 @@ async def _read_and_prove_copy(ctx: StepContext, uses: list[str]) -> HsmResource
 
 
 async def _trace_copy(ctx: StepContext) -> HsmTrace:
-    """Find the copy, also by the id and region with which this run created it."""
+    """Return whether an HSM with the target's name exists, is soft-deleted or is gone.
+
+    If no list shows it, it is read by the id and region with which this run created it.
+    """
     create_step = ctx.by_action.get(CREATE_ACTION)
     outputs = create_step.outputs if create_step else {}
     resource_id, region = str(outputs.get("id") or ""), str(outputs.get("location") or "")
@@ -215,7 +238,7 @@ def _describe_unknown(ctx: StepContext, trace: HsmTrace) -> str:
 
 
 async def _copy_to_purge(ctx: StepContext) -> DeletedHsm:
-    """Read the soft-deleted copy again, bypassing the cache, and prove that it may be purged.
+    """Return the soft-deleted rehearsal HSM, after proving afresh that it may be purged.
 
     Raises:
         GuardError: the copy isn't soft-deleted, has purge protection, is in use, or is not proved
@@ -254,14 +277,17 @@ async def _copy_to_purge(ctx: StepContext) -> DeletedHsm:
 def _could_replace_source(ctx: StepContext) -> bool:
     """Whether the run is a rehearsal that has given its copy the source's security domain.
 
-    Without the domain, keeping the copy saves no ceremony. A recovery doesn't count: its source was
-    lost from the start.
+    Only then is the copy worth keeping if the source is lost: it saves a key ceremony. A recovery
+    doesn't count, because its source was lost from the start.
     """
     return "proof.copy" in ctx.by_action and was_sent(ctx.by_action.get("securitydomain.upload"))
 
 
 async def _how_source_is_lost(ctx: StepContext) -> str:
-    """Return what happened to the source; empty if it is active and responds."""
+    """Return a phrase on why the source is unusable, such as "is soft-deleted"; empty if it works.
+
+    An HSM that can't be found or doesn't respond counts as unusable. One that refuses does not.
+    """
     trace = await find_hsm(ctx, ctx.source.name)
     if trace.why_unknown:
         return f"can't be found ({trace.why_unknown})"
@@ -282,6 +308,8 @@ async def _how_source_is_lost(ctx: StepContext) -> str:
 
 async def stop_if_source_is_lost(ctx: StepContext, *, recover: str = "", remove: str) -> None:
     """Stop the removal of a copy whose source is lost: it may be the only HSM with the keys.
+
+    This does nothing unless the run is a rehearsal that has uploaded the source's security domain.
 
     A person decides in Azure, and the run reads the decision. Purge protection on the copy means
     "keep it": SQL and every other consumer require that setting before they use the copy anyway.
@@ -322,7 +350,11 @@ async def stop_if_source_is_lost(ctx: StepContext, *, recover: str = "", remove:
 
 
 async def _is_kept(ctx: StepContext, hsm: HsmResource) -> bool:
-    """Whether a person has decided to keep the run's copy in place of the lost source."""
+    """Whether a person has decided to keep the rehearsal HSM in place of the lost source.
+
+    That is so if it is this run's, has purge protection, and the source is lost now or was at an
+    earlier clean-up step.
+    """
     if not hsm.purge_protection:  # enabling it is how a person says "keep it"
         return False
     if not _could_replace_source(ctx):
@@ -333,12 +365,16 @@ async def _is_kept(ctx: StepContext, hsm: HsmResource) -> bool:
 
 
 def _was_kept(ctx: StepContext) -> bool:
-    """Whether an earlier clean-up step of the run found that the copy is kept."""
+    """Whether a clean-up step has recorded that a person keeps the rehearsal HSM for production."""
     return any(outputs.get(KEPT_COPY) for outputs in ctx.outputs.values())
 
 
 def report_kept_copy(ctx: StepContext, rule: str) -> Verified:
-    """Return the result of a clean-up step that leaves the copy in place, with what to do next."""
+    """Return the result of a clean-up step that leaves the rehearsal HSM in place of the source.
+
+    It passes with a warning. The first such step also lists the manual tasks that put the HSM into
+    production.
+    """
     copy, source = ctx.target.name, ctx.source.name
     finding = warn(rule, f"{copy} is kept in place of {source}, and is still billed")
     if any(outputs.get(KEPT_COPY) for step, outputs in ctx.outputs.items() if step != ctx.step):
@@ -371,7 +407,10 @@ def report_kept_copy(ctx: StepContext, rule: str) -> Verified:
 
 
 async def _current_copy(ctx: StepContext) -> HsmResource | None:
-    """Return the HSM with the copy's name; None if there is none, or it is a newer HSM."""
+    """Return the HSM with the target's name; None if there is none, or it is newer than the run's.
+
+    This doesn't prove that the run has created it.
+    """
     hsm = await target_hsm(ctx)
     if hsm is None:
         return None
@@ -382,7 +421,12 @@ async def _current_copy(ctx: StepContext) -> HsmResource | None:
 
 
 async def observe_copy(ctx: StepContext) -> dict[str, Any]:
-    """Read whether the run's copy is active, kept or soft-deleted. Another HSM doesn't count."""
+    """Return what is left of the HSM that the run has created for a rehearsal.
+
+    `alive` means that it exists with this run's tag. `soft_deleted_until` is the purge date of a
+    soft-deleted HSM of its name. Optionally, `unknown` says why its state can't be read, and `kept`
+    that a person has enabled purge protection to keep it in place of the source.
+    """
     hsm = await _current_copy(ctx)
     trace = HsmTrace(live=hsm) if hsm else await _trace_copy(ctx)
     is_ours = hsm is not None and hsm.tags.get(RUN_TAG) == ctx.root
@@ -419,7 +463,12 @@ async def _is_name_taken(ctx: StepContext, *, if_unknown: bool) -> bool:
 
 
 async def _probe_unlisted_copy(ctx: StepContext, create_step: StepState) -> ProbeResult:
-    """Return the probe result for a copy that isn't listed. One never seen may still appear."""
+    """Return the delete step's probe result if the HSM that the run requested can't be found.
+
+    Usually nothing is left to delete (`Present`). If the HSM was created but never seen, the step
+    first waits for it to appear. It is `Undecidable` if the outcome of the create request is
+    unknown, or if such an HSM's name is taken although no list shows it.
+    """
     name = ctx.target.name
     if create_step.effect is Effect.IN_FLIGHT:
         return Undecidable(
@@ -447,6 +496,10 @@ class DeleteCopy(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return `Present` if nothing is to be deleted: the HSM never existed, is gone or is kept.
+
+        It is kept if a person has enabled purge protection after the source was lost.
+        """
         create_step = ctx.by_action.get(CREATE_ACTION)
         if create_step is None or not was_sent(create_step):
             return Present({}, "this run has created no HSM")
@@ -460,17 +513,29 @@ class DeleteCopy(Action):
         return Absent(f"{hsm.name} exists")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Record in the journal which HSM is deleted, and when it was created."""
+        """Prove that the HSM may be deleted, and return its id and creation time for the journal.
+
+        This refuses for the same reasons as `start`.
+        """
         hsm = await _copy_to_delete(ctx)
         return {"id": hsm.id, "created_at": hsm.created_at}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """DELETE the HSM, after proving again that it is this run's copy."""
+        """Soft-delete the HSM, after proving again that it is this run's rehearsal HSM.
+
+        Raises:
+            GuardError: it doesn't exist, is in use, or is not proved to be this run's.
+            HandedOver: another host has continued the run.
+            Waiting: the source is lost, so a person must decide whether to keep this HSM.
+        """
         hsm = await _copy_to_delete(ctx)
         return await ctx.cloud.hsms.start_delete(hsm.resource_group, hsm.name)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Check that the copy is gone, and record when it was deleted: the purge needs that."""
+        """Check that the HSM is deleted, and record when: the purge needs that time.
+
+        The step also passes if the run created no HSM, or if a person keeps it for the lost source.
+        """
         name, rule = ctx.target.name, "copy-deleted"
         if not was_sent(ctx.by_action.get(CREATE_ACTION)):
             return Verified((ok(rule, "this run has created no HSM"),))
@@ -500,6 +565,10 @@ class PurgeCopy(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return `Absent` while an HSM of the target's name is soft-deleted, else `Present`.
+
+        A running purge is `InProgress`. If the state can't be read, a person must decide.
+        """
         if not was_sent(ctx.by_action.get(CREATE_ACTION)):
             return Present({}, "this run has created no HSM")
         trace = await _trace_copy(ctx)
@@ -516,12 +585,21 @@ class PurgeCopy(Action):
         return Absent(f"{ctx.target.name} is soft-deleted")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Record in the journal which HSM is purged, and when it was deleted."""
+        """Prove that the HSM may be purged, and return its id and deletion time for the journal.
+
+        This refuses for the same reasons as `start`.
+        """
         deleted = await _copy_to_purge(ctx)
         return {"id": deleted.hsm_id, "deleted_at": deleted.deletion_date}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """POST the purge, after proving again that the HSM is this run's copy."""
+        """Purge the HSM, after proving again that it is the one that this run created and deleted.
+
+        Raises:
+            GuardError: it isn't soft-deleted, has purge protection, is in use, or is not proved to
+                be this run's.
+            Waiting: the source is lost, so a person must decide whether to keep this HSM.
+        """
         deleted = await _copy_to_purge(ctx)
         subscription = part_of_id(deleted.hsm_id, "subscriptions")
         return await ctx.cloud.hsms.start_purge(deleted.location, deleted.name, subscription)
@@ -541,6 +619,10 @@ class PurgeCopy(Action):
         return replace(status, state=OperationState.SUCCEEDED)
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Check that the HSM neither exists nor is soft-deleted; block if that can't be read.
+
+        The step also passes if the run created no HSM, or if a person keeps it for the lost source.
+        """
         name, rule = ctx.target.name, "copy-purged"
         if not was_sent(ctx.by_action.get(CREATE_ACTION)):
             return Verified((ok(rule, "this run has created no HSM"),))
@@ -589,6 +671,11 @@ class DeleteCopyBackups(Action):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Check that no backup of the rehearsal HSM is left, unless a person keeps that HSM.
+
+        A remaining folder blocks. It is only a warning if deleting it has become a manual task, and
+        so is a container that can't be listed from this machine.
+        """
         rule = "copy-backups"
         folders, is_listed = await _list_copy_backups(ctx)
         if _was_kept(ctx):
@@ -615,14 +702,19 @@ class DeleteCopyBackups(Action):
 
 
 async def _copy_folders(ctx: StepContext) -> list[str]:
+    """Return the backup folders of the run's rehearsal HSM that may be deleted."""
     folders, _ = await _list_copy_backups(ctx)
     return folders
 
 
 async def _list_copy_backups(ctx: StepContext) -> tuple[list[str], bool]:
-    """Return the copy's backup folders that may be deleted, and whether the container was listed.
+    """Return (the rehearsal HSM's backup folders that may be deleted, whether the list is whole).
 
-    Only folders from the copy's lifetime count: a name is unique in all of Azure, but another HSM
+    If the storage firewall blocks this machine, the folders are only those that the run recorded,
+    and the flag is false. No folder may be deleted if the run created no HSM, if its name is
+    protected, or if a person keeps it.
+
+    Only folders from the HSM's lifetime count: a name is unique in all of Azure, but another HSM
     may have had it at another time.
     """
     name = ctx.target.name

@@ -75,7 +75,11 @@ def needed_versions(
 async def compare_keys(
     cloud: Cloud, standby: HsmResource, needed: Sequence[KeyEntry], refreshed_ms: int
 ) -> UnusableVersions:
-    """Return which of the needed key versions a standby can't use, with one listing per key."""
+    """Return which of the `needed` key versions are missing or disabled on a standby.
+
+    If its keys can't be listed, the result has the `error`, and reports only the versions that were
+    created after `refreshed_ms`, the time of the backup that the standby was last refreshed from.
+    """
 
     def labels(versions: Iterable[KeyEntry], *, is_younger: bool) -> list[str]:
         selected = (key for key in versions if (_created_ms(key) > refreshed_ms) is is_younger)
@@ -102,7 +106,10 @@ def _created_ms(version: KeyEntry) -> int:
 
 
 async def standby_findings(ctx: StepContext, hsms: Iterable[HsmResource]) -> list[Finding]:
-    """Return which keys in use each standby lacks, and whether it is refreshed at all."""
+    """Warn of each standby in `hsms` that lacks a key version in use, or is not refreshed.
+
+    The versions in use are those of the protectors and other consumers in the inventory.
+    """
     inventory = inventory_of(ctx)
     uris: list[str | None] = [instance["protector"]["uri"] for instance in inventory["instances"]]
     for consumer in inventory.get("consumers") or ():
@@ -115,6 +122,11 @@ async def standby_findings(ctx: StepContext, hsms: Iterable[HsmResource]) -> lis
 async def _check_standby(
     ctx: StepContext, hsm: HsmResource, needed: Sequence[KeyEntry]
 ) -> list[Finding]:
+    """Return the warnings for one standby; empty if it is up to date.
+
+    They say that its tags don't mark it as ready, that it lacks `needed` key versions, that its
+    last refresh is over two days old, or that its keys can't be read.
+    """
     standby = standby_of(hsm)
     refreshed_ms = instant_ms(standby.refreshed_at) if standby else None
     if standby is None or standby.state != StandbyState.READY or refreshed_ms is None:

@@ -56,7 +56,7 @@ _STOPPED_BY_DATES: Final = frozenset({"wrapKey", "encrypt", "sign"})
 def used_versions(
     keys: Iterable[KeyEntry], instances: Iterable[InstanceEntry]
 ) -> set[KeyVersionId]:
-    """Return the key versions that get a canary.
+    """Return (name, version) of the key versions that get a canary.
 
     These are the newest enabled version of each key, and the versions that instances have linked.
     """
@@ -106,7 +106,17 @@ def parse_key_version(kid: str) -> KeyVersionId:
 async def make_canary(
     data: HsmData, key: KeyVersion, entropy: Callable[[int], bytes], now_ms: int
 ) -> CanaryEntry | None:
-    """Create a canary that fits a key's type and allowed operations; None if none does."""
+    """Create a canary: a test with which `use_canary` can later prove that an HSM has this key.
+
+    The kind of test depends on the key's type and allowed operations. Return None if the key is
+    disabled, or allows no suitable operation.
+
+    Parameters:
+        entropy: returns the given number of random bytes.
+
+    Raises:
+        AzureError: the HSM did not carry out the operation.
+    """
     if not key.enabled:
         return None
     allowed = _allowed_now(key, now_ms)
@@ -134,7 +144,10 @@ def _allowed_now(key: KeyVersion, now_ms: int) -> set[str]:
 
 
 def _operation_to_repeat(key: KeyVersion, now_ms: int) -> str:
-    """Return the first repeatable operation that an AES key allows now; otherwise empty."""
+    """Return the first operation in `_REPEATABLE` that a symmetric key allows now.
+
+    These give the same result for the same input. Return "" if it allows none, or is not symmetric.
+    """
     allowed = _allowed_now(key, now_ms) if key.kty.startswith("oct") else ()
     return next((name for name in _REPEATABLE if name in allowed), "")
 
@@ -142,7 +155,10 @@ def _operation_to_repeat(key: KeyVersion, now_ms: int) -> str:
 async def _seal(
     kind: str, call: KeyOperation, key: KeyVersion, aes_algorithms: Sequence[str], secret: bytes
 ) -> CanaryTest:
-    """Have the HSM wrap or encrypt a secret, and return the canary."""
+    """Have the HSM wrap or encrypt a secret with `call`, and return the canary.
+
+    `kind` is the operation that will open it again: "unwrap" or "decrypt".
+    """
     algorithms = [_OAEP] if key.kty.startswith("RSA") else aes_algorithms
     algorithm, sealed = await _call_with_first_accepted(call, key.kid, algorithms, secret)
     return _sealed_canary(kind, algorithm, sealed, secret)
@@ -168,9 +184,10 @@ def _sealed_canary(kind: str, algorithm: str, sealed: bytes, secret: bytes) -> C
 async def _make_repeat_canary(
     data: HsmData, key: KeyVersion, operation: str, value: bytes
 ) -> CanaryTest:
-    """Create a canary for a one-way AES key: only the same key gives the same result again.
+    """Create a canary for an AES key that allows an operation but not its inverse.
 
-    Only the result's digest is kept. The result itself may be a MAC that an application accepts.
+    Only the same key gives the same result for `value` again. Only the result's digest is kept: the
+    result itself may be a MAC that an application accepts.
     """
     call = _method_for(data, operation)
     algorithm, result = await _call_with_first_accepted(
@@ -186,6 +203,7 @@ async def _make_repeat_canary(
 
 
 def _method_for(data: HsmData, operation: str) -> KeyOperation:
+    """Return the method of `data` for a key operation, such as `data.wrap` for "wrapKey"."""
     call: KeyOperation = getattr(data, operation.removesuffix("Key"))
     return call
 
@@ -193,7 +211,10 @@ def _method_for(data: HsmData, operation: str) -> KeyOperation:
 async def _call_with_first_accepted(
     call: KeyOperation, kid: str, algorithms: Sequence[str], secret: bytes
 ) -> tuple[str, bytes]:
-    """Try each algorithm until the HSM accepts one, and return that algorithm and its result."""
+    """Try each algorithm until the HSM accepts one, and return that algorithm and its result.
+
+    Only a 400 leads to the next algorithm. Any other error, and that of the last one, is raised.
+    """
     *others, last = algorithms
     for algorithm in others:
         try:
@@ -211,7 +232,10 @@ async def use_canary(
     canary: CanaryEntry | None,
     now_ms: int,
 ) -> tuple[str, str]:
-    """Test a key of the target with its canary. Return the outcome and the reason for it.
+    """Test with a canary whether a key is the one that it was made with; return (outcome, reason).
+
+    The outcome is one of `PROVED_BY_USE` if it is, and "failed" if it is not. It is "unprovable" if
+    there is no canary, or if the key's state or allowed operations rule the test out.
 
     Parameters:
         expected: the inventory's record of the key, whose public key checks a signature.
@@ -243,7 +267,10 @@ async def use_canary(
 
 
 def outcome_of_refusal(error: AzureError, key: KeyVersion, now_ms: int) -> tuple[str, str]:
-    """Return the outcome and the reason for a key that the HSM refused to use.
+    """Return (outcome, reason) for a canary test that the HSM refused with `error`.
+
+    The outcome is "unprovable" if the key's state or dates, or missing support for HMAC, explain
+    the refusal. Otherwise it is "failed".
 
     Raises:
         AzureError: `error` itself if it is transient, because it then says nothing about the key.
@@ -261,6 +288,7 @@ def outcome_of_refusal(error: AzureError, key: KeyVersion, now_ms: int) -> tuple
 
 
 async def _repeat_canary(data: HsmData, key: KeyVersion, canary: CanaryEntry) -> tuple[str, str]:
+    """Repeat a canary's operation, and compare the result's digest. Return (outcome, reason)."""
     call = _method_for(data, canary["operation"])
     result = await call(key.kid, canary["algorithm"], unb64(canary["input"]))
     if hashlib.sha256(result).hexdigest() == canary["result_sha256"]:
@@ -271,6 +299,7 @@ async def _repeat_canary(data: HsmData, key: KeyVersion, canary: CanaryEntry) ->
 async def _sign_canary(
     data: HsmData, key: KeyVersion, expected: KeyEntry, canary: CanaryEntry
 ) -> tuple[str, str]:
+    """Have the HSM sign, and verify with the public key in `expected`. Return (outcome, reason)."""
     algorithm = str(canary["algorithm"])
     message = command("drengine canary {}/{}", key.name, key.version).encode()
     digest = hashlib.new(_HASHES.get(algorithm, "sha256"), message).digest()

@@ -41,7 +41,7 @@ class WantedEndpoints:
     Attributes:
         replaced: lower-case id -> address of each endpoint that may be deleted once it is
             Disconnected. The plan found them, and the first gate shows them.
-        left_to_people: why the run must not create any of them; empty if it may.
+        left_to_people: why all of them are manual tasks; empty if the run may create them.
         given_up: id -> why this step has abandoned an endpoint. It is neither read nor tried again.
         predecessors: id of a new endpoint -> id of the recorded one, if it is created beside that.
         without_address: id -> the free addresses in its subnet when the plan was made, for each
@@ -67,12 +67,16 @@ def planned_network(ctx: StepContext) -> Mapping[str, Any]:
 
 
 def count_recorded_endpoints(ctx: StepContext) -> int:
-    """Return how many approved endpoints the inventory shows."""
+    """Return how many approved private endpoints the inventory's HSM had; 0 without one."""
     return len((inventory_if_any(ctx).get("hsm") or {}).get("private_endpoints") or ())
 
 
 async def lets_instances_in(ctx: StepContext, hsm: HsmResource) -> bool:
-    """Whether managed instances can reach an HSM through its firewall."""
+    """Whether an HSM's network settings give managed instances a way to reach it.
+
+    That is so if it is public, has an approved private endpoint, or admits trusted services and had
+    no endpoints before. No connection is tested.
+    """
     is_private = (
         str(hsm.network.get("defaultAction", "")).lower() == "deny"
         or hsm.public_access.lower() == "disabled"
@@ -102,13 +106,19 @@ def planned_endpoints(ctx: StepContext) -> WantedEndpoints:
 
 
 async def endpoint_changes(ctx: StepContext) -> list[Change]:
-    """Return the planned endpoints, each followed by its zone group, and then the A records."""
+    """Compare the planned private endpoints and their DNS with Azure; return what each needs.
+
+    Each endpoint is followed by its DNS zone group, and the A records come last.
+    """
     wanted = replace(planned_endpoints(ctx), given_up=abandoned_resources(ctx))
     return await compare_endpoints(ctx.cloud, wanted)
 
 
 def first_endpoint_changes(ctx: StepContext, changes: Sequence[Change]) -> list[Change]:
-    """Return the changes of the endpoints that this machine needs, and of their DNS records."""
+    """Return those `changes` that are for the endpoints that this machine needs, or their DNS.
+
+    The plan lists these endpoints as `first_endpoints`.
+    """
     first_ids = planned_network(ctx).get("first_endpoints") or ()
     endpoints = [
         endpoint for endpoint in planned_endpoints(ctx).endpoints if endpoint.id in first_ids
@@ -119,10 +129,11 @@ def first_endpoint_changes(ctx: StepContext, changes: Sequence[Change]) -> list[
 
 
 async def left_out_changes(ctx: StepContext) -> list[Change]:
-    """Return a change for each endpoint that the plan left out; a manual task until it's replaced.
+    """Return a change for each recorded private endpoint that the plan doesn't recreate.
 
-    A replacement is an approved endpoint of the HSM that matches no other planned endpoint. The HSM
-    lists its endpoints, so this needs no permission on the network.
+    It is a manual task until the endpoint or a replacement exists. A replacement is an approved
+    endpoint of the HSM that matches no other planned endpoint. The HSM lists its endpoints, so this
+    needs no permission on the network.
     """
     left_out = planned_network(ctx).get("left_out")
     if not left_out:
@@ -210,6 +221,7 @@ def _provisioning_state(doc: Mapping[str, Any]) -> str:
 
 
 def _as_unreadable(change: Change, error: AzureError) -> Change:
+    """Return a change as a manual task, because reading its resource failed with `error`."""
     return replace(change, next=Next.PEOPLE, why=f"it can't be read: {error.message}")
 
 
@@ -227,14 +239,14 @@ async def _compare_endpoint_and_group(
         return replace(change, next=Next.PEOPLE, why=why), group, ""
     address = ""
     try:
-        doc = await cloud.resources.get(endpoint.id)
-        if doc is not None:
-            change = _compare_endpoint(change, wanted, endpoint, doc)
+        existing = await cloud.resources.get(endpoint.id)
+        if existing is not None:
+            change = _compare_endpoint(change, wanted, endpoint, existing)
         elif endpoint.id in wanted.without_address:
             change = await _find_address(cloud, wanted, endpoint, change)
-        if doc is not None and change.next is Next.NOTHING:
+        if existing is not None and change.next is Next.NOTHING:
             if endpoint.records:
-                address = await address_of(cloud, doc)
+                address = await address_of(cloud, existing)
             if group is not None:
                 group = _compare_zone_group(group, endpoint, await zone_groups(cloud, endpoint.id))
     except AzureError as error:
@@ -245,6 +257,7 @@ async def _compare_endpoint_and_group(
 
 
 def _new_endpoint(wanted: WantedEndpoints, endpoint: Endpoint) -> Change:
+    """Return the change that creates a private endpoint, with its permissions and az commands."""
     hsm_id = wanted.hsm_id
     join = f"{_NETWORK}/applicationSecurityGroups/joinIpConfiguration/action"
     return Change(
@@ -269,7 +282,12 @@ def _new_endpoint(wanted: WantedEndpoints, endpoint: Endpoint) -> Change:
 async def _find_address(
     cloud: Cloud, wanted: WantedEndpoints, endpoint: Endpoint, new: Change
 ) -> Change:
-    """Return the change of an absent endpoint whose subnet the plan found full."""
+    """Return what a missing endpoint needs, if its subnet was full when the plan was made.
+
+    `new` is the change that creates it. If the plan allows it, the disconnected old endpoint is
+    deleted first to free an address. Otherwise, it is a manual task while the subnet has no more
+    free addresses than it had then.
+    """
     if endpoint.id in wanted.deletes_predecessor:
         old_id = wanted.predecessors[endpoint.id]
         old = await cloud.resources.get(old_id)
@@ -289,7 +307,10 @@ async def _find_address(
 
 
 async def explain_full_subnet(ctx: StepContext, change: Change) -> Change:
-    """Return the change of an endpoint that Azure refused for lack of an address, as a task."""
+    """Return `change` with the cause and commands for an endpoint whose subnet is full.
+
+    It is returned as it is if it is not for one of the planned endpoints.
+    """
     wanted = planned_endpoints(ctx)
     for endpoint in wanted.endpoints:
         if endpoint.id == change.id:
@@ -313,14 +334,17 @@ async def _explain_no_address(
 
 
 def is_abandoned_in(endpoint: Mapping[str, Any], subnet: str) -> bool:
-    """Whether an HSM's endpoint has an address in a subnet, and can never work again."""
+    """Whether a private endpoint in `subnet` leads to a Managed HSM and is Disconnected.
+
+    Such an endpoint can never work again, but still takes an address.
+    """
     target, status = connection_of(endpoint)
     is_of_hsm = "/managedhsms/" in target.lower()
     return is_of_hsm and status == "disconnected" and is_same_id(subnet_in(endpoint), subnet)
 
 
 def _after_deleting(new: Change, old_id: str, old: Mapping[str, Any]) -> Change:
-    """Return a change that needs a disconnected endpoint to be deleted first."""
+    """Return `new` with the permission and the command that first delete the endpoint `old`."""
     delete = command("az network private-endpoint delete --ids {}", old_id)
     return replace(
         new,
@@ -333,7 +357,15 @@ def _after_deleting(new: Change, old_id: str, old: Mapping[str, Any]) -> Change:
 def _compare_endpoint(
     new: Change, wanted: WantedEndpoints, endpoint: Endpoint, doc: Mapping[str, Any]
 ) -> Change:
-    """Return what an existing endpoint needs. `new` is the change that would create it."""
+    """Return what an existing private endpoint needs: nothing, a wait, a request or a person.
+
+    A disconnected one is deleted and created again, but only if the plan shows it. One that is not
+    approved, or connects another HSM or network, is a manual task.
+
+    Parameters:
+        new: the change that would create the endpoint.
+        doc: the resource that has the endpoint's id in Azure now.
+    """
     target, status = connection_of(doc)
     is_for_hsm = is_same_id(target, wanted.hsm_id)
     subnet = subnet_in(doc)
@@ -400,7 +432,11 @@ def _new_zone_group(endpoint: Endpoint) -> Change:
 def _compare_zone_group(
     new: Change, endpoint: Endpoint, groups: Sequence[Mapping[str, Any]]
 ) -> Change:
-    """Return what an endpoint's zone group needs. Any name counts: a policy may have created it."""
+    """Return what an endpoint's DNS zone group needs, given the `groups` that it has in Azure.
+
+    `new` is the change that would create it. A group of any name counts, because a policy may have
+    created it. One that lacks a zone is a manual task.
+    """
     if not groups or _provisioning_state(groups[0]) == "failed":
         return replace(new, next=Next.PUT)
     if _provisioning_state(groups[0]) in _BUSY:
@@ -414,7 +450,10 @@ def _compare_zone_group(
 async def _compare_record(
     cloud: Cloud, wanted: WantedEndpoints, addresses: Mapping[str, str], zone: str
 ) -> Change:
-    """Return the change of an A record that no zone group maintains.
+    """Return what the HSM's A record in a private DNS zone needs, if no zone group maintains it.
+
+    It must have the addresses of the endpoints. A record that can't be read is a manual task, and
+    so is one that needs a change but has an unknown address.
 
     Parameters:
         addresses: endpoint id -> its address, which is empty while the endpoint is not ready.
@@ -436,18 +475,20 @@ async def _compare_record(
         commands=tuple(_record_commands(zone, name, endpoints, ())),
     )
     try:
-        doc = await cloud.resources.get(change.id)
+        record_set = await cloud.resources.get(change.id)
     except AzureError as error:
         return _as_unreadable(change, error)
-    actual = addresses_in((doc or {}).get("properties") or {})
+    actual = addresses_in((record_set or {}).get("properties") or {})
     if actual == expected:
         return replace(change, next=Next.NOTHING)
     # Only the addresses of the endpoints that are replaced may be taken out of a record.
-    stale = actual & ({*wanted.replaced.values()} - expected)
-    change = replace(change, commands=tuple(_record_commands(zone, name, endpoints, sorted(stale))))
-    if unknown := actual - stale - expected:
+    replaced_addresses = actual & ({*wanted.replaced.values()} - expected)
+    change = replace(
+        change, commands=tuple(_record_commands(zone, name, endpoints, sorted(replaced_addresses)))
+    )
+    if unknown := actual - replaced_addresses - expected:
         # Other addresses don't matter if the record already has all that it needs.
-        if change.next is Next.PUT and expected <= actual and not stale:
+        if change.next is Next.PUT and expected <= actual and not replaced_addresses:
             return replace(change, next=Next.NOTHING)
         why = f"it has {', '.join(sorted(unknown))}, which is none of these endpoints"
         return replace(change, next=Next.PEOPLE, why=why)

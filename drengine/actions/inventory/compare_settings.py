@@ -72,7 +72,10 @@ class _Target:
     region: str
 
     def create_change(self, kind: str, name: str, title: str, properties: Any, line: str) -> Change:
-        """Return the change that creates a resource on the HSM; `line` is the same as a command."""
+        """Return the change that creates a resource of the type `kind` on the HSM.
+
+        `line` is the az command that does the same.
+        """
         return Change(
             f"{self.id}/providers/{kind}/{name}",
             title,
@@ -85,17 +88,21 @@ class _Target:
 
 
 async def diagnostic_changes(ctx: StepContext) -> list[Change]:
-    """Return what each recorded diagnostic setting needs."""
+    """Return for each diagnostic setting in the inventory what the target needs to have it."""
     return await _compare_recorded(ctx, DiagnosticSetting, _compare_diagnostic)
 
 
 async def azure_role_changes(ctx: StepContext) -> list[Change]:
-    """Return what each recorded Azure role assignment needs."""
+    """Return for each Azure role assignment in the inventory what the target needs to have it."""
     return await _compare_recorded(ctx, AzureRole, _compare_azure_role)
 
 
 async def lock_changes(ctx: StepContext) -> list[Change]:
-    """Return what each recorded lock needs."""
+    """Return for each lock in the inventory what the target needs to have it.
+
+    If the source only inherited a lock, the result is one change: a manual task, unless the target
+    has or inherits a lock, too.
+    """
     changes = await _compare_recorded(ctx, Lock, _compare_lock)
     if changes or not inventory_if_any(ctx).get("is_locked_above"):
         return changes
@@ -124,7 +131,7 @@ async def _compare_recorded(
     entries: object = inventory_if_any(ctx).get(kind.MEMBER)  # the file may be edited
     if not entries:
         return []
-    hsm, present, unread = await _read_target(ctx, kind)
+    hsm, present, read_error = await _read_target(ctx, kind)
     changes: dict[str, Change] = {}
     for number, entry in enumerate(entries if isinstance(entries, list) else [None], 1):
         try:
@@ -136,14 +143,17 @@ async def _compare_recorded(
             continue
         for part in _split_by_region(ctx, hsm, recorded):
             change = await compare(ctx, hsm, part, present)
-            if unread:
-                change = replace(change, next=Next.PEOPLE, why=f"it can't be read: {unread}")
+            if read_error:
+                change = replace(change, next=Next.PEOPLE, why=f"it can't be read: {read_error}")
             changes.setdefault(change.id.lower(), change)
     return list(changes.values())
 
 
 def _split_by_region(ctx: StepContext, hsm: _Target, recorded: T) -> list[T]:
-    """Return a recorded resource, split in two if only a part works in the target's region."""
+    """Return `[recorded]`, or the parts of a diagnostic setting whose HSM changes region.
+
+    Destinations that are tied to the old region are separated from those that work anywhere.
+    """
     if not isinstance(recorded, DiagnosticSetting):
         return [recorded]
     if not _find_other_region(ctx, hsm, recorded):
@@ -152,7 +162,10 @@ def _split_by_region(ctx: StepContext, hsm: _Target, recorded: T) -> list[T]:
 
 
 async def _read_target(ctx: StepContext, kind: type[T]) -> tuple[_Target, list[T], str]:
-    """Return the target, its resources of a kind, and why they can't be read, if so."""
+    """Return (the target, its own resources of a kind, why they can't be read or else "").
+
+    If the target isn't found, it has no resources, and its id is built from the run's inputs.
+    """
     name = ctx.target.name
     resource_group = ctx.inputs.get("resource_group")
     group = group_id(ctx.where.subscription, str(resource_group or "RESOURCE_GROUP"))
@@ -203,6 +216,11 @@ async def _compare_diagnostic(
     recorded: DiagnosticSetting,
     present: Sequence[DiagnosticSetting],
 ) -> Change:
+    """Return what the target needs in order to send the logs of a recorded diagnostic setting.
+
+    It needs nothing if its `present` settings send them already. A conflict with one of those, or a
+    destination that is tied to another region, is a manual task. Otherwise the setting is created.
+    """
     setting = replace(recorded, name=_name_on_target(ctx, hsm, recorded))
     categories = ", ".join(name for _, name in (*setting.logs, *setting.metrics)) or "nothing"
     if other_region := _find_other_region(ctx, hsm, setting):
@@ -235,7 +253,9 @@ async def _compare_diagnostic(
 
 
 def _find_other_region(ctx: StepContext, hsm: _Target, setting: DiagnosticSetting) -> str:
-    """Return the region that a setting's destination is tied to; empty if the target is there.
+    """Return the region that a setting's destination is tied to, if the target is in another.
+
+    The result is empty if no destination is tied to a region, or if either region is unknown.
 
     Azure accepted the destination for the recorded HSM, so it is in that HSM's region. This needs
     no read in that region, which may be lost.
@@ -254,9 +274,10 @@ def _compare_in_new_region(
     categories: str,
     old_region: str,
 ) -> Change:
-    """Compare a setting whose destinations Azure would refuse in the target's region.
+    """Return the change for a diagnostic setting whose destinations are in another region.
 
-    The setting counts as present if the target sends the same to any destination of the same kind.
+    Azure would refuse them, so it is a manual task with placeholders for new destinations. Nothing
+    is needed if the target already sends the same to any destination of the same kind.
     """
     kinds = " and ".join(REGIONAL_DESTINATIONS[key] for key in setting.destinations)
     title = f"the diagnostic setting {setting.name}, which sends {categories} to {kinds}"
@@ -301,6 +322,11 @@ def _diagnostic_command(hsm_id: str, setting: DiagnosticSetting) -> str:
 async def _compare_azure_role(
     ctx: StepContext, hsm: _Target, recorded: AzureRole, present: Sequence[AzureRole]
 ) -> Change:
+    """Return what the target needs in order to have a recorded Azure role assignment.
+
+    It is created unless it is `present`. If the principal has the role with another condition, it
+    is a manual task.
+    """
     assignee = recorded.principal
     if recorded.principal_type:
         assignee += f" ({recorded.principal_type})"
@@ -341,16 +367,24 @@ async def _compare_azure_role(
 
 
 async def _role_name(ctx: StepContext, hsm: _Target, assignment: AzureRole) -> str:
-    """Return a role's name as Azure has it: an inventory could give a false one to the approver."""
+    """Return a role's name as Azure has it, or its id if the definition can't be read.
+
+    The name is not taken from the inventory, which could show a false one to the approver.
+    """
     with suppress(AzureError):
-        doc = await ctx.cloud.resources.get(assignment.definition_at(hsm.id)) or {}
-        return str((doc.get("properties") or {}).get("roleName") or assignment.role)
+        definition = await ctx.cloud.resources.get(assignment.definition_at(hsm.id)) or {}
+        return str((definition.get("properties") or {}).get("roleName") or assignment.role)
     return assignment.role
 
 
 async def _compare_lock(
     ctx: StepContext, hsm: _Target, recorded: Lock, present: Sequence[Lock]
 ) -> Change:
+    """Return what the target needs in order to have a recorded lock.
+
+    A missing CanNotDelete lock is created. A missing ReadOnly lock is a manual task, because it
+    would block the run's remaining changes.
+    """
     lock = replace(recorded, name=_name_on_target(ctx, hsm, recorded))
     line = command(
         "az lock create -n {} --lock-type {} --resource {}",
@@ -390,6 +424,7 @@ async def tag_and_identity_changes(ctx: StepContext) -> list[Change]:
 
 
 def _compare_tags(hsm: HsmResource, recorded: dict[str, str]) -> Iterator[Change]:
+    """Yield one manual task that adds the recorded tags whose names the HSM lacks, if any."""
     present = {name.lower() for name in hsm.tags}
     if missing := [name for name in recorded if name.lower() not in present]:
         pairs = [f"{name}={recorded[name]}" for name in missing]
@@ -398,6 +433,7 @@ def _compare_tags(hsm: HsmResource, recorded: dict[str, str]) -> Iterator[Change
 
 
 def _compare_identities(hsm: HsmResource, recorded: list[str]) -> Iterator[Change]:
+    """Yield a manual task if the HSM lacks recorded identities, and has no other identity."""
     present = {identity.lower() for identity in hsm.identities}
     # Another identity replaces the source's: with both, the HSM might use either one for backups.
     if present < {identity.lower() for identity in recorded}:
@@ -418,9 +454,11 @@ def _manual_change(hsm: HsmResource, kind: str, names: list[str], remedy: str) -
 
 
 async def setting_changes(ctx: StepContext) -> list[Change]:
-    """Compare the recorded HSM settings with those of the production HSM.
+    """Return for each HSM setting in the inventory what the target needs to have its value.
 
-    They are restored separately, because no source says that a backup contains them.
+    They are restored separately, because no source says that a backup contains them. Only settings
+    that are "true" or "false" count. If they can't be read, each is a manual task, unless the error
+    is transient: that is raised.
     """
     settings = inventory_if_any(ctx).get("hsm_settings")
     if not isinstance(settings, Mapping):
@@ -460,6 +498,10 @@ def _new_setting(ctx: StepContext, name: str, value: str) -> Change:
 
 
 def _compare_setting(change: Change, recorded: str, current: str | None) -> Change:
+    """Return what an HSM setting needs: nothing, the update in `change`, or a manual task.
+
+    `current` is None if the HSM has no such setting.
+    """
     if current == recorded:
         return replace(change, next=Next.NOTHING)
     if current == "false":  # the default of a new HSM; any other value is somebody's decision

@@ -33,7 +33,11 @@ class DnsRecords:
 async def read_endpoints(
     cloud: Cloud, hsm: str, hsm_suffix: str, ids: Sequence[str], recorded: Sequence[Endpoint] = ()
 ) -> list[Endpoint]:
-    """Return the endpoints with these ids. An unreadable endpoint has the reason in `unread`."""
+    """Read the private endpoints with these ids, and the HSM's DNS records that point to them.
+
+    An endpoint that can't be read or doesn't exist is returned with the reason in `unread`. The DNS
+    zones of the `recorded` endpoints are read even if Resource Graph doesn't show them.
+    """
     if not ids:
         return []
     records = await read_records(cloud, hsm, hsm_suffix, recorded)
@@ -43,7 +47,11 @@ async def read_endpoints(
 async def endpoints_with_records(
     cloud: Cloud, hsm: str, ids: Sequence[str], records: DnsRecords
 ) -> list[Endpoint]:
-    """Return the endpoints with these ids, each with the records that have its address."""
+    """Read the private endpoints with these ids, and match `records` to them by address.
+
+    An endpoint's `records` has only those that no DNS zone group maintains, as zone id -> TTL. An
+    endpoint that can't be read or doesn't exist is returned with the reason in `unread`.
+    """
 
     async def read(endpoint_id: str) -> Endpoint:
         try:
@@ -67,7 +75,7 @@ async def endpoints_with_records(
 
 
 def has_unknown_dns(endpoint: Endpoint) -> bool:
-    """Whether an endpoint has neither a zone group nor a known record.
+    """Whether an endpoint was read, but has neither a DNS zone group nor a known A record.
 
     That doesn't show that it has no record: Resource Graph omits the zones that the caller can't
     read.
@@ -76,6 +84,10 @@ def has_unknown_dns(endpoint: Endpoint) -> bool:
 
 
 async def _read_endpoint(cloud: Cloud, hsm: str, endpoint_id: str) -> Endpoint:
+    """Read a private endpoint with its address and DNS zone group.
+
+    If it doesn't exist, or the id is not that of a private endpoint, its `unread` is `GONE`.
+    """
     # The HSM also lists the managed endpoints of services such as Data Factory, in other tenants.
     is_endpoint = "/providers/microsoft.network/privateendpoints/" in endpoint_id.lower()
     doc = await cloud.resources.get(endpoint_id) if is_endpoint else None
@@ -105,7 +117,11 @@ async def _read_endpoint(cloud: Cloud, hsm: str, endpoint_id: str) -> Endpoint:
 async def read_records(
     cloud: Cloud, hsm: str, hsm_suffix: str, recorded: Sequence[Endpoint]
 ) -> DnsRecords:
-    """Read the HSM's A record in the zones that Resource Graph shows, and in the recorded ones."""
+    """Read the HSM's A record in each private DNS zone for Managed HSMs.
+
+    The zones are those that Resource Graph shows, and those of the `recorded` endpoints. Failed
+    reads are returned in the result, not raised.
+    """
     zones = {zone.lower(): zone for endpoint in recorded for zone in endpoint.records}
     by_zone: dict[str, Mapping[str, Any]] = {}
     errors: dict[str, AzureError] = {}

@@ -38,6 +38,7 @@ async def own_documents(cloud: Cloud, hsm_id: str, kind: str) -> list[Mapping[st
 
 
 def _without_inherited(path: str, docs: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Return the resources whose id is below `path`, and so not inherited from a higher scope."""
     return [
         doc
         for doc in docs
@@ -47,9 +48,11 @@ def _without_inherited(path: str, docs: Sequence[Mapping[str, Any]]) -> list[Map
 
 
 async def read_extensions(cloud: Cloud, hsm_id: str, notes: Notes) -> Inventory:
-    """Return the inventory's members for diagnostic settings, Azure role assignments and locks.
+    """Read the HSM's diagnostic settings, Azure role assignments and locks for an inventory.
 
-    A member is None if its resources can't be read.
+    A member of the result is None if its resources can't be read, and `notes` gets the reason.
+    Inherited resources and temporary role assignments are left out. `is_locked_above` is set if the
+    HSM inherits a lock.
     """
     inherited: Inventory = {}
 
@@ -85,9 +88,10 @@ async def read_extensions(cloud: Cloud, hsm_id: str, notes: Notes) -> Inventory:
 
 
 async def _temporary_assignments(cloud: Cloud, hsm_id: str) -> set[str]:
-    """Return the ids of the assignments that expire: restoring one would make it permanent.
+    """Return the lower-case ids of the HSM's Azure role assignments that expire.
 
-    They come from Privileged Identity Management, and a tenant without it refuses the request.
+    Restoring one would make it permanent. They come from Privileged Identity Management. A tenant
+    without it refuses the request, so the result is empty after any Azure error.
     """
     with suppress(AzureError):
         schedules = await cloud.resources.children(f"{hsm_id}/providers/{_SCHEDULES}")
@@ -114,9 +118,10 @@ async def read_settings(data: HsmData, notes: Notes) -> dict[str, str] | None:
 
 
 async def read_backup_account(cloud: Cloud, container_url: str, notes: Notes) -> Inventory:
-    """Return an inventory's member for the storage account of the backups.
+    """Return `{"backup_account": entry}` for an inventory; empty if there is no container.
 
-    It is None if the account can't be read, or is in no subscription that can be listed.
+    The entry is None if the storage account can't be read (`notes` gets the reason), or is in no
+    subscription that can be listed.
     """
     if not container_url:
         return {}
@@ -143,8 +148,9 @@ async def read_retention(
 ) -> list[RetentionEntry | None]:
     """Return each database's backup retention; None if it is inaccessible or can't be read.
 
-    The retention is recorded because a late heal resets it. After throttling, an outage or a
-    refusal, the instance's other databases aren't requested: each would be retried in vain.
+    The retention is recorded because Azure resets it if key access is restored after the auto-heal
+    deadline. After throttling, an outage or a refusal, the instance's other databases aren't
+    requested: each would be retried in vain. `notes` gets the databases that were not read.
     """
     errors: list[AzureError] = []
     unread: list[str] = []

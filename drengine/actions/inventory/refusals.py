@@ -54,10 +54,10 @@ def _list_refused(ctx: StepContext) -> dict[str, str]:
 
 
 async def find_target_locks(ctx: StepContext, changes: Iterable[Change]) -> list[JsonObject]:
-    """Return the locks on the HSMs from which these changes delete a private endpoint.
+    """Return the locks, own or inherited, of the HSMs whose private endpoints `changes` delete.
 
-    Azure is reported to refuse that for a connected endpoint. Whether it does for a disconnected
-    one is not known, so a run tries it anyway.
+    Azure is reported to refuse that deletion for a connected endpoint. Whether it does for a
+    disconnected one is not known, so a run tries it anyway. Unreadable locks are left out.
     """
     covering: list[JsonObject] = []
     for hsm in sorted({change.disconnects for change in changes if change.disconnects}):
@@ -79,12 +79,15 @@ async def find_target_locks(ctx: StepContext, changes: Iterable[Change]) -> list
 
 
 async def unlock_target(ctx: StepContext, change: Change) -> Change:
-    """Return a change whose commands lift the locks on an HSM to delete its private endpoint."""
+    """Return `change` with commands that lift and restore the locks that may block it.
+
+    This only affects a change that deletes a private endpoint of a locked HSM. No lock is changed.
+    """
     return around_locks(change, await find_target_locks(ctx, [change]))
 
 
 def around_locks(change: Change, locks: Iterable[JsonObject]) -> Change:
-    """Return a change whose commands remove each lock that refuses them, and create it again."""
+    """Return `change` with commands that remove each blocking lock first, and recreate it last."""
     if not change.commands:
         return change
     requests = (*change.permissions, (change.disconnects, _DISCONNECT))
@@ -97,6 +100,7 @@ def around_locks(change: Change, locks: Iterable[JsonObject]) -> Change:
 
 
 async def _explain_lock(ctx: StepContext, change: Change) -> Change:
+    """Return a change that failed with ScopeLocked, with the HSM's locks and how to lift them."""
     locks = await find_target_locks(ctx, [change])
     if not locks:
         return change  # Azure's response names the locked scope
@@ -106,7 +110,10 @@ async def _explain_lock(ctx: StepContext, change: Change) -> Change:
 
 
 async def _explain_deleted_principal(ctx: StepContext, change: Change) -> Change:
-    """Offer to leave the role out: no command can assign it to a principal that is gone."""
+    """Return a role assignment that failed with PrincipalNotFound, with a command to exclude it.
+
+    No command can assign a role to a deleted principal. This one is for a follow-up run without it.
+    """
     why = (
         "the principal no longer exists in Microsoft Entra ID. Restore it there if it was deleted"
         " by mistake; otherwise assign the role to its successor, if any, and leave this one out"

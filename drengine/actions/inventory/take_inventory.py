@@ -110,7 +110,8 @@ class _InventoryReads:
 
     Attributes:
         previous: the last inventory; empty if there is none.
-        unread: the paths that could not be read, for `keep_known`.
+        unread: the paths (see `path_of`) of what could not be read. `keep_known` fills these in
+            from `previous`.
         gaps: the text of each failed read about a managed instance -> its `gap_subject`.
     """
 
@@ -135,7 +136,7 @@ async def take_inventory(
     applications: Mapping[str, str] | None = None,
     previous: Inventory | None = None,
 ) -> Inventory:
-    """Read everything that a recovery must restore.
+    """Read everything that a recovery must restore, and create canaries with the HSM's keys.
 
     Parameters:
         security_domain: the summary of the security-domain file (`sha256`, `required`,
@@ -144,16 +145,18 @@ async def take_inventory(
         container_url: where the HSM's backups are; they are listed so that a changed or
             incomplete one is recognised later.
         entropy: returns the given number of random bytes, for canaries.
-        notes: gets one line for each thing that could not be read, except for the
-            inventory's `gaps`. The line is the same every day for the same cause.
+        notes: gets one line for each thing that could not be read, except for the unchecked
+            scopes in the inventory's `gaps`. The line is the same every day for the same cause.
         skipped: names of instances that are not read, because their region is lost.
-        applications: the consumers that the kit names; their principals are no gaps.
+        applications: name -> principal id of the applications that the kit names as consumers.
+            These principals are not reported as unknown.
         previous: the last inventory of this HSM or its predecessor. What it records is read by
             id, and keeps its recorded value if it can't be read.
 
     Raises:
         InputError: the HSM was not found, or is not active.
-        AzureError: a permission is missing.
+        AzureError: the HSM, its keys, its roles or its backups can't be read. Or there is no
+            `previous`, and its instances in the session's own subscription can't be read.
     """
     reading = _InventoryReads(cloud, previous or {}, notes)
     try:
@@ -175,14 +178,16 @@ async def take_inventory(
     search = search.with_roles(roles, where.principal, await without_key_use(data, roles))
     reading.unread.update(_unread_users(reading, search))
     reading.unread.update(await _find_stranded(reading, where, hsm, search, skipped))
-    users = await _read_consumers(reading, search, skipped)
+    consumer_members = await _read_consumers(reading, search, skipped)
     keys = sorted(keys, key=lambda key: (key.name, key.version))
     unread_instances = [
         doc
         for doc in (reading.previous.get("instances") or ())
         if reading.unread & {path_of(doc["id"]), path_of(doc["id"], "keys")}
     ]
-    used = used_versions(map(_minimal_entry, keys), [*users["instances"], *unread_instances])
+    used = used_versions(
+        map(_minimal_entry, keys), [*consumer_members["instances"], *unread_instances]
+    )
     keys_to_prove = [key for key in keys if (key.name, key.version) in used]
     inventory: Inventory = {
         "schema": INVENTORY_SCHEMA,
@@ -203,7 +208,7 @@ async def take_inventory(
         "backups": backups or [],
         **await read_backup_account(cloud, container_url, notes),
         **_container_member(container_url, is_listed=backups is not None),
-        **users,
+        **consumer_members,
     }
     if LINEAGE in reading.previous:  # only a recovery knows more than the last predecessor
         inventory[LINEAGE] = reading.previous[LINEAGE]
@@ -216,7 +221,10 @@ async def take_inventory(
 
 
 def _with_changed_key(record: ConsumerEntry, current: Consumer | None) -> ConsumerEntry:
-    """Return the record to keep if a consumer was only partly read, with the key it uses now."""
+    """Return a consumer's previous `record`, updated if `current` shows that its key has changed.
+
+    The new inventory uses this record if the consumer could only be read in part.
+    """
     recorded_uri = str(record.get("key_uri") or "")
     if current is None or "/keys/" not in current.key_uri:
         return record
@@ -232,7 +240,10 @@ def _with_changed_key(record: ConsumerEntry, current: Consumer | None) -> Consum
 
 
 def _key_entries(keys: Sequence[KeyVersion], used: set[tuple[str, str]]) -> list[KeyEntry]:
-    """Return an entry for each key version. If there are very many, only `used` ones are full."""
+    """Return an inventory entry for each key version.
+
+    With more than `MAX_FULL_KEY_ENTRIES` versions, those that are not in `used` get a short entry.
+    """
     if len(keys) <= MAX_FULL_KEY_ENTRIES:
         return [key_entry(key) for key in keys]
     return [key_entry(key) if (key.name, key.version) in used else short_entry(key) for key in keys]
@@ -249,6 +260,7 @@ def _minimal_entry(key: KeyVersion) -> KeyEntry:
 
 
 def _active_hsm(hsms: Sequence[HsmResource], hsm_name: str) -> HsmResource:
+    """Return the HSM of that name, or raise `InputError` if it isn't listed or isn't active."""
     hsm = find_named(hsms, hsm_name)
     if hsm is None or hsm.activation_status != "Active":
         if hsm is None:
@@ -327,6 +339,10 @@ async def _read_endpoint_entries(
 def _note_unknown_record(
     notes: Notes, endpoint: Endpoint, records: DnsRecords, unread_zones: Sequence[str]
 ) -> None:
+    """Add a note that an endpoint's DNS record is unknown, with the error that may explain it.
+
+    `unread_zones` are the zones that had its record in the last inventory, and can't be read now.
+    """
     unknown = f"the DNS record of the private endpoint {endpoint.id} is not known"
     path = path_of(endpoint.id, "records")
     if records.search_error is not None and not unread_zones:
@@ -341,7 +357,10 @@ def _note_unknown_record(
 async def _read_standbys(
     reading: _InventoryReads, hsm: HsmResource, listed: Sequence[HsmResource]
 ) -> list[StandbyEntry]:
-    """Return the HSM's standbys. A recorded one that no list has is read by its id."""
+    """Return the HSM's standbys. One that only the previous inventory has is read by its id.
+
+    If that read fails, the standby is noted as unreadable, so that its previous entry is kept.
+    """
     hsms = list(listed)
     for standby in reading.previous.get("standbys") or ():
         if find_named(listed, standby["name"]) is not None:
@@ -361,7 +380,10 @@ async def _read_standbys(
 async def _read_role_assignments(
     data: HsmData, keys: Iterable[KeyVersion], notes: Notes
 ) -> tuple[Sequence[RoleAssignment], bool]:
-    """Return the role assignments, and whether those of single keys are among them."""
+    """Return the HSM's role assignments, and whether those of single keys are among them.
+
+    If only those of single keys can't be read, that is noted. Otherwise the error is raised.
+    """
     try:
         return await data.role_assignments(*sorted({key.name for key in keys})), True
     except AzureError as error:
@@ -371,13 +393,18 @@ async def _read_role_assignments(
 
 
 def _container_member(url: str, *, is_listed: bool) -> Inventory:
+    """Return the inventory's record of the backup container; empty if there is no `url`."""
     return {BACKUP_CONTAINER: {"url": url.rstrip("/"), "listed": is_listed}} if url else {}
 
 
 async def _list_backups(
     cloud: Cloud, hsm_name: str, container_url: str, notes: Notes
 ) -> list[BackupEntry] | None:
-    """Return the newest backups; None if the storage account's firewall blocks this machine."""
+    """Return entries for the HSM's newest backups in the container; empty without a container.
+
+    If the storage account's firewall blocks this machine, note that and return None. Any other
+    error is raised.
+    """
     if not container_url:
         return []
     target = StorageTarget(container_url.rstrip("/"))
@@ -415,7 +442,11 @@ async def _make_canaries(
     entropy: Callable[[int], bytes],
     now_ms: int,
 ) -> list[CanaryEntry]:
-    """Create a canary for each key. A key that refuses gets a note instead."""
+    """Create a canary for each key that allows one.
+
+    If the HSM refuses a key, that is noted, and its previous canary is kept. An error from the
+    network or throttling is raised.
+    """
 
     async def try_make(key: KeyVersion) -> CanaryEntry | None:
         try:
@@ -457,7 +488,11 @@ def _require_own_instances(search: KeyUsers, where: CloudIdentity) -> None:
 async def _read_consumers(
     reading: _InventoryReads, search: KeyUsers, skipped: Sequence[str]
 ) -> Inventory:
-    """Return the members of an inventory that say who uses the keys."""
+    """Return the inventory's members for instances, failover groups and other consumers.
+
+    The databases and failover groups are read here. `gaps` lists what may hide a consumer,
+    including the `skipped` instances.
+    """
     instances, groups = await gather(
         each(lambda user: _read_instance(reading, user), search.instances, at_once=_AT_ONCE),
         _read_failover_groups(reading, [user.instance for user in search.instances]),
@@ -482,7 +517,10 @@ async def _read_consumers(
 
 
 def _distinct_gaps(search: KeyUsers) -> set[str]:
-    """Return the gaps, except for resources that fail just like the lists of their subscription."""
+    """Return the texts that say what a search could not check, without repeating a cause.
+
+    A resource is left out if a list of its whole subscription failed with the same error.
+    """
     list_causes = set()
     cause_by_gap = {}
     for path, error in search.errors.items():
@@ -495,7 +533,10 @@ def _distinct_gaps(search: KeyUsers) -> set[str]:
 
 
 def _unread_users(reading: _InventoryReads, search: KeyUsers) -> Iterator[str]:
-    """Yield the paths of recorded consumers that the search neither read nor ruled out."""
+    """Yield the lower-case ids of the previous inventory's consumers whose state is now unknown.
+
+    The search could not read them, and did not show that they no longer use the HSM.
+    """
     failed = search.errors.keys() - {"/subscriptions"}
     searched = {subscription.lower() for subscription in search.subscriptions}
     current = {path_of(consumer.id): consumer for consumer in search.consumers}
@@ -522,12 +563,19 @@ async def _find_stranded(
     search: KeyUsers,
     skipped: Sequence[str],
 ) -> set[str]:
-    """Return the paths of recorded consumers that are missing because they use a predecessor."""
-    users = (*(reading.previous.get("instances") or ()), *(reading.previous.get("consumers") or ()))
-    current = {path_of(consumer.id) for consumer in search.consumers}
-    current |= {path_of(running.instance.id) for running in search.instances}
-    current |= {path_of(stopped.instance.id) for stopped in search.stopped}
-    missing = {path_of(user["id"]) for user in users} - current - reading.unread
+    """Return the lower-case ids of the recorded consumers that may still use a predecessor.
+
+    The previous inventory has them, but the search for this HSM doesn't. So each HSM that this one
+    has replaced is searched for them. One that can't be read there is included.
+    """
+    recorded_consumers = (
+        *(reading.previous.get("instances") or ()),
+        *(reading.previous.get("consumers") or ()),
+    )
+    found_ids = {path_of(consumer.id) for consumer in search.consumers}
+    found_ids |= {path_of(running.instance.id) for running in search.instances}
+    found_ids |= {path_of(stopped.instance.id) for stopped in search.stopped}
+    missing = {path_of(user["id"]) for user in recorded_consumers} - found_ids - reading.unread
     stranded: set[str] = set()
     for name in _list_predecessors(hsm, reading.previous):
         if missing <= stranded:
@@ -556,6 +604,10 @@ def _list_predecessors(hsm: HsmResource, previous: Inventory) -> list[str]:
 
 
 async def _read_instance(reading: _InventoryReads, user: InstanceWithKeys) -> InstanceEntry:
+    """Return an instance's inventory entry, after reading its databases.
+
+    If they can't be read, the entry has none, and `reading` notes the failure.
+    """
     try:
         databases = await _read_databases(reading, user.instance)
     except AzureError as error:
@@ -572,7 +624,10 @@ async def _read_instance(reading: _InventoryReads, user: InstanceWithKeys) -> In
 
 
 def _stopped_instance(reading: _InventoryReads, stopped: StoppedInstance) -> InstanceEntry:
-    """Return a stopped instance's entry. `keep_known` adds its last known keys and databases."""
+    """Return a stopped instance's inventory entry, which has no keys and databases.
+
+    Both are marked as unreadable, so that `keep_known` takes them from the previous inventory.
+    """
     instance = stopped.instance
     reading.unread.update((path_of(instance.id, "keys"), path_of(instance.id, "databases")))
     protector = Protector("", "AzureKeyVault", stopped.protector_uri, "", auto_rotation=False)
@@ -585,8 +640,15 @@ def _stopped_instance(reading: _InventoryReads, stopped: StoppedInstance) -> Ins
 
 
 async def _read_databases(reading: _InventoryReads, instance: Instance) -> list[DatabaseEntry]:
+    """Return an entry for each database of an instance, with its retention and its canary row.
+
+    Either is None if it can't be read, and `reading` notes that.
+
+    Raises:
+        AzureError: the databases can't be listed.
+    """
     cloud = reading.cloud
-    rows: list[DatabaseEntry] = []
+    entries: list[DatabaseEntry] = []
     databases = await cloud.sql.databases(instance.id)
     policies = await read_retention(cloud, instance, databases, reading.notes)
     for database, retention in zip(databases, policies, strict=True):
@@ -599,8 +661,8 @@ async def _read_databases(reading: _InventoryReads, instance: Instance) -> list[
             note_failure(reading.notes, text, path, error)
             reading.unread.add(path)
         entry = cast("DatabaseEntry", database.to_json())
-        rows.append({**entry, "canary": canary, "retention": retention})
-    return rows
+        entries.append({**entry, "canary": canary, "retention": retention})
+    return entries
 
 
 def _group_and_region(resource_id: str, location: str) -> tuple[str, str]:
@@ -611,7 +673,11 @@ def _group_and_region(resource_id: str, location: str) -> tuple[str, str]:
 async def _read_failover_groups(
     reading: _InventoryReads, instances: Sequence[Instance]
 ) -> list[FailoverGroupEntry]:
-    """Return the failover groups beside these instances, and note the recorded ones as unread."""
+    """Return the failover groups in the resource groups and regions of these instances.
+
+    A failed list is added to `reading.gaps`. A group of the previous inventory that isn't listed,
+    but may still exist, is added to `reading.unread`, so that its entry is kept.
+    """
     places = {_group_and_region(instance.id, instance.location): instance for instance in instances}
     unread_places = {
         _group_and_region(instance["id"], instance["location"])
@@ -643,7 +709,10 @@ async def _read_failover_groups(
 
 
 async def _may_exist(reading: _InventoryReads, group_id: str) -> bool:
-    """Whether a failover group that is missing from its list may exist: lists can be filtered."""
+    """Whether a failover group exists, although its list lacks it: lists can be filtered.
+
+    The group is read by its id. If that fails, the result is true, and `reading.gaps` says why.
+    """
     if not _GROUP_ID.fullmatch(group_id):
         return False
     try:

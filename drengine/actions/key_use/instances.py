@@ -52,7 +52,9 @@ def as_instance(member: Mapping[str, Any]) -> Instance:
 
 
 async def read_roles(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
-    """Return role -> instance id, as Azure reports it now.
+    """Return "Primary" and "Secondary" -> instance id for a planned group, as Azure has it now.
+
+    An instance without a failover group is the primary, and nothing is read.
 
     Each region reports the roles of both members. If the first region can't be reached or doesn't
     list the group, the other is asked: it may be the only one left. Right after a forced failover
@@ -89,15 +91,21 @@ async def read_roles(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, st
 
 
 async def instance_of(ctx: StepContext) -> str | None:
-    """Return the instance that has the step's role now; None if the group has no such role."""
+    """Return the id of the instance that now has the step's `role` in the step's `group`.
+
+    Return None if there is none, as for the secondary of a standalone instance.
+
+    Raises:
+        GuardError: the failover group is gone, and this run never read its roles.
+    """
     return (await roles_for_writes(ctx, ctx.values["group"])).get(str(ctx.values["role"]))
 
 
 async def roles_for_writes(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
-    """Return role -> instance id. If the group is gone, use the roles that the run began with.
+    """Return role -> instance id. If the failover group is gone, use the roles first read.
 
-    A late heal removes the group, even in the middle of a switch. Its members then stand alone, and
-    each must still be switched.
+    Azure removes the group if key access is restored after the auto-heal deadline, even in the
+    middle of a switch. Its members are then standalone, and each must still be switched.
 
     Raises:
         GuardError: the group is gone, and this run never read its roles.
@@ -141,7 +149,7 @@ async def is_stopped_now(cloud: Cloud, instance_id: str) -> bool:
 
 
 async def read_keys_if_exists(cloud: Cloud, instance: str) -> Sequence[InstanceKey] | None:
-    """Return the key rows of a listed instance; None if Azure says that it doesn't exist.
+    """Return the keys linked on a managed instance; None if Azure says that it doesn't exist.
 
     An instance that is being created or deleted is listed, but can't be read. It uses no key.
 

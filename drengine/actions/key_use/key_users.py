@@ -60,7 +60,9 @@ async def find_users(
     only_likely: bool = False,
     skipped: Collection[str] = (),
 ) -> KeyUsers:
-    """Return the consumers of an HSM's keys, and what could not be read.
+    """Search for the consumers of an HSM's keys: managed instances and other resources.
+
+    A failed read raises nothing. It is in the result's `errors`, and described in its `unread`.
 
     Subscriptions are listed directly, because Resource Graph lags and doesn't have the keys of
     instances and servers. What only the inventory or Resource Graph knows is read by its id.
@@ -81,11 +83,11 @@ async def find_users(
     is_complete = not (quick and inventory)
     if is_complete:
         subscriptions |= await search.readable_subscriptions()
-    others, instance_lists = await gather(
+    resource_search, instance_lists = await gather(
         cloud.consumers.using(hsm.host, tuple(sorted(subscriptions)), is_complete),
         read_subscriptions(sorted(subscriptions), cloud.sql.instances),
     )
-    search.errors |= others.errors
+    search.errors |= resource_search.errors
     for subscription, error in instance_lists.gaps.items():
         search.errors[instances_path(subscription)] = error
     by_id = {instance.id.lower(): instance for instance in instance_lists.entries if instance.id}
@@ -93,30 +95,32 @@ async def find_users(
 
     # Add the instances that only the inventory or Resource Graph knows.
     indexed = [
-        consumer.to_json() for consumer in others.consumers if consumer.type == MANAGED_INSTANCE
+        consumer.to_json()
+        for consumer in resource_search.consumers
+        if consumer.type == MANAGED_INSTANCE
     ]
-    known = cast("list[_KnownInstance]", [*(inventory.get("instances") or ()), *indexed])
-    listed += await search.read_unlisted(known, listed, skipped)
+    known_instances = cast("list[_KnownInstance]", [*(inventory.get("instances") or ()), *indexed])
+    listed += await search.read_unlisted(known_instances, listed, skipped)
 
     # Read which keys the instances and the other consumers use.
     candidates: Sequence[Instance] = [
         instance for instance in listed if not is_among(instance.id, skipped)
     ]
     if quick or only_likely:
-        candidates = await search.select_likely(candidates, known)
+        candidates = await search.select_likely(candidates, known_instances)
     running = [instance for instance in candidates if not instance.is_stopped]
     not_running = [instance for instance in candidates if instance.is_stopped]
     recorded_consumers = map(as_consumer, inventory.get("consumers") or ())
     with_keys, stopped, consumers = await gather(
         each(search.keys_of, running),
-        search.stopped_consumers(not_running, known),
-        search.complete_consumers(others, recorded_consumers, has_scopes=is_complete),
+        search.stopped_consumers(not_running, known_instances),
+        search.complete_consumers(resource_search, recorded_consumers, has_scopes=is_complete),
     )
 
     failed_scopes = {path.rpartition("/providers/")[0] for path in search.errors}
     searched = tuple(
         subscription
-        for subscription in others.subscriptions
+        for subscription in resource_search.subscriptions
         if f"/subscriptions/{subscription.lower()}" not in failed_scopes
     )
     principals = [principal for instance in listed for principal in instance.principals]
@@ -124,16 +128,16 @@ async def find_users(
     return KeyUsers(
         consumers=consumers,
         subscriptions=searched,
-        unread=others.with_errors(search.errors).unread,
+        unread=resource_search.with_errors(search.errors).unread,
         instances=tuple(instance for instance in with_keys if instance is not None),
         stopped=stopped,
         host=hsm.host,
         listed=tuple(listed),
-        expected=frozenset(str(record["id"]).lower() for record in known),
+        expected=frozenset(str(record["id"]).lower() for record in known_instances),
         errors=search.errors,
         unlisted=frozenset(instance_lists.gaps),
-        principals=others.principals | set(map(str.lower, principals)),
-        resources=(*others.resources, *map(_listed_resource, listed)),
+        principals=resource_search.principals | set(map(str.lower, principals)),
+        resources=(*resource_search.resources, *map(_listed_resource, listed)),
     )
 
 
@@ -144,11 +148,15 @@ def _listed_resource(instance: Instance) -> ListedResource:
 async def users_of(
     ctx: StepContext, hsm: NamedHsm, *, keys: Collection[str] | None = None, roles: bool = True
 ) -> KeyUsers:
-    """Run the complete search for the consumers of an HSM, as a guard or a gate needs it.
+    """Search all readable subscriptions for the consumers of an HSM, for a guard or a gate.
+
+    Whatever may hide a consumer is in the result's `gaps`: a read that failed permanently, a
+    stopped instance whose keys are unknown, or a principal with a key role that belongs to no known
+    resource.
 
     Parameters:
         keys: the keys whose own role assignments are read, with one request each; by default all.
-        roles: false if principals that belong to no known resource don't matter.
+        roles: false to read no role assignments, if unknown principals don't matter.
 
     Raises:
         AzureError: transient; the network or throttling kept something from being read.
@@ -163,7 +171,10 @@ async def users_of(
 async def with_roles_of(
     ctx: StepContext, hsm: NamedHsm, users: KeyUsers, keys: Collection[str] | None = None
 ) -> KeyUsers:
-    """Return `users` with the HSM's current role assignments, or a gap if they can't be read."""
+    """Return `users` with the HSM's current role assignments, including those of `keys`.
+
+    By default, those of all keys are read. A failed read is added to the result's `errors`.
+    """
     data = ctx.cloud.hsm(hsm.uri)
     try:
         names = await data.key_names() if keys is None else keys
@@ -174,7 +185,10 @@ async def with_roles_of(
 
 
 async def without_key_use(data: HsmData, roles: Iterable[RoleAssignment]) -> list[str]:
-    """Return the assigned custom roles whose definitions are readable and allow no use of a key."""
+    """Return the ids of the custom roles in `roles` that are known to allow no use of a key.
+
+    The result is empty if the role definitions can't be read.
+    """
     custom_roles = {assignment.role for assignment in roles} - BUILT_IN.keys()
     try:
         actions = await data.role_actions() if custom_roles else {}
@@ -202,7 +216,7 @@ def affects_everything(error: AzureError) -> bool:
 
 
 def gap_task(gap: str) -> str:
-    """Return the manual task for a gap."""
+    """Return the manual task for an unchecked scope or unknown principal, described in `gap`."""
     return f"HSM administrator: check whether this hides a user of the keys: {with_remedy(gap)}"
 
 
@@ -212,6 +226,7 @@ def instances_path(subscription: str) -> str:
 
 
 def _subscriptions_in(inventory: Inventory) -> set[str]:
+    """Return the lower-case subscription ids of an inventory's HSM, instances and consumers."""
     users = [*(inventory.get("instances") or ()), *(inventory.get("consumers") or ())]
     ids = (str(resource.get("id") or "") for resource in (inventory.get("hsm") or {}, *users))
     return {part_of_id(resource_id, "subscriptions").lower() for resource_id in ids} - {""}
@@ -237,6 +252,7 @@ class _ConsumerSearch:
         self.errors: dict[str, AzureError] = {}
 
     async def readable_subscriptions(self) -> set[str]:
+        """Return the ids of the readable subscriptions; after an error, note it and return none."""
         try:
             subscriptions = await self._cloud.consumers.subscriptions()
             return {subscription.lower() for subscription in subscriptions}
@@ -250,7 +266,11 @@ class _ConsumerSearch:
         listed: Sequence[Instance],
         skipped: Collection[str],
     ) -> list[Instance]:
-        """Read the known instances that no list has. If a read fails, the record is used."""
+        """Read by id the `known` instances that are neither in `listed` nor `skipped`.
+
+        An instance that no longer exists is left out. If a read fails, the error is noted and the
+        instance is returned as it was recorded.
+        """
 
         async def read(record: _KnownInstance) -> Instance | None:
             try:
@@ -271,10 +291,11 @@ class _ConsumerSearch:
     async def select_likely(
         self, instances: Sequence[Instance], known: Iterable[_KnownInstance]
     ) -> Sequence[Instance]:
-        """Return the instances whose keys the plan and the early search of a recovery read.
+        """Leave out the instances that are unlikely to use the HSM, if there are very many.
 
-        If many HSMs share a subscription, each plan would otherwise read the instances of all of
-        them. An HSM that still exists may be about to lose keys, so then all instances are read.
+        These are the ones whose protector is somewhere else and that are not in `known`. If many
+        HSMs share a subscription, each plan would otherwise read the instances of all of them. An
+        HSM that may still exist may be about to lose keys, so then all instances are returned.
         """
         if len(instances) <= MANY_INSTANCES:
             return instances
@@ -293,7 +314,10 @@ class _ConsumerSearch:
         ]
 
     async def keys_of(self, instance: Instance) -> InstanceWithKeys | None:
-        """Return an instance with its keys; None if it has none of the HSM, or can't be read."""
+        """Return an instance with its linked keys and protector; None if it has no key of the HSM.
+
+        Also return None if it can't be read. The error is then in `errors`.
+        """
         if instance.id.lower() in self.errors:
             return None
         try:
@@ -303,6 +327,7 @@ class _ConsumerSearch:
             return None
 
     async def _read_keys(self, instance: Instance) -> InstanceWithKeys | None:
+        """Return an instance with its keys and protector; None if it links no key of the HSM."""
         rows = await read_keys_if_exists(self._cloud, instance.id) or ()
         if not any(self._hsm.holds(row.uri) for row in rows):
             return None
@@ -312,7 +337,11 @@ class _ConsumerSearch:
     async def stopped_consumers(
         self, instances: Sequence[Instance], known: Sequence[_KnownInstance]
     ) -> tuple[StoppedInstance, ...]:
-        """Return the stopped instances whose `keyId` or whose records name a key of the HSM."""
+        """Return those of the stopped `instances` that use a key of the HSM.
+
+        That is decided by an instance's `keyId` and its records in `known`. If neither names the
+        HSM, its keys are requested anyway, and a failure is ignored.
+        """
 
         async def as_consumer_if_known(instance: Instance) -> StoppedInstance | None:
             records = [record for record in known if is_same_id(str(record["id"]), instance.id)]
@@ -366,6 +395,6 @@ class _ConsumerSearch:
 
         ids = {consumer.id.lower() for consumer in users.consumers}
         not_found = [consumer for consumer in recorded if consumer.id.lower() not in ids]
-        missed = await each(keep_if_in_use, not_found)
-        consumers = (*users.consumers, *filter(None, missed))
+        still_in_use = await each(keep_if_in_use, not_found)
+        consumers = (*users.consumers, *filter(None, still_in_use))
         return tuple(consumer for consumer in consumers if consumer.type != MANAGED_INSTANCE)

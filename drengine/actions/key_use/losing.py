@@ -73,7 +73,10 @@ class RetiringVersions:
         return self.hsm.holds(uri) and "/keys/" in uri
 
     def has(self, uri: str) -> bool:
-        """Whether a linked key is among the lost versions. A URI without a version is the key."""
+        """Whether a key URI names one of the versions that the HSM is about to lose.
+
+        If the whole key is removed, every URI of that key does, with or without a version.
+        """
         if not self._names_key(uri):
             return False
         name, version = key_parts(uri)
@@ -82,7 +85,10 @@ class RetiringVersions:
         return self.whole or version.lower() in self.versions
 
     def protects(self, uri: str) -> bool:
-        """Whether a protector uses a lost version. A URI without a version uses the newest."""
+        """Whether a protector with this URI depends on a version that the HSM is about to lose.
+
+        A URI without a version uses the key's newest version.
+        """
         if self.has(uri):
             return True
         if not self._names_key(uri):
@@ -94,7 +100,10 @@ class RetiringVersions:
 
 
 def consumers_of(retiring: RetiringVersions, users: KeyUsers) -> list[str]:
-    """Return kind and name of each consumer of the versions, except for managed instances."""
+    """Return kind and name of each consumer in `users` that may need a retiring version.
+
+    Managed instances are left out. Named applications with a role on the key are included.
+    """
     using = users.of_key(retiring.key, None if retiring.whole else retiring.versions).consumers
     # A consumer that follows the newest version may still report an older one.
     following = [
@@ -112,9 +121,10 @@ def consumers_of(retiring: RetiringVersions, users: KeyUsers) -> list[str]:
 async def instances_needing(
     ctx: StepContext, retiring: RetiringVersions, users: KeyUsers
 ) -> list[str]:
-    """Return the managed instances that need the versions, as their protector or a partner's.
+    """Return the names of the managed instances that need a retiring version.
 
-    A stopped consumer may need any version: only a fresh read of its keys could show otherwise.
+    An instance needs one as its protector, or as its only link to the protector of its failover
+    partner. Every stopped consumer is included, because its keys can't be read.
     """
     stopped = [
         f"{stopped.instance.name} (stopped: start it, so that its keys can be read)"
@@ -138,9 +148,10 @@ async def instances_needing(
 
 
 async def find_hidden_partners(ctx: StepContext, users: KeyUsers, key: str) -> list[str]:
-    """Return a gap for each instance that links a key, and whose failover partner wasn't listed.
+    """Return a message for each instance that links `key` and whose failover partner wasn't found.
 
-    Such a partner's protector can be the same key on another HSM, so no role on this HSM shows it.
+    The instance may need the key for that partner. The partner's protector can be the same key on
+    another HSM, so no role on this HSM shows it.
     """
     linking = {user.instance.id.lower(): user.instance for user in users.of_key(key).instances}
     if not linking:
@@ -195,14 +206,19 @@ async def users_of_lost(
     all_versions: Mapping[tuple[str, str], KeyVersion],
     lost: Collection[tuple[str, str]],
 ) -> dict[str, Any]:
-    """Return the `users` of the key versions in `lost`, and the `gaps` of that search.
+    """Find the consumers that would be left without a key if the HSM lost the versions in `lost`.
 
-    Consumers that are still on a lost predecessor are listed as `stranded`, if there are any. If
-    `lost` is empty, nothing is searched.
+    `users` names them, and `gaps` describes what may hide others. `stranded`, if present, lists the
+    consumers that still use such a version from a lost predecessor of the HSM. If `lost` is empty,
+    nothing is searched.
 
     Parameters:
         all_versions: all key versions of the HSM, by name and version.
         lost: name and version of those that the HSM is about to lose.
+
+    Raises:
+        AzureError: the network or throttling interrupted the search, or a failover group or partner
+            can't be read.
     """
     names = sorted({name for name, _ in lost})
     if not names:
@@ -243,9 +259,10 @@ async def users_of_lost(
 
 
 def _waits_for_restore(consumer: Consumer, present: Collection[tuple[str, str]]) -> bool:
-    """Whether a consumer reports a version that the HSM lacks, and names no other.
+    """Whether a consumer is without its key already: it names only versions not in `present`.
 
-    It can't have followed to a newer version, because that needs the old one to unwrap its key.
+    `present` has (name, version) of the HSM's key versions, in lower case. Such a consumer can't
+    have changed to a newer version by itself, because that needs the old one to unwrap its key.
     """
     uris = (consumer.key_uri, consumer.used_uri, *consumer.linked)
     named = {key_parts(uri.lower()) for uri in uris if "/keys/" in uri}
@@ -257,9 +274,10 @@ def _waits_for_restore(consumer: Consumer, present: Collection[tuple[str, str]])
 
 
 async def list_stranded(cloud: Cloud, search: KeyUsers) -> list[Consumer]:
-    """Return the consumers and managed instances that still take their key from the searched HSM.
+    """Return the consumers and managed instances whose current key is on the searched HSM.
 
-    An instance or a SQL server that was switched keeps its old key rows, and is not among them.
+    An instance or a SQL server that was switched to another HSM still has its old keys linked, but
+    is not included. One that can't be read is included if its listed key is on the searched HSM.
     """
 
     async def is_protected_there(consumer: Consumer) -> bool:
@@ -305,10 +323,11 @@ async def find_on_lost_predecessors(
     versions: Collection[str],
     planned: Lineage,
 ) -> KeyUsers:
-    """Return the consumers that are still on a lost predecessor of `hsm`, for a guard.
+    """Return the consumers that still use a lost HSM that `hsm` has replaced, for a guard.
 
     Parameters:
-        users: the result of the search for `hsm` itself, which has the same gaps.
+        users: the result of the search for `hsm` itself. It already reports what can't be read, so
+            these searches don't repeat that.
         keys, versions: the names and version ids of the keys that the guard is about.
         planned: the predecessors that the plan has recorded.
 
@@ -331,10 +350,11 @@ async def find_on_lost_predecessors(
 async def _list_lost_predecessors(
     ctx: StepContext, hsm: NamedHsm, users: KeyUsers, versions: Collection[str], planned: Lineage
 ) -> list[str]:
-    """Return the predecessors that are not known to exist.
+    """Return the names of the HSMs that `hsm` has replaced, except those that still exist.
 
-    A tag names only the last one, and can be removed. But a restore keeps version ids, so a key
-    with the same id shows a lost HSM that no record has.
+    They come from the plan, the inventory and the HSM's tag. A tag names only the last one, and can
+    be removed. But a restore keeps version ids, so a resource that uses one of `versions` on
+    another HSM reveals a predecessor that no record has.
     """
     lineage = (
         planned | lineage_of(inventory_if_any(ctx)) | await tagged_lineage(ctx.cloud, hsm.name)

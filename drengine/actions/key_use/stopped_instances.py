@@ -17,9 +17,13 @@ from drengine.shell import command
 
 
 def remedy_for_stopped(instance_id: str, key_uri: str, hsm: NamedHsm, subscription: str) -> Remedy:
-    """Return the remedy for a stopped instance whose protector is `key_uri`.
+    """Return the advice and the command that start a stopped instance and give it its key.
+
+    If its protector is on another HSM, the command switches it to `hsm`. Otherwise, the command
+    lists its databases, so that a person can check them.
 
     Parameters:
+        key_uri: the instance's protector.
         hsm: the production HSM.
         subscription: the one that az uses by default.
     """
@@ -41,7 +45,10 @@ def remedy_for_stopped(instance_id: str, key_uri: str, hsm: NamedHsm, subscripti
 
 
 def remedy_after_start(instance_id: str, key_uri: str, hsm: NamedHsm, subscription: str) -> Remedy:
-    """Return the remedy for an instance that is running again, and lacks its key."""
+    """Return the advice and the command for an instance that runs again, but lacks its key.
+
+    If its protector `key_uri` is on `hsm`, the key is revalidated. Otherwise it is switched there.
+    """
     if hsm.holds(key_uri):
         return Remedy("revalidate its key", revalidate_instance_command(instance_id))
     try:
@@ -79,7 +86,10 @@ def instance_as_consumer(instance_id: str, key_uri: str) -> Consumer:
 
 
 async def find_started(ctx: StepContext) -> list[str]:
-    """Return the ids of the instances that were stopped when the plan was made, and run now."""
+    """Return the ids of the instances that were stopped when the plan was made, and run now.
+
+    An instance that can't be read counts as still stopped.
+    """
 
     async def is_running(instance_id: str) -> bool:
         try:

@@ -1,6 +1,6 @@
-"""Find out whether an HSM exists and responds. A filtered list is no proof that it is gone.
+"""Find out whether an HSM exists, and whether it responds.
 
-Ask whether an HSM responds at an address.
+Azure filters its lists by permission, so an HSM that they lack may still exist.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ TIMEOUT_SECONDS: Final = 30.0
 async def find_listed_hsm(ctx: StepContext, name: str) -> HsmTrace:
     """Look up an HSM in the lists of existing and of soft-deleted HSMs.
 
-    During a deletion or an undelete, both lists may have it.
+    During a deletion or an undelete, both lists may have it. If neither has it, the result has
+    `why_unknown`: Azure filters the lists by permission, so the HSM may still exist.
 
     Raises:
         AzureError: a list failed for another reason than a missing permission.
@@ -53,7 +54,7 @@ async def find_hsm(
         resource_id, region: where it was last seen, if that is known.
 
     Raises:
-        AzureError: as for `find_listed_hsm`.
+        AzureError: a list of HSMs failed for another reason than a missing permission.
     """
     listed = await find_listed_hsm(ctx, name)
     if not listed.why_unknown:
@@ -66,7 +67,11 @@ async def find_hsm(
 
 
 async def find_recorded_hsm(ctx: StepContext, name: str) -> HsmTrace:
-    """Call `find_hsm` with the id and region in the inventory, if the inventory is that HSM's."""
+    """Return whether an HSM exists, is soft-deleted or is gone, or why that is not known.
+
+    If the inventory is that HSM's, its recorded id and region allow a direct read. An id that the
+    kit's owners have signed takes precedence over the inventory's.
+    """
     recorded = inventory_if_any(ctx).get("hsm") or {}
     if str(recorded.get("name")).lower() != name.lower():
         return await find_hsm(ctx, name)
@@ -90,7 +95,10 @@ async def _list_or_empty(listing: Awaitable[Sequence[T]]) -> Sequence[T]:
 
 
 async def responds(cloud: Cloud, uri: str) -> bool:
-    """Return whether an HSM responds at all; a refusal counts as a response."""
+    """Return whether the HSM at `uri` responds to a request to list a key.
+
+    A refusal such as a 403 counts as a response. A timeout or a transient error does not.
+    """
     try:
         async with asyncio.timeout(TIMEOUT_SECONDS):
             await cloud.hsm(uri).ask()

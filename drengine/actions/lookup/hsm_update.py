@@ -55,9 +55,10 @@ def _format_setting(value: object) -> str:
 
 
 def side_effects(before: Mapping[str, Any], hsm: HsmResource, meant: Collection[str] = ()) -> str:
-    """Describe the settings outside `meant` that differ from `before`; empty if none does.
+    """Describe the HSM's settings that differ from `before`; empty if none does.
 
-    A new tag is no difference, because Azure Policy adds tags to each resource that is written.
+    `meant` names the settings that the update was meant to change; they are ignored. So is a new
+    tag, because Azure Policy adds tags to each resource that is written.
     """
     current = settings_of(hsm)
     changed = []
@@ -86,16 +87,17 @@ class UpdateHsm(Action):
         """Return the HSM that the action updates."""
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Record the HSM's settings."""
+        """Record the HSM's settings, so that side effects of the update can be found later."""
         hsm = await self.hsm_to_update(ctx)
         return {"settings": settings_of(hsm)} if hsm else {}
 
     def report_side_effects(
         self, ctx: StepContext, hsm: HsmResource, verified: Verified
     ) -> Verified:
-        """Add a warning and a manual task if other settings changed, too.
+        """Return `verified`, with a warning and a manual task if the update had side effects.
 
-        The run continues: stopping would repair nothing, and databases may be waiting for a key.
+        A side effect is a change to a setting that the action was not meant to change. The run
+        continues: stopping would repair nothing, and databases may be waiting for a key.
         """
         before: Any = ctx.before.get("settings") or {}
         text = side_effects(before, hsm, self.meant)

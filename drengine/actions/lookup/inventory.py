@@ -67,7 +67,12 @@ def inventory_of(ctx: StepContext) -> Inventory:
 
 
 def inventory_if_any(ctx: StepContext) -> Inventory:
-    """Return the inventory as `inventory_of` does, or an empty one if the run has none."""
+    """Return the inventory that the run is verified against; an empty one if the run has none.
+
+    Raises:
+        InputFileError: the document is not an inventory.
+        JournalDamaged: the document is missing from the run's object store.
+    """
     return inventory_of(ctx) if inventory_reference(ctx) else {}
 
 
@@ -80,7 +85,7 @@ async def source_region(ctx: StepContext) -> str:
 
 
 def read_inventory(objects: Objects, reference: Mapping[str, Any]) -> Inventory:
-    """Return the inventory that an input names.
+    """Return the stored inventory with the `sha256` in `reference`. The last one read is cached.
 
     Raises:
         InputFileError: the document is not an inventory.
@@ -97,9 +102,10 @@ def read_inventory(objects: Objects, reference: Mapping[str, Any]) -> Inventory:
 
 
 def keys_with_roles(inventory: Inventory) -> set[str]:
-    """Return the keys whose own role assignments are recorded in an inventory.
+    """Return the names of the keys for which an inventory knows the key-level role assignments.
 
-    Older inventories didn't read those of every key. There, only keys with an assignment count.
+    An inventory without `key_roles_known` didn't read those of every key. There, only keys with a
+    recorded assignment count.
     """
     if inventory.get("key_roles_known"):
         return {str(key["name"]) for key in inventory["keys"]}
@@ -108,7 +114,7 @@ def keys_with_roles(inventory: Inventory) -> set[str]:
 
 
 def is_older_than_backup(ctx: StepContext) -> bool:
-    """Return whether the inventory was taken before the planned backup.
+    """Return whether the inventory was taken before the planned backup; false if that is unknown.
 
     If so, whatever the backup lacks was removed between the two.
     """
@@ -186,7 +192,11 @@ def _decode_json(data: bytes) -> Any:
 
 
 def _parse_whole_number(text: str) -> int:
-    """Return a whole number that another program saved with a fraction, such as 2.0."""
+    """Return a whole number that another program saved with a fraction, such as 2.0.
+
+    Raises:
+        ValueError: the number is not whole.
+    """
     if not float(text).is_integer():
         raise ValueError(f"it has the number {text[:20]} where only whole ones are allowed")
     return int(float(text))

@@ -1,7 +1,8 @@
 """Collect what is known about the predecessors, relatives and restore points of an HSM.
 
 A predecessor is an HSM that this one has replaced. A relative is an HSM that has the same key
-material, as the key rows of a consumer show.
+material, as the keys linked on a consumer show. A restore point is a backup that a run takes of its
+target before it restores into it.
 """
 
 from __future__ import annotations
@@ -48,7 +49,10 @@ _REBUILD_MS: Final = 86_400_000
 def lineage_of_run(
     inputs: Mapping[str, Any], by_action: Mapping[str, StepState], taken: Iterable[str]
 ) -> Lineage:
-    """Return the succession and the restore points of one run.
+    """Return which HSM a run's target got its keys from, and its backups from before that.
+
+    The source counts as the target's predecessor once the restore is done, or once the takeover of
+    a standby has begun.
 
     Parameters:
         taken: the folders of all backups that the run has taken.
@@ -75,7 +79,7 @@ def lineage_of_run(
 
 
 async def tagged_lineage(cloud: Cloud, hsm: str) -> Lineage:
-    """Return the lineage in an HSM's tags; empty if Azure doesn't list the HSM.
+    """Return the predecessor that an HSM's tags record; empty if it isn't listed or that fails.
 
     An HSM is still listed after the loss of its region.
     """
@@ -145,12 +149,16 @@ async def find_relatives(cloud: Cloud, users: KeyUsers, hsm: str, suffix: str) -
 
 
 def _key_material(row: InstanceKey) -> tuple[str, str]:
-    """Return `name/version` and thumbprint of a key row, which a restore to another HSM keeps."""
+    """Return (`name/version`, thumbprint) of a linked key. A restore to another HSM keeps both."""
     return urlsplit(row.uri).path.lower().removeprefix("/keys/").strip("/"), row.thumbprint
 
 
 def may_be_first(hsm: str, folder: str, folders: Iterable[str], lineage: Lineage) -> bool:
-    """Whether a folder is among the first of an HSM whose origin is not recorded."""
+    """Whether a backup may be the one that was taken of a new HSM before it got its keys.
+
+    That is possible if `folder` is the HSM's own, began within a day of the oldest of `folders`,
+    and `lineage` doesn't record where the HSM got its keys.
+    """
     first_ms = min((folder_time_ms(other) or 0 for other in folders), default=0)
     is_early = (folder_time_ms(folder) or 0) - first_ms < _REBUILD_MS
     return is_early and is_folder_of(hsm, folder) and not lineage.knows_origin(hsm)
@@ -159,10 +167,14 @@ def may_be_first(hsm: str, folder: str, folders: Iterable[str], lineage: Lineage
 async def why_may_be_empty(
     cloud: Cloud, place: StorageTarget, folder: str, relatives: Sequence[Relative]
 ) -> dict[str, str]:
-    """Return why a folder may be an empty restore point, for `doubt_text`; empty if it is not.
+    """Return why a backup may be from before its HSM got any keys; empty if nothing suggests it.
 
-    A relative's backup is only suggested. Key rows don't prove which HSM came first: Azure
-    documents their date as that of the key, not of the link.
+    The signs are that it is older than the consumers' links to the HSM's keys, or less than half as
+    large as a backup of one of the `relatives` (HSMs with the same key material). The result is for
+    `doubt_text`. Its `instead` is a larger backup of a relative, or empty.
+
+    That backup is only suggested. Linked keys don't prove which HSM came first: Azure documents
+    their date as that of the key, not of the link.
     """
     if not relatives:
         return {}
@@ -218,14 +230,20 @@ async def why_may_be_empty(
 
 
 def known_lineage(ctx: StepContext) -> Lineage:
-    """Return the lineage that a recovery's inventory, its backup and the journals record."""
+    """Return the predecessors and restore points that were known when the run was planned.
+
+    They come from the inventory, from the planned backup's facts, and from earlier journals.
+    """
     of_backup = lineage_of(ctx.plan.get("backup") or {})
     of_journals = lineage_of(ctx.plan.get("lineage") or {})
     return lineage_of(inventory_if_any(ctx)) | of_backup | of_journals
 
 
 def earlier_losses(ctx: StepContext) -> list[Mapping[str, Any]]:
-    """Return `hsm` and `inventory` of each earlier recovery in the plan, the newest first."""
+    """Return the recoveries before the one in the plan, the newest first.
+
+    Each entry has `hsm`, the name of the HSM that was lost, and a reference to its `inventory`.
+    """
     losses: Any = given_object(ctx.plan, "recovery").get("earlier")
     return list(losses or ())
 
@@ -238,7 +256,7 @@ def lost_hsms(ctx: StepContext) -> list[NamedHsm]:
 
 
 def earlier_inventory(ctx: StepContext, reference: Mapping[str, Any] | None) -> Inventory:
-    """Return the inventory from before an earlier loss; an empty one if it can't be read."""
+    """Return the stored inventory that `reference` names; empty if None, damaged or missing."""
     try:
         return read_inventory(ctx.objects, reference) if reference else {}
     except (InputFileError, JournalDamaged):

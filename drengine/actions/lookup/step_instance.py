@@ -16,7 +16,10 @@ from drengine.shell import command
 
 
 def members_of(ctx: StepContext) -> Iterator[Mapping[str, Any]]:
-    """Yield the instances of a step's groups, starting with the one that has the step's role."""
+    """Yield the managed instances in the step's parameter `group` or `groups`.
+
+    The instance that has the role in the parameter `role` (primary or secondary) comes first.
+    """
     groups = [ctx.values["group"]] if "group" in ctx.values else ctx.values.get("groups") or ()
     members = [member for group in groups for member in group.get("members") or ()]
     role = str(ctx.values.get("role", ""))
@@ -28,7 +31,7 @@ def members_of(ctx: StepContext) -> Iterator[Mapping[str, Any]]:
 
 
 def member_of(ctx: StepContext) -> Mapping[str, Any]:
-    """Return the instance of a step; empty if the plan has none."""
+    """Return the plan's entry for the managed instance that a step works on; empty if none."""
     return next(members_of(ctx), {})
 
 
@@ -41,7 +44,11 @@ def az_instance(ctx: StepContext) -> str:
 
 
 def key_on_target(ctx: StepContext) -> str:
-    """Return the URI that the protector's key has on the target, or a placeholder for it."""
+    """Return the URI on the target HSM of the key that is the protector of the step's instance.
+
+    This is for manual commands. If the protector is unknown or not a key of the lost HSM, the URI
+    has the placeholders K and V.
+    """
     protector = member_of(ctx).get("protector") or {}
     try:
         if protector.get("moves", True):  # else its key was never on the lost HSM

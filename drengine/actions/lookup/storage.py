@@ -189,6 +189,7 @@ def az_options(ctx: StepContext, rights: str) -> str:
 
 
 def _generate_sas_command(ctx: StepContext, url: str, rights: str) -> str:
+    """Return a quoted shell substitution that generates a user delegation SAS, valid for a day."""
     container = url.removeprefix("https://").partition("/")[2]
     words = [
         "az storage container generate-sas --as-user --auth-mode login --https-only -o tsv",
@@ -227,10 +228,14 @@ async def storage_of(ctx: StepContext, rights: str = LIST_RIGHT) -> StorageTarge
 
 
 async def is_shut_out(cloud: Cloud, url: str, error: AzureError, lost_region: str = "") -> bool:
-    """Whether an error means that a storage account is up, but blocks this machine's network.
+    """Whether `error` means that a storage account is up, but its firewall blocks this machine.
 
     Outside the network, a private account often gives a DNS error or a timeout instead of a 403.
-    So does an endpoint in a lost region, which the HSM can't reach either.
+    So does an endpoint in a lost region, which the HSM can't reach either. Such an error therefore
+    counts only for a private account whose endpoint is not known to be in a lost region.
+
+    Parameters:
+        lost_region: the region that the plan declares lost, if any.
     """
     if error.service_code == _FIREWALL_ERROR:
         return True
@@ -250,7 +255,7 @@ async def is_shut_out(cloud: Cloud, url: str, error: AzureError, lost_region: st
 
 
 async def only_hsm_reaches(ctx: StepContext, error: AzureError, lost_region: str = "") -> bool:
-    """Whether the HSM may still reach the storage that has refused this machine.
+    """Whether `error` is the storage firewall blocking this machine, while the HSM may pass it.
 
     Source: "Managed HSM backup and restore": it passes the firewall as a trusted service, but only
     with a managed identity, not with a SAS.
@@ -261,7 +266,15 @@ async def only_hsm_reaches(ctx: StepContext, error: AzureError, lost_region: str
 
 
 async def folder_facts(ctx: StepContext, folder: str) -> dict[str, Any]:
-    """Return the facts of a backup folder, or `unlisted_facts` if only the HSM can reach it."""
+    """Return the blob count, size, digest and time of a backup folder.
+
+    If the storage firewall blocks this machine but the HSM may pass it, return only name and time,
+    marked as `unlisted`.
+
+    Raises:
+        AzureError: the listing failed for another reason.
+        Waiting: the run's SAS has expired.
+    """
     try:
         return facts_of_folder(folder, await folder_blobs(ctx, folder))
     except AzureError as error:
@@ -286,6 +299,7 @@ def unlisted_facts(folder: str) -> dict[str, Any]:
 
 
 def _time_facts(folder: str) -> dict[str, Any]:
+    """Return the time in a backup folder's name, in milliseconds and as text, if it has one."""
     taken_ms = folder_time_ms(folder)
     return {"taken_at_ms": taken_ms, "taken_at": "" if taken_ms is None else utc_text(taken_ms)}
 
@@ -347,10 +361,10 @@ async def observe_storage_access(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _try_sas(ctx: StepContext, target: StorageTarget, sas: Secret) -> list[str]:
-    """Try a SAS. Return why the storage refuses it, naming the account's policy if that may be why.
+    """Try a SAS. Return a list with the reason why the storage refuses it; empty if it doesn't.
 
-    Not every refusal of a given SAS counts: it may come from something between this machine and the
-    storage.
+    The reason names the account's policy if that may be the cause. Not every refusal of a SAS that
+    the operator supplied counts: it may come from something between this machine and the storage.
     """
     account = await backup_account(ctx)
     facts = sas_facts(sas)
@@ -379,7 +393,11 @@ async def backup_account(ctx: StepContext) -> StorageAccount | None:
 
 
 async def observe_container(ctx: StepContext) -> dict[str, Any]:
-    """Return what would keep a backup from being written to the container."""
+    """Return what would keep a backup from being written to the container.
+
+    That is a read-only secondary endpoint, an immutability policy or a legal hold. If the storage
+    firewall blocks this machine, the container is assumed to have no policy or hold of its own.
+    """
     ctx = with_writable_container(ctx)
     url = str(ctx.inputs["container_url"]).rstrip("/")
     account = await backup_account(ctx)
@@ -404,7 +422,8 @@ async def observe_container(ctx: StepContext) -> dict[str, Any]:
 async def observe_storage_role(ctx: StepContext) -> dict[str, Any]:
     """Return whether the new HSM's identity may write to the container, and passes its firewall.
 
-    `writes` is None if that is not known, or if no identity is used.
+    `writes` is None if that is not known, or if no identity is used. `account.shuts_out` means that
+    the firewall default is Deny, with no exception for trusted services.
     """
     identity = str(ctx.inputs.get("storage_identity") or "")
     write_ctx = with_writable_container(ctx)
@@ -429,6 +448,7 @@ async def observe_storage_role(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _may_write(ctx: StepContext, identity: str, container_url: str) -> bool:
+    """Whether a managed identity exists, and has a role that lets it write to the container."""
     principal = await ctx.cloud.subscription.principal_of(identity)
     if not principal:
         return False
@@ -436,13 +456,17 @@ async def _may_write(ctx: StepContext, identity: str, container_url: str) -> boo
 
 
 async def _identity_access(ctx: StepContext) -> dict[str, Any]:
-    """Return the facts of the input `storage_identity`. If unreadable, it counts as existing."""
+    """Return the facts of the managed identity in the input `storage_identity`.
+
+    If its id is valid, they say whether it `exists`. An identity that can't be read counts as
+    existing, and `unread` has the error.
+    """
     facts = identity_facts(str(ctx.inputs.get("storage_identity") or ""))
     if facts["problems"]:
         return facts
     identity = facts["identity"]
-    principal, unread = await try_read(ctx.cloud.subscription.principal_of(identity))
-    return {**facts, "exists": principal is not None or bool(unread), "unread": unread}
+    principal, read_error = await try_read(ctx.cloud.subscription.principal_of(identity))
+    return {**facts, "exists": principal is not None or bool(read_error), "unread": read_error}
 
 
 def identity_facts(identity: str) -> dict[str, Any]:

@@ -53,7 +53,7 @@ _NO_HOLDER: Final = "0"
 
 
 def was_lost(ctx: StepContext, uri: str) -> bool:
-    """Whether a key is on the lost HSM: the source, or the target in a run without a source."""
+    """Whether a key URI is on the lost HSM: the source, or the target in a run without a source."""
     return (ctx.source if ctx.inputs.get("source_hsm") else ctx.target).holds(uri)
 
 
@@ -96,28 +96,38 @@ def key_parts(kid: str) -> tuple[str, str]:
 
 
 def used_keys(hsm: NamedHsm, uris: Iterable[str]) -> set[tuple[str, str]]:
-    """Return name and version of the keys in `uris` that are on `hsm`; skip a bare HSM URI."""
+    """Return (name, version) of the keys in `uris` that are on `hsm`; skip a bare HSM URI.
+
+    The version is empty for a URI that has none.
+
+    Raises:
+        InputError: a URI on `hsm` has a path that is not that of a key.
+    """
     on_hsm = (uri for uri in uris if hsm.holds(uri))
     return {key_parts(uri) for uri in on_hsm if urlsplit(uri).path.strip("/")}
 
 
 def kid_on(kid: str, target_host: str) -> str:
-    """Return the same key on another HSM: a full restore keeps name and version."""
+    """Return the URI of the same key on another HSM: a full restore keeps name and version.
+
+    Raises:
+        InputError: `kid` is no key identifier.
+    """
     return f"https://{target_host}/keys/{'/'.join(filter(None, key_parts(kid)))}"
 
 
 def instance_key_name(kid: str) -> str:
-    """Return the name of a key's row on an instance: `<first DNS label>_<key>[_<version>]`.
+    """Return the name under which a managed instance lists a linked key: `HSM_KEY[_VERSION]`.
 
-    Source: azure-cli `_get_server_key_name_from_uri`.
+    HSM is the first DNS label of `kid`. Source: azure-cli `_get_server_key_name_from_uri`.
     """
     return "_".join(filter(None, (host_of(kid).split(".")[0], *key_parts(kid))))
 
 
 def keys_of(members: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return the names of the keys that instances of a plan have linked.
+    """Return the names of the HSM keys that the planned instances in `members` have linked.
 
-    They are taken from the names of the key rows, `HSM_KEY_VERSION`, whose parts contain no `_`.
+    An instance lists each as `HSM_KEY_VERSION`, and none of these parts contains a `_`.
     """
     rows = (str(row) for member in members for row in member.get("keys") or ())
     return sorted({row.split("_")[1] for row in rows if "_" in row})
@@ -129,21 +139,24 @@ async def target_hsm(ctx: StepContext) -> HsmResource | None:
 
 
 def holder_of(hsm: HsmResource, tag: str = HOLDER_TAG) -> str:
-    """Return the value of an HSM's holder tag, or `_NO_HOLDER` if it has none."""
+    """Return the tag value that names the host that may change an HSM; `_NO_HOLDER` if absent."""
     return hsm.tags.get(tag, _NO_HOLDER)
 
 
 def has_moved(holder: str) -> bool:
-    """Whether a run has come from another host."""
+    """Whether the value of a holder tag shows that the run was continued on another host."""
     return _count_moves(holder) > 0
 
 
 def refuse_if_superseded(hsm: HsmResource, holder: str, tag: str = HOLDER_TAG) -> None:
-    """Check that no other host has continued this run and marked the target.
+    """Check that no other host has continued this run and put its own holder tag on the HSM.
+
+    Parameters:
+        holder: this host's value for that tag. A value from an earlier host, or none, is accepted.
 
     Raises:
-        HandedOver: the tag names a later holder or another holder with the same number of moves, or
-            it can't be parsed.
+        HandedOver: the tag names a later host, or another host with the same number of moves
+            between hosts, or it can't be parsed.
     """
     tagged_holder = holder_of(hsm, tag)
     if tagged_holder == holder or _count_moves(tagged_holder) < _count_moves(holder):
@@ -157,7 +170,10 @@ def refuse_if_superseded(hsm: HsmResource, holder: str, tag: str = HOLDER_TAG) -
 
 
 def _count_moves(holder: str) -> float:
-    """Return the number of moves in a holder tag; -1 for no holder."""
+    """Return how often a run has changed hosts, by the value of its holder tag.
+
+    The result is -1 if no host has set the tag, and infinity if the value can't be parsed.
+    """
     if holder == _NO_HOLDER:
         return -1
     count = holder.partition(".")[0]
@@ -175,7 +191,7 @@ def has_old_name(ctx: StepContext) -> bool:
 
 
 def was_sent(step: StepState | None) -> TypeGuard[StepState]:
-    """Whether the journal shows a request of the step that may have taken effect."""
+    """Whether a step has sent a request that the service didn't refuse, so it may have acted."""
     return step is not None and step.sends > step.refused
 
 
@@ -209,7 +225,7 @@ def ownership_doubts(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
 
 
 def is_successor(ctx: StepContext, hsm: HsmResource) -> bool:
-    """Whether an HSM has the name of the lost one, and was created by this run."""
+    """Whether `hsm` is the one that this run has created under the lost HSM's own name."""
     return has_old_name(ctx) and not any(ownership_doubts(ctx, hsm))
 
 
@@ -237,8 +253,9 @@ async def our_target(ctx: StepContext) -> HsmResource:
     """Return the target HSM, after checking that it is this run's and this host may change it.
 
     Raises:
-        GuardError: it does not exist or carries another run's tag or none.
-        HandedOver: another host took the run over.
+        GuardError: it does not exist, or is not proved to be this run's: it carries another run's
+            tag or none, or has the source's name and doesn't match the journal.
+        HandedOver: another host has continued the run.
     """
     hsm = await _existing_target(
         ctx, command("drengine status {}   # says how the step that creates it ended", ctx.root)
@@ -263,6 +280,7 @@ async def named_target(ctx: StepContext) -> HsmResource:
 
 
 async def _existing_target(ctx: StepContext, hint: str) -> HsmResource:
+    """Return the target HSM, or raise `GuardError` with `hint` if it doesn't exist."""
     hsm = await target_hsm(ctx)
     if hsm is None:
         raise GuardError(

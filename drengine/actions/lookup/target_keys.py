@@ -54,7 +54,11 @@ class TargetKeys:
     versions: Mapping[str, Sequence[KeyVersion]] | None
 
     def problem(self, kid: str) -> str:
-        """Return why a key version can't be linked; empty if it can."""
+        """Return why the target can't provide the key version in `kid`; empty if it can.
+
+        The version is missing, disabled or outside its dates. The result is also empty if `kid`
+        has no version, or if the versions could not be listed.
+        """
         name, version = key_parts(kid)
         if self.versions is None or not version:
             return ""
@@ -82,7 +86,7 @@ class TargetKeys:
         return _newest_version(self.versions.get(key_parts(kid)[0].lower(), ()))
 
     def newer_unusable(self, kid: str) -> str:
-        """Describe the newest version of the same key if it is unusable; otherwise empty."""
+        """Name the newest version of `kid`'s key and its problem; empty if none is known."""
         newest = self._find_newest(kid)
         if newest is None:
             return ""
@@ -90,12 +94,15 @@ class TargetKeys:
         return f"{newest.version}, which {why}" if why else ""
 
     def unfit_bits(self, kid: str) -> int:
-        """Return the size of the same key's newest version if SQL refuses that size; else 0."""
+        """Return the size in bits of the newest version of `kid`'s key, if SQL refuses that size.
+
+        Return 0 if SQL accepts it, or if the size is unknown.
+        """
         newest = self._find_newest(kid)
         return newest.bits if newest and newest.bits not in (0, *SQL_KEY_BITS) else 0
 
     def new_version_command(self, kid: str) -> str:
-        """Return the command for a new version that is valid for as long as the newest one."""
+        """Return the az command that rotates `kid`'s key, with the newest version's lifetime."""
         name = key_parts(kid)[0]
         newest = self._find_newest(kid)
         expires = expiry_text(newest.validity_seconds, self.now_ms) if newest else ""
@@ -139,7 +146,7 @@ class TargetKeys:
 
 
 async def with_lengths(ctx: StepContext, keys: TargetKeys) -> TargetKeys:
-    """Return `keys` with the size of each key's newest version, which Azure's lists omit."""
+    """Return `keys` with each key's newest version read again for its size, which lists omit."""
     names = sorted(keys.versions or ())
     newest = await each(ctx.cloud.hsm(f"https://{keys.host}/").newest, names)
     with_size = {key.version: key for key in newest if key}
@@ -153,7 +160,10 @@ async def with_lengths(ctx: StepContext, keys: TargetKeys) -> TargetKeys:
 async def read_target_keys(
     ctx: StepContext, kids: Iterable[str], hsm: NamedHsm | None = None
 ) -> TargetKeys:
-    """Read all versions of the keys in `kids` from `hsm`, or by default from the target."""
+    """Read all versions of the keys in `kids` from `hsm`, or by default from the target.
+
+    If this principal may not list them, the result's `versions` is None. Other errors are raised.
+    """
     hsm = hsm or ctx.target
     names = sorted({key_parts(kid)[0].lower() for kid in kids})
     data = ctx.cloud.hsm(hsm.uri)
