@@ -76,7 +76,7 @@ _CLOCK_SKEW_MS = 120_000
 
 
 class OfOneHsm(Action):
-    """An action on one HSM."""
+    """An action on one HSM. A subclass says how that HSM is found and checked."""
 
     @abstractmethod
     async def hsm(self, ctx: StepContext) -> HsmResource:
@@ -87,7 +87,12 @@ class OfOwnTarget(OfOneHsm):
     """An action on the HSM that the run has created."""
 
     async def hsm(self, ctx: StepContext) -> HsmResource:
-        """Return the target, which has to carry the run's tag."""
+        """Return the target HSM, after checking that this run created it.
+
+        Raises:
+            GuardError: it doesn't exist, or isn't this run's.
+            HandedOver: another host has continued the run.
+        """
         return await our_target(ctx)
 
 
@@ -100,7 +105,13 @@ class BackUpHsm(OfOneHsm):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Poll the recorded job; without one, look for a folder that is newer than the request."""
+        """Check whether the step's backup exists, by its recorded job or else by its folder.
+
+        Before the first request, a recent backup of this run counts with `only_if_old`. After a
+        lost response, a folder counts if it is newer than the request, or than the newest folder
+        recorded before it. If the container can't be listed, the result is `Absent`, so the backup
+        is repeated.
+        """
         if probed := await probe_recorded_operation(ctx, self):
             return probed
         if ctx.intent_at_ms is None:
@@ -109,8 +120,12 @@ class BackUpHsm(OfOneHsm):
                 why = f"{fresh['folder']} is younger than 25 minutes"
                 return Present({**fresh, NOT_NEEDED: why}, why)
             return Absent("this run has not sent a backup yet")
-        newest = ctx.before.get("newest_folder")
-        began_ms = ctx.intent_at_ms - _CLOCK_SKEW_MS if newest is None else _after_ms(newest)
+        newest_before_request = ctx.before.get("newest_folder")
+        began_ms = (
+            ctx.intent_at_ms - _CLOCK_SKEW_MS
+            if newest_before_request is None
+            else _after_ms(newest_before_request)
+        )
         folders = await folders_if_listed(ctx, began_ms)
         if folders is None:
             return Absent("the container can't be listed from here; a second backup does no harm")
@@ -119,6 +134,12 @@ class BackUpHsm(OfOneHsm):
         return Present({"folder": folders[-1]}, f"{len(folders)} folder(s) since the intent")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Start a full backup of the HSM into the container that the run writes to.
+
+        Raises:
+            GuardError: the HSM doesn't exist, or this run may not change it.
+            Waiting: the SAS for the container has expired.
+        """
         hsm = await self.hsm(ctx)
         return await ctx.cloud.hsm(hsm.uri).start_backup(
             await storage_of(with_writable_container(ctx), BACKUP_RIGHTS)
@@ -128,6 +149,11 @@ class BackUpHsm(OfOneHsm):
         return {"folder": status.result.rstrip("/").rsplit("/", 1)[-1]} if status.result else {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Check that the backup's folder has blobs, and output `folder` and `taken_ms`.
+
+        An empty folder blocks. If this machine can't list the container, the step passes with a
+        warning.
+        """
         folder = str(ctx.outputs[ctx.step].get("folder", ""))
         contents = await folder_facts(with_writable_container(ctx), folder) if folder else {}
         outputs = {"folder": folder, "taken_ms": _taken_ms(ctx.outputs[ctx.step]) or ctx.now_ms}
@@ -144,7 +170,7 @@ class BackUpHsm(OfOneHsm):
         return Verified((finding,), outputs, evidence)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep the folder: drengine never deletes from the container of backups."""
+        """Never delete the backup in a rollback: drengine deletes nothing from that container."""
         folder = (ctx.outputs.get(ctx.step) or {}).get("folder") or "of the target"
         return Kept(f"the backup {folder} is in the container, and does no harm")
 
@@ -158,6 +184,7 @@ class BackupTarget(OfOwnTarget, BackUpHsm):
 
 
 def _after_ms(folder: str) -> int:
+    """Return the first millisecond after the time in a backup folder's name; 1 if it has none."""
     return (folder_time_ms(folder) or 0) + 1
 
 
@@ -171,7 +198,11 @@ async def folders_since(ctx: StepContext, since_ms: int) -> list[str]:
 
 
 async def folders_if_listed(ctx: StepContext, since_ms: int) -> list[str] | None:
-    """Return the same as `folders_since`; None if only the HSM reaches the storage."""
+    """Return the target's backup folders since `since_ms`; None if they can't be listed here.
+
+    None means that the storage refuses this machine, but the HSM may still reach it as a trusted
+    service. Any other error is raised.
+    """
     try:
         return await folders_since(ctx, since_ms)
     except AzureError as error:
@@ -181,10 +212,11 @@ async def folders_if_listed(ctx: StepContext, since_ms: int) -> list[str] | None
 
 
 def _source_folder(ctx: StepContext) -> str:
-    """Return the folder to restore from.
+    """Return the step's `folder`, after checking that it may be restored for the source HSM.
 
     Raises:
-        GuardError: it is not a backup of the source.
+        GuardError: it is empty, or is neither a backup of the source nor one that the plan's
+            lineage allows, such as a predecessor's.
     """
     folder = str(ctx.values["folder"])
     source = ctx.source.name
@@ -203,7 +235,7 @@ def _source_folder(ctx: StepContext) -> str:
 
 
 def _find_fresh_backup(ctx: StepContext) -> JsonObject:
-    """Return the outputs of this run's newest backup of the target; empty if it isn't fresh."""
+    """Return the outputs of this run's newest backup if it is under 25 minutes old; else empty."""
     backups = [
         outputs for outputs in ctx.outputs.values() if "folder" in outputs and "taken_ms" in outputs
     ]
@@ -221,12 +253,20 @@ def _taken_ms(backup: JsonObject) -> int:
 
 
 def _renewed_backup_ms(ctx: StepContext) -> int:
-    """Return when the step that `renewed_by` names verified its backup; 0 if there is none."""
+    """Return when the target's own backup before this restore was verified; 0 if there is none.
+
+    The parameter `renewed_by` names the step that takes that backup, and can take it again.
+    """
     return _taken_ms(ctx.outputs.get(str(ctx.values.get("renewed_by"))) or {})
 
 
 def check_backup_age(ctx: StepContext) -> Stale | None:
-    """Return `Stale` if the target's own backup is too old for the restore, and None otherwise."""
+    """Return `Stale` if the target's own backup is too old for the restore, and None otherwise.
+
+    `Stale` makes the engine take the backup again. The limit is 25 minutes, or 60 while a refused
+    restore waits for the backup to become old enough. The result is also None if the step has no
+    such backup (`renewed_by`), or if a restore may already be running.
+    """
     taken_ms = _renewed_backup_ms(ctx)
     if not taken_ms:
         return None
@@ -245,12 +285,12 @@ async def _explain_refusal(ctx: StepContext, error: AzureError) -> None:
     If this run renews that backup itself, the error is also made transient, so that the restore is
     sent again when the backup is old enough.
     """
-    times = [folder_time_ms(folder) or 0 for folder in await folders_if_listed(ctx, 0) or ()]
+    folder_times = [folder_time_ms(folder) or 0 for folder in await folders_if_listed(ctx, 0) or ()]
     renewed_ms = _renewed_backup_ms(ctx)
-    old_enough_ms = (renewed_ms or max(times, default=0)) + _REQUIRED_BACKUP_AGE_MS
-    retries = renewed_ms and error.service_code not in _UNRELATED_CODES
+    old_enough_ms = (renewed_ms or max(folder_times, default=0)) + _REQUIRED_BACKUP_AGE_MS
+    may_retry = renewed_ms and error.service_code not in _UNRELATED_CODES
     if old_enough_ms > ctx.now_ms:
-        if retries:
+        if may_retry:
             next_step = "the restore is tried again by itself"
         else:
             next_step = command("drengine resume {}", ctx.root)
@@ -259,7 +299,7 @@ async def _explain_refusal(ctx: StepContext, error: AzureError) -> None:
             " newest is younger. If the refusal is about that: after"
             f" {utc_seconds(old_enough_ms)}, {next_step}"
         )
-    if retries and ctx.now_ms < old_enough_ms + _BACKUP_AGE_MARGIN_MS:
+    if may_retry and ctx.now_ms < old_enough_ms + _BACKUP_AGE_MARGIN_MS:
         error.transient = True
         error.retry_after_seconds = max(old_enough_ms - ctx.now_ms, MINUTE_MS) / 1000
         error.patience_seconds = (_REQUIRED_BACKUP_AGE_MS + _BACKUP_AGE_MARGIN_MS) / 1000
@@ -272,12 +312,19 @@ class RestoreHsm(OfOneHsm):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Poll the recorded job; without one, compare the target's keys with the inventory."""
+        """Check whether the restore took place, by its recorded job or else by the target's keys.
+
+        The result is `Stale` if the target must be backed up again first. It is `Absent` if no
+        restore was requested, or the target has no key. It is `Present` if the key names are the
+        inventory's and were others before the request, and `Busy` if the HSM doesn't respond.
+        Anything else is `Undecidable`, so that a person decides before a restore is repeated.
+        """
         if probed := await probe_recorded_operation(ctx, self):
             return probed
         stale = check_backup_age(ctx)
         if stale is not None:
             return stale
+        # No request has been recorded in the journal yet.
         if ctx.intent_at_ms is None:
             return Absent("this run has not sent a restore")
         hsm = await self.hsm(ctx)
@@ -295,7 +342,9 @@ class RestoreHsm(OfOneHsm):
             raise
         inventory = inventory_if_any(ctx)
         expected = sorted({str(key["name"]) for key in inventory.get("keys") or ()})
-        recorded = f"the inventory has {len(expected)}" if inventory else "there is no inventory"
+        inventory_text = (
+            f"the inventory has {len(expected)}" if inventory else "there is no inventory"
+        )
         count_before = ctx.before.get("keys", "an unknown number of")
         if not names:
             return Absent("the target holds no key")
@@ -305,11 +354,18 @@ class RestoreHsm(OfOneHsm):
             return Present({}, "its keys were others before, and are those of the inventory now")
         return Undecidable(
             f"the target holds {format_count(len(names), 'key')}, it held {count_before} before the"
-            f" request, and {recorded}: whether this run's restore made them is not known"
+            f" request, and {inventory_text}: whether this run's restore made them is not known"
         )
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Record the target's keys, so that `probe` can tell whether the restore replaced them."""
+        """Record the target's keys, so that `probe` can tell whether the restore replaced them.
+
+        `keys` is their number, and `names` a digest of their names. The result is empty if this
+        principal may not list them.
+
+        Raises:
+            GuardError: the HSM doesn't exist, or this run may not change it.
+        """
         hsm = await self.hsm(ctx)
         try:
             names = sorted(await ctx.cloud.hsm(hsm.uri).key_names())
@@ -328,6 +384,15 @@ class RestoreHsm(OfOneHsm):
         return _source_folder(ctx)
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Start the restore, which replaces all keys and role assignments of the HSM.
+
+        Raises:
+            GuardError: the HSM doesn't exist, this run may not change it, or the folder is not a
+                backup of the source.
+            Waiting: the SAS for the container has expired.
+            AzureError: Azure refused. If the target's own backup may be too recent, the error gets
+                a hint, and may be marked for a retry.
+        """
         hsm = await self.hsm(ctx)
         folder = self.folder(ctx)
         try:
@@ -401,11 +466,17 @@ class CheckRestore(OfOneHsm):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return the state of the recorded check if it runs or has succeeded; else `Absent`."""
         probed = await probe_recorded_operation(ctx, self)
         return probed or Absent("not checked yet")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """Start the check, if the HSM's API has it."""
+        """Start Azure's check of the backup; send nothing if the HSM's API has no such check.
+
+        Raises:
+            GuardError: the HSM doesn't exist, this run may not change it, or the folder is not a
+                backup of the source.
+        """
         hsm = await self.hsm(ctx)
         if not ctx.cloud.hsm(hsm.uri).checks_restores():
             return {}
@@ -415,6 +486,7 @@ class CheckRestore(OfOneHsm):
         return await ctx.cloud.hsm(hsm.uri).start_restore_check(storage, folder) or {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Report the outcome. This always passes: a failed check has already failed the step."""
         folder = ctx.values["folder"]
         if ctx.operation is None:
             text = "the API of this HSM has no check before a restore; the restore itself will tell"

@@ -84,7 +84,14 @@ async def read_existing_hsm(ctx: StepContext) -> HsmResource:
 
 
 async def resolve_backup(ctx: StepContext) -> dict[str, Any]:
-    """Resolve the backup to restore. It is the one from before a restore if the runbook asks."""
+    """Find the backup folder that a plan restores, and return its facts.
+
+    With the parameter `restored_at` or `restored_by`, `latest` means the last backup before that
+    earlier restore. Otherwise it means the source's newest backup.
+
+    Raises:
+        InputError: there is no such backup.
+    """
     if "restored_at" in ctx.values or "restored_by" in ctx.values:
         return await discover_backup_before_restore(ctx)
     return await discover_backup(ctx)
@@ -95,6 +102,10 @@ async def discover_backup_before_restore(ctx: StepContext) -> dict[str, Any]:
 
     The journal of the run that restored names that backup. Without such a run, it is the newest
     backup that is older than the restore.
+
+    A folder that is named explicitly takes precedence. The result adds to that of
+    `discover_backup`: `restored_at`, `keys_before` (the number of keys before the restore; None if
+    unknown), `newer` (later backups that also predate the restore), and `found_by`.
 
     Raises:
         InputError: the time of the restore is not known, or there is no backup from before it.
@@ -121,9 +132,11 @@ async def discover_backup_before_restore(ctx: StepContext) -> dict[str, Any]:
             error.hint = NAME_THE_FOLDER
             raise
         folders = ()
-    older = [name for name in folders if is_folder_of(hsm, name) and _time_ms(name) < restored_ms]
+    before_restore = [
+        name for name in folders if is_folder_of(hsm, name) and _time_ms(name) < restored_ms
+    ]
     if folder == LATEST:
-        folder = from_journal.get("folder") or max(older, key=_time_ms, default="")
+        folder = from_journal.get("folder") or max(before_restore, key=_time_ms, default="")
     if not folder:
         raise InputError(
             f"{storage_inputs['container_url']} has no backup of {hsm} from before"
@@ -131,7 +144,7 @@ async def discover_backup_before_restore(ctx: StepContext) -> dict[str, Any]:
             hint="Look in other containers. Its backups: " + (", ".join(folders[-5:]) or "none"),
         )
     facts = await discover_backup(replace(ctx, values={**ctx.values, "folder": folder}))
-    newer = sorted(name for name in older if _time_ms(name) > _time_ms(folder))
+    newer = sorted(name for name in before_restore if _time_ms(name) > _time_ms(folder))
     return {
         **facts,
         "restored_at": utc_text(restored_ms),
@@ -160,12 +173,12 @@ def _read_restore_from_journal(past: PastRun, hsm: str) -> dict[str, Any]:
         )
     sent_ms = restore.intent_at_ms
     folders = [str(step.outputs.get("folder") or "") for step in past.state.steps.values()]
-    taken = [folder for folder in folders if 0 < _time_ms(folder) < sent_ms]
-    of_hsm = [folder for folder in taken if is_folder_of(hsm, folder)]
+    before_restore = [folder for folder in folders if 0 < _time_ms(folder) < sent_ms]
+    of_hsm = [folder for folder in before_restore if is_folder_of(hsm, folder)]
     if not of_hsm:
-        others = f"; it has the backup {taken[-1]}" if taken else ""
+        other_backup_text = f"; it has the backup {before_restore[-1]}" if before_restore else ""
         raise InputError(
-            f"run {past.state.run} took no backup of {hsm} before its restore{others}",
+            f"run {past.state.run} took no backup of {hsm} before its restore{other_backup_text}",
             hint="Check the name of the HSM and the run; nothing was sent.",
         )
     return {
@@ -180,6 +193,10 @@ async def observe_earlier(ctx: StepContext) -> dict[str, Any]:
 
     A backup can't be read. All that is known is that none of its keys is newer than the backup,
     and that the inventory names the keys that existed.
+
+    The keys aren't compared if the HSM is missing or not active. If it isn't known whether the HSM
+    exists, `unknown` has the reason. If the comparison fails, `unread` has the error; a transient
+    error is raised.
     """
     trace = await find_hsm(ctx, ctx.target.name)
     live, deleted = trace.live, trace.deleted
@@ -229,6 +246,12 @@ class _KeyDifference:
 
 
 async def _compare_with_backup(ctx: StepContext) -> _KeyDifference:
+    """Compare the HSM's key versions now with those that the planned backup is known to have.
+
+    A backup can't be read, so its content is taken to be the inventory's versions that are no newer
+    than it. The restore would remove a current version that is newer than the backup, or that the
+    inventory, if there is one, doesn't place in it.
+    """
     backup = ctx.plan.get("backup") or {}
     current = await key_versions(ctx.cloud.hsm(ctx.target.uri), at_once=_AT_ONCE)
     taken_seconds = int(backup.get("taken_at_ms") or 0) // 1000
@@ -250,7 +273,12 @@ async def _compare_with_backup(ctx: StepContext) -> _KeyDifference:
 
 
 async def _describe_difference(ctx: StepContext) -> dict[str, Any]:
-    """Return the facts on which keys and protectors the restore would remove or bring back."""
+    """Return the facts on which keys and protectors the restore would remove or bring back.
+
+    `lost_protectors` are the protectors whose key version it would remove. `unsure_protectors` are
+    the other protectors on the HSM if the backup's content is unknown; `keys_then` is then None.
+    `keys_now` and `keys_then` count key versions.
+    """
     difference = await _compare_with_backup(ctx)
     created_at = {version: key.created or 0 for version, key in difference.current.items()}
     lost_protectors = []
@@ -272,7 +300,11 @@ async def _describe_difference(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_earlier_users(ctx: StepContext) -> dict[str, Any]:
-    """Find the consumers of the key versions that the backup lacks, and the unchecked scopes."""
+    """Find the consumers of the key versions that restoring the earlier backup would remove.
+
+    `users` names them, `gaps` has the scopes that couldn't be checked, and `partly_lost` the keys
+    that lose only some versions. Nothing is searched if no version is known to be removed.
+    """
     if not (await observe_earlier(ctx)).get("would_be_lost"):
         return {"users": [], "gaps": [], "partly_lost": []}
     difference = await _compare_with_backup(ctx)
@@ -307,7 +339,10 @@ async def _find_protector_versions(
 
 
 async def _read_protector_uri(ctx: StepContext, member: Mapping[str, Any]) -> str:
-    """Return the URI of an instance's protector; the plan's URI if it can't be read."""
+    """Return the URI of an instance's protector, or the plan's URI if the read is refused.
+
+    A transient error is raised.
+    """
     try:
         return (await ctx.cloud.sql.protector(str(member["id"]))).uri
     except AzureError as error:
@@ -320,7 +355,12 @@ class OfLivingHsm(OfOneHsm):
     """An action on an HSM that existed before the run."""
 
     async def hsm(self, ctx: StepContext) -> HsmResource:
-        """Return the target HSM, unless another machine has continued the run since."""
+        """Return the target HSM by its name, after checking that this host still drives the run.
+
+        Raises:
+            GuardError: there is no HSM of that name.
+            HandedOver: another host has continued the run.
+        """
         hsm = await read_existing_hsm(ctx)
         refuse_if_superseded(hsm, ctx.holder, run_holder_tag(ctx.root))
         return hsm
@@ -330,7 +370,11 @@ class BackUpLiving(OfLivingHsm, BackUpHsm):
     """Back up the HSM's current content before it is replaced."""
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Record the newest backup: after a lost response, only a newer one can be this run's."""
+        """Record the newest backup: after a lost response, only a newer one can be this run's.
+
+        `newest_folder` is empty if there is no backup yet, and absent if this machine can't list
+        them.
+        """
         folders = await folders_if_listed(ctx, 0)
         if folders is None:
             return {}
@@ -341,7 +385,11 @@ class CheckLiving(OfLivingHsm, CheckRestore):
     """Have Azure check the earlier backup against the HSM that it was taken from."""
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """Start the check, if the HSM's API has it."""
+        """Start Azure's check of the HSM's own earlier backup, if the HSM's API has that check.
+
+        Raises:
+            GuardError: the HSM doesn't exist, or the folder is not one of its backups.
+        """
         return await super().start(_with_target_as_source(ctx))
 
 
@@ -349,7 +397,14 @@ class RestoreLiving(OfLivingHsm, RestoreHsm):
     """Restore an earlier backup of the HSM into itself."""
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Record the current keys, and name those that the restore will remove."""
+        """Record the HSM's current keys, and what the restore will remove.
+
+        Returns:
+            The number of `keys` and a digest of their `names`; the keys that lose all versions
+            (`lost`) or some (`partly_lost`); and the scopes that couldn't be searched for their
+            consumers (`gaps`). Each list has at most `_MAX_NAMED_KEYS` entries. The result is empty
+            if this principal may not list the keys.
+        """
         facts = await observe_earlier(ctx)
         try:
             names = await ctx.cloud.hsm((await self.hsm(ctx)).uri).key_names()
@@ -367,7 +422,11 @@ class RestoreLiving(OfLivingHsm, RestoreHsm):
         }
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Probe as for any restore. A restore that failed and changed no key may be sent again."""
+        """Check whether the restore took place, as `RestoreHsm.probe` does.
+
+        Where that can't decide, the result is `Absent` if the recorded job has failed and the key
+        names are unchanged, so that the restore may be sent again.
+        """
         probed = await super().probe(_with_target_as_source(ctx))
         if not isinstance(probed, Undecidable) or "names" not in ctx.before:
             return probed
@@ -384,10 +443,20 @@ class RestoreLiving(OfLivingHsm, RestoreHsm):
         return probed
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Start restoring the HSM's own earlier backup, which replaces all its keys and roles.
+
+        Raises:
+            GuardError: the HSM doesn't exist, or the folder is not one of its backups.
+        """
         return await super().start(_with_target_as_source(ctx))
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """List the keys. Without an inventory, compare their count with the journal's count."""
+        """Check the restored keys, and output the names of those that the restore removed.
+
+        Without an inventory, the number of keys must be the one from before the bad restore, if the
+        plan knows it. Otherwise the keys are checked as by `RestoreHsm.verify`. Each scope that
+        couldn't be searched for consumers becomes a manual task.
+        """
         hsm = await self.hsm(ctx)
         outputs = {
             "lost_keys": list(ctx.before.get("lost") or ()),
@@ -406,7 +475,7 @@ class RestoreLiving(OfLivingHsm, RestoreHsm):
         return Verified((finding,), outputs, {"found": count, "expected": expected})
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep the restored keys: the previous content is in the backup that this run took."""
+        """Never undo the restore in a rollback: this run's backup has the previous content."""
         return Kept(
             f"{ctx.target.name} keeps what {ctx.values['folder']} holds. What was there before is"
             " in the backup that this run took: to go back to that, plan again with this run as"

@@ -28,7 +28,11 @@ _RULE: Final = "backup-storage"
 
 
 async def survival_findings(ctx: StepContext) -> list[Finding]:
-    """Return what would make the source's backups unreadable when they are needed."""
+    """Return what would make the source's backups unreadable when they are needed.
+
+    Raises:
+        InputError: the run has no inventory.
+    """
     account = await backup_account(ctx)
     return storage_findings(ctx.source.name, inventory_of(ctx), account, ctx.where.hsm_suffix)
 
@@ -38,7 +42,9 @@ def storage_findings(
 ) -> list[Finding]:
     """Return what would make an HSM's backups unreadable when they are needed.
 
-    `account` is the storage account of the backups; None if it couldn't be read.
+    The findings are about an account that is encrypted with a key of that HSM, an account that
+    would be lost or unreachable with the HSM's region, and backups in the archive tier. `account`
+    is the storage account of the backups; None if it couldn't be read.
     """
     if account is None:
         text = "the storage account of the backups can't be read, so its region and its encryption"

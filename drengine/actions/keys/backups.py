@@ -122,6 +122,7 @@ def judge_backup(
     if not history.was_linked and not could_protect(key):
         return BackupNeed.NO, "SQL doesn't accept such a key"
     if created_ms > history.changed_by_ms:
+        # `changed_by_ms` is the latest time at which the protector can have changed.
         return BackupNeed.NO, "the protector hasn't changed since the key was created"
     if taken_ms is None:
         return BackupNeed.POSSIBLE, "Azure doesn't show when they were taken"
@@ -148,13 +149,20 @@ def judge_backup(
 
 
 def _first_full_backup_ms(backup: KeptBackup, restore_point_ms: int) -> int:
-    """Return how old the full backup can be on which the earliest restore point depends."""
+    """Return the earliest time of the full backup that the oldest restore point can depend on.
+
+    That is up to a week before the restore point, but not before the database was created.
+    """
     database_created_ms = instant_ms(backup.database_created) or 0
     return min(restore_point_ms, max(restore_point_ms - _FULL_BACKUP_MS, database_created_ms))
 
 
 def needed_until(backup: KeptBackup, history: ProtectorHistory) -> str:
-    """Return the UTC time by which Azure has deleted every part of a backup that needs the key."""
+    """Return the UTC time by which Azure has deleted every part of a backup that needs the key.
+
+    A long-term backup has its own expiry date. For point-in-time backups, the time is an upper
+    bound that is counted from the latest possible change of the protector.
+    """
     if backup.until:
         return backup.until
     return utc_seconds(history.changed_by_ms + _OLD_LOG_MS + _FULL_BACKUP_MS + _POINT_IN_TIME_MS)
@@ -205,7 +213,10 @@ class UseRecord:
 
 
 async def _read_retiring_versions(ctx: StepContext, retiring: RetiringVersions) -> list[KeyVersion]:
-    """Return the versions that are retired, with their tags and public parts."""
+    """Return the key versions that the plan retires, with their tags and public parts.
+
+    A version that no longer exists is left out.
+    """
     data = ctx.cloud.hsm(retiring.hsm.uri)
     keys = await each(
         lambda version: data.version(retiring.key, version), sorted(retiring.versions)
@@ -214,7 +225,10 @@ async def _read_retiring_versions(ctx: StepContext, retiring: RetiringVersions) 
 
 
 def _instances_linking(ctx: StepContext, key: KeyVersion) -> set[str]:
-    """Return the ids of the instances that had a version linked when the plan was made."""
+    """Return the ids of the instances that had a version linked when the plan was made.
+
+    The ids are in lower case. A link to the key that names no version counts for every version.
+    """
     endings = (f"/keys/{key.name}/{key.version}".lower(), f"/keys/{key.name}".lower())
     rows = ctx.plan["retiring"]["rows"]
     return {
@@ -233,10 +247,14 @@ class _ProtectorChange:
 
 
 async def _read_change(ctx: StepContext, instance: Instance) -> _ProtectorChange:
-    """Read when an instance got its present protector."""
-    seen = await read_instance_keys(ctx, instance)
-    protector = seen.protector.key_name.lower()
-    rows = [row for row in seen.rows if row.name.lower() == protector]
+    """Return when an instance last changed its protector: as far as known, and at the latest.
+
+    The known time is that of the protector's link or of its last change in the activity log,
+    whichever is later; 0 without either. The latest time is no earlier than the start of that log.
+    """
+    with_keys = await read_instance_keys(ctx, instance)
+    protector = with_keys.protector.key_name.lower()
+    rows = [row for row in with_keys.rows if row.name.lower() == protector]
     linked_ms = max((instant_ms(row.created) or 0 for row in rows), default=0)
     log_begins_ms = ctx.now_ms - _ACTIVITY_LOG_MS
     logged = await ctx.cloud.sql.protector_set(instance.id, utc_seconds(log_begins_ms))
@@ -288,7 +306,11 @@ def _was_linked(ctx: StepContext, instance: Instance, key: KeyVersion) -> bool:
 
 
 def _history_of(ctx: StepContext, backups: _InstanceBackups, key: KeyVersion) -> ProtectorHistory:
-    """Return what an instance and the version's tags show about its time as the protector."""
+    """Return what an instance and the version's tags show about its time as the protector.
+
+    If the instance no longer had the version linked when the plan was made, the time of unlinking
+    in the version's tags limits how late it can have been the protector.
+    """
     known_ms = backups.change.known_ms
     latest_ms = backups.change.latest_ms
     use = UseRecord.of(key)
@@ -302,7 +324,12 @@ def _history_of(ctx: StepContext, backups: _InstanceBackups, key: KeyVersion) ->
 def _backups_with_need(
     ctx: StepContext, backups: _InstanceBackups, keys: Iterable[KeyVersion], wanted: BackupNeed
 ) -> dict[str, Any] | None:
-    """Summarize an instance's backups whose need for any of the versions is `wanted`; or None."""
+    """Summarize an instance's backups whose need for any of the key versions is `wanted`.
+
+    The summary has the `databases`, the reasons (`why`), the latest possible change of the
+    protector (`changed_at`), and `until` when the key is needed. It is None if there is no such
+    backup.
+    """
     databases: set[str] = set()
     reasons: set[str] = set()
     changed_ms = 0
@@ -336,9 +363,12 @@ def _may_have_used(ctx: StepContext, instance: Instance, key: KeyVersion) -> boo
 
 
 def _known_users(ctx: StepContext, users: KeyUsers) -> set[str]:
-    """Return the ids of the instances that use the HSM, or did when the plan was made."""
+    """Return the ids of the instances that use the HSM, or did when the plan was made.
+
+    The ids are in lower case, and include those that the inventory or Resource Graph names.
+    """
     planned = {str(instance).lower() for instance in ctx.plan["retiring"]["instances"]}
-    return planned | users.expected | {seen.instance.id.lower() for seen in users.instances}
+    return planned | users.expected | {running.instance.id.lower() for running in users.instances}
 
 
 async def observe_backups(ctx: StepContext) -> dict[str, Any]:
@@ -357,12 +387,12 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
     keys = await _read_retiring_versions(ctx, retiring)
     users = await planned_users(ctx)
     raise_if_transient(users)
-    unread = _missing_instances(ctx, keys, users)
+    unchecked = _missing_instances(ctx, keys, users)
 
     async def read(instance: Instance) -> _InstanceBackups | None:
         if instance.is_stopped:
             why = f"it is stopped; to start it: {start_command(instance.id)}"
-            unread.append(_unread_owner(instance.name, why))
+            unchecked.append(_unread_owner(instance.name, why))
             return None
         try:
             return await _read_backups(ctx, instance, users)
@@ -370,7 +400,7 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
             if error.transient:
                 raise
             # This blocks a deletion, but doesn't keep a compromised key from being disabled.
-            unread.append(_unread_owner(instance.name, gap_text(error)))
+            unchecked.append(_unread_owner(instance.name, gap_text(error)))
             return None
 
     instances = [
@@ -382,11 +412,11 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
     certain = [_backups_with_need(ctx, backups, keys, BackupNeed.CERTAIN) for backups in checked]
     possible = [_backups_with_need(ctx, backups, keys, BackupNeed.POSSIBLE) for backups in checked]
     if any(could_protect(key) for key in keys):
-        unread += await _find_unchecked_backups(ctx, keys, users)
+        unchecked += await _find_unchecked_backups(ctx, keys, users)
     return {
         "instances": list(filter(None, certain)),
         "unknown": list(filter(None, possible)),
-        "unread": sorted(unread, key=itemgetter("instance")),
+        "unread": sorted(unchecked, key=itemgetter("instance")),
         "checked": sorted(backups.instance.name for backups in checked),
     }
 
@@ -394,18 +424,28 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
 def _missing_instances(
     ctx: StepContext, keys: Sequence[KeyVersion], users: KeyUsers
 ) -> list[dict[str, str]]:
-    """Return the former consumers that were not found: long-term backups outlive an instance."""
-    until: dict[str, str] = {}
+    """Return the instances that may have used the keys, but that Azure no longer lists.
+
+    Their long-term backups may outlive them, and can't be checked. They are the known consumers of
+    the HSM, and the instances that a version's tags name while those say that backups still need
+    it. In an entry, `until` is the date from the tags; empty if there is none.
+    """
+    needed_until_by_name: dict[str, str] = {}
     if any(could_protect(key) or _instances_linking(ctx, key) for key in keys):
         gone = _known_users(ctx, users) - {instance.id.lower() for instance in users.listed}
-        until = {short_name(instance): "" for instance in gone}
+        needed_until_by_name = {short_name(instance): "" for instance in gone}
     listed = {instance.name.lower() for instance in users.listed}
     for use in filter(None, map(UseRecord.of, keys)):
         if use.needed_until > utc_seconds(ctx.now_ms):
             for name in use.instances - listed:
-                until[name] = max(until.get(name, ""), use.needed_until)
+                needed_until_by_name[name] = max(
+                    needed_until_by_name.get(name, ""), use.needed_until
+                )
     why = "the instance was not found"
-    return [{"instance": name, "until": until[name], "why": why} for name in until]
+    return [
+        {"instance": name, "until": needed_until_by_name[name], "why": why}
+        for name in needed_until_by_name
+    ]
 
 
 async def _find_unchecked_backups(
@@ -425,8 +465,11 @@ async def _find_unchecked_backups(
         for name in server_names
     ]
     places = {
-        (part_of_id(seen.instance.id, "subscriptions").lower(), region_key(seen.instance.location))
-        for seen in users.instances
+        (
+            part_of_id(running.instance.id, "subscriptions").lower(),
+            region_key(running.instance.location),
+        )
+        for running in users.instances
     }
     by_place = await each(partial(_find_deleted_instances, ctx, keys, users), sorted(places))
     return [*servers, *chain.from_iterable(by_place)]
@@ -437,7 +480,8 @@ async def _find_deleted_instances(
 ) -> list[dict[str, str]]:
     """Return the deleted instances in a subscription and region whose backups may need a key.
 
-    If the backups can't be listed completely, the result names the region, too.
+    `place` is (subscription, region). If the long-term backups there can't be listed completely,
+    the result also has an entry for the region. A transient error is raised.
     """
     subscription, region = place
     try:
@@ -470,12 +514,17 @@ def _may_need(backups: Sequence[KeptBackup], keys: Sequence[KeyVersion], now_ms:
 
 
 def _unread_owner(owner: str, why: str) -> dict[str, str]:
-    """Return an instance, server or region whose backups can't be checked, as `unread` lists it."""
+    """Return the entry for an instance, server or region whose backups can't be checked."""
     return {"instance": owner, "until": "", "why": why}
 
 
 async def _find_outdated_records(ctx: StepContext) -> list[tuple[KeyVersion, UseRecord]]:
-    """Return each linked version whose tags are missing or outdated, with its new record."""
+    """Return each retiring version whose tags must be written, with the record to write.
+
+    Only versions that were linked when the plan was made count. The record names their instances,
+    and says until when backups may need the version. It keeps the instances of an existing record,
+    and never shortens its date.
+    """
     retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     users = await planned_users(ctx)
     linked_ids = {str(row["instance"]).lower() for row in ctx.plan["retiring"]["rows"]}
@@ -487,20 +536,22 @@ async def _find_outdated_records(ctx: StepContext) -> list[tuple[KeyVersion, Use
         old = UseRecord.of(key)
         if not linked:
             continue
-        of_linked = [backups for backups in all_backups if backups.instance.id.lower() in linked]
-        changed_ms = max((backups.change.known_ms for backups in of_linked), default=0)
-        ends = [_last_needed_at(ctx, backups, key) for backups in of_linked]
-        if len(of_linked) < len(linked):
+        linked_backups = [
+            backups for backups in all_backups if backups.instance.id.lower() in linked
+        ]
+        changed_ms = max((backups.change.known_ms for backups in linked_backups), default=0)
+        needed_until_dates = [_last_needed_at(ctx, backups, key) for backups in linked_backups]
+        if len(linked_backups) < len(linked):
             # An instance was deleted since the plan was made, so its backups can't be listed.
-            ends.append(utc_seconds(ctx.now_ms + _LONG_TERM_MS))
+            needed_until_dates.append(utc_seconds(ctx.now_ms + _LONG_TERM_MS))
         names = frozenset(map(short_name, linked))
         if old is not None:
             names |= old.instances
-            ends.append(old.needed_until)
+            needed_until_dates.append(old.needed_until)
         new = UseRecord(
             instances=names,
             unlinked_ms=max(ctx.now_ms, changed_ms, 1000 * (key.created or 0)),
-            needed_until=max(ends, default=""),
+            needed_until=max(needed_until_dates, default=""),
         )
         if not _is_up_to_date(old, new, changed_ms):
             records.append((key, new))
@@ -544,14 +595,16 @@ class RecordUse(Action):
     stays = "the tags do no harm, and still say which backups need the key"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return `Present` if the tags of every linked, retiring version are up to date."""
         outdated = await _find_outdated_records(ctx)
         return Absent(f"{len(outdated)} are left") if outdated else Present({}, "all are recorded")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Put the new tags into the intent, so that the journal has the record, too."""
+        """Return version -> the tags to write, which the journal then records with the request."""
         return {"tags": {key.version: use.tags for key, use in await _find_outdated_records(ctx)}}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Write the tags that `before` chose, keeping each version's other tags."""
         retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         wanted = _tags_to_write(ctx)
         for key in await _read_retiring_versions(ctx, retiring):
@@ -561,6 +614,7 @@ class RecordUse(Action):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block until each version has the tags that `before` chose; report when the need ends."""
         keys = await _read_retiring_versions(ctx, RetiringVersions.of(ctx, ctx.plan["retiring"]))
         rule = "key-record"
         untagged = [
@@ -589,7 +643,7 @@ class RecordUse(Action):
 
 
 def _tags_to_write(ctx: StepContext) -> Mapping[str, Mapping[str, str]]:
-    """Return version -> the tags that the step's intent has for it."""
+    """Return key version -> the tags that `RecordUse.before` chose for it; empty before that."""
     return ctx.before.get("tags") or {}
 
 

@@ -34,7 +34,10 @@ _STAYS: Final = "databases may be encrypted with the new version already"
 
 
 async def _find_new_version(ctx: StepContext, retiring: RetiringVersions) -> KeyVersion | None:
-    """Return the newest usable version; None if there is none, or if it is being retired."""
+    """Return the key's newest usable version, which replaces the retiring ones.
+
+    The result is None if no version is usable, or if the newest usable one is itself being retired.
+    """
     versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
     usable = [key for key in versions if not why_unusable(key, ctx.now_ms)]
     newest = max(reversed(usable), key=lambda key: key.created or 0, default=None)
@@ -44,7 +47,11 @@ async def _find_new_version(ctx: StepContext, retiring: RetiringVersions) -> Key
 
 
 async def _until_replicated_ms(ctx: StepContext, key: KeyVersion) -> int:
-    """Return how long a second region may still lack a version; 0 if the HSM has one region."""
+    """Return how long a second region may still lack a new version; 0 if the HSM has one region.
+
+    Raises:
+        GuardError: the HSM doesn't exist.
+    """
     hsm = await read_existing_hsm(ctx)
     left_ms = 1000 * (key.created or 0) + REPLICATED_MS - ctx.now_ms
     return max(left_ms, 0) if hsm.regions else 0
@@ -63,6 +70,7 @@ class NewVersion(Action):
         if new := await _find_new_version(ctx, RetiringVersions.of(ctx, ctx.plan["retiring"])):
             return Present({}, f"there is the version {new.version}")
         use = await observe_use(ctx)
+        # No instance and no other consumer needs a retiring version.
         if not (use["protects"] or use["consumers"]):
             return Present({}, "nothing needs one")
         return Absent("no version stays")
@@ -91,7 +99,11 @@ class NewVersion(Action):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read the new version, and wait until each region of the HSM has it."""
+        """Read the new version, and wait until each region of the HSM has it.
+
+        If there is no new version, the step blocks after a request. It passes if no request was
+        sent, because `probe` then found that nothing needs one.
+        """
         if new := await _find_new_version(ctx, RetiringVersions.of(ctx, ctx.plan["retiring"])):
             text = f"the new version is {new.version}"
             if new.exp is not None:
@@ -123,6 +135,11 @@ class ReplaceProtector(Action):
 
     async def _next_request(self, ctx: StepContext) -> JsonObject:
         """Return the next link or switch; empty if no member's protector is being retired.
+
+        The result has the `instance` and the `name` of the new version's link. With `link`, the id
+        of that version, the request is to link it: every member gets the link before any is
+        switched. Otherwise it is to set the protector, and `rotates` says that this turns automatic
+        rotation off.
 
         Raises:
             GuardError: the key has no new version.
@@ -156,8 +173,8 @@ class ReplaceProtector(Action):
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Check whether a request is left, and whether its instance is busy."""
-        if known := await probe_recorded_operation(ctx, self):
-            return known
+        if probed := await probe_recorded_operation(ctx, self):
+            return probed
         request = await self._next_request(ctx)
         if not request:
             return Present({}, "no member needs what goes")
@@ -166,10 +183,15 @@ class ReplaceProtector(Action):
         return Absent(f"{short_name(request['instance'])} still needs what goes")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Record the key that is linked next, or that becomes the protector."""
+        """Choose the next link or switch of a protector; return nothing if none is left.
+
+        Raises:
+            GuardError: a protector is being retired, but the key has no new version.
+        """
         return await self._next_request(ctx)
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Send the request that `before` chose, if any: link the new version, or switch to it."""
         request = ctx.before
         if not request:
             return {}
@@ -178,6 +200,10 @@ class ReplaceProtector(Action):
         return await ctx.cloud.sql.put_protector(request["instance"], request["name"])
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block until the last request has taken effect, and ask for another if one is left.
+
+        Warn if a switch has turned off the automatic rotation of a protector.
+        """
         request = await self._next_request(ctx)
         name = ctx.values["group"]["name"]
         if request and request == ctx.before:

@@ -57,8 +57,9 @@ _LONGEST_MS: Final = 366 * 86_400_000
 async def _find_rows(
     ctx: StepContext, planned: Sequence[JsonObject], *, linked: bool
 ) -> dict[int, JsonObject]:
-    """Return index -> row for the planned key rows that are linked now, or for those that aren't.
+    """Return the planned key links that exist now if `linked` is true, or else the missing ones.
 
+    A row is one key's link on one instance. The result is keyed by the row's index in `planned`.
     The rows of an instance that no longer exists are in neither result.
     """
     instances = sorted({str(row["instance"]) for row in planned})
@@ -78,13 +79,17 @@ async def _find_rows(
 
 
 def _standby_rows(ctx: StepContext) -> list[JsonObject]:
+    """Return the planned links of instances to the standby HSMs' copies of the retiring key."""
     return [row for standby in _planned_standbys(ctx) for row in standby["rows"]]
 
 
 async def _change_rows(
     ctx: StepContext, rows: Iterable[JsonObject], *, links: bool
 ) -> Operation | JsonObject:
-    """Link or unlink key rows, and return the last operation. Each instance gets one at a time.
+    """Link the keys in `rows` to their instances if `links` is true, or else unlink them.
+
+    The instances are changed concurrently, and each gets one request at a time. The result is the
+    last instance's last operation; empty if there are no rows.
 
     Raises:
         DrError: an instance refused, or did not respond. The others have had their requests.
@@ -125,11 +130,12 @@ class ChangeLinks(Action):
         return _standby_rows(ctx) if self.of_standbys else ctx.plan["retiring"]["rows"]
 
     async def _pending_rows(self, ctx: StepContext) -> dict[int, JsonObject]:
+        """Return the planned key links that this action has yet to create or remove, by index."""
         return await _find_rows(ctx, self._planned_rows(ctx), linked=not self.links)
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await probe_recorded_operation(ctx, self):
-            return known
+        if probed := await probe_recorded_operation(ctx, self):
+            return probed
         pending = await self._pending_rows(ctx)
         return Absent(f"{len(pending)} are left") if pending else Present({}, "all are done")
 
@@ -140,11 +146,13 @@ class ChangeLinks(Action):
         return {"rows": sorted(last_of_instance.values())[:AT_ONCE]}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Link or unlink the keys that `before` chose, at most one on each instance."""
         planned = self._planned_rows(ctx)
         rows = [planned[index] for index in ctx.before["rows"]]
         return await _change_rows(ctx, rows, links=self.links)
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block until the last round's changes are listed; ask for another round if any remain."""
         pending = await self._pending_rows(ctx)
         state = "linked" if self.links else "unlinked"
         if unchanged := [
@@ -165,7 +173,10 @@ class ChangeLinks(Action):
         return Verified((ok("key-links", text),), more=bool(pending))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Allow an unlinked key to be linked again, unless it is compromised."""
+        """Return None if a rollback may link the key again, or else the reason why it doesn't.
+
+        It never undoes a linking, and never links a compromised key again.
+        """
         if self.links:
             return Kept("it was linked before this run, too")
         return Kept(_COMPROMISED) if ctx.inputs.get("compromised") else None
@@ -182,6 +193,7 @@ class ChangeLinks(Action):
         return (ok("key-links", "every row is linked again"),)
 
     def manual(self, ctx: StepContext) -> str:
+        """Return the az commands for the current round's links, or for all if none was chosen."""
         verb = "create" if self.links else "delete"
         planned = self._planned_rows(ctx)
         rows = [planned[index] for index in ctx.before.get("rows") or range(len(planned))]
@@ -211,7 +223,10 @@ class SetEnabled(Action):
     enables: bool = False
 
     async def _pending_versions(self, ctx: StepContext) -> list[str]:
-        """Return the planned versions that this action has yet to enable or disable."""
+        """Return the ids of the versions that this action has yet to enable or disable.
+
+        Only retiring versions that were enabled when the plan was made are ever changed.
+        """
         retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         planned = ctx.plan["retiring"]["versions"]
         were_enabled = {str(version["version"]) for version in planned if version["enabled"]}
@@ -240,7 +255,10 @@ class SetEnabled(Action):
         return Verified((ok("key-state", f"every version is {state}"),))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Allow disabled versions to be enabled again, unless the key is compromised or deleted."""
+        """Return None if a rollback may enable the versions again, or else the reason why not.
+
+        It never undoes an enabling, and never enables a key that is compromised or deleted.
+        """
         if self.enables:
             return Kept("it was enabled before this run, too")
         if ctx.inputs.get("compromised"):
@@ -250,6 +268,7 @@ class SetEnabled(Action):
         return None if key_versions else Kept("the key is deleted")
 
     async def undo(self, ctx: StepContext) -> Operation | JsonObject:
+        """Enable the retiring versions again that were enabled when the plan was made."""
         return await ENABLE.start(ctx)
 
     async def verify_undone(self, ctx: StepContext) -> Findings:
@@ -261,6 +280,7 @@ class SetEnabled(Action):
         return (ok("key-state", "every version is enabled again"),)
 
     def _command(self, ctx: StepContext, enabled: str) -> str:
+        """Return the az commands that set `--enabled` on the versions enabled at plan time."""
         plan = ctx.plan["retiring"]
         return "\n".join(
             command(
@@ -279,10 +299,16 @@ class WatchConsumers(Action):
     """Watch the HSM's consumers while the key is disabled, and end at once if one loses its key."""
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Record when the watch begins. Nothing is sent."""
         return {"since": ctx.now_ms}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Check whether a database or a consumer lacks its key. The output `lost` names them."""
+        """Keep blocking until the watch is over, unless a database or consumer lacks its key.
+
+        In that case the step passes at once, and names them in the output `lost`, so that later
+        steps can enable the key again. Otherwise `lost` is empty. Scopes that can't be read cause a
+        warning.
+        """
         losses = await find_lost(ctx)
         if lost := losses.lost:
             finding = ok("watch", f"lost without the key: {format_names(lost)}")
@@ -306,10 +332,11 @@ class WatchConsumers(Action):
 
 
 def _watch_ms(ctx: StepContext) -> int:
-    """Return how long to watch; before a deletion, until the activity log has caught up.
+    """Return how long to watch: `watch_ms`, but before a deletion at least the log's delay.
 
-    Only that log shows when a key that was linked long ago became the protector. Without its entry,
-    backups that need the retired key would seem to be from long after the last change.
+    Only the activity log shows when a key that was linked long ago became the protector. Without
+    its entry, backups that need the retired key would seem to be from long after the last change.
+    The minimum doesn't apply if no managed instance uses the HSM.
     """
     requested_ms = int(ctx.values["watch_ms"])
     if ctx.inputs.get("delete") and ctx.plan["retiring"]["instances"]:
@@ -321,13 +348,18 @@ class CheckRetired(ReadAction):
     """Check that the retiring versions are unlinked and disabled."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Block if a consumer lost its key, or if a version is still enabled or linked."""
+        """Block if a consumer lost its key, or if a version is still enabled or linked.
+
+        Otherwise pass, with manual tasks for the standby HSMs and for each scope that couldn't be
+        searched for consumers.
+        """
         retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         key_versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
         enabled = [
             key.version for key in key_versions if key.version in retiring.versions and key.enabled
         ]
         linked = await _find_rows(ctx, ctx.plan["retiring"]["rows"], linked=True)
+        # `lost` is the watch step's output: the databases and consumers that lacked their key.
         if lost := str(ctx.values["lost"] or ""):
             text = (
                 f"NOT RETIRED: {lost} lost its key meanwhile;"
@@ -370,6 +402,7 @@ class DeleteKey(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return `Present` if the HSM lists no version of the key, whoever deleted it."""
         retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         key_versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
         return (
@@ -379,6 +412,7 @@ class DeleteKey(Action):
         )
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Soft-delete the key, and output `until` when it can be recovered."""
         retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         return {"until": await ctx.cloud.hsm(retiring.hsm.uri).delete_key(retiring.key)}
 
@@ -391,7 +425,7 @@ class DeleteKey(Action):
         return Verified((ok("key-deleted", text),))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep the key deleted: recovering it takes a role that this run doesn't need."""
+        """Never recover the key in a rollback: that takes a role that this run doesn't need."""
         return Kept(
             command(
                 "it is deleted. A Crypto Officer can recover it: az keyvault key recover"
@@ -438,7 +472,11 @@ async def _enabled_versions(ctx: StepContext, standby: Mapping[str, Any]) -> lis
 
 
 async def observe_standby_use(ctx: StepContext) -> dict[str, Any]:
-    """Which consumers need the retiring versions on each standby, and what could not be read?"""
+    """Find what still needs the retiring versions on each standby HSM that the run changes.
+
+    For each standby, `users` names the instances and other consumers, and `unread` the scopes that
+    couldn't be checked.
+    """
 
     async def of_standby(standby: Mapping[str, Any]) -> dict[str, Any]:
         retiring = _retiring_on(ctx, standby)
@@ -475,7 +513,12 @@ async def _find_standby_tasks(ctx: StepContext) -> list[str]:
 def _standby_tasks(
     ctx: StepContext, standby: Mapping[str, Any], enabled: list[str] | None
 ) -> Iterator[str]:
-    """Yield the manual tasks for a standby. `enabled` is None if the standby can't be read."""
+    """Yield the manual tasks that a key's retirement leaves for one standby HSM.
+
+    If the standby has taken over, the task is to retire the key there, too. Otherwise the tasks are
+    to disable the versions that may still be enabled, and to refresh the standby. `enabled` has the
+    retired versions that are enabled on it; None if it can't be read.
+    """
     name = standby["name"]
     key = ctx.plan["retiring"]["key"]
     if standby["in_use"]:
@@ -510,13 +553,14 @@ def _standby_tasks(
 class DisableOnStandbys(Action):
     """Disable the retired versions of a compromised key on each standby, which has the same key.
 
-    A standby that can't be read, or that is in use, never keeps the key enabled on the HSM itself:
-    it becomes a manual task. Source: PATCH /keys/{name}/{version}.
+    A standby that can't be read, or that has taken over, becomes a manual task, and doesn't block
+    the retirement on the production HSM. Source: PATCH /keys/{name}/{version}.
     """
 
     stays = "the key is compromised, and stays disabled on the standbys"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return `Present` unless a standby that can be read has a retired version enabled."""
         if any(
             await each(lambda standby: _enabled_versions(ctx, standby), _standbys_to_change(ctx))
         ):
@@ -524,6 +568,8 @@ class DisableOnStandbys(Action):
         return Present({}, "no standby that can be read has it enabled")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Disable the retired versions on each standby, skipping those that can't be read."""
+
         async def disable(standby: Mapping[str, Any]) -> None:
             retiring = _retiring_on(ctx, standby)
             for version in await _enabled_versions(ctx, standby) or ():
@@ -535,6 +581,7 @@ class DisableOnStandbys(Action):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block while a standby has a retired version enabled; warn of one that can't be read."""
         findings = []
         rule = "standby-key"
         for standby in _standbys_to_change(ctx):

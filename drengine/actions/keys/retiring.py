@@ -54,6 +54,10 @@ _PADDING: Final = ' \t",;'
 async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
     """Find the versions of a key to retire, and the instances that have them linked.
 
+    In the result, `whole` says whether the key itself is retired, and not only versions of it.
+    `rows` are the links to those versions, `linked` the names of their instances, and `instances`
+    the ids of all running instances that use the HSM. `standbys` describes the HSM's standbys.
+
     Raises:
         InputError: the HSM has no such key, the key has no such version, or the plan would delete a
             key of which some versions stay.
@@ -109,7 +113,7 @@ async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
         "validity_seconds": validity_seconds,
         "versions": planned_versions,
         "rows": rows,
-        "instances": [seen.instance.id for seen in users.instances],
+        "instances": [running.instance.id for running in users.instances],
         "linked": sorted({short_name(row["instance"]) for row in rows}),
         "standbys": await _discover_standbys(ctx, retiring, standbys),
     }
@@ -146,13 +150,13 @@ def _linked_rows(retiring: RetiringVersions, users: KeyUsers) -> list[dict[str, 
     """Return the key rows through which instances have the retiring versions linked."""
     return [
         {
-            "instance": seen.instance.id,
+            "instance": running.instance.id,
             "name": row.name,
             "uri": row.uri,
             "thumbprint": row.thumbprint.upper(),
         }
-        for seen in users.instances
-        for row in seen.rows
+        for running in users.instances
+        for row in running.rows
         if retiring.has(row.uri)
     ]
 
@@ -165,15 +169,15 @@ async def _find_standbys(
     Azure may not list a standby for this principal. It is then found by its name, from the
     inventory or from the keys that the instances have linked.
     """
-    uris = [row.uri for seen in users.instances for row in seen.rows]
+    uris = [row.uri for running in users.instances for row in running.rows]
     hosts = {urlsplit(uri).hostname or "" for uri in uris if not retiring.hsm.holds(uri)}
     names = {host.partition(".")[0] for host in hosts if host.endswith(ctx.where.hsm_suffix)}
     names |= recorded_standbys(inventory_if_any(ctx)).keys()
-    unknown: dict[str, str] = {}
+    unreadable: dict[str, str] = {}
     try:
         await ctx.cloud.hsms.locate(sorted(names), standbys_of=retiring.hsm.name)
     except AzureError as error:  # this must not keep a compromised key enabled
-        unknown["an HSM in another subscription"] = gap_text(error)
+        unreadable["an HSM in another subscription"] = gap_text(error)
     hsms = list(await ctx.cloud.hsms.all())
     for name in sorted(names):
         if find_named(hsms, name) is not None:
@@ -182,14 +186,18 @@ async def _find_standbys(
         if trace.live:
             hsms.append(trace.live)
         elif trace.why_unknown:
-            unknown[name] = trace.why_unknown
-    return standbys_for(retiring.hsm.name, hsms), unknown
+            unreadable[name] = trace.why_unknown
+    return standbys_for(retiring.hsm.name, hsms), unreadable
 
 
 async def _discover_standbys(
     ctx: StepContext, retiring: RetiringVersions, standbys: Sequence[HsmResource]
 ) -> list[dict[str, Any]]:
-    """Describe each standby and, for a compromised key, what is retired on it."""
+    """Describe each standby HSM and, for a compromised key, what is retired on it.
+
+    `in_use` means that the standby isn't tagged as ready, as after a takeover. `versions` and their
+    links (`rows`) are empty for such a standby, and unless the key is compromised (`replaced`).
+    """
 
     async def of_standby(hsm: HsmResource) -> dict[str, Any]:
         tags = standby_of(hsm)
@@ -197,9 +205,16 @@ async def _discover_standbys(
         standby = {"name": hsm.name, "resource_group": hsm.resource_group, "in_use": in_use}
         if in_use or not ctx.values.get("replaced"):
             return {**standby, "versions": [], "newest": "", "rows": []}
-        copy = await _find_same_material(ctx, retiring, NamedHsm(hsm.name, ctx.where.hsm_suffix))
-        rows = _linked_rows(copy, await find_users(ctx.cloud, ctx.where, hsm.name))
-        return {**standby, "versions": sorted(copy.versions), "newest": copy.newest, "rows": rows}
+        on_standby = await _find_same_material(
+            ctx, retiring, NamedHsm(hsm.name, ctx.where.hsm_suffix)
+        )
+        rows = _linked_rows(on_standby, await find_users(ctx.cloud, ctx.where, hsm.name))
+        return {
+            **standby,
+            "versions": sorted(on_standby.versions),
+            "newest": on_standby.newest,
+            "rows": rows,
+        }
 
     return await each(of_standby, standbys)
 
@@ -207,9 +222,10 @@ async def _discover_standbys(
 async def _find_same_material(
     ctx: StepContext, retiring: RetiringVersions, standby: NamedHsm
 ) -> RetiringVersions:
-    """Return the versions on a standby that have the key material of the retired ones.
+    """Return the versions to retire on a standby: those with the retired key material.
 
-    A restore keeps version ids, so these count even if the standby can't be read.
+    These are the same version ids, which a restore keeps, and any other version of the key there
+    with the same public key. If the standby can't be read, only the same ids are returned.
     """
 
     async def digests(hsm: NamedHsm, versions: Iterable[str]) -> dict[str, str]:
@@ -224,20 +240,23 @@ async def _find_same_material(
         )
     except AzureError:
         return replace(retiring, hsm=standby)
-    retired: set[str] = set()
+    retired_digests: set[str] = set()
     if other_digests:
-        retired = set((await digests(retiring.hsm, retiring.versions)).values()) - {""}
-    same_material = {version for version, digest in other_digests.items() if digest in retired}
+        retired_digests = set((await digests(retiring.hsm, retiring.versions)).values()) - {""}
+    same_material = {
+        version for version, digest in other_digests.items() if digest in retired_digests
+    }
     newest = RetiringVersions.newest_of(on_standby)
     return replace(retiring, hsm=standby, versions=retiring.versions | same_material, newest=newest)
 
 
 async def planned_users(ctx: StepContext) -> KeyUsers:
-    """Return the present consumers of the HSM that has the retiring key.
+    """Search for the present consumers of the HSM that has the retiring key.
 
     Raises:
-        AzureError: an instance of the plan can't be read. No one may accept that as an unchecked
-            scope: the instance's protector and backups must be checked.
+        AzureError: the network or throttling interrupted the search, or an instance of the plan
+            can't be read. No one may accept that as an unchecked scope: the instance's protector
+            and backups must be checked.
     """
     users = await users_of(ctx, RetiringVersions.of(ctx, ctx.plan["retiring"]).hsm, roles=False)
     for instance in ctx.plan["retiring"]["instances"]:
@@ -270,8 +289,10 @@ class ConsumerLosses:
 async def find_lost(ctx: StepContext) -> ConsumerLosses:
     """Return the databases and consumers that lack their key while the versions are disabled.
 
-    The instances of the plan are read first: they must not wait for a search of the tenant. A scope
-    that this search can't read doesn't end the watch.
+    Any inaccessible database of the HSM's instances and servers counts, whichever key it needs.
+    Other consumers count if they use a retiring version. The instances of the plan are read first:
+    if they have such databases, those are returned without waiting for a search of the tenant. A
+    scope that the search can't read is listed in `unread`, and doesn't end the watch.
     """
     retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     planned = ctx.plan["retiring"]["instances"]
@@ -281,19 +302,24 @@ async def find_lost(ctx: StepContext) -> ConsumerLosses:
     users = await find_users(ctx.cloud, ctx.where, retiring.hsm.name)
     if not retiring.whole:  # a compromised key has a new version by now
         retiring = replace(retiring, newest=RetiringVersions.newest_of(existing))
-    unplanned = [seen.instance.id for seen in users.instances if seen.instance.id not in planned]
+    unplanned = [
+        running.instance.id for running in users.instances if running.instance.id not in planned
+    ]
     with_known_key = [consumer for consumer in users.consumers if "/keys/" in consumer.key_uri]
     # A consumer whose key is unknown was cleared by its roles, before the key was disabled.
-    using = consumers_of(retiring, replace(users, consumers=tuple(with_known_key)))
+    other_consumers = consumers_of(retiring, replace(users, consumers=tuple(with_known_key)))
     on_unplanned = await find_inaccessible(ctx, unplanned)
     on_servers = await _read_server_losses(ctx, users)
     return ConsumerLosses(
-        [*on_unplanned, *on_servers.lost, *using], [*users.unread, *on_servers.unread]
+        [*on_unplanned, *on_servers.lost, *other_consumers], [*users.unread, *on_servers.unread]
     )
 
 
 async def _read_server_losses(ctx: StepContext, users: KeyUsers) -> ConsumerLosses:
-    """Return the inaccessible databases of the SQL Database servers that use the HSM."""
+    """Return the inaccessible databases of the SQL Database servers that use the HSM.
+
+    A server whose databases can't be listed is reported in `unread`. A transient error is raised.
+    """
     unread: list[str] = []
 
     async def of_server(server: Consumer) -> list[str]:
@@ -332,7 +358,11 @@ async def observe_retiring(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_gaps(ctx: StepContext) -> dict[str, Any]:
-    """Which unchecked scopes may hide a consumer of the key? An approval accepts exactly these."""
+    """Return as `gaps` the scopes that couldn't be checked, and may hide a consumer of the key.
+
+    An approval accepts exactly these. If the plan retires no key, they are the scopes for all keys
+    of the target HSM.
+    """
     key = (ctx.plan.get("retiring") or {}).get("key")
     if not key:
         return {"gaps": list((await users_of(ctx, ctx.target)).gaps)}
@@ -344,7 +374,11 @@ async def observe_gaps(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_state(ctx: StepContext) -> dict[str, Any]:
-    """Which of the versions are enabled, and would SQL refuse the size of a needed new version?"""
+    """Return whether each retiring version is enabled, and whether SQL would refuse a new one.
+
+    A new version gets the size of the newest one. `unfit_bits` is that size if SQL doesn't accept
+    it and an instance needs a retiring version; otherwise it is 0.
+    """
     retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     data = ctx.cloud.hsm(retiring.hsm.uri)
     existing, newest = await gather(data.versions(retiring.key), data.newest(retiring.key))
@@ -359,7 +393,20 @@ async def observe_state(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_use(ctx: StepContext) -> dict[str, Any]:
-    """Which instances have the versions linked, and which instances and consumers need them?"""
+    """Find the instances and other consumers that still use the retiring versions.
+
+    Returns:
+        `newer`: if the whole key is retired, its versions that the plan lacks.
+        `newest_goes`: whether the newest version is retired, although the key stays.
+        `linked`: the instances that have a retiring version linked.
+        `protects`: the instances that need one, as their own protector or their partner's.
+        `consumers`: the other consumers that use one.
+        `inaccessible`: the inaccessible databases of the HSM's instances and servers.
+        `stranded`, if any: consumers of the key that are still on a lost predecessor of the HSM.
+
+    Raises:
+        AzureError: the search was interrupted, or an instance of the plan can't be read.
+    """
     retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     existing, users = await gather(
         ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key), planned_users(ctx)
@@ -369,8 +416,12 @@ async def observe_use(ctx: StepContext) -> dict[str, Any]:
     if users.named or any("/keys/" not in consumer.key_uri for consumer in users.consumers):
         # Only its roles can show that a consumer with an unknown key doesn't use this one.
         users = await with_roles_of(ctx, retiring.hsm, users, [retiring.key])
-    linked = [seen for seen in users.instances if any(retiring.has(row.uri) for row in seen.rows)]
-    inaccessible = await find_inaccessible(ctx, [seen.instance.id for seen in users.instances])
+    linked = [
+        running for running in users.instances if any(retiring.has(row.uri) for row in running.rows)
+    ]
+    inaccessible = await find_inaccessible(
+        ctx, [running.instance.id for running in users.instances]
+    )
     versions = {version.version for version in existing}
     on_predecessors = await find_on_lost_predecessors(
         ctx,
@@ -390,7 +441,7 @@ async def observe_use(ctx: StepContext) -> dict[str, Any]:
         "key": retiring.key,
         "newer": newer,
         "newest_goes": not retiring.whole and retiring.newest in retiring.versions,
-        "linked": sorted(seen.instance.name for seen in linked),
+        "linked": sorted(running.instance.name for running in linked),
         "protects": await instances_needing(ctx, retiring, users),
         "consumers": consumers_of(retiring, users),
         "inaccessible": inaccessible + (await _read_server_losses(ctx, users)).lost,
@@ -401,9 +452,17 @@ async def observe_use(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_logs(ctx: StepContext) -> dict[str, Any]:
-    """Which transaction logs need the key, by the delivered output of `sys.dm_db_log_info`?
+    """Find the transaction logs that need the key, in the submitted `sys.dm_db_log_info` output.
 
     A log that was written before the protector changed still needs the old one.
+
+    Returns:
+        `given`: whether a person has submitted the output. If not, only `needed` follows.
+        `needed`: whether the output is required, because instances had the key linked.
+        `read`, `has_thumbprints`: how many databases it covers, and whether it has any thumbprint.
+        `cut`: the rows that are incomplete.
+        `missing`: the instances that had the key linked, and that the output lacks.
+        `against`: the databases whose log has the thumbprint of a retiring version.
     """
     plan = ctx.plan["retiring"]
     delivered = [
@@ -411,29 +470,33 @@ async def observe_logs(ctx: StepContext) -> dict[str, Any]:
         for outputs in ctx.outputs.values()
         if "sha256" in outputs and "size" in outputs
     ]
-    retired = {str(row["thumbprint"]) for row in plan["rows"]}
+    retired_thumbprints = {str(row["thumbprint"]) for row in plan["rows"]}
     instances = {str(name).lower() for name in plan["linked"]}
     if not delivered:
-        return {"given": False, "needed": bool(retired)}
+        return {"given": False, "needed": bool(retired_thumbprints)}
     lines = decode_output(ctx.objects.get_object(str(delivered[-1]))).splitlines()
     rows = [row for row in _join_broken_rows(lines) if _ROW_BEGINS.match(row)]
     by_database = _parse_thumbprints(rows)
     covered_instances = {name.partition("/")[0] for name in by_database}
     return {
         "given": True,
-        "needed": bool(retired),
+        "needed": bool(retired_thumbprints),
         "read": len(by_database),
         "has_thumbprints": any(by_database.values()),
         "cut": [row for row in rows if not _ROW_ENDS.search(row)],
         "missing": sorted(instances - covered_instances),
         "against": sorted(
-            name for name, thumbprints in by_database.items() if retired & thumbprints
+            name for name, thumbprints in by_database.items() if retired_thumbprints & thumbprints
         ),
     }
 
 
 def _parse_thumbprints(rows: Sequence[str]) -> Mapping[str, set[str]]:
-    """Return the thumbprints of each database; a row is `HOST/DATABASE|THUMBPRINT`."""
+    """Return `instance/database` -> its thumbprints, from rows `HOST/DATABASE|THUMBPRINT`.
+
+    The instance is the host's first label, in lower case. A row without a valid thumbprint adds its
+    database, but no thumbprint.
+    """
     by_database: dict[str, set[str]] = {}
     for row in rows:
         host_and_database, _, thumbprint = row.rpartition("|")

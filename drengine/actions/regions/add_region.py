@@ -58,7 +58,11 @@ _WRITE_PERMISSION: Final = "Microsoft.KeyVault/managedHSMs/write"
 
 
 async def observe_extension(ctx: StepContext) -> dict[str, Any]:
-    """Read whether the HSM can be extended to the region, and which regions it already has."""
+    """Read whether the HSM can be extended to the region, and which regions it already has.
+
+    If the HSM isn't found, the result only says whether it is soft-deleted. `offered` is also True
+    if the regions that offer Managed HSM can't be read.
+    """
     hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
     region = region_key(str(ctx.inputs["second_region"]))
     facts: dict[str, Any] = {"name": ctx.target.name, "region": region, "exists": hsm is not None}
@@ -89,10 +93,20 @@ class AddRegion(UpdateHsm):
     meant = (REGIONS,)
 
     async def hsm_to_update(self, ctx: StepContext) -> HsmResource:
-        """Return the HSM by its name: the runbook has no input for its resource group."""
+        """Return the HSM by its name: the runbook has no input for its resource group.
+
+        Raises:
+            GuardError: there is no HSM of that name.
+        """
         return await read_existing_hsm(ctx)
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return `Present` once the second region and the HSM itself are both ready.
+
+        The result is `InProgress` or `Busy` while either is changing, and `Undecidable` if the
+        region has failed. It is also `Absent` if the HSM isn't found, or the region is its primary
+        one.
+        """
         hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
         region = _second_region(ctx)
         if hsm is None:
@@ -116,6 +130,11 @@ class AddRegion(UpdateHsm):
         return Absent(f"{hsm.name} is not extended to {region}")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Send the update that adds the second region to the HSM.
+
+        Raises:
+            GuardError: the HSM doesn't exist, or already has another second region.
+        """
         hsm = await read_existing_hsm(ctx)
         # The request replaces the list of regions, and a region that is removed is purged at once.
         if other_regions := [region for region in hsm.regions if region != _second_region(ctx)]:
@@ -125,6 +144,7 @@ class AddRegion(UpdateHsm):
         return await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block until the region and the HSM are ready; warn if other settings changed, too."""
         hsm = await read_existing_hsm(ctx)
         region = _second_region(ctx)
         state = (await ctx.cloud.hsms.regions(hsm.resource_group, hsm.name)).get(region, "absent")
@@ -136,7 +156,7 @@ class AddRegion(UpdateHsm):
         return self.report_side_effects(ctx, hsm, Verified((finding,), outputs))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep the region: its databases may already use it."""
+        """Never remove the region in a rollback: its databases may already use it."""
         text = f"{ctx.target.name} stays extended to {_second_region(ctx)}, and is billed twice"
         return Kept(f"{text}. To give it up: {self.manual(ctx).replace(' add ', ' remove ')}")
 
@@ -166,7 +186,11 @@ class ProveRegion(ReadAction):
     """
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Wrap with each key at the HSM's common address, and unwrap at the second region's."""
+        """Wrap with each key at the HSM's common address, and unwrap at the second region's.
+
+        The step blocks while a key fails that test. If the region's address can't be reached, it
+        waits for the replication, tests at the common address alone, and ends with a warning.
+        """
         hsm = await read_existing_hsm(ctx)
         host = f"{_second_region(ctx)}.{host_of(hsm.uri)}"
         try:
@@ -185,9 +209,11 @@ class ProveRegion(ReadAction):
 
 
 async def _verify_without_region(ctx: StepContext, hsm: HsmResource, why: str) -> Verified:
-    """Wait for the replication, and then use the keys at the HSM's common address.
+    """Verify the keys if the second region's own address can't be reached; `why` is the reason.
 
-    This is for a region whose own address can't be reached; `why` is the reason.
+    This blocks until the time for replication has passed, and then while a key fails at the HSM's
+    common address. It ends with a warning and a manual task, because either region may have
+    responded.
     """
     left_ms = int(ctx.values["since_ms"]) + REPLICATED_MS - ctx.now_ms
     if left_ms > 0:
@@ -221,6 +247,10 @@ async def _use_keys(ctx: StepContext, hsm: HsmResource, host: str) -> list[dict[
 
 
 def _find_failed_keys(rows: Sequence[JsonObject], host: str) -> Finding | None:
+    """Return a blocking finding for the keys whose test failed at `host`; None if none did.
+
+    A key that can't be tested, such as a disabled one, doesn't count as failed.
+    """
     acceptable = (*PROVED_BY_USE, "unprovable")
     failed = [str(row["name"]) for row in rows if row["outcome"] not in acceptable]
     if not failed:
@@ -245,10 +275,15 @@ def _recorded_regions(ctx: StepContext) -> list[str]:
 
 
 async def _choose_second_region(ctx: StepContext, lost: Collection[str]) -> tuple[str, list[str]]:
-    """Choose the first recorded region to which the HSM can be extended.
+    """Choose the first of the inventory's regions to which the HSM can be extended.
+
+    The HSM's own region is skipped, and so are those in `lost`, which the recovery treated as lost.
 
     Returns:
         That region, or an empty string, and the reasons against the regions that were passed over.
+
+    Raises:
+        GuardError: the HSM doesn't exist.
     """
     own_region = region_key((await read_existing_hsm(ctx)).location)
     reasons = []
@@ -271,7 +306,12 @@ async def _choose_second_region(ctx: StepContext, lost: Collection[str]) -> tupl
 async def region_changes(ctx: StepContext) -> list[Change]:
     """Return the change that gives the HSM a second region again; empty if it had none.
 
-    Any second region counts, not only the recorded one.
+    This only reads. Any second region counts, not only the one in the inventory. The change is
+    `Next.NOTHING` if one is ready, and `Next.PUT` if one can be added. It is a manual task
+    (`Next.PEOPLE`) if the region isn't ready or failed its key test, or if no region can be chosen.
+
+    Raises:
+        GuardError: the HSM doesn't exist.
     """
     recorded = _recorded_regions(ctx)
     if not recorded:
@@ -294,25 +334,31 @@ async def region_changes(ctx: StepContext) -> list[Change]:
     region, reasons = await _choose_second_region(ctx, planned.get("lost") or ())
     impossible = (region_key(hsm.location), *EXCLUDED_REGIONS)
     candidates = (candidate for candidate in recorded if candidate not in impossible)
-    extend = command(
+    extend_command = command(
         "drengine plan mhsm-region-extend --class {} --input hsm={} --input region={} --out {}",
         *(ctx.run_class, hsm.name, region or next(candidates, "REGION"), "region.json"),
     )
     if not region:
         why = "; ".join([*reasons, "add it when it is available, or choose another region"])
-        return [replace(change, why=why, commands=(extend,))]
+        return [replace(change, why=why, commands=(extend_command,))]
     title = (
         f"the second region {region} of {hsm.name}: it doubles the cost (about {MONTHLY_COST} more"
         " a month), and for about 30 minutes no one may change the HSM's keys, roles or network"
     )
     permissions = ((hsm.id, _WRITE_PERMISSION),)
     return [
-        replace(change, title=title, next=Next.PUT, permissions=permissions, commands=(extend,))
+        replace(
+            change, title=title, next=Next.PUT, permissions=permissions, commands=(extend_command,)
+        )
     ]
 
 
 def _compare_ready_region(ctx: StepContext, change: Change, region: str) -> Change:
-    """Count a region as missing if this run has tested its keys, and the test failed."""
+    """Return the change for a second region that Azure reports as ready.
+
+    Nothing is to be done, unless this run has tested the keys there and the test failed. Then
+    `change` stays a manual task, with that failure as its reason.
+    """
     test = ctx.by_action.get(PROVE_REGION.spec.name)
     if test is None or not test.error or test.status is StepStatus.SUCCEEDED:
         return replace(change, next=Next.NOTHING)
@@ -321,7 +367,11 @@ def _compare_ready_region(ctx: StepContext, change: Change, region: str) -> Chan
 
 
 async def discover_second_region(ctx: StepContext) -> dict[str, Any]:
-    """Find the `region` to add again, and the regions that the recovery treated as `lost`."""
+    """Find the `region` to add again, and the regions that the recovery treated as `lost`.
+
+    `region` is empty if the inventory shows no second region, or if none of its regions can be
+    used.
+    """
     values: Any = ctx.values
     hsm_ctx = replace(ctx, inputs=KnownValues(values["inputs"]))
     recorded = _recorded_regions(hsm_ctx)

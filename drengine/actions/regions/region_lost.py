@@ -82,12 +82,17 @@ async def discover_lost_region(ctx: StepContext) -> dict[str, Any]:
 def _plan_failover(
     ctx: StepContext, group: Mapping[str, Any], region: str, view: FailoverGroup
 ) -> dict[str, Any]:
+    """Return a planned group with its failover to `region`.
+
+    `data_loss` makes it a forced failover. It is set if the group isn't in sync, or with `forced`.
+    """
     in_sync = is_in_sync(view)
     data_loss = not in_sync or bool(ctx.values.get("forced"))
     return {**group, "to": region, "data_loss": data_loss, "in_sync": in_sync}
 
 
 async def _read_hsm_regions(ctx: StepContext, name: str) -> list[str]:
+    """Return all regions of an HSM, including its primary one; empty if it isn't listed."""
     hsm = find_named(await ctx.cloud.hsms.all(), name)
     return sorted({region_key(hsm.location), *hsm.regions}) if hsm else []
 
@@ -104,7 +109,7 @@ async def observe_lost_region(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_hsm_response(ctx: StepContext) -> dict[str, Any]:
-    """Check whether the HSM responds from any region.
+    """Return whether the source HSM responds from any region (`answers`), and any error (`why`).
 
     No approval is bound to this fact, because it may change at any time.
     """

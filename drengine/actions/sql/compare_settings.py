@@ -70,14 +70,21 @@ def recorded_instances(ctx: StepContext) -> list[InstanceEntry]:
 
 
 async def added_instances(ctx: StepContext) -> list[InstanceEntry]:
-    """Return the instances that use a lost or the production HSM, but aren't in the inventory."""
+    """Return the instances that use a lost or the production HSM, but aren't in the inventory.
+
+    Each entry has only `id` and `protector`. An instance that Resource Graph names as a consumer,
+    but that can't be read, is included with only its `id`.
+
+    Raises:
+        AzureError: the network or throttling interrupted the search.
+    """
     recorded_ids = [str(instance["id"]) for instance in recorded_instances(ctx)]
     added: dict[str, InstanceEntry] = {}
     for hsm_name in sorted({hsm.name.lower() for hsm in (*lost_hsms(ctx), ctx.target)}):
         users = await find_users(ctx.cloud, ctx.where, hsm_name, skipped=recorded_ids)
         raise_if_transient(users)
-        for unread in users.expected & users.errors.keys():
-            added.setdefault(unread, {"id": unread})
+        for unreadable_id in users.expected & users.errors.keys():
+            added.setdefault(unreadable_id, {"id": unreadable_id})
         for running in users.instances:
             protector = cast("ProtectorEntry", running.protector.to_json())
             added[running.instance.id.lower()] = {"id": running.instance.id, "protector": protector}
@@ -110,11 +117,15 @@ async def compare_each_instance(
     compare: Callable[[StepContext, InstanceEntry], Awaitable[Sequence[Change]]],
     added: Sequence[InstanceEntry] = (),
 ) -> list[Change]:
-    """Run `compare` on each recorded or added instance, and return all changes.
+    """Run `compare` on each instance of the inventory and of `added`, and return all changes.
 
     An instance that can't be read becomes a manual task about `setting`, and doesn't block the
-    others. A stopped instance whose settings differ is left out. A change that is only about its
-    key is kept, so that the result names the instance.
+    others. If an instance is stopped, and a setting differs or can't be read, all its changes are
+    dropped. A `ConsumerChange`, which only says whether the instance has its key, doesn't count as
+    such a difference.
+
+    Raises:
+        AzureError: the network or throttling made a read fail.
     """
 
     async def compare_unless_stopped(instance: InstanceEntry) -> Sequence[Change]:
@@ -140,12 +151,16 @@ async def compare_each_instance(
 
 
 def _is_expected(ctx: StepContext, instance: str, name: str, present: Mapping[str, Any]) -> bool:
-    """Whether a database exists, or is on an instance of a group that was emptied for reseeding."""
+    """Whether a recorded database still exists, or is expected to return by reseeding.
+
+    It is expected to return if its instance was in a failover group and has no database at all now.
+    `present` is keyed by the instance's current database names, in lower case.
+    """
     return name.lower() in present or (not present and bool(recorded_group_views(ctx, instance)))
 
 
 async def retention_changes(ctx: StepContext) -> list[Change]:
-    """Compare the recorded policies that keep backups for longer than a new database does."""
+    """Compare each database's backup retention with the inventory, if that exceeds the default."""
     return await compare_each_instance(ctx, "backup retention", retention_changes_of)
 
 
@@ -154,8 +169,10 @@ async def retention_changes_of(
 ) -> list[Change]:
     """Compare the retention policies of one instance's databases with the inventory.
 
-    A database that was recorded with the default retention had nothing to lose, and isn't read.
-    The changes of a database that isn't online are `LATER`, or left out with `online_only`.
+    The result has a change for each recorded policy; `Next.NOTHING` means that it is long enough. A
+    database that was recorded with the default retention had nothing to lose, and isn't read. The
+    changes of a database that isn't online are postponed (`Next.LATER`), or left out with
+    `online_only`.
     """
     instance = str(recorded["id"])
     retention_before: dict[str, RetentionEntry] = {}
@@ -189,7 +206,12 @@ async def retention_changes_of(
 def _compare_policies(
     instance: str, name: str, current: RetentionEntry, before: RetentionEntry
 ) -> list[Change]:
-    """Return a change for each recorded policy of a database: long-term first, then short-term."""
+    """Return the changes that make a database keep backups for at least as long as `before`.
+
+    There is one for the long-term policy if `before` has one, and then one for the point-in-time
+    retention if `before` exceeds the default. A change is `Next.NOTHING` if `current` is long
+    enough, and a manual task (`Next.PEOPLE`) if `current` has a period that can't be compared.
+    """
     wanted = lengthen_retention(current, before)
 
     def build_change(policy: str, title: str, verb: str, options: Sequence[object]) -> Change:
@@ -266,7 +288,11 @@ async def tag_changes(ctx: StepContext) -> list[Change]:
 
 
 async def _compare_tags(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
-    """Return a change for an instance and for each of its databases, if they had tags."""
+    """Return a change for an instance and for each of its databases, if they had recorded tags.
+
+    A database that isn't online, or that awaits reseeding, is postponed (`Next.LATER`). One that
+    was dropped is left out. If the instance itself is gone, the result is one manual task.
+    """
     instance = str(recorded["id"])
     instance_tags = _recorded_tags(recorded)
     database_tags: dict[str, dict[str, str]] = {}
@@ -294,6 +320,7 @@ async def _compare_tags(ctx: StepContext, recorded: InstanceEntry) -> list[Chang
 
 
 def _recorded_tags(recorded: InstanceEntry | DatabaseEntry) -> dict[str, str]:
+    """Return the tags of an inventory entry, ignoring values that aren't strings."""
     tags = recorded.get("tags")
     pairs: Iterable[tuple[str, object]] = tags.items() if isinstance(tags, dict) else ()
     return {name: value for name, value in pairs if isinstance(value, str)}
@@ -310,7 +337,10 @@ def tags_of(instance: Instance | None, databases: Iterable[Database]) -> Tags:
 
 
 def missing_tags(before: Mapping[str, str], current: Mapping[str, str]) -> dict[str, str]:
-    """Return the tags that are gone. Azure ignores the letter case of their names."""
+    """Return the tags of `before` whose names `current` lacks, in any letter case.
+
+    A tag that only has another value now doesn't count as missing.
+    """
     names = {name.lower() for name in current}
     return {name: value for name, value in before.items() if name.lower() not in names}
 
@@ -324,7 +354,11 @@ def tag_command(resource: str, tags: Mapping[str, str]) -> str:
 def _tag_change(
     instance: str, database: str, before: Mapping[str, str], current: Mapping[str, str]
 ) -> Change:
-    """Return the change that adds the missing tags of a database, or of the instance if empty."""
+    """Return the change that adds the tags of `before` that `current` lacks.
+
+    The change is for the named database, or for the instance itself if `database` is empty. It is
+    `Next.NOTHING` if no tag is missing.
+    """
     resource = instance
     name = short_name(instance)
     resource_type = INSTANCES
@@ -359,9 +393,10 @@ async def send_tags(ctx: StepContext, request: Mapping[str, Any]) -> Operation |
 
 
 async def protector_changes(ctx: StepContext) -> list[Change]:
-    """Compare each protector that rotated automatically before the loss with its state now.
+    """Return the changes that turn the automatic rotation of TDE protectors on again.
 
-    The change of a primary is `LATER` until its secondary rotates again.
+    They cover the protectors that the inventory shows as rotating on the lost HSM. The change of a
+    primary is postponed (`Next.LATER`) until its secondary rotates again.
     """
     return await compare_each_instance(ctx, "automatic rotation", _compare_rotation)
 
@@ -380,7 +415,13 @@ def _had_auto_rotation(ctx: StepContext, recorded: InstanceEntry) -> bool:
 
 
 async def _compare_rotation(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
-    """Return the change that turns an instance's automatic rotation on; empty if it had none."""
+    """Return the change that turns an instance's automatic rotation on; empty if it had none.
+
+    This only reads. The change's `next` is `NOTHING` if the protector is on the target HSM and
+    already rotates, `PUT` if the request can be sent now, and `WAIT` or `LATER` if something else
+    must finish first. It is `PEOPLE`, a manual task, if the protector isn't on the target HSM, if
+    rotation would switch it to a newer key version, or if the secondary lacks the key.
+    """
     if not _had_auto_rotation(ctx, recorded):
         return []
     instance = str(recorded["id"])
@@ -390,7 +431,7 @@ async def _compare_rotation(ctx: StepContext, recorded: InstanceEntry) -> list[C
     change = Change(instance + PROTECTOR_PATH, title, TEAM, Next.NOTHING, permissions=permissions)
     if not ctx.target.holds(protector.uri):
         if await ctx.cloud.sql.inaccessible(instance):
-            # SQL may refuse to switch a secondary until its lost copies are dropped.
+            # SQL may refuse to switch a secondary until its inaccessible databases are dropped.
             return [replace(change, next=Next.LATER, title=f"{title}, after reseeding")]
         why = f"its protector {protector.key_name} is not on {ctx.target.name}"
         return [replace(change, next=Next.PEOPLE, why=why)]
@@ -409,9 +450,12 @@ async def _compare_rotation(ctx: StepContext, recorded: InstanceEntry) -> list[C
             )
         ]
     obstacle = await _find_rotation_obstacle(ctx, instance, protector)
-    state, why = obstacle or (Next.PUT, "")
-    change = replace(change, next=state, commands=(set_protector_command(instance, protector.uri),))
-    if state is Next.PEOPLE:
+    next_action, why = obstacle or (Next.PUT, "")
+    change = replace(
+        change, next=next_action, commands=(set_protector_command(instance, protector.uri),)
+    )
+    if next_action is Next.PEOPLE:
+        # The instance itself comes last, so this is only its partner.
         links = [
             link_command(member, protector.uri) for member in group_members(ctx, instance)[:-1]
         ]
@@ -422,7 +466,7 @@ async def _compare_rotation(ctx: StepContext, recorded: InstanceEntry) -> list[C
 
 
 def group_members(ctx: StepContext, instance: str) -> list[str]:
-    """Return the recorded partner of an instance, if it has one, and then the instance."""
+    """Return the id of an instance's failover partner in the inventory, if any, then its own."""
     groups = recorded_group_views(ctx, instance)
     members = {
         str(group.get(role)).lower() for group in groups for role in ("primary", "secondary")
@@ -433,7 +477,11 @@ def group_members(ctx: StepContext, instance: str) -> list[str]:
 
 
 async def _find_newer_version(ctx: StepContext, protector: Protector) -> str:
-    """Return the version that rotation would switch to; empty if the protector is the newest."""
+    """Return the newest version of a protector's key on the target HSM, if it is another one.
+
+    Automatic rotation would switch to that version. The result is empty if the protector is the
+    newest version or names no version, and also if the key can't be read.
+    """
     name, version = key_parts(protector.uri)
     try:
         newest = await ctx.cloud.hsm(ctx.target.uri).newest(name) if version else None
@@ -445,7 +493,12 @@ async def _find_newer_version(ctx: StepContext, protector: Protector) -> str:
 async def _find_rotation_obstacle(
     ctx: StepContext, instance: str, protector: Protector
 ) -> _Obstacle | None:
-    """Return what to do instead of turning on the rotation now, and why; None if it can be done."""
+    """Return why automatic rotation can't be turned on now; None if it can.
+
+    Returns:
+        What to do instead (wait, postpone, or leave it to people), and the reason. The reason is
+        empty for `Next.WAIT`, which means that a change of the protector is still running.
+    """
     sql = ctx.cloud.sql
     live, busy, inaccessible = await gather(
         sql.get(instance), sql.busy(instance), sql.inaccessible(instance)
@@ -479,7 +532,11 @@ def _find_group_with(groups: Sequence[FailoverGroup], instance: str) -> Failover
 async def _find_secondary_obstacle(
     ctx: StepContext, secondary: str, protector: Protector
 ) -> _Obstacle | None:
-    """Return what the secondary needs before its primary may rotate; None if it is ready."""
+    """Return why a primary must not rotate its `protector` yet; None if its secondary is ready.
+
+    The secondary must have no inaccessible database, must have that key linked, and must rotate
+    again itself if it did before the loss. The result is what to do instead, and the reason.
+    """
     sql = ctx.cloud.sql
     name = short_name(secondary)
     keys, secondary_protector, inaccessible = await gather(
@@ -515,7 +572,8 @@ async def send_protector(ctx: StepContext, request: Mapping[str, Any]) -> Operat
     """Turn on the automatic rotation of a protector. Return None if it is already on.
 
     Raises:
-        AzureError: the protector has changed since the request was recorded.
+        AzureError: the protector isn't on the target HSM, or is no longer the key that `request`
+            names. Nothing is sent, because the request would switch the protector.
     """
     protector = await ctx.cloud.sql.protector(request["id"].removesuffix(PROTECTOR_PATH))
     if not ctx.target.holds(protector.uri) or request["body"] != _rotation_body(protector):

@@ -76,7 +76,13 @@ async def find_secondaries(ctx: StepContext, groups: Iterable[Mapping[str, Any]]
 
 
 async def _find_secondaries_of(ctx: StepContext, group: Mapping[str, Any]) -> Sequence[str]:
-    """Return the members of one group of the plan whose databases are only copies."""
+    """Return the ids of the members of a planned group whose databases are only replicas.
+
+    For a failover group, that is its secondary, or its last one if the group is gone. An instance
+    that the plan has without a partner counts if it is still the secondary of an unreachable
+    primary, or if the inventory records it as a secondary. It never counts if its partner is
+    written off, that is, declared permanently lost.
+    """
     members = [str(member["id"]) for member in group["members"]]
     if group.get("failover_group"):
         try:
@@ -86,6 +92,7 @@ async def _find_secondaries_of(ctx: StepContext, group: Mapping[str, Any]) -> Se
             return [secondary]
     if group.get("written_off"):
         return ()  # its partner is written off, so its databases are no longer copies
+    # `elsewhere` describes a partner that the plan couldn't reach; `role` is the member's own.
     if (group.get("elsewhere") or {}).get("role") == SECONDARY:
         # Its primary can't be read. The roles may have changed since the plan was made.
         views = await ctx.cloud.sql.failover_groups([as_instance(group["members"][0])])
@@ -171,19 +178,26 @@ class Reevaluate(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return the recorded operation's state, or `Present` if no database is inaccessible."""
         if probed := await probe_recorded_operation(ctx, self):
             return probed
         affected = await _members_with_inaccessible_databases(ctx)
         if not affected:
             return Present({}, "none is")
-        holders = format_count(len(affected), "instance holds", "instances hold")
-        return Absent(f"{holders} some")
+        instance_count = format_count(len(affected), "instance holds", "instances hold")
+        return Absent(f"{instance_count} some")
 
     async def before(self, ctx: StepContext) -> JsonObject:
         """Choose the instance to revalidate next, and record whether its request may fail.
 
+        Returns:
+            `instance`, and `copies`: whether a failed request is tolerated, because the instance is
+            a secondary or had inaccessible databases before this incident. Empty if no database is
+            inaccessible.
+
         Raises:
-            Waiting: this cloud's API has no such request, so a person must use the portal.
+            Waiting: databases that must come online need a revalidation, but this cloud's SQL API
+                has no such request, so a person must use the portal.
         """
         affected = await _members_with_inaccessible_databases(ctx)
         if not affected:
@@ -204,6 +218,12 @@ class Reevaluate(Action):
         return {"instance": instance, "copies": may_fail}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Ask the instance that `before` chose to revalidate its key; do nothing without one.
+
+        Raises:
+            AzureError: the request failed. For a refusal, the hint names the remedy if the cause
+                can be found. A refusal that `before` marked as tolerated isn't raised.
+        """
         instance = _chosen_instance(ctx)
         if not instance:
             return {}
@@ -216,7 +236,10 @@ class Reevaluate(Action):
             raise
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Poll the operation. A failure counts as success if the databases may stay lost."""
+        """Poll the revalidation, and add the likely cause and a hint to a failure.
+
+        A failure counts as success if `before` marked it as tolerated (`copies`).
+        """
         status = await ctx.cloud.operations.poll(operation)
         if status.state is not OperationState.FAILED:
             return status
@@ -226,6 +249,12 @@ class Reevaluate(Action):
         return replace(status, detail=cause + status.detail, hint=hint)
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Pass when every database that must come online is accessible.
+
+        While a member with inaccessible databases has had no request, ask for another one. After
+        that, block until they heal. The databases of a secondary, and those that were inaccessible
+        before this incident, don't block.
+        """
         affected = await _members_with_inaccessible_databases(ctx)
         group = ctx.values["group"]
         if not affected:
@@ -246,9 +275,10 @@ class Reevaluate(Action):
         return await _report_with_losses(ctx, ok("T02", f"{text}: {why}"))
 
     async def why_run_ends(self, ctx: StepContext) -> str:
-        """End the run of a stopped instance: a stopped consumer never stops a recovery.
+        """Return why the child run should end if all members are stopped; empty otherwise.
 
-        A group with a running member still needs its switch, so its run doesn't end.
+        A stopped instance must not block a recovery. A group with a running member still needs its
+        switch, so its run doesn't end.
         """
         group = given_object(ctx.inputs, "group")
         members = [str(member["id"]) for member in group["members"]] if group else []
@@ -271,8 +301,14 @@ def _chosen_instance(ctx: StepContext) -> str:
 
 
 async def _report_with_losses(ctx: StepContext, finding: Finding) -> Verified:
-    """Return the step's result, with what Azure has removed because the key came back late."""
-    # A run that restores access to the key, with `approved` causes, compares the settings itself.
+    """Return the step's passing result, with what Azure removes after the auto-heal deadline.
+
+    If the failover group is gone, the result has a warning and a manual task for its listener. If
+    this step revalidated after the deadline, it also has the task to restore the settings, and its
+    evidence names the primaries whose restore history is lost.
+    """
+    # The input `approved` marks a run that restores access to the key. Such a run compares the
+    # settings in a step of its own.
     reports_late_heal = (
         ctx.sends and not given_object(ctx.inputs, "approved") and await _is_past_auto_heal(ctx)
     )
@@ -290,9 +326,11 @@ async def _report_with_losses(ctx: StepContext, finding: Finding) -> Verified:
 
 
 async def _explain_failure(ctx: StepContext, code: str) -> tuple[str, str]:
-    """Return a prefix for Azure's message about a failed revalidation, and a hint.
+    """Return the likely cause of a failed revalidation, and a hint on what to do.
 
-    Either is empty if nothing is known.
+    The cause is a prefix for Azure's message: a key version or role that the HSM lacks. The hint
+    has its remedy, and the command to fail back if a failover may be to blame. Either is empty if
+    nothing is known. `code` is Azure's error code.
     """
     instance = _chosen_instance(ctx)
     if not instance:
@@ -304,30 +342,35 @@ async def _explain_failure(ctx: StepContext, code: str) -> tuple[str, str]:
 
 
 async def _members_that_may_stay_lost(ctx: StepContext) -> frozenset[str]:
-    """Return the members whose inaccessible databases don't fail the recovery, in lower case.
+    """Return the lower-case ids of the members whose databases may stay inaccessible.
 
-    These are the secondaries, and an instance that has only those that were inaccessible before.
+    These are the secondaries, and a standalone instance whose inaccessible databases were all
+    inaccessible before this incident. They don't fail the recovery.
     """
     group = ctx.values["group"]
-    if earlier := inaccessible_before_incident(ctx, group):
+    if inaccessible_before := inaccessible_before_incident(ctx, group):
         instance = str(group["members"][0]["id"])
         inaccessible = await ctx.cloud.sql.inaccessible(instance)
-        if {database.name.lower() for database in inaccessible} <= earlier:
+        if {database.name.lower() for database in inaccessible} <= inaccessible_before:
             return frozenset({instance.lower()})
     return await find_secondaries(ctx, [group])
 
 
 def _revalidated_earlier(ctx: StepContext) -> Sequence[str]:
-    """Return the instances that earlier requests have reached. A lost request doesn't count."""
+    """Return the ids of the instances that this step has already asked to revalidate.
+
+    `verify` records them, so a request that failed or never arrived doesn't count.
+    """
     instances: Sequence[str] = ctx.outputs.get(ctx.step, {}).get("asked", ())
     return instances
 
 
 async def _is_past_auto_heal(ctx: StepContext) -> bool:
-    """Whether the auto-heal window is over.
+    """Whether the time in which databases heal by themselves once their key returns is over.
 
-    It begins when SQL loses the key, up to ten minutes after the incident. Without an entry in the
-    activity log, it is counted from the incident.
+    This auto-heal window begins when SQL loses the key, up to ten minutes after the incident.
+    Without an entry in the activity log, it is counted from the incident. The result is False if
+    the run's inputs lack the time of the incident or the length of the window.
     """
     incident_ms = instant_ms(ctx.inputs.get("incident_at"))
     window_ms = ctx.inputs.get("autoheal_window")
@@ -336,6 +379,7 @@ async def _is_past_auto_heal(ctx: StepContext) -> bool:
     if ctx.now_ms <= incident_ms + window_ms:
         return False
     losses = await _logged_key_losses(ctx, incident_ms - DAY_MS)
+    # `ended`: the log entry says that a database's auto-heal window has ended.
     if any(loss.ended for loss in losses):
         return True
     began_ms = min((instant_ms(loss.at) or incident_ms for loss in losses), default=incident_ms)
@@ -343,7 +387,10 @@ async def _is_past_auto_heal(ctx: StepContext) -> bool:
 
 
 async def _logged_key_losses(ctx: StepContext, since_ms: int) -> list[KeyLoss]:
-    """Return when the group's databases lost their key; empty if the log can't be read."""
+    """Return the activity log's entries on the group's databases losing their key.
+
+    The result is empty if the log of any member can't be read.
+    """
     losses: list[KeyLoss] = []
     for member in ctx.values["group"]["members"]:
         instance = str(member["id"])
@@ -356,9 +403,10 @@ async def _logged_key_losses(ctx: StepContext, since_ms: int) -> list[KeyLoss]:
 
 
 async def _primaries_healed_late(ctx: StepContext) -> list[str]:
-    """Return the names of the revalidated instances that have lost their restore history.
+    """Return the names of the instances that this step revalidated, except for secondaries.
 
-    Secondaries have no restore history to lose.
+    After the auto-heal deadline, which the caller checks, these have lost their restore history.
+    Secondaries have none to lose.
     """
     revalidated = {*_revalidated_earlier(ctx), _chosen_instance(ctx)} - {""}
     secondaries = await find_secondaries(ctx, [ctx.values["group"]])
@@ -366,11 +414,15 @@ async def _primaries_healed_late(ctx: StepContext) -> list[str]:
 
 
 async def _lost_listeners(ctx: StepContext) -> list[LostListener]:
-    """Return the listener of the step's failover group, if the group is gone."""
+    """Return the DNS listener of the step's failover group if that group is gone; else empty.
+
+    The result is also empty for a standalone instance.
+    """
     group = ctx.values["group"]
     try:
         await read_roles(ctx, group)
     except GuardError:
+        # The failover group no longer exists.
         primary, _ = await former_roles(ctx, group)
         return [await lost_listener(ctx, group["failover_group"]["name"], primary)]
     return []
@@ -405,6 +457,8 @@ async def _find_missing_access(ctx: StepContext, instance: str) -> _MissingAcces
 
     A restore returns keys and role assignments to their state at the backup. An instance that was
     added since then has no role, and an instance whose key was rotated since then has no key.
+
+    The result is also None if the protector can't be read, or isn't on the target HSM.
     """
     hsm = NamedHsm(str(ctx.inputs.get("target_hsm")), ctx.where.hsm_suffix)
     try:
@@ -420,6 +474,11 @@ async def _find_missing_access(ctx: StepContext, instance: str) -> _MissingAcces
 async def _find_missing_version(
     ctx: StepContext, hsm: NamedHsm, key_uri: str
 ) -> _MissingAccess | None:
+    """Return the cause and remedy if the HSM lacks the key version in `key_uri`.
+
+    The result is None if the version exists, even if it is disabled or expired. It is also None if
+    the URI names no version, or the versions can't be listed.
+    """
     key, version = key_parts(key_uri)
     try:
         versions = await ctx.cloud.hsm(hsm.uri).versions(key)
@@ -440,6 +499,11 @@ async def _find_missing_version(
 async def _find_missing_role(
     ctx: StepContext, hsm: NamedHsm, instance: str, key_uri: str
 ) -> _MissingAccess | None:
+    """Return the cause and the granting commands if an instance has no role for its key.
+
+    The result is None if its identity has a role, directly or through an Entra group. It is also
+    None if the instance is gone or has no identity, or if a read fails.
+    """
     key = key_parts(key_uri)[0]
     name = short_name(instance)
     members = ctx.values["group"]["members"]

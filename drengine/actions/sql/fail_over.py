@@ -42,10 +42,11 @@ _ALREADY_PRIMARY_CODES: Final = frozenset(
 async def read_group_in_region(
     ctx: StepContext, group: Mapping[str, Any], region: str
 ) -> FailoverGroup:
-    """Return a failover group as one region sees it now.
+    """Return a planned group's failover group as one region reports it now.
 
     Raises:
-        GuardError: there is no such group, or it has no instance in that region.
+        GuardError: the planned group is a standalone instance, it has no member in that region, or
+            the failover group no longer exists.
     """
     failover_group = group.get("failover_group")
     wanted = region_key(region)
@@ -84,6 +85,11 @@ def is_in_sync(group: FailoverGroup) -> bool:
 
 
 async def _read_group_at_destination(ctx: StepContext) -> FailoverGroup:
+    """Return the step's failover group as the region that is to become primary reports it.
+
+    Raises:
+        GuardError: there is no such group, or it has no instance in that region.
+    """
     return await read_group_in_region(ctx, ctx.values["group"], str(ctx.values["to"]))
 
 
@@ -92,6 +98,9 @@ async def observe_failover(ctx: StepContext) -> dict[str, Any]:
 
     The fact also names inaccessible databases, because Azure refuses a failover with them. For a
     forced failover only that region is checked, because the other one may be unreachable.
+
+    Raises:
+        GuardError: there is no such group, or it has no instance in that region.
     """
     view = await _read_group_at_destination(ctx)
     region = region_key(str(ctx.values["to"]))
@@ -123,7 +132,14 @@ class FailOver(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Read the group's role in that region, and the state of this step's own operation."""
+        """Return `Present` if the destination region has the primary, whoever failed over.
+
+        Otherwise the result is `InProgress` while this step's operation runs, `Undecidable` if that
+        succeeded and the roles have changed again, and else `Absent`.
+
+        Raises:
+            GuardError: there is no such group, or it has no instance in that region.
+        """
         view = await _read_group_at_destination(ctx)
         if is_primary(view):
             return Present(_failover_outputs(ctx), f"{ctx.values['to']} has the primary")
@@ -145,7 +161,14 @@ class FailOver(Action):
         return {"replication": view.state, "primary": view.primary}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """Request the failover, unless the region has become the primary meanwhile."""
+        """Request the failover, unless the region has become the primary meanwhile.
+
+        With `data_loss` the failover is forced. The result is the operation to poll, or the step's
+        outputs if there is nothing to wait for.
+
+        Raises:
+            GuardError: there is no such group, or it has no instance in that region.
+        """
         view = await _read_group_at_destination(ctx)
         if is_primary(view):
             return _failover_outputs(ctx)
@@ -159,6 +182,7 @@ class FailOver(Action):
         return operation or _failover_outputs(ctx)
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block until the destination region reports that it has the primary."""
         view = await _read_group_at_destination(ctx)
         region = ctx.values["to"]
         if not is_primary(view):
@@ -169,7 +193,7 @@ class FailOver(Action):
         return Verified((finding,), _failover_outputs(ctx), evidence)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep the new roles: data that was written since the failover is in that region."""
+        """Never fail back in a rollback: data written since the failover is in the new region."""
         name = ctx.values["group"]["name"]
         return Kept(f"{name} stays in {ctx.values['to']}, where data was written since")
 
@@ -195,6 +219,7 @@ def _member_in(group: Mapping[str, Any], region: str) -> Mapping[str, Any]:
 
 
 def _failover_outputs(ctx: StepContext) -> dict[str, str]:
+    """Return the step's outputs: the id of the new primary, and its region."""
     region = region_key(str(ctx.values["to"]))
     return {"primary": str(_member_in(ctx.values["group"], region)["id"]), "region": region}
 

@@ -161,9 +161,10 @@ def recorded_groups(inventory: Inventory) -> list[RecordedGroup]:
 
 
 async def find_failovers(ctx: StepContext, group: RecordedGroup) -> Failovers:
-    """Return whether a group has failed over since it was recorded.
+    """Return whether a group has failed over since `group.since`, by the log and its roles now.
 
-    A failed read raises nothing: it is reported in `unread`.
+    A failed read raises nothing: the result's `unread` has the reason why the answer may be
+    incomplete. It is also set if `group.since` is unknown, or older than the activity log.
     """
     errors: list[AzureError] = []
     by_operation, roles_differ = await gather(
@@ -172,16 +173,18 @@ async def find_failovers(ctx: StepContext, group: RecordedGroup) -> Failovers:
     forced, planned = by_operation[FORCED], by_operation[PLANNED]
     since_ms = instant_ms(group.since)
     if since_ms is None:
-        unread = "no inventory has recorded since when it has its roles"
+        why_incomplete = "no inventory has recorded since when it has its roles"
     elif ctx.now_ms - since_ms > LOG_KEPT_MS:
-        unread = f"the activity log no longer has the failovers since {group.since}"
+        why_incomplete = f"the activity log no longer has the failovers since {group.since}"
     else:
-        unread = min((error.message for error in errors), default="")
+        why_incomplete = min((error.message for error in errors), default="")
     is_transient = bool(errors) and all(error.transient for error in errors)
     forced_at = max((failover.at for failover in forced), default="")
     planned_at = max((failover.at for failover in planned), default="")
     logged = sorted([*forced, *planned], key=lambda failover: instant_ms(failover.at) or 0)
-    return Failovers(forced_at, planned_at, roles_differ, unread, is_transient, tuple(logged))
+    return Failovers(
+        forced_at, planned_at, roles_differ, why_incomplete, is_transient, tuple(logged)
+    )
 
 
 async def read_views(ctx: StepContext, instance: str, location: str) -> Sequence[FailoverGroup]:
@@ -198,7 +201,10 @@ async def read_views(ctx: StepContext, instance: str, location: str) -> Sequence
 async def _read_logged_failovers(
     ctx: StepContext, group: RecordedGroup, errors: list[AzureError]
 ) -> dict[str, list[LoggedFailover]]:
-    """Return the group's forced and planned failovers; add failed reads to `errors`."""
+    """Return the group's failovers in the activity log, under the keys `FORCED` and `PLANNED`.
+
+    Both lists are empty if `group.since` is unknown. Failed reads are appended to `errors`.
+    """
     logged: dict[str, list[LoggedFailover]] = {FORCED: [], PLANNED: []}
     since_ms = instant_ms(group.since)
     if since_ms is None:
@@ -220,7 +226,10 @@ async def _read_logged_failovers(
 
 
 def _new_primary(group: RecordedGroup, resource: str) -> str:
-    """Return the member in whose region a failover was requested; empty if neither is there."""
+    """Return the id of the member in whose region a failover was requested; empty if neither.
+
+    `resource` is the failover group's id in the log entry, which includes that region.
+    """
     region = part_of_id(resource, "locations").replace(" ", "").lower()
     sides = ((group.primary, group.location), (group.secondary, group.partner_location))
     for instance, location in sides:
@@ -232,7 +241,11 @@ def _new_primary(group: RecordedGroup, resource: str) -> str:
 async def _do_roles_differ(
     ctx: StepContext, group: RecordedGroup, errors: list[AzureError]
 ) -> bool:
-    """Whether either region reports another role now; add failed reads to `errors`."""
+    """Whether either region now reports another role than `group` records.
+
+    A region that is unknown, can't be read or no longer lists the group shows no difference. Failed
+    reads are appended to `errors`.
+    """
     members = {group.primary.lower(), group.secondary.lower()}
     sides = ((group.primary, group.location), (group.secondary, group.partner_location))
     for instance, location in sides:
@@ -258,6 +271,7 @@ async def former_roles(ctx: StepContext, group: Mapping[str, Any]) -> tuple[str,
     primary, secondary = sorted(
         group["members"], key=lambda member: member.get("role") == SECONDARY
     )
+    # The roles that the run has read are newer than those of the plan.
     if ctx.first_outputs(READ_ROLES).get("secondary") == primary["id"]:
         primary, secondary = secondary, primary
     if await _was_failed_back(ctx, primary, secondary):
@@ -270,8 +284,10 @@ async def _was_failed_back(
 ) -> bool:
     """Whether the member that was read as the secondary has become the primary again.
 
-    Azure no longer shows the roles, and its activity log is late. But a late heal, which removes
-    the group, works only on the primary.
+    The group is gone, so Azure no longer shows the roles, and its activity log is late. But after
+    the auto-heal deadline, a revalidation works only on the primary. So the result is True if
+    `secondary` was the primary in the inventory, had inaccessible databases in the plan, and has
+    none now, while `primary` still has some.
     """
     recorded = recorded_groups(inventory_if_any(ctx))
     if not any(is_same_id(group.primary, secondary["id"]) for group in recorded):
@@ -286,15 +302,16 @@ async def _was_failed_back(
 
 
 async def observe_group_history(ctx: StepContext) -> list[dict[str, Any]]:
-    """Read which failover groups of the plan have failed over since the inventory.
+    """Return the `GroupHistory` of each planned failover group since the inventory, as dicts.
 
-    Only a rule reads this. As a fact of a gate it would void the approval whenever the activity log
-    catches up, or someone fails back.
+    A read that fails or takes too long is reported in the entry's `unread`. Only a rule uses this
+    fact. At an approval gate it would void the approval whenever the activity log catches up, or
+    someone fails back.
     """
-    planned: Any = ctx.plan.get("groups") or ()
+    planned_groups: Any = ctx.plan.get("groups") or ()
     deadline = asyncio.get_running_loop().time() + _READ_SECONDS
-    read = partial(_read_history, ctx, planned, deadline)
-    histories = await each(read, _planned_groups_as_recorded(ctx, planned), at_once=_AT_ONCE)
+    read = partial(_read_history, ctx, planned_groups, deadline)
+    histories = await each(read, _planned_groups_as_recorded(ctx, planned_groups), at_once=_AT_ONCE)
     return [asdict(history) for history in histories]
 
 
@@ -313,16 +330,16 @@ async def fail_back_hint(
     if not group.get("failover_group"):
         return ""
     (partner,) = (member for member in group["members"] if not is_same_id(member["id"], primary))
-    target = group["failover_group"]["name"], partner["id"], partner["location"]
+    fail_back_args = group["failover_group"]["name"], partner["id"], partner["location"]
     if code == ROLE_MISMATCH:
-        return fail_back_command(*target, is_certain=True)
+        return fail_back_command(*fail_back_args, is_certain=True)
     deadline = asyncio.get_running_loop().time() + _READ_SECONDS
     for recorded in _planned_groups_as_recorded(ctx, [group]):
         history = await _read_history(ctx, [group], deadline, recorded)
         decision = decide_fail_back(history)
         may_help = decision in (FailBack.NOW, FailBack.ORDER_UNKNOWN)
         if may_help and is_same_id(history.present_secondary, partner["id"]):
-            return fail_back_command(*target, is_certain=decision is FailBack.NOW)
+            return fail_back_command(*fail_back_args, is_certain=decision is FailBack.NOW)
     return ""
 
 
@@ -364,7 +381,12 @@ def _planned_groups_as_recorded(
 async def _read_history(
     ctx: StepContext, planned: Sequence[Mapping[str, Any]], deadline: float, group: RecordedGroup
 ) -> GroupHistory:
-    """Return a group's history, as far as it can be read by `deadline` (event loop time)."""
+    """Return a group's failovers, as far as they can be read by `deadline` (event loop time).
+
+    If the roles may have changed, the result also says when the present primary's databases lost
+    their key (`lost_at`). A timeout or a failed read raises nothing; `unread` says why the
+    failovers may be incomplete. `planned` has the groups of the plan.
+    """
     written_off = [
         planned_group["written_off"]["partner"]
         for planned_group in planned
@@ -402,23 +424,29 @@ async def _read_history(
 
 
 def _may_have_wrong_roles(history: GroupHistory, planned: Sequence[Mapping[str, Any]]) -> bool:
-    """Whether the group's roles may differ from those at the loss, even if they are as recorded."""
+    """Whether a group's roles now may differ from those that it had when the key was lost.
+
+    That is so if they differ from the recorded roles. It is also so if the log shows failovers of a
+    group that still exists and was read without error, because it may have failed over and back.
+    """
     if history.roles_differ:
         return True
     # Roles don't differ either if they couldn't be read, or if the group is gone.
-    exists = any(
+    still_exists = any(
         is_same_id(member["id"], history.primary)
         for group in planned
         if group.get("failover_group")
         for member in group["members"]
     )
-    return exists and bool(history.logged) and not history.unread
+    return still_exists and bool(history.logged) and not history.unread
 
 
 async def _read_loss_times(ctx: StepContext, instance: str, since: str) -> tuple[str, ...]:
-    """Return when each database of an instance lost its key; empty if none is inaccessible.
+    """Return the UTC time at which each database of an instance lost its key.
 
-    A time is empty if it is unknown, or if that database is accessible.
+    The tuple has one entry for each database, which is "" if the database is accessible or the log
+    has no time for it. The tuple is empty if no database is inaccessible, and `("",)` if a read
+    fails.
     """
     try:
         databases = await ctx.cloud.sql.databases(instance)

@@ -45,12 +45,15 @@ async def discover_groups(ctx: StepContext) -> list[dict[str, Any]]:
     """Find every running instance that uses keys of an HSM, by failover group or alone.
 
     The groups are ordered by name. Each has its members with their current roles, databases and
-    keys. A partner belongs to its group whichever HSM it uses. Written-off instances aren't read,
-    because their region may not respond. A group that can't be read completely has `unread`: the
-    plan doesn't switch it, but does switch the others.
+    keys. A partner belongs to its group whichever HSM it uses. Instances that are written off
+    (declared permanently lost) aren't read, because their region may not respond. A group that
+    can't be read completely has the error in `unread`: the plan doesn't switch it, but does switch
+    the others.
 
     Raises:
-        InputError: instances are written off without a reason, or are not known.
+        InputError: instances are written off without a reason, or are not known. Or an instance
+            that `only` names is stopped, unreadable or no consumer of the HSM.
+        AzureError: there is no inventory, and the session's own subscription can't be listed.
     """
     written_off = [str(name).strip() for name in ctx.values.get("written_off") or ()]
     if written_off and not str(ctx.values.get("write_off_reason") or "").strip():
@@ -69,7 +72,7 @@ async def discover_stopped(ctx: StepContext) -> list[dict[str, str]]:
     only = ctx.values.get("only")
     instances = sorted((stopped.instance for stopped in search.stopped), key=attrgetter("id"))
     return [
-        # A run locks every item of a discovery that has an `id`.
+        # The key is `instance`, because a run locks each discovered item that has an `id`.
         {
             "instance": instance.id,
             "name": instance.name,
@@ -97,7 +100,7 @@ async def describe_groups(
         _refuse_stopped([instance for instance in search.listed if is_among(instance.id, only)])
         members = _limit_to_named(members, only)
     located = [listed[key] for key in members if listed[key].location]
-    failover_groups, unread = await _read_failover_groups(ctx, located)
+    failover_groups, read_errors = await _read_failover_groups(ctx, located)
 
     partner_ids = _find_missing_partners(failover_groups, members, written_off)
     partners = await each(
@@ -110,7 +113,7 @@ async def describe_groups(
         if key not in paired:
             missing_partner = _describe_missing_partner(key, failover_groups, written_off)
             groups.append(
-                {**_describe_standalone(member), **unread.get(key, {}), **missing_partner}
+                {**_describe_standalone(member), **read_errors.get(key, {}), **missing_partner}
             )
     return sorted(_make_names_unique(groups), key=lambda group: str(group["name"]))
 
@@ -118,9 +121,12 @@ async def describe_groups(
 async def _read_users(
     ctx: StepContext, search: KeyUsers, listed: Mapping[str, Instance]
 ) -> dict[str, dict[str, Any]]:
-    """Return the instances that use the HSM, or can't be read and may, by id in lower case."""
-    # An unreadable instance of another subscription that nothing points to is only an unchecked
-    # scope.
+    """Return the plan's member for each instance that uses the HSM, by id in lower case.
+
+    An instance that can't be read may use it too. It is included, with the error in `unread`, if it
+    is in the session's subscription, or if the inventory or Resource Graph names it as a consumer.
+    """
+    # Any other unreadable instance is only an unchecked scope.
     own_subscription = f"/subscriptions/{ctx.where.subscription}/".lower()
     unreadable = {
         key: _describe_unreadable(listed[key], error)
@@ -149,11 +155,16 @@ def _find_missing_partners(
 
 
 async def _search_users(ctx: StepContext, written_off: Sequence[str]) -> KeyUsers:
-    """Return the users of the HSM. With an inventory, the run searches the rest of the tenant.
+    """Search for the consumers of the HSM, skipping the instances in `written_off`.
+
+    With an inventory, only the session's subscription and those in the inventory are listed; the
+    run searches the rest of the tenant later. Instances that `only` names by id are searched like
+    those of the inventory.
 
     Raises:
         AzureError: there is no inventory, and the session's own subscription can't be listed. The
-            plan would be empty for a reason that the operator can remove.
+            plan would be empty for a reason that the operator can remove. A missing permission is
+            tolerated if instances were found nevertheless.
     """
     inventory_file = ctx.values.get("inventory")
     inventory = read_inventory(ctx.objects, inventory_file) if inventory_file else {}
@@ -180,7 +191,7 @@ def _entry_from_id(instance: str) -> InstanceEntry:
 
 
 def _refuse_stopped(instances: Sequence[Instance]) -> None:
-    """Refuse a plan that is only for certain instances if one of them isn't running."""
+    """Raise `InputError` if one of the instances that `only_instances` names is stopped."""
     for instance in instances:
         if instance.is_stopped:
             raise InputError(
@@ -260,10 +271,11 @@ def _make_names_unique(groups: Sequence[dict[str, Any]]) -> list[dict[str, Any]]
 def _refuse_unknown_names(
     ctx: StepContext, written_off: Sequence[str], listed_ids: Sequence[str]
 ) -> None:
-    """Refuse to write off unknown names: after a typo, the run would wait for a lost instance.
+    """Raise `InputError` if a name in `written_off` is not that of a known instance.
 
-    Azure may no longer list the instances of a lost region, so the inventory counts as well. Older
-    runbooks pass no inventory, and then nothing is refused.
+    After a typo, the run would wait for a lost instance. Azure may no longer list the instances of
+    a lost region, so those of the inventory count as well as `listed_ids`. Without an inventory,
+    nothing is refused.
     """
     if not written_off:
         return
@@ -296,10 +308,11 @@ def _lower_case_ids(group: FailoverGroup) -> tuple[str, str]:
 def _describe_missing_partner(
     instance: str, groups: Sequence[FailoverGroup], written_off: Sequence[str]
 ) -> dict[str, Any]:
-    """Describe the partner of an instance that is switched alone; empty if it has no partner.
+    """Describe the failover partner of an instance that is switched alone; empty if it has none.
 
-    The key is `written_off` for a partner that is written off, and `elsewhere` for one that is
-    unreachable. `role` is the role of `instance` itself.
+    The result has one key: `written_off` if the partner was declared permanently lost, and
+    otherwise `elsewhere`, which means that it is unreachable. In its value, `role` is the role of
+    `instance` itself. `instance` is an id in lower case.
     """
     for group in groups:
         primary, secondary = _lower_case_ids(group)
@@ -317,7 +330,12 @@ def _describe_missing_partner(
 async def _read_partner(
     ctx: StepContext, partner: str, instance: Instance | None
 ) -> dict[str, Any] | None:
-    """Read a group's other member, whichever HSM it uses; None if it is gone or unreachable."""
+    """Return a failover partner as a member of the plan, whichever HSM it uses.
+
+    `instance` is the partner as the search listed it, or None to read it by its id, `partner`. The
+    result is None if it is gone, or if that read fails. If only its keys, protector or databases
+    can't be read, the member has the error in `unread`.
+    """
     try:
         instance = instance or await ctx.cloud.sql.get(partner)
         keys = await read_keys_if_exists(ctx.cloud, instance.id) if instance else None
@@ -331,14 +349,21 @@ async def _read_partner(
 
 
 def _describe_unreadable(instance: Instance, error: AzureError) -> dict[str, Any]:
-    """Return the member for an instance that can't be read, and so may use a key of the HSM."""
+    """Return the plan's member for an instance that can't be read, with the error in `unread`.
+
+    Its databases, keys and protector are empty, although it may use a key of the HSM.
+    """
     protector = {"uri": "", "auto_rotation": False, "moves": False}
     unknown = {"databases": [], "keys": [], "protector": protector, "unread": error.message}
     return {**_describe_instance(instance), **unknown}
 
 
 async def _read_member(ctx: StepContext, user: InstanceWithKeys) -> dict[str, Any]:
-    """Return an instance as a member of the plan, with its databases and its keys of the HSM."""
+    """Return an instance as a member of the plan, with its databases and its keys of the HSM.
+
+    The protector's `moves` says whether it is on the HSM, and so is to be switched. If the
+    databases can't be listed, the member has the error in `unread` instead.
+    """
     hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     instance, protector = user.instance, user.protector
     try:
@@ -360,6 +385,7 @@ async def _read_member(ctx: StepContext, user: InstanceWithKeys) -> dict[str, An
 
 
 def _describe_instance(instance: Instance) -> dict[str, Any]:
+    """Return the basic fields of a plan's member. `_describe_pair` replaces the default role."""
     return {
         "id": instance.id,
         "name": instance.name,
@@ -375,7 +401,10 @@ def _describe_instance(instance: Instance) -> dict[str, Any]:
 def _pair_members(
     groups: Sequence[FailoverGroup], members: Mapping[str, dict[str, Any]]
 ) -> tuple[list[dict[str, Any]], set[str]]:
-    """Return the failover groups whose two instances are both members, and those instances' ids."""
+    """Return a plan's group for each failover group whose two instances are both in `members`.
+
+    The second result has the ids of those instances, in lower case.
+    """
     pairs: list[dict[str, Any]] = []
     paired: set[str] = set()
     for group in groups:
@@ -391,6 +420,7 @@ def _pair_members(
 def _describe_pair(
     group: FailoverGroup, primary: dict[str, Any], secondary: dict[str, Any]
 ) -> dict[str, Any]:
+    """Return the plan's group for a failover group; it has `unread` if a member is unreadable."""
     return {
         "name": group.name,
         "id": f"fog:{group.name}",
@@ -401,6 +431,7 @@ def _describe_pair(
 
 
 def _describe_standalone(member: dict[str, Any]) -> dict[str, Any]:
+    """Return the plan's group for an instance that is switched without a partner."""
     return {
         "name": member["name"],
         "id": member["id"],
@@ -411,7 +442,7 @@ def _describe_standalone(member: dict[str, Any]) -> dict[str, Any]:
 
 
 def _first_read_error(*members: Mapping[str, Any]) -> dict[str, str]:
-    """Return `unread` of the first member that can't be read; empty if all were read."""
+    """Return `{"unread": message}` for the first unreadable member; empty if all were read."""
     for member in members:
         if "unread" in member:
             return {"unread": member["unread"]}
@@ -426,7 +457,12 @@ class FindLateGroups(ReadAction):
     """
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """List the groups that the run can switch without waiting for anyone to repair them."""
+        """Search again, and output as `groups` those that the plan lacks and the run can switch.
+
+        A group is left out if it can't be read, shares a member with the plan, has no protector on
+        the HSM, or doesn't fit into the journal record. Finding a group is a warning, and never
+        blocks.
+        """
         written_off = as_names(ctx.values.get("written_off"))
         users = await find_users(
             ctx.cloud,
@@ -438,8 +474,8 @@ class FindLateGroups(ReadAction):
         )
         planned = {member for group in ctx.values["groups"] for member in _member_ids(group)}
         unplanned = [user for user in users.instances if user.instance.id.lower() not in planned]
-        late = replace(users, instances=tuple(unplanned), errors={})
-        candidates = await describe_groups(ctx, late, written_off)
+        unplanned_search = replace(users, instances=tuple(unplanned), errors={})
+        candidates = await describe_groups(ctx, unplanned_search, written_off)
         groups = _fit_record([group for group in candidates if _can_switch(group, planned)])
         if not groups:
             return Verified((ok(_RULE, "found no further instance to switch"),), {"groups": []})
@@ -468,12 +504,12 @@ def _can_switch(group: Mapping[str, Any], excluded: Collection[str]) -> bool:
 
 def _fit_record(groups: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the first groups, as many as fit into one journal record."""
-    kept, size = [], 0
+    fitting, size = [], 0
     for group in groups:
         size += len(canonical(group))
         if size <= _MAX_LATE_GROUPS_BYTES:
-            kept.append(group)
-    return kept
+            fitting.append(group)
+    return fitting
 
 
 _PARAMETERS: Final = (

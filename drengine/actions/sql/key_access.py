@@ -59,20 +59,25 @@ async def read_access(ctx: StepContext) -> tuple[dict[str, Any], list[dict[str, 
         "host": ctx.target.host,
         "state": state,
         "purged_at": purged_at,
+        # Whether the HSM's firewall admits managed instances.
         "lets_in": live is None or await lets_instances_in(ctx, live),
     }
     if trace.why_unknown:
         hsm["unknown"] = trace.why_unknown
     rows = [row for row in rows if ctx.target.holds(row["protector"]["uri"])]
-    keys, missing_roles, unread = await _read_keys_and_roles(ctx, live, rows)
+    keys, missing_roles, read_error = await _read_keys_and_roles(ctx, live, rows)
     instances = [_summarize_instance(row, missing_roles) for row in rows]
-    return {"hsm": hsm, "instances": instances, "keys": keys, "unread": unread}, rows
+    return {"hsm": hsm, "instances": instances, "keys": keys, "unread": read_error}, rows
 
 
 def _summarize_instance(
     row: Mapping[str, Any], missing_roles: Mapping[str, list[str]]
 ) -> dict[str, Any]:
-    """Return an instance's facts: its inaccessible databases by reason, and its missing roles."""
+    """Return an instance's facts: its inaccessible databases by reason, and its missing roles.
+
+    `reasons` counts the databases for each of SQL's reason codes. `lacks` has the scopes at which
+    the instance's identity needs a role.
+    """
     return {
         **{field: row[field] for field in ("id", "name", "resource_group", "principal")},
         "reasons": dict(Counter(database["reason_code"] for database in row["inaccessible"])),
@@ -105,9 +110,15 @@ async def _read_instance(ctx: StepContext, member: Mapping[str, Any]) -> dict[st
 async def _read_keys_and_roles(
     ctx: StepContext, live: HsmResource | None, rows: Sequence[Mapping[str, Any]]
 ) -> tuple[list[dict[str, Any]], dict[str, list[str]], str]:
-    """Return the needed keys, the missing roles by instance name, and the error of a failed read.
+    """Read the key versions that the instances in `rows` need, and the roles that they lack.
 
-    The keys and roles are empty if the HSM isn't active, or can't be read.
+    Returns:
+        The state of each needed key version; instance name -> the scopes at which its identity
+        lacks a role; and the message of a failed read, or "". The first two are empty if the HSM
+        (`live`) doesn't exist, isn't active or can't be read.
+
+    Raises:
+        AzureError: a read failed with a transient error during a run. A plan gets the message.
     """
     if live is None or live.activation_status != "Active":
         return [], {}, ""
@@ -173,7 +184,12 @@ async def _describe_keys(ctx: StepContext, kids: Sequence[str]) -> list[dict[str
 
 
 async def _describe_key(ctx: StepContext, target_keys: TargetKeys, kid: str) -> dict[str, Any]:
-    """Return why a key version can't be used, if so, and whether the key has a newer version."""
+    """Return the state of one key version on the target HSM.
+
+    `problem` says why it can't be used, `purged_at` when a deleted key will be purged, and `newer`
+    names the key's newest version if that is another one. Each is empty if it doesn't apply.
+    `validity_seconds` is that of the newest version.
+    """
     name, version = key_parts(kid)
     versions = (target_keys.versions or {}).get(name.lower(), ())
     problem = target_keys.problem(kid)
@@ -196,9 +212,10 @@ async def _describe_key(ctx: StepContext, target_keys: TargetKeys, kid: str) -> 
 
 
 async def _why_missing(ctx: StepContext, key: str) -> tuple[str, str]:
-    """Return whether a key is `DELETED` or `GONE`, and when a deleted key will be purged.
+    """Return why the target HSM doesn't list a key, and the date on which it will be purged.
 
-    The state is `MISSING` if this principal may not read deleted keys.
+    The reason is `DELETED` for a soft-deleted key, `GONE` if there is no such deleted key, and
+    `MISSING` if this principal may not read deleted keys. The date is empty except with `DELETED`.
     """
     try:
         purge_date = await ctx.cloud.hsm(ctx.target.uri).purge_date(key)
@@ -210,9 +227,10 @@ async def _why_missing(ctx: StepContext, key: str) -> tuple[str, str]:
 
 
 async def observe_key_access(ctx: StepContext) -> JsonObject:
-    """Return what kept databases from their key when the run began, or now if it hasn't begun.
+    """Return the facts on why databases can't reach their key, as the run first stored them.
 
-    People approve this fact, so removing the causes must not change it and void their approval.
+    If the run has stored none yet, they are read from Azure now. People approve this fact, so
+    removing the causes must not change it and void their approval.
     """
     first_read = ctx.by_action.get(READ_ACCESS)
     stored = first_read.outputs.get("access") if first_read else None
@@ -236,6 +254,10 @@ class ReadAccess(ReadAction):
     """Store what is known about inaccessible databases, before anything is changed."""
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Read the HSM, the keys and the instances, and store them as outputs and evidence.
+
+        Inaccessible databases are reported with their causes, and don't block the step.
+        """
         facts, rows = await read_access(ctx)
         count = sum(len(row["inaccessible"]) for row in rows)
         causes = [cause.text for cause in causes_of(facts)] if rows else []

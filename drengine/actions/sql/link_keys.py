@@ -51,7 +51,11 @@ class _Link:
 
 
 async def _plan_links(ctx: StepContext, instance: str) -> tuple[list[_Link], TargetKeys]:
-    """Return the keys that an instance must have linked, needed ones first, and the target's keys.
+    """Return the keys that an instance must have linked, and their versions on the target HSM.
+
+    These are the target's copy of each version that any member has linked from the lost HSM, and
+    the newest usable version of each protector's key. Keys that are already linked are included.
+    Those that protect databases now come first.
 
     Both members of a group get the same keys, because a primary can only use a key that its
     secondary has. An old version that can't be used is left out, unless databases need it.
@@ -64,8 +68,8 @@ async def _plan_links(ctx: StepContext, instance: str) -> tuple[list[_Link], Tar
         *(read_keys_if_exists(ctx.cloud, member) for member in members.values())
     )
     rows_by_member = dict(zip(members, key_lists, strict=True))
-    existing = [members[key] for key, rows in rows_by_member.items() if rows is not None]
-    protectors = await gather(*(ctx.cloud.sql.protector(member) for member in existing))
+    existing_members = [members[key] for key, rows in rows_by_member.items() if rows is not None]
+    protectors = await gather(*(ctx.cloud.sql.protector(member) for member in existing_members))
 
     # The versions that any member has linked from the lost HSM, by their ids on the target.
     old_thumbprints = {
@@ -74,11 +78,14 @@ async def _plan_links(ctx: StepContext, instance: str) -> tuple[list[_Link], Tar
         for row in rows or ()
         if row.uri and ctx.source.holds(row.uri)
     }
-    moving = [protector.uri for protector in protectors if not is_elsewhere(ctx, protector.uri)]
-    needed = {kid_on(uri, ctx.target.host) for uri in moving if ctx.source.holds(uri)}
-    keys = await read_target_keys(ctx, (*old_thumbprints, *moving))
+    # A protector that is on neither the lost nor the target HSM is left alone.
+    protector_uris = [
+        protector.uri for protector in protectors if not is_elsewhere(ctx, protector.uri)
+    ]
+    needed = {kid_on(uri, ctx.target.host) for uri in protector_uris if ctx.source.holds(uri)}
+    keys = await read_target_keys(ctx, (*old_thumbprints, *protector_uris))
     thumbprints = dict(old_thumbprints)
-    for kid in (*needed, *map(keys.newest, moving)):
+    for kid in (*needed, *map(keys.newest, protector_uris)):
         thumbprints.setdefault(kid, "")
 
     own_rows = rows_by_member[instance.lower()] or ()
@@ -101,6 +108,11 @@ class LinkKeys(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return the recorded operation's state, or `Present` if no key is left to link.
+
+        The result is also `Present` if no instance has the step's role, such as the secondary of a
+        standalone instance.
+        """
         instance = await instance_of(ctx)
         if instance is None:
             return Present({}, "the group has no such role")
@@ -112,7 +124,7 @@ class LinkKeys(Action):
         return Present({}, f"all {len(links)} keys are linked")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Choose the key to link next, which the instance must list afterwards.
+        """Choose the next key to link, as `kid`; return nothing if none is left.
 
         Raises:
             GuardError: databases need a version that the target lacks, or that can't be used.
@@ -125,10 +137,12 @@ class LinkKeys(Action):
         if not missing:
             return {}
         if missing[0].needed:
+            # This raises if the version is missing, disabled or not valid now.
             keys.require(short_name(instance), missing[0].kid)
         return {"kid": missing[0].kid}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Link the key that `before` chose to the instance; send nothing if there is none."""
         instance = await instance_of(ctx)
         kid = str(ctx.before.get("kid") or "")
         if instance is None or not kid:
@@ -136,10 +150,11 @@ class LinkKeys(Action):
         return await ctx.cloud.sql.put_key(instance, instance_key_name(kid), kid)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read the linked keys back, and compare their thumbprints with those of the old keys.
+        """Check that the last key is listed, and ask for another request if more are missing.
 
-        A request counts as done only when its key is listed. A rollback that doesn't see the link
-        yet would delete the HSM that it points to.
+        The step blocks if a linked key has another thumbprint than the same version had on the lost
+        HSM. A request counts as done only when its key is listed: a rollback that doesn't see the
+        link yet would delete the HSM that it points to.
         """
         instance = await instance_of(ctx)
         if instance is None:
@@ -189,7 +204,13 @@ class NameUnlinked(ReadAction):
     """Report the instances that lack a key of the target because they are stopped or refused it."""
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Warn of each instance that lacks a key of the target, is stopped or can't be read.
+
+        Each of them gets a manual task. The step doesn't block.
+        """
+
         async def describe_problem(membership: tuple[JsonObject, JsonObject]) -> str:
+            """Say how many keys a (group, member) lacks, or why it is unreadable; else empty."""
             group, member = membership
             name = short_name(str(member["id"]))
             group_ctx = replace(ctx, values={"group": group})

@@ -149,8 +149,8 @@ class PairState:
 
     Attributes:
         originals, replicas: the databases of the primary, and of the secondary.
-        here, there: the failover groups that have one of the pair's instances, as the primary's
-            region and the secondary's region report them.
+        at_primary, at_secondary: the failover groups that have one of the pair's instances, as
+            the primary's region and the secondary's region report them.
     """
 
     originals: Mapping[str, Database]
@@ -197,10 +197,12 @@ async def read_pair(ctx: StepContext, pair: Pair) -> PairState:
 
 
 async def find_obstacles(ctx: StepContext, pair: Pair, state: PairState) -> list[Obstacle]:
-    """Return why the pair must not be reseeded now, the most serious reason first.
+    """Return why the secondary's databases must not be dropped and seeded again now.
+
+    The result is empty if no such reason is found. Obstacles that put data at risk come first.
 
     Raises:
-        AzureError: transient; the activity log can't be read just now.
+        AzureError: transient; the activity log or the secondary's tags can't be read just now.
     """
     unmet = [*_group_obstacles(pair, state), *_database_obstacles(pair, state)]
     if state.replicas and not state.has_failed_over:
@@ -209,7 +211,11 @@ async def find_obstacles(ctx: StepContext, pair: Pair, state: PairState) -> list
 
 
 def _group_obstacles(pair: Pair, state: PairState) -> Iterator[Obstacle]:
-    """Yield why the group itself forbids reseeding: another group, a failover or no policy."""
+    """Yield the obstacles to reseeding that concern the failover group itself.
+
+    These are a member that is in another group now, swapped roles, and a failover policy that no
+    inventory has recorded.
+    """
     if other_groups := sorted({view.name for view in state.groups if not pair.is_group(view)}):
         yield Obstacle(
             f"one of its instances is now in the group {format_names(other_groups)}", endangers=True
@@ -222,7 +228,10 @@ def _group_obstacles(pair: Pair, state: PairState) -> Iterator[Obstacle]:
 
 
 def _database_obstacles(pair: Pair, state: PairState) -> Iterator[Obstacle]:
-    """Yield an obstacle for each inaccessible original, and for each copy that must be kept."""
+    """Yield an obstacle for each inaccessible database of the primary.
+
+    Then yield one for each database of the secondary that must not be dropped.
+    """
     for original in state.originals.values():
         if original.status == INACCESSIBLE:
             text = f"the primary {short_name(pair.primary)}/{original.name} is Inaccessible"
@@ -234,7 +243,9 @@ def _database_obstacles(pair: Pair, state: PairState) -> Iterator[Obstacle]:
 def _copy_obstacles(pair: Pair, copy: Database, original: Database | None) -> Iterator[Obstacle]:
     """Yield the first reason why a database of the secondary must not be dropped, if any.
 
-    `original` is the primary's database of the same name.
+    It may be dropped only if it is inaccessible, `original` is online, both have the creation dates
+    in the inventory, the recovery read it as a replica, and the plan lists it for dropping.
+    `original` is the primary's database of the same name; None if there is none.
     """
     key = copy.name.lower()
     primary = short_name(pair.primary)
@@ -273,8 +284,13 @@ def is_same_time(first: str, second: str) -> bool:
 async def _failover_obstacles(ctx: StepContext, pair: Pair, state: PairState) -> list[Obstacle]:
     """Return an obstacle if a failover may have left writes that only the secondary has.
 
+    The result is empty if the group hasn't failed over. It is also empty if all failovers were
+    before the end of the recovery and the roles are as recorded, provided that the database owner
+    has set `DISCARD_TAG`, or the log proves that the secondary's databases were already
+    inaccessible. A history that can't be read is an obstacle.
+
     Raises:
-        AzureError: transient; the activity log can't be read just now.
+        AzureError: transient; the activity log or the secondary's tags can't be read just now.
     """
     failovers = await failovers_since_inventory(ctx, pair) if pair.since else Failovers()
     text = f"{failovers.describe()}, {_LAST_WRITES}"
@@ -313,9 +329,13 @@ def _were_before_recovery_ended(pair: Pair, failovers: Failovers) -> bool:
 async def _were_copies_lost_first(
     ctx: StepContext, pair: Pair, state: PairState, failovers: Failovers
 ) -> bool:
-    """Whether the log proves that each copy has been inaccessible since before the first failover.
+    """Whether each database of the secondary has been inaccessible since before any failover.
 
-    Such a copy can't have accepted a write while its instance was the primary.
+    Such a database can't have accepted a write while its instance was the primary. The result is
+    False unless the activity log proves it.
+
+    Raises:
+        AzureError: transient; the activity log can't be read just now.
     """
     if not is_same_id(pair.recorded_primary, pair.primary):
         return False  # they were the originals, even if the log lacks the failover away from them
@@ -336,12 +356,12 @@ async def _were_copies_lost_first(
         if loss.instance == short_name(pair.secondary).lower() and not loss.ended
     }
     failover_ms = instant_ms(failovers.logged[0].at) or 0
-    lost_first = set()
+    inaccessible_before_failover = set()
     for name, loss in last_losses.items():
         lost_ms = instant_ms(loss.at)
         if not loss.healed_at and lost_ms and lost_ms < failover_ms:
-            lost_first.add(name)
-    return lost_first.issuperset(state.replicas)
+            inaccessible_before_failover.add(name)
+    return inaccessible_before_failover.issuperset(state.replicas)
 
 
 async def has_discard_tag(ctx: StepContext, pair: Pair) -> bool:
@@ -359,17 +379,24 @@ async def has_discard_tag(ctx: StepContext, pair: Pair) -> bool:
 
 
 def _tag_value(pair: Pair) -> str:
+    """Return the value that `DISCARD_TAG` must have to apply to this recovery."""
     # Not `since`: losses in a row share it, and a decision must not cover a later failover.
     return f"recovery-{pair.recovered_at.replace(':', '')}"
 
 
 def _discard_command(pair: Pair) -> str:
+    """Return the command by which the owner agrees to lose the secondary's unreplicated writes."""
     text = "az tag update --resource-id {} --operation Merge --tags {}"
     return command(text, pair.secondary, f"{DISCARD_TAG}={_tag_value(pair)}")
 
 
 async def failovers_since_inventory(ctx: StepContext, pair: Pair) -> Failovers:
-    """Return the failovers after which the secondary may have writes that the primary lacks."""
+    """Return the failovers after which the secondary may have writes that the primary lacks.
+
+    The search begins at the inventory if that predates the incident. Otherwise it begins at the
+    incident, and if it finds nothing, it is extended to the earlier forced failovers. A failed read
+    raises nothing: the result's `unread` has the reason.
+    """
     members = (pair.primary, pair.secondary, pair.location, pair.partner_location)
     group = RecordedGroup(pair.group, *members, since=pair.since)
     recorded_ms, incident_ms = instant_ms(pair.recorded_at), instant_ms(pair.since) or 0
@@ -418,9 +445,12 @@ def create_command(pair: Pair) -> str:
 
 
 def reseed_commands(pair: Pair, state: PairState, unmet: Sequence[Obstacle]) -> tuple[str, ...]:
-    """Return the commands for a pair that people must handle. None of them deletes anything.
+    """Return the commands for people to run when the obstacles in `unmet` prevent a reseeding.
 
-    Only a run tests the key, revalidates and waits, so only a run knows that the copies are lost.
+    They are the first of these that applies: the obstacles' remedies, the owner's decision to
+    discard writes, the creation of the group, or listings of both instances' databases. None of
+    them drops a database. Only a run tests the key, revalidates and waits, so only a run knows that
+    the secondary's databases can't heal.
     """
     if remedy := remedy_command(unmet):
         return (f"{remedy}   # then plan mhsm-protect-again again.{format_relock_advice(unmet)}",)
@@ -435,10 +465,12 @@ def reseed_commands(pair: Pair, state: PairState, unmet: Sequence[Obstacle]) -> 
 def needs_owners_decision(unmet: Sequence[Obstacle]) -> bool:
     """Whether the only data at risk are writes that the owner can discard with `DISCARD_TAG`."""
     risks = [obstacle for obstacle in unmet if obstacle.endangers]
+    # The remedy of an obstacle that endangers data is the command that sets the tag.
     return bool(risks) and all(obstacle.remedy for obstacle in risks)
 
 
 def _describe_decision(pair: Pair) -> str:
+    """Return the text that tells the database owner what setting `DISCARD_TAG` means."""
     primary, secondary = short_name(pair.primary), short_name(pair.secondary)
     return (
         f"The database owner decides: set this tag only if {primary} has the current data, and"
@@ -449,7 +481,11 @@ def _describe_decision(pair: Pair) -> str:
 
 
 def lacks_only_group(state: PairState, unmet: Sequence[Obstacle]) -> bool:
-    """Whether people can create the group without deleting anything first."""
+    """Whether people can create the failover group without deleting anything first.
+
+    That is so if neither instance is in a group, the secondary has no database, and no obstacle
+    puts data at risk.
+    """
     return not state.groups and not state.replicas and not _is_data_at_risk(unmet)
 
 
@@ -478,7 +514,7 @@ def remedy_command(unmet: Sequence[Obstacle]) -> str:
 
 
 def format_relock_advice(unmet: Sequence[Obstacle]) -> str:
-    """Return the sentence on creating a lock again, if `remedy_command` removes one; else empty."""
+    """Return the advice to create again the Azure resource locks that remedies remove; or empty."""
     commands = " && ".join(obstacle.relock for obstacle in unmet if obstacle.relock)
     if not commands:
         return ""

@@ -76,7 +76,11 @@ class LostSettings(ReadAction):
     """Compare failover groups, restore history, retention and tags with those before the outage."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read the current settings, and list the missing ones as manual tasks."""
+        """Compare the current settings with the earlier ones, and warn of what is lost.
+
+        Lost settings, and keys that need a rotation or a switch, become manual tasks. The step
+        doesn't block. A stopped instance that can't be read is named in a warning, and not checked.
+        """
         groups = ctx.values["groups"]
         members_by_group = await each(partial(_members_with_current_roles, ctx), groups)
         members = [member for of_group in members_by_group for member in of_group]
@@ -94,14 +98,14 @@ class LostSettings(ReadAction):
                 stopped.append(short_name(member["id"]))
             else:
                 losses += member_losses
-        unchecked = f"the settings of stopped instances are not checked: {format_names(stopped)}"
-        notes = (warn("settings", unchecked),) if stopped else ()
+        stopped_text = f"the settings of stopped instances are not checked: {format_names(stopped)}"
+        notes = (warn("settings", stopped_text),) if stopped else ()
 
         tasks = [loss.task for loss in losses if loss.task]
         tasks += _key_tasks(ctx)
         if not tasks and not losses:
-            nothing = ok("settings", "no setting or restore history is known to be lost")
-            return Verified((nothing, *notes))
+            no_losses = ok("settings", "no setting or restore history is known to be lost")
+            return Verified((no_losses, *notes))
         finding = _warn_of_losses(ctx, losses, has_inventory=bool(recorded))
         lost_items = [
             {"kind": str(loss.kind), "name": name} for loss in losses for name in loss.names
@@ -120,7 +124,10 @@ class LostSettings(ReadAction):
 def _warn_of_losses(
     ctx: StepContext, losses: Sequence[_LostSetting], *, has_inventory: bool
 ) -> Finding:
-    """Return the warning that names the kinds of loss. Without losses, it is about the keys."""
+    """Return the warning that names the kinds of loss, with advice on restoring them.
+
+    If `losses` is empty, the warning says instead that keys need manual changes.
+    """
     kinds = dict.fromkeys(_LOSS_NAMES[loss.kind] for loss in losses)
     text = f"lost during the outage: {', '.join(kinds)}" if losses else "keys need manual changes"
     advice = "The run's end lists the losses and the manual tasks."
@@ -131,10 +138,16 @@ def _warn_of_losses(
 
 
 def _task_outputs(losses: Sequence[_LostSetting], tasks: list[str]) -> dict[str, Any]:
-    """Return the outputs that list the manual tasks, and mark those that a follow-up can close."""
+    """Return the outputs that list the manual tasks, and mark those that a follow-up can close.
+
+    Only the first `_MAX_LISTED_TASKS` are listed, followed by a count of the others. The tasks for
+    the listeners of lost failover groups come first.
+    """
     listed = tasks[:_MAX_LISTED_TASKS]
-    if more := len(tasks) - len(listed):
-        listed.append(f"database owner: {more} more of the same kind; the evidence has them all")
+    if omitted_count := len(tasks) - len(listed):
+        listed.append(
+            f"database owner: {omitted_count} more of the same kind; the evidence has them all"
+        )
     outputs = listener_outputs(loss.listener for loss in losses if loss.listener)
     outputs[WORK_LEFT] = [*outputs.get(WORK_LEFT, ()), *listed]
     closable: dict[str, Any] = {}
@@ -147,12 +160,16 @@ def _task_outputs(losses: Sequence[_LostSetting], tasks: list[str]) -> dict[str,
 async def _members_with_current_roles(
     ctx: StepContext, group: Mapping[str, Any]
 ) -> list[Mapping[str, Any]]:
-    """Return a group's members with their last roles: people may have failed it back."""
+    """Return a planned group's members with their roles now: people may have failed it back.
+
+    If the failover group is gone, these are the last roles that it had.
+    """
     if not group.get("failover_group"):
         return list(group["members"])
     try:
         primary = (await read_roles(ctx, group))[PRIMARY]
     except GuardError:
+        # The failover group no longer exists.
         primary, _ = await former_roles(ctx, group)
     return [
         {**member, "role": PRIMARY if is_same_id(member["id"], primary) else SECONDARY}
@@ -184,10 +201,14 @@ async def lost_listener(ctx: StepContext, group: str, primary: str) -> LostListe
 
 
 async def _find_lost_group(ctx: StepContext, group: Mapping[str, Any]) -> list[_LostSetting]:
-    """Return the loss of a planned failover group; empty if the group still exists."""
+    """Return the loss of a planned failover group that no longer exists.
+
+    The result is empty if it still exists, and for a standalone instance.
+    """
     try:
         await read_roles(ctx, group)
     except GuardError:
+        # The failover group no longer exists.
         members = {str(member["id"]): member for member in group["members"]}
         primary, secondary = await former_roles(ctx, group)
         name = group["failover_group"]["name"]
@@ -198,17 +219,22 @@ async def _find_lost_group(ctx: StepContext, group: Mapping[str, Any]) -> list[_
 async def _find_groups_lost_before_plan(
     ctx: StepContext, groups: Sequence[Mapping[str, Any]]
 ) -> list[_LostSetting]:
-    """Return the inventory's failover groups whose members the plan found without a group."""
+    """Return a loss for each failover group of the inventory that was gone before the plan.
+
+    A group counts as gone if the plan has both of its members as readable, standalone instances. If
+    the activity log shows a failover, the loss names no primary, and has no task to create the
+    group.
+    """
     signs_of_group = ("failover_group", "written_off", "elsewhere", "unread")
-    alone = {
+    standalone = {
         str(group["members"][0]["id"]).lower(): group["members"][0]
         for group in groups
         if not any(map(group.get, signs_of_group))
     }
     lost = []
     for recorded in groups_of_inventory(inventory_if_any(ctx)):
-        primary = alone.get(recorded.primary.lower())
-        secondary = alone.get(recorded.secondary.lower())
+        primary = standalone.get(recorded.primary.lower())
+        secondary = standalone.get(recorded.secondary.lower())
         if primary is None or secondary is None:
             continue
         failovers = await find_failovers(ctx, recorded)
@@ -226,7 +252,7 @@ async def _describe_lost_group(
 ) -> _LostSetting:
     """Return the loss of a failover group, with the task to create it again.
 
-    If the secondary has inaccessible copies, there is no task here: the proof of the databases
+    The task is empty if the secondary has inaccessible databases: the step `proof.databases` then
     reports the task to reseed them.
     """
     listener = await lost_listener(ctx, name, str(primary["id"]))
@@ -307,7 +333,12 @@ async def _find_instance_losses(
     tags_before: Tags,
     member: Mapping[str, Any],
 ) -> list[_LostSetting]:
-    """Return what one instance and its databases have lost."""
+    """Return the restore history, backup retention and tags that an instance's databases lost.
+
+    The instance's own tags are compared, too. History counts as lost if a planned database's
+    earliest restore point is after the incident. Retention is compared with the inventory. Without
+    a record there, it counts as lost if a database has long-term backups but no long-term policy.
+    """
     sql = ctx.cloud.sql
     instance = str(member["id"])
     live, databases = await gather(sql.get(instance), sql.databases(instance))
@@ -351,19 +382,25 @@ async def _find_instance_losses(
 async def _find_with_long_term_backups(
     ctx: StepContext, member: Mapping[str, Any], unrecorded: Collection[str]
 ) -> list[str]:
-    """Return the databases without a recorded retention that have long-term backups.
+    """Return those of an instance's databases in `unrecorded` that have long-term backups.
 
+    `unrecorded` has the lower-case names of the databases whose retention the inventory lacks.
     Those backups are then the only sign that a database had a policy.
     """
     if not unrecorded:
         return []
     backups = await ctx.cloud.sql.backups(as_instance(member))
+    # Only long-term backups have a date on which they are deleted.
     names = {backup.database for backup in backups if backup.until}
     return sorted(name for name in names if name.lower() in unrecorded)
 
 
 def _key_tasks(ctx: StepContext) -> Iterator[str]:
-    """Yield the manual tasks for keys that the databases would otherwise lose again."""
+    """Yield the manual tasks for the keys that had a problem when the run first read them.
+
+    An expired key, whose date the run only extends, must be rotated. Instances on a version with
+    any problem should be switched to the newest version, if there is a newer one.
+    """
     first_read = ctx.by_action.get(READ_ACCESS)
     access = first_read.outputs.get("access") if first_read else None
     for key in access["keys"] if access else ():
@@ -403,9 +440,11 @@ def _describe_lost_history(
 async def _find_shortened_retention(
     ctx: StepContext, recorded: InstanceEntry
 ) -> list[_LostSetting]:
-    """Return a loss for each database that keeps backups for less time than recorded.
+    """Return a loss for each online database that keeps backups for less time than recorded.
 
-    A copy that waits for reseeding is left out: nothing can be set on it yet.
+    A database that isn't online is left out: nothing can be set on it yet. If this principal may
+    not read the retention, the result is one entry without names, whose task is to compare it
+    manually.
     """
     try:
         all_changes = await retention_changes_of(ctx, recorded, online_only=True)
@@ -415,6 +454,7 @@ async def _find_shortened_retention(
     by_database: dict[str, list[Change]] = {}
     for change in all_changes:
         if change.next is not Next.NOTHING:
+            # The id ends in `databases/NAME/POLICY/default`.
             by_database.setdefault(change.id.split("/")[-3], []).append(change)
     return [
         _LostSetting(
@@ -448,13 +488,17 @@ def _describe_lost_retention(
 def _describe_lost_tags(
     member: Mapping[str, Any], path: str, missing: Mapping[str, str]
 ) -> _LostSetting:
+    """Return the loss of the `missing` tags of an instance or database, whose id is `path`."""
     task = f"database owner: tag {path} again: {tag_command(path, missing)}"
     database_suffix = path[len(str(member["id"])) :].removeprefix("/databases")
     return _LostSetting(Loss.TAGS, [f"{member['name']}{database_suffix}"], task)
 
 
 def _tags_before(ctx: StepContext) -> Tags:
-    """Return the earlier tags: as the run first read them, or else as in the inventory."""
+    """Return resource id -> tags before the run's changes, for instances and databases.
+
+    The tags that the run first read take precedence over those in the inventory.
+    """
     recorded: dict[str, Mapping[str, str]] = {}
     for instance in inventory_if_any(ctx).get("instances") or ():
         recorded[instance["id"]] = instance.get("tags") or {}

@@ -92,10 +92,16 @@ class ReadRoles(Action):
     """Read which instance of the group is the primary, and which is the secondary."""
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Read the roles from Azure, and output the ids; `secondary` is empty without a group.
+
+        Raises:
+            GuardError: the failover group is gone.
+        """
         roles = await read_roles(ctx, ctx.values["group"])
         return {"primary": roles[PRIMARY], "secondary": roles.get(SECONDARY, "")}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Pass if `start` has recorded the primary. Azure isn't read again."""
         primary = ctx.outputs[ctx.step].get("primary")
         if primary is None:  # a person marked the step as done
             return Verified((block("G01", "this run has not read the roles"),))
@@ -121,7 +127,8 @@ class ReadRoles(Action):
 async def _read_pending_switch(ctx: StepContext) -> tuple[str, Protector, str] | None:
     """Return the step's instance, its protector, and the id of the key that is to replace it.
 
-    The result is None if the group has no such role, or if the protector is on neither the lost
+    That key is the newest usable version on the target HSM, and may already be the protector. The
+    result is None if no instance has the step's role, or if the protector is on neither the lost
     nor the target HSM.
     """
     instance = await instance_of(ctx)
@@ -141,6 +148,11 @@ class Validate(Action):
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Ask the instance to validate the key on the target that is to become its protector.
+
+        Nothing is sent if no instance has the step's role, if its protector is on neither the lost
+        nor the target HSM, or if this cloud's SQL API has no such request.
+        """
         switch = await _read_pending_switch(ctx)
         if switch is None:
             return {}
@@ -150,7 +162,11 @@ class Validate(Action):
         return await ctx.cloud.sql.start_validate(instance, kid) or {}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Retry a refusal of the key while a change of it may still be replicating."""
+        """Poll the validation, and allow retries if a change of the key may still be replicating.
+
+        That is the case if SQL reports the key as deleted, disabled or expired, and the target HSM
+        has two regions. Any other status is returned unchanged.
+        """
         status = await ctx.cloud.operations.poll(operation)
         if status.error_code not in _KEY_STATE_CODES:
             return status
@@ -162,7 +178,11 @@ class Validate(Action):
         return replace(status, detail=detail, patience_ms=REPLICATED_MS + MINUTE_MS)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Report the result. If a request was sent, its success has shown that the key works."""
+        """Report the outcome of the validation, without validating again. This never blocks.
+
+        If a request was sent, its success has shown that the key works. If this cloud's SQL API has
+        no such request, the result is a warning.
+        """
         instance = await instance_of(ctx)
         if instance is None:
             return Verified((ok("I05", "the group has no such role"),))
@@ -197,6 +217,13 @@ class SetProtector(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Check whether the protector still has to be switched to the target HSM.
+
+        The result is also `Present` if there is nothing that this step can switch: no instance has
+        its role, the protector is on an unrelated HSM or service-managed, or a secondary keeps
+        refusing because of its inaccessible databases. It is `Busy` while another operation runs on
+        the instance.
+        """
         instance = await instance_of(ctx)
         if instance is None:
             return Present({}, "the group has no such role")
@@ -263,7 +290,12 @@ class SetProtector(Action):
         return recorded
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """Send the next request: link the newest version, revalidate, or set the protector."""
+        """Send the next request: link the newest version, revalidate, or set the protector.
+
+        The link comes first, if `before` found it missing. The revalidation is sent if SQL refused
+        the last request because databases are inaccessible. Nothing is sent if no instance has the
+        step's role, or if its protector is on neither the lost nor the target HSM.
+        """
         switch = await _read_pending_switch(ctx)
         if switch is None:
             return {}
@@ -276,26 +308,33 @@ class SetProtector(Action):
         return await ctx.cloud.sql.put_protector(instance, instance_key_name(newest))
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Poll the operation. A failed revalidation of a secondary's copies counts as success."""
+        """Poll the operation. A failed revalidation on a secondary counts as success."""
         status = await ctx.cloud.operations.poll(operation)
+        # After this error code, `start` sends a revalidation instead of the switch.
         may_fail = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE and _is_for_secondary(ctx)
         if status.state is OperationState.FAILED and may_fail:
             return replace(status, state=OperationState.SUCCEEDED)
         return status
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Pass if the protector is on the target HSM, or if there is nothing to switch.
+
+        After a link or a revalidation, ask for another request. Warn if the switch turned automatic
+        rotation off, or if a secondary keeps refusing because of its inaccessible databases.
+        Otherwise block.
+        """
         instance = await instance_of(ctx)
         if instance is None:
             return Verified((ok("protector-on-target", "nothing to switch"),))
         protector = await ctx.cloud.sql.protector(instance)
-        current = f"{short_name(instance)}: protector is {protector.key_name}"
+        protector_text = f"{short_name(instance)}: protector is {protector.key_name}"
         if is_elsewhere(ctx, protector.uri):
             return Verified(
                 (ok("protector-on-target", _describe_unchanged_protector(instance, protector)),)
             )
         if ctx.target.holds(protector.uri):
             rows = await ctx.cloud.sql.keys(instance)
-            findings = [ok("protector-on-target", current)]
+            findings = [ok("protector-on-target", protector_text)]
             if ctx.before.get("auto_rotation") and not protector.auto_rotation:
                 findings.append(warn_of_stopped_rotation(instance))
             return Verified(
@@ -305,17 +344,19 @@ class SetProtector(Action):
             )
         if _is_blocked_by_lost_copies(ctx):
             advice = f"Reseed it with mhsm-protect-again, then switch it: {self.manual(ctx)}"
-            text = f"{current}: SQL refuses another one while its lost copies are there"
+            text = f"{protector_text}: SQL refuses another one while its lost copies are there"
             return Verified((warn("protector-on-target", text, advice),))
         if link := ctx.before.get("link"):
             linked = {row.name.lower() for row in await ctx.cloud.sql.keys(instance)}
             if instance_key_name(str(link)).lower() in linked:
                 return Verified(
-                    (ok("protector-on-target", f"{current}; {link} linked"),), more=True
+                    (ok("protector-on-target", f"{protector_text}; {link} linked"),), more=True
                 )
         elif ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE:
-            return Verified((ok("protector-on-target", f"{current}; revalidated"),), more=True)
-        return Verified((block("protector-on-target", current),))
+            return Verified(
+                (ok("protector-on-target", f"{protector_text}; revalidated"),), more=True
+            )
+        return Verified((block("protector-on-target", protector_text),))
 
     def manual(self, ctx: StepContext) -> str:
         text = f"az sql mi tde-key set {az_instance(ctx)} -t AzureKeyVault -k {key_on_target(ctx)}"
@@ -329,8 +370,8 @@ def _is_for_secondary(ctx: StepContext) -> bool:
 def _is_blocked_by_lost_copies(ctx: StepContext) -> bool:
     """Whether a secondary has refused the switch again after its databases were revalidated.
 
-    Those databases are copies that are dropped and seeded again later. The primary doesn't wait
-    for that: it only needs the key to be linked on the secondary (rule G02).
+    Those inaccessible databases are replicas that are dropped and seeded again later. The primary
+    doesn't wait for that: it only needs the key to be linked on the secondary (rule G02).
     """
     refused = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE
     return refused and _is_for_secondary(ctx) and ctx.sends > _SENDS_UNTIL_REVALIDATED

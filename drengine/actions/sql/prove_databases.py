@@ -90,6 +90,7 @@ def _all_groups(ctx: StepContext) -> list[Mapping[str, Any]]:
 
 
 def _load_members(groups: Sequence[Mapping[str, Any]], inventory: Inventory) -> tuple[_Member, ...]:
+    """Return every instance of the groups, combined with its entry in the inventory, if any."""
     recorded = {
         str(instance["id"]).lower(): instance for instance in inventory.get("instances") or ()
     }
@@ -136,6 +137,7 @@ def dropped_databases(groups: Sequence[Mapping[str, Any]], inventory: Inventory)
 
 
 def _is_dropped(row: Mapping[str, Any], dropped: Sequence[str]) -> bool:
+    """Whether a database is missing now, and is among those dropped before the plan was made."""
     return row["status"] == "not listed" and _full_name(row) in dropped
 
 
@@ -151,6 +153,7 @@ class ProveDatabases(Action):
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Record when the watch begins, and the task for any abandoned groups. Nothing is sent."""
         outputs: dict[str, Any] = {"since": ctx.now_ms}
         # These tasks are recorded now, because they remain even if the proof never passes.
         if tasks := _tasks_for_left_out(ctx):
@@ -158,7 +161,16 @@ class ProveDatabases(Action):
         return outputs
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read protectors, database states and canary rows of every member."""
+        """Read protectors, database states and canary rows of every running member, and judge.
+
+        The step blocks while a database isn't recovered, and then until `watch_ms` has passed. A
+        database that was dropped before the plan blocks too, without further waiting, unless this
+        is the child run of one group.
+
+        These only cause a warning or a manual task: stopped instances, groups that people left out
+        of the run, a secondary's databases that aren't online, and databases that were inaccessible
+        before this incident.
+        """
         inventory = inventory_if_any(ctx)
         planned = _load_members(_all_groups(ctx), inventory)
         left_out = _left_out_instances(ctx)
@@ -226,8 +238,8 @@ class ProveDatabases(Action):
                 evidence[NONE_EXPECTED] = True
             if stopped_notes and not running:
                 return Verified(notes, outputs=outputs, evidence=evidence)
-            nothing = _report_nothing_to_prove(running, is_expected=is_expected)
-            return Verified((nothing, *notes), outputs=outputs, evidence=evidence)
+            no_databases = _report_nothing_to_prove(running, is_expected=is_expected)
+            return Verified((no_databases, *notes), outputs=outputs, evidence=evidence)
         if watch_left_ms > 0:
             online = len(rows) - len(dropped)
             watching = _report_watching(online, total, len(lost_copies), watch_left_ms)
@@ -254,7 +266,10 @@ class ProveDatabases(Action):
         return None if any(is_stopped(row["status"]) for row in rows) else rows
 
     async def _read_databases(self, ctx: StepContext, member: _Member) -> list[dict[str, Any]]:
-        """Return a row for each listed or expected database. `problem` is empty if it passes."""
+        """Return a row for each listed or expected database. `problem` is empty if it passes.
+
+        The canary row is read only from a database whose status and protector pass.
+        """
         protector, databases = await gather(
             ctx.cloud.sql.protector(member.id), ctx.cloud.sql.databases(member.id)
         )
@@ -280,7 +295,11 @@ class ProveDatabases(Action):
         return rows
 
     async def _check_canary(self, ctx: StepContext, row: dict[str, Any], member: _Member) -> None:
-        """Read a database's known row, and record in `row` whether it equals the inventory's."""
+        """Compare a database's canary, a known row, with the inventory, and update `row`.
+
+        `row["canary"]` gets the outcome. `row["problem"]` is set only if the values differ: a
+        canary that wasn't recorded, or can't be queried from here, is no failure.
+        """
         expected = member.recorded.get(row["name"].lower(), {}).get("canary")
         fqdn = str(member.inventory.get("fqdn", ""))
         if not expected or not fqdn:
@@ -325,16 +344,18 @@ def _build_evidence(
 
 
 def _proves_whole_plan(ctx: StepContext) -> bool:
+    """Whether the step covers all groups of the run's plan, and not one group in a child run."""
     return bool(ctx.plan.get("groups") == ctx.values["groups"])
 
 
 async def _has_same_key_material(
     ctx: StepContext, member: _Member, protector: Protector
 ) -> bool | None:
-    """Whether the recorded protector's key material is still the same; None if that is unknown.
+    """Whether an instance's key has the thumbprint that the inventory recorded for its protector.
 
-    A newer version of the key has another thumbprint. The linked copy of the recorded version is
-    compared then.
+    The protector may be a newer version of the key by now, which has another thumbprint. The
+    target's copy of the recorded version is compared then. The result is None if the inventory has
+    no thumbprint, or if that copy isn't linked.
     """
     recorded_thumbprint = member.thumbprint.upper()
     if not recorded_thumbprint:  # a service-managed key, or the inventory lacks the instance
@@ -357,10 +378,14 @@ async def _has_same_key_material(
 async def _set_aside_lost_copies(
     ctx: StepContext, members: Sequence[_Member], rows_by_member: Sequence[list[dict[str, Any]]]
 ) -> tuple[list[dict[str, Any]], list[dict[str, Any]], Findings]:
-    """Return the rows that must pass, the lost copies, and the manual tasks for those copies.
+    """Separate the databases that must pass from those that the step doesn't wait for.
 
-    A lost copy is a secondary's database that isn't online, or a database that was inaccessible
-    before this incident and still is.
+    The latter, "lost copies", are a secondary's databases that aren't online, and databases that
+    were inaccessible before this incident and still are.
+
+    Returns:
+        The rows that must pass, `instance` and `name` of each lost copy, and the warnings whose
+        messages are the manual tasks for those copies.
     """
     rows = [row for of_member in rows_by_member for row in of_member]
     if all(row["status"] == "Online" for row in rows):
@@ -374,9 +399,11 @@ async def _set_aside_lost_copies(
         in_group = {str(member["id"]).rsplit("/", 1)[-1] for member in group["members"]}
         if copies := [_full_name(row) for row in lost if row["instance"] in in_group]:
             notes.append(warn_of_reseeding(ctx, group, copies))
-        elif earlier := inaccessible_before_incident(ctx, group):
+        elif inaccessible_before := inaccessible_before_incident(ctx, group):
             lost_earlier = [
-                row for row in rows if row["instance"] in in_group and _stays_lost(row, earlier)
+                row
+                for row in rows
+                if row["instance"] in in_group and _stays_lost(row, inaccessible_before)
             ]
             lost += lost_earlier
             if lost_earlier:
@@ -390,6 +417,7 @@ def _full_name(row: Mapping[str, Any]) -> str:
 
 
 def _stays_lost(row: Mapping[str, Any], earlier: frozenset[str]) -> bool:
+    """Whether a database is inaccessible, and is in `earlier`: it was before this incident, too."""
     return row["status"] == "Inaccessible" and row["name"].lower() in earlier
 
 
@@ -398,21 +426,21 @@ def _tasks_for_left_out(ctx: StepContext) -> list[str]:
     left_out = _left_out_instances(ctx)
     if not left_out:
         return []
-    names = ("source_hsm", "target_hsm", "resource_group", "incident_at")
-    reused = {name: ctx.inputs.get(name) for name in names}
-    reused["inventory"] = (ctx.inputs.get("inventory") or {}).get("path")
+    input_names = ("source_hsm", "target_hsm", "resource_group", "incident_at")
+    reused_inputs = {name: ctx.inputs.get(name) for name in input_names}
+    reused_inputs["inventory"] = (ctx.inputs.get("inventory") or {}).get("path")
     options = []
-    for name, input_value in reused.items():
+    for name, input_value in reused_inputs.items():
         if input_value:
             options += ["--input", f"{name}={input_value}"]
-    plan = command(
+    plan_command = command(
         "drengine plan sqlmi-repoint --class {} {} --out rest.json", ctx.run_class, options
     )
     text = (
         f"database owner: recover the databases of {_format_names(sorted(left_out))}, which people"
         " left out of this run. A new plan skips what is already done; with written_off_instances"
         " and write_off_reason it switches a healthy instance without its unhealthy partner:"
-        f" {plan}"
+        f" {plan_command}"
     )
     return [text]
 
@@ -420,6 +448,10 @@ def _tasks_for_left_out(ctx: StepContext) -> list[str]:
 def _new_row(
     member: _Member, protector: Protector, name: str, status: str, *, same_material: bool | None
 ) -> dict[str, Any]:
+    """Return a database's row of evidence, with no problem and the canary not read yet.
+
+    `before` is the database's status when the plan was made.
+    """
     return {
         "instance": member.name,
         "name": name,
@@ -440,7 +472,11 @@ def _find_problem(
     *,
     same_material: bool | None,
 ) -> str:
-    """Return why a listed database isn't recovered, by its status and protector; empty if it is."""
+    """Return why a listed database isn't recovered; empty if it is.
+
+    It must be online, its protector must be on the target HSM or be an unrelated one that hasn't
+    changed, and the key material must not be known to differ from the inventory's.
+    """
     recorded_thumbprint = member.thumbprint
     if database.status != "Online":
         return f"it is {database.status} {database.reason_code}".strip()
@@ -461,7 +497,12 @@ def _was_left_unchanged(ctx: StepContext, member: _Member, protector: Protector)
 def _report_not_recovered(
     ctx: StepContext, failed: Sequence[Mapping[str, Any]], total: int, copies: int
 ) -> Finding:
-    """Return the finding that blocks the step. It names the first failed database's problem."""
+    """Return the finding that blocks the step. It names the first failed database's problem.
+
+    Parameters:
+        total: the number of all databases, including `copies`.
+        copies: the number of databases that the step doesn't wait for, such as a secondary's.
+    """
     first = failed[0]
     text = f"{len(failed)} of {total} databases are not recovered: "
     text += f"{first['instance']}/{first['name']}: {first['problem']}{format_reseed_suffix(copies)}"
@@ -493,6 +534,11 @@ def _report_watching(online: int, total: int, copies: int, left_ms: int) -> Find
 
 
 def _report_recovered(rows: Sequence[Mapping[str, Any]], copies: int) -> Finding:
+    """Return the passing finding: how many databases are online, and returned their known row.
+
+    `copies` is the number of further databases that the step didn't wait for, such as a
+    secondary's.
+    """
     with_known_row = sum(row["canary"] == "equal" for row in rows)
     text = format_count(len(rows) + copies, "database is", "databases are")
     if copies:
@@ -506,6 +552,10 @@ def _report_recovered(rows: Sequence[Mapping[str, Any]], copies: int) -> Finding
 
 
 def _report_nothing_to_prove(members: Sequence[_Member], *, is_expected: bool) -> Finding:
+    """Return the finding for a proof without any database to check.
+
+    It is a warning, unless there is no running instance either and that `is_expected`.
+    """
     text = "no databases, nothing to prove: neither plan nor inventory names one"
     if not members:
         report = ok if is_expected else warn
@@ -524,17 +574,24 @@ def _warn_of_empty_instances(names: Sequence[str]) -> Findings:
 
 
 def _stopped_when_planned(ctx: StepContext) -> list[str]:
-    """Return the ids of the stopped instances that the plan leaves out, unless found later."""
-    switched = {str(member["id"]) for group in _all_groups(ctx) for member in group["members"]}
+    """Return the ids of the instances that the plan left out because they were stopped.
+
+    Those that the run has since found running, and added to its groups, are excluded.
+    """
+    member_ids = {str(member["id"]) for group in _all_groups(ctx) for member in group["members"]}
     stopped = (str(instance["instance"]) for instance in ctx.plan.get("stopped") or ())
-    return [instance_id for instance_id in stopped if instance_id not in switched]
+    return [instance_id for instance_id in stopped if instance_id not in member_ids]
 
 
 async def _warn_of_stopped(ctx: StepContext, stopped_since: Sequence[_Member]) -> Findings:
-    """Warn of the instances that aren't proved because they are stopped, or were for the plan."""
-    unplanned = set(_stopped_when_planned(ctx))
-    started = unplanned.intersection(await find_started(ctx))
-    stopped = {member.id for member in stopped_since} | (unplanned - started)
+    """Warn of the instances that aren't proved because they are stopped, or were at plan time.
+
+    `stopped_since` are the planned members that were stopped later. Instances that were stopped at
+    plan time and are running now get a warning of their own.
+    """
+    stopped_at_plan = set(_stopped_when_planned(ctx))
+    started = stopped_at_plan.intersection(await find_started(ctx))
+    stopped = {member.id for member in stopped_since} | (stopped_at_plan - started)
     findings = []
     if stopped:
         text = (
@@ -549,7 +606,11 @@ async def _warn_of_stopped(ctx: StepContext, stopped_since: Sequence[_Member]) -
 
 
 def _tasks_for_stopped(ctx: StepContext, stopped: Sequence[_Member]) -> list[str]:
-    """Return the tasks for stopped instances, unless the search at the end of a run lists them."""
+    """Return a manual task for each stopped instance on the lost or the target HSM.
+
+    The result is empty in a child run. It is also empty if the step `proof.users` will list these
+    instances, which is assumed unless the run is limited by `only_instances`.
+    """
     has_search = any(step.action == "proof.users" for step in ctx.steps)
     if ctx.run != ctx.root or (has_search and not ctx.inputs.get("only_instances")):
         return []
@@ -561,7 +622,12 @@ def _tasks_for_stopped(ctx: StepContext, stopped: Sequence[_Member]) -> list[str
 
 
 def _advise_if_started_again(ctx: StepContext, failed: Sequence[Mapping[str, Any]]) -> Findings:
-    """Return advice for failed instances whose child run may have ended while they were stopped."""
+    """Return a warning with a remedy for each standalone instance that still lacks its key.
+
+    Its child run may have ended early while it was stopped, so that nothing switches or revalidates
+    it now that it runs again. `failed` has the rows of the databases that aren't recovered. The
+    result is empty in a child run.
+    """
     if "groups" not in ctx.plan:
         return ()  # this is the child run itself
     # Azure doesn't stop a member of a failover group.
@@ -587,7 +653,12 @@ def _advise_if_started_again(ctx: StepContext, failed: Sequence[Mapping[str, Any
 def _find_unplanned(
     ctx: StepContext, inventory: Inventory, members: Sequence[_Member]
 ) -> tuple[list[str], list[str]]:
-    """Return the ids of the recorded instances that the plan lacks: written off, and the others."""
+    """Return the ids of the inventory's instances that the plan has neither running nor stopped.
+
+    Returns:
+        Those that are written off (declared permanently lost), and all others. With
+        `only_instances`, instances that it doesn't name are in neither list.
+    """
     planned = {member.id.lower() for member in members}
     planned |= {instance_id.lower() for instance_id in _stopped_when_planned(ctx)}
     recorded = [str(instance["id"]) for instance in inventory.get("instances") or ()]
@@ -602,7 +673,10 @@ def _find_unplanned(
 def _warn_of_unplanned(
     ctx: StepContext, inventory: Inventory, members: Sequence[_Member]
 ) -> Findings:
-    """Warn of the recorded instances that no run proves. Only the proof of the whole plan does."""
+    """Warn of the inventory's instances that the plan lacks, so that no step proves them.
+
+    The result is empty unless this step covers all groups of the plan.
+    """
     if not _proves_whole_plan(ctx):
         return ()
     written_off, unaccounted = _find_unplanned(ctx, inventory, members)
@@ -621,7 +695,7 @@ def _warn_of_unplanned(
 
 
 def _left_out_instances(ctx: StepContext) -> frozenset[str]:
-    """Return the ids, in lower case, of the instances whose child runs people left out."""
+    """Return the ids, in lower case, of the instances whose child runs people have abandoned."""
     names = {name for outputs in ctx.outputs.values() for name in outputs.get(LEFT_OUT, ())}
     groups = [group for group in _all_groups(ctx) if group.get("name") in names]
     return frozenset(str(member["id"]).lower() for group in groups for member in group["members"])
@@ -650,6 +724,7 @@ def _format_names(instances: Sequence[str]) -> str:
 
 
 def _watch_left_ms(ctx: StepContext) -> int:
+    """Return how much of `watch_ms` is left since the step began; 0 or less once it is over."""
     watch_ms = int(ctx.values.get("watch_ms") or 0)
     return int(ctx.outputs[ctx.step].get("since", ctx.now_ms)) + watch_ms - ctx.now_ms
 

@@ -61,7 +61,11 @@ class KeyProof:
 
 
 async def read_key_proof(ctx: StepContext, pair: Pair) -> KeyProof:
-    """Return which keys the run has tested. Only the current step's own tests count as recent."""
+    """Return what the run's recorded tests prove about the keys that the secondary needs.
+
+    Nothing is tested here. Only the current step's own tests count as recent. If a key has never
+    passed a test, the result has no `first_ms`, and lists only that key as `untested`.
+    """
     keys = await _needed_keys(ctx, pair)
     own_tests = _key_tests(ctx.outputs.get(ctx.step, {}))
     untested = [key for key in keys if not _is_fresh(own_tests.get(key), ctx.now_ms)]
@@ -105,7 +109,11 @@ def _is_fresh(tests: Mapping[str, int] | None, now_ms: int) -> bool:
 
 
 async def _needed_keys(ctx: StepContext, pair: Pair) -> list[str]:
-    """Return the key that a new group needs, and the one that protects the copies."""
+    """Return the URIs of the keys that the secondary must be able to use.
+
+    These are the primary's protector, which a new group needs, and the secondary's own protector if
+    it is on the same HSM. A service-managed protector has no URI, and is left out.
+    """
     primary, secondary = await each(ctx.cloud.sql.protector, (pair.primary, pair.secondary))
     # SQL may refuse to switch a secondary away from the lost HSM until its copies are dropped.
     if primary.uri and host_of(secondary.uri) != host_of(primary.uri):
@@ -116,10 +124,13 @@ async def _needed_keys(ctx: StepContext, pair: Pair) -> list[str]:
 async def read_lost_copies(
     ctx: StepContext, pair: Pair, copies: Sequence[Database]
 ) -> list[LostCopy]:
-    """Return the copies with the times of their loss. An unreadable log only lengthens the wait.
+    """Return the secondary's databases in `copies` with the times at which they lost their key.
+
+    If the activity log may not be read, only the plan's times are set, which at most lengthens the
+    wait before a drop.
 
     Raises:
-        AzureError: transient.
+        AzureError: transient; the activity log can't be read just now.
     """
     known_since = [instant_ms(pair.since), instant_ms(pair.recorded_at)]
     since_ms = min(filter(None, known_since), default=0)
@@ -136,7 +147,11 @@ async def read_lost_copies(
 
 
 def _describe_lost_copy(pair: Pair, copy: Database, losses: Sequence[KeyLoss]) -> LostCopy:
-    """Return a copy with the times of its latest loss, from the plan and the activity log."""
+    """Return when a secondary's database last lost its key, and when auto-heal ended for it.
+
+    These two times come from `losses`, the activity log of its instance. The plan adds the times at
+    which the recovery knew it to be inaccessible or without a key.
+    """
     lost = LostCopy(
         copy.name,
         seen_lost_ms=instant_ms(pair.seen_lost.get(copy.name.lower())),
@@ -149,10 +164,10 @@ def _describe_lost_copy(pair: Pair, copy: Database, losses: Sequence[KeyLoss]) -
         # The window of a loss that has healed says nothing about the present one.
         if loss.database.lower() == copy.name.lower() and not (loss.ended and loss.healed_at)
     ]
-    for at_ms, has_ended in sorted(entries):
+    for at_ms, has_window_ended in sorted(entries):
         if at_ms <= created_ms:
             continue  # an earlier database of that name
-        if has_ended:
+        if has_window_ended:
             lost = replace(lost, window_closed_ms=at_ms)
         else:
             lost = replace(lost, lost_ms=at_ms, window_closed_ms=None)
@@ -160,7 +175,11 @@ def _describe_lost_copy(pair: Pair, copy: Database, losses: Sequence[KeyLoss]) -
 
 
 async def missing_endpoints(ctx: StepContext, pair: Pair) -> list[str]:
-    """Return the ids of the secondary's private endpoints that the HSM doesn't list as approved."""
+    """Return the ids of the secondary's private endpoints that the HSM doesn't list as approved.
+
+    The result is empty if the HSM has at least as many approved endpoints as the plan expects,
+    whatever their names.
+    """
     if not pair.endpoints:
         return []
     hsm = find_named(await ctx.cloud.hsms.all(), pair.hsm)
@@ -197,7 +216,10 @@ async def unmet_requirements(ctx: StepContext, pair: Pair) -> list[Obstacle]:
 
 
 async def _read_settings(ctx: StepContext, instance: str) -> _Settings:
-    """Return an instance's properties and its tier; empty if they can't be read."""
+    """Return an instance's properties and its tier.
+
+    The result is empty if they can't be read, unless the error is transient: that is raised.
+    """
     try:
         document = await ctx.cloud.resources.get(instance) or {}
     except AzureError as error:
@@ -223,6 +245,10 @@ async def _find_unlinked_key(ctx: StepContext, pair: Pair) -> list[Obstacle]:
 
 
 def _compare_storage(pair: Pair, primary: _Settings, secondary: _Settings) -> Iterator[Obstacle]:
+    """Yield an obstacle if the storage sizes differ; its remedy enlarges the smaller instance.
+
+    Nothing is yielded if either size is unknown.
+    """
     primary_gb, secondary_gb = primary.get("storageSizeInGB"), secondary.get("storageSizeInGB")
     if not primary_gb or not secondary_gb or primary_gb == secondary_gb:
         return
@@ -236,6 +262,7 @@ def _compare_storage(pair: Pair, primary: _Settings, secondary: _Settings) -> It
 
 
 def _compare_settings(pair: Pair, primary: _Settings, secondary: _Settings) -> Iterator[Obstacle]:
+    """Yield an obstacle for each setting of `_MUST_MATCH` that is known on both and differs."""
     for name, title in _MUST_MATCH.items():
         # A DNS zone can't change, and the recorded copies prove that these instances were a group.
         if name == "dnsZone" and pair.copies:
@@ -256,13 +283,18 @@ def _compare_settings(pair: Pair, primary: _Settings, secondary: _Settings) -> I
 
 
 def _find_stopped(instance: str, settings: _Settings) -> Iterator[Obstacle]:
+    """Yield an obstacle, with the command to start the instance, if it is stopped."""
     state = str(settings.get("state")).lower()
     if is_stopped(state):
         yield Obstacle(f"{short_name(instance)} is {state}", remedy=start_command(instance))
 
 
 async def _find_links(ctx: StepContext, instance: str) -> list[Obstacle]:
-    """Return an obstacle if an instance has a Managed Instance link, which excludes a group."""
+    """Return an obstacle if an instance has a Managed Instance link, which excludes a group.
+
+    The result is also empty if the links can't be listed, unless the error is transient: that is
+    raised.
+    """
     try:
         links = await ctx.cloud.resources.children(f"{instance}/distributedAvailabilityGroups")
     except AzureError as error:

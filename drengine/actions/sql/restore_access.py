@@ -41,17 +41,21 @@ class RestoreAccess(Action):
     stays = "databases need their key"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return `Present` if no cause is left that this step must remove or wait for."""
         causes = await _read_causes(ctx)
         if not causes:
             return Present({}, _describe_nothing_left(ctx))
         return Absent("; ".join(cause.text for cause in causes[:3]))
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Choose the causes to remove next, each with its request.
+        """Choose the next batch of requests that give instances access to their key again.
+
+        The result's `causes` maps the id of each cause to its request. All requests of a batch are
+        of one kind: recover a key, change a key version, or assign a role.
 
         Raises:
             GuardError: a cause has appeared since the approval, or needs another runbook.
-            Waiting: people must remove the remaining causes.
+            Waiting: only causes that people must remove are left.
         """
         causes = await _read_causes(ctx)
         if causes and causes[0].fix is Fix.RUNBOOK:
@@ -85,6 +89,7 @@ class RestoreAccess(Action):
         return {"causes": batch}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Send the requests that `before` chose to the target HSM, concurrently."""
         hsm = ctx.cloud.hsm(ctx.target.uri)
 
         async def send(request: JsonObject) -> None:
@@ -99,7 +104,7 @@ class RestoreAccess(Action):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Check that the causes of the last send are gone, and whether others remain."""
+        """Block until the last batch's causes are gone; ask for another batch if others remain."""
         causes = await _read_causes(ctx)
         sent = ctx.before.get("causes") or {}
         if pending := [cause.id for cause in causes if cause.id in sent]:
@@ -121,10 +126,11 @@ class RestoreAccess(Action):
 
 
 async def _read_causes(ctx: StepContext) -> Sequence[AccessCause]:
-    """Return the causes that must be removed before the next step.
+    """Return the current reasons why instances can't use their key that this step must resolve.
 
     Network causes are left out, because SQL's report of them may be out of date. A cause that
-    people must remove for one instance blocks no other: only the run of its group waits for it.
+    people must remove is included only if it blocks all instances, or if this is the child run of
+    one group. So a problem of one instance doesn't delay the others.
     """
     facts, _ = await read_access(ctx)
     causes = [cause for cause in causes_of(facts) if not cause.id.startswith("network:")]
@@ -134,12 +140,14 @@ async def _read_causes(ctx: StepContext) -> Sequence[AccessCause]:
 
 
 def _describe_nothing_left(ctx: StepContext) -> str:
+    """Return the message that no cause is left, worded for one group's run or the whole run."""
     if given_object(ctx.inputs, "group"):
         return "nothing keeps these instances from their key"
     return "nothing is left that keeps all instances from their key, or that the run can remove"
 
 
 def _approved_causes(ctx: StepContext) -> Sequence[AccessCause]:
+    """Return the causes in the facts that people approved at the gate; empty without such facts."""
     facts = ctx.values["approved"]
     return causes_of(facts) if facts else ()  # in a tabletop it is empty
 
@@ -156,7 +164,11 @@ def _is_approved(approved_ids: Collection[str], cause: AccessCause) -> bool:
 
 
 def _with_dates(request: JsonObject, now_ms: int) -> dict[str, Any]:
-    """Return a request in which the empty `exp` and `nbf` of a key version are filled in."""
+    """Return a request with dates in place of None for a key version's `exp` and `nbf`.
+
+    The version then expires in 90 days, or is valid from five minutes ago. Any other request is
+    returned unchanged.
+    """
     if "attributes" not in request:
         return dict(request)
     now_seconds = now_ms // 1000
@@ -175,6 +187,7 @@ def _build_role_assignment(ctx: StepContext, principal: str, scope: str) -> Role
 
 
 def _format_az_command(hsm: str, request: JsonObject) -> str:
+    """Return the az command for a request that recovers a key, changes it, or assigns a role."""
     if name := request.get("recover"):
         return command("az keyvault key recover --hsm-name {} -n {}", hsm, name)
     if kid := request.get("change"):

@@ -66,18 +66,28 @@ def switched_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
 
 
 def _planned_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
-    """Return the groups whose identities get roles. Groups from an inventory are only read."""
+    """Return the groups of the child run or the plan, whose identities the run assigns roles to.
+
+    Unlike `switched_groups`, this doesn't fall back on the instances of the inventory.
+    """
     if given_object(ctx.inputs, "group") or "groups" in ctx.plan:
         return switched_groups(ctx)
     return ()
 
 
 async def observe_switch(ctx: StepContext) -> dict[str, Any]:
-    """Find what would make the switch of each instance fail, and what the inventory lacks."""
+    """Find what would make the switch of each instance fail, and what the inventory lacks.
+
+    This only reads, and rules judge the result. `instances` has a row for each member, with its
+    state, its protector, and the problems of that key on the target HSM. `unrecorded` names the
+    members that the inventory lacks, and `gone` the recorded instances that the plan lacks.
+    `partners` has the failover partners that the plan couldn't reach.
+    """
     groups = switched_groups(ctx)
     memberships = [(group, member) for group in groups for member in group["members"]]
     members = [member for _, member in memberships]
     rows = await _read_members(ctx, memberships)
+    # `moves`: the protector is on the lost or the target HSM, so the switch applies to it.
     moving = [row for row in rows if row.get("moves")]
     keys, is_restored = await _expected_target_keys(ctx, [str(row["uri"]) for row in moving])
     for row, member in zip(rows, members, strict=True):
@@ -91,6 +101,7 @@ async def observe_switch(ctx: StepContext) -> dict[str, Any]:
     recorded = {str(entry["id"]).lower(): entry for entry in inventory.get("instances") or ()}
     unplanned = _unplanned_names(ctx, inventory, recorded, members)
     is_for_sql = ctx.inputs.get("protects_sql") is not False
+    # The input `written_off` confirms that the source HSM was lost with its region.
     lost_region = await source_region(ctx) if ctx.inputs.get("written_off") else ""
     in_lost_region = [
         str(member["name"])
@@ -122,6 +133,7 @@ async def observe_switch(ctx: StepContext) -> dict[str, Any]:
     if missing_roles := _roles_not_restored(ctx, recorded):
         facts["without_role"] = missing_roles
     if moving and not ctx.cloud.sql.tries_keys():
+        # This cloud's SQL API can neither validate a key nor revalidate databases.
         facts["tries_nothing"] = True
     facts |= await _read_started_fact(ctx)
 
@@ -150,7 +162,8 @@ def _unplanned_names(
         accounted_for |= {
             key for key, entry in recorded.items() if is_stopped(entry.get("state", ""))
         }
-        # It has its own finding for an instance that the inventory keeps from a predecessor.
+        # The daily check has its own finding for an instance that couldn't be read, and whose
+        # entry, carried over from an earlier inventory, still names another HSM.
         accounted_for |= {
             key
             for key in recorded.keys() & kept_resources(inventory).keys()
@@ -164,9 +177,11 @@ def _unplanned_names(
 
 
 def _roles_not_restored(ctx: StepContext, recorded: Collection[str]) -> list[dict[str, str]]:
-    """Return the roles that new instances may lack after a rebuild under the old name.
+    """Return the role assignments that instances may lack after a rebuild under the old name.
 
-    Under a new name, the switch assigns them.
+    They are those of the planned instances that aren't in `recorded`, the inventory's ids in lower
+    case. Each entry has the instance's `name` and the `command` that assigns the role. The result
+    is empty without an inventory, and under a new name, where the switch assigns the roles.
     """
     source_name = str(ctx.inputs.get("source_hsm")).lower()
     if source_name != ctx.target.name.lower() or not inventory_if_any(ctx):
@@ -185,10 +200,14 @@ def _roles_not_restored(ctx: StepContext, recorded: Collection[str]) -> list[dic
 def _unusable_old_versions(
     keys: TargetKeys, member: Mapping[str, Any], protector: str
 ) -> list[str]:
-    """Return the linked key versions, other than the protector, that SQL would refuse, and why."""
+    """Return "KEY/VERSION reason" for each linked version that is disabled or not valid now.
+
+    The protector's own version is left out, and so are versions that the target doesn't have.
+    """
     unusable = []
     for row in member.get("keys") or ():  # a plan has names, an inventory whole rows
         linked = str(row["name"] if isinstance(row, Mapping) else row).lower()
+        # A linked key is named `HSM_KEY_VERSION`.
         name, _, version = linked.partition("_")[2].partition("_")
         if not version:  # a row without a version names no old one
             continue
@@ -223,7 +242,11 @@ async def _secondaries_without_primary(
 async def _read_members(
     ctx: StepContext, memberships: Sequence[tuple[Mapping[str, Any], Mapping[str, Any]]]
 ) -> list[dict[str, Any]]:
-    """Read the current state of each (group, member). A row has `unread` if its read failed."""
+    """Return a row with the current state and protector of each (group, member), in order.
+
+    If a read fails, the row has the error in `unread` instead. `unplanned` has the error that kept
+    the plan from reading the group, which the plan therefore doesn't switch.
+    """
     ids = [str(member["id"]) for _, member in memberships]
     subscriptions = sorted({_subscription(instance) for instance in ids})
     listings = await each(partial(_list_instances, ctx, ids), subscriptions)
@@ -270,6 +293,12 @@ async def _list_instances(
 async def _read_instance_facts(
     ctx: StepContext, instance: str, live: Instance | None
 ) -> dict[str, Any]:
+    """Return an instance's state and protector, or `unread` with the error if the read fails.
+
+    `live` is the instance as Azure lists it; None if it isn't listed. `moves` says whether the
+    protector is on the lost or the target HSM. For a stopped instance whose protector can't be
+    read, the key in the listing is used.
+    """
     try:
         protector = await ctx.cloud.sql.protector(instance)
     except AzureError as error:
@@ -287,9 +316,11 @@ async def _read_instance_facts(
 
 
 async def _expected_target_keys(ctx: StepContext, kids: Iterable[str]) -> tuple[TargetKeys, bool]:
-    """Return the key versions that the target has or will have, and whether it already has them.
+    """Return the key versions that the target has or will have, and whether they were read live.
 
-    Before a restore, these are the inventory's versions that are no newer than the backup.
+    Before a restore, they are predicted instead: they are the inventory's versions that are no
+    newer than the backup. Without an inventory, or if the HSM can't be read, the versions are None,
+    and every version counts as usable.
     """
     if "original" in ctx.plan:  # a failback restores the keys of the present HSM
         return await _read_keys(ctx, kids, ctx.source), True
@@ -308,6 +339,7 @@ async def _expected_target_keys(ctx: StepContext, kids: Iterable[str]) -> tuple[
 
 
 async def _read_keys(ctx: StepContext, kids: Iterable[str], hsm: NamedHsm) -> TargetKeys:
+    """Return the versions of the keys in `kids` on an HSM; `versions` is None if a read fails."""
     try:
         return await with_lengths(ctx, await read_target_keys(ctx, kids, hsm))
     except AzureError:  # each instance validates the key itself before its switch
@@ -332,7 +364,12 @@ def _key_version_from_entry(key: KeyEntry) -> KeyVersion:
 def _key_facts(
     ctx: StepContext, keys: TargetKeys, uri: str, *, is_restored: bool
 ) -> dict[str, Any]:
-    """Return the name of a protector's key, and the problems that it has on the target."""
+    """Return the name of a protector's key as `key`, and the problems that it has on the target.
+
+    `too_long` has the limit if the names of HSM and key exceed it together. `problem` and `remedy`
+    say why SQL would refuse the key. Otherwise `newer` describes a newest version that is unusable.
+    `is_restored` says whether `keys` were read from an HSM, and not predicted from the inventory.
+    """
     name, version = key_parts(uri)
     facts: dict[str, Any] = {"key": "/".join(filter(None, (name, version)))}
     if len(ctx.target.name) + len(name) > _MAX_COMBINED_NAME_LENGTH:
@@ -364,7 +401,11 @@ def _explain_missing_version(ctx: StepContext, version: str) -> str:
 
 
 async def observe_stopped(ctx: StepContext) -> dict[str, Any]:
-    """Find which of the instances are stopped, stopping or starting."""
+    """Find which of the run's instances are stopped, stopping or starting.
+
+    `instances` has name, resource group and state of each. `started`, if present, has the ids of
+    the instances that were stopped when the plan was made, and are running now.
+    """
     ids = {
         str(member["id"]).lower() for group in switched_groups(ctx) for member in group["members"]
     }
@@ -393,7 +434,18 @@ async def _read_started_fact(ctx: StepContext) -> dict[str, list[str]]:
 
 
 async def observe_key_losses(ctx: StepContext) -> dict[str, Any]:
-    """Find which databases are inaccessible, and since when by the activity log."""
+    """Find which databases are inaccessible, and since when by the activity log.
+
+    Returns:
+        `cached`: the instances that depend on a cached key until they are switched.
+        `inaccessible`: the databases of the newest outage, whose auto-heal deadline counts.
+        `past_window`: the other inaccessible databases.
+        `first`: when the first database of that outage lost its key; empty if unknown.
+        `undated`: how many of its databases have no such time.
+        `ended`: whether the auto-heal window has ended for any of them.
+        `unread`: the first error in reading the activity log; empty if there is none.
+        `unchecked`, if any: the instances whose databases can't be listed.
+    """
     members = [member for group in switched_groups(ctx) for member in group["members"]]
     by_member = await each(partial(_read_inaccessible, ctx), members)
     affected = {
@@ -432,7 +484,12 @@ async def observe_key_losses(ctx: StepContext) -> dict[str, Any]:
 
 
 def _instances_on_cached_keys(ctx: StepContext, members: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return the instances that have nothing but a cached key until they are switched."""
+    """Return the names of the instances that depend on a cached key until they are switched.
+
+    These are all members whose protector isn't known to be on another HSM. The result is empty in
+    the child run of one group, and unless the run creates a new HSM to replace a lost one.
+    """
+    # A run that creates the target has the input `location`, or `own_target` from its parent.
     is_lost = bool(ctx.inputs.get("location") or ctx.inputs.get("own_target"))
     if given_object(ctx.inputs, "group") or not is_lost:
         return []
@@ -456,7 +513,10 @@ async def _read_inaccessible(
 async def _read_key_losses(
     ctx: StepContext, instance: str, since: str
 ) -> tuple[Sequence[KeyLoss], str]:
-    """Return the logged key losses in an instance's resource group, and the error of the read."""
+    """Return the activity log's entries on lost keys in an instance's whole resource group.
+
+    The second result is the error message if the log can't be read, and otherwise empty.
+    """
     group = group_of(instance)
     try:
         # The client reads the log once for requests that arrive at about the same time.

@@ -42,7 +42,11 @@ _NAME_EXAMPLES: Final = {
 
 
 async def discover_instances(ctx: StepContext) -> dict[str, Any]:
-    """Return the listed instances: secondary replicas under `first`, all others under `then`."""
+    """Return the file's instances: secondary replicas under `first`, all others under `then`.
+
+    Raises:
+        InputFileError: the file can't be parsed, has no row, or has invalid rows.
+    """
     file = ctx.values["file"]
     path = str(file["path"])
     instances = group_by_instance(
@@ -100,8 +104,14 @@ def group_by_instance(rows: Iterable[Any], path: str) -> list[dict[str, Any]]:
             continue
         server, kind = columns["instance"], columns["kind"]
         name = re.sub(r"[^A-Za-z0-9._-]", "-", server)
-        new = {"name": name, "instance": server, "kind": kind, "credentials": [], "keys": []}
-        instance = instances.setdefault(name.lower(), new)
+        first_entry = {
+            "name": name,
+            "instance": server,
+            "kind": kind,
+            "credentials": [],
+            "keys": [],
+        }
+        instance = instances.setdefault(name.lower(), first_entry)
         if instance["instance"].lower() != server.lower() or instance["kind"] != kind:
             problems.append(
                 f"row {number}: {server} ({kind}) does not go with the earlier row of"

@@ -79,7 +79,11 @@ class Repoint(Action):
     """Hand out an instance's scripts, and wait for the output that shows that they were run."""
 
     async def start(self, ctx: StepContext) -> JsonObject:
-        """Store the scripts with the journal, so that the evidence has the exact text."""
+        """Write the instance's two T-SQL scripts to the run's object store. Nothing is sent.
+
+        The outputs are the scripts' digests, so that the evidence has the exact text, and
+        `expects`, the values that the submitted output must show.
+        """
         instance: Mapping[str, Any] = ctx.values["instance"]
         since_ms = instant_ms(ctx.values["changed_since"]) or 0
         parameters = {
@@ -125,7 +129,12 @@ class Repoint(Action):
 
 
 async def observe_sqlservers(ctx: StepContext) -> dict[str, Any]:
-    """Return the instances that are to use the HSM, and which of their keys the HSM lacks."""
+    """Return the instances that are to use the HSM, and which of their keys the HSM lacks.
+
+    `activation` is empty if the HSM isn't found. `missing_keys` is also empty if the HSM isn't
+    active, or if its keys can't be listed; `unread` then has the error of that read. A transient
+    error is raised.
+    """
     planned = ctx.plan["sqlservers"]
     instances = [*planned["first"], *planned["then"]]
     hsm = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
@@ -210,6 +219,7 @@ def literal(text: str) -> str:
 
 
 def _format_nchar(character: str) -> str:
+    """Return a character as a T-SQL sum of `NCHAR` calls, one for each UTF-16 code unit."""
     data = character.encode("utf-16-be")
     units = (int.from_bytes(data[offset : offset + 2]) for offset in range(0, len(data), 2))
     return " + ".join(f"NCHAR({unit})" for unit in units)
@@ -222,7 +232,9 @@ def _read_template(part: str) -> str:
 def check_output(data: bytes, expects: JsonObject) -> Findings:
     """Check whether a script's output shows that an instance uses the new HSM or secret.
 
-    If the output contains several checks, the last one counts.
+    The findings block if the output may contain the client secret, is incomplete, belongs to
+    another run or instance, or shows an error, an outdated credential or a database that is down or
+    not synchronized. If the output contains several checks, the last one counts.
 
     Parameters:
         expects: `run`, `instance`, `identity`, `client_id`, `since` and the names of `credentials`.
@@ -253,6 +265,7 @@ def check_output(data: bytes, expects: JsonObject) -> Findings:
             # A name that continues on the next line is not another run's or instance's.
             return (_WRAPPED,)
         return (other_origin,)
+    # The script ends with `end | N`, where N is the number of rows before it.
     if last_row != ["end", str(len(rows))]:
         cause = f": {errors}" if errors else ""
         return (
@@ -307,11 +320,16 @@ def _find_other_origin(rows: Sequence[Sequence[str]], expects: JsonObject) -> Fi
 
 
 def _judge_rows(rows: Sequence[list[str]], expects: JsonObject, errors: str) -> Iterator[Finding]:
-    """Yield every reason why the output doesn't prove the change, or else that it does."""
+    """Yield every reason why the output doesn't prove the change, or else that it does.
+
+    If it does, warnings about what wasn't checked follow. `rows` are the lines of the check script,
+    split into fields. `errors` has SQL Server's error messages; empty if there are none.
+    """
     blocking = [block(RULE, f"SQL Server reported: {errors}", _CHECK_AGAIN)] if errors else []
     started = next((row[1] for row in rows if row[0] == "started"), "")
     credentials = {row[1]: row for row in rows if row[0] == "credential"}
     blocking += _check_credentials(credentials, started, expects)
+    # A row is `database | state | encryptor type | health | name`.
     databases = [(row[1], row[3], " | ".join(row[4:])) for row in rows if row[0] == "database"]
     blocking += _check_databases(databases)
     if blocking:
@@ -328,6 +346,7 @@ def _judge_rows(rows: Sequence[list[str]], expects: JsonObject, errors: str) -> 
         yield warn(RULE, why, "Use the key once, for instance with an encrypted backup.")
     if not_online := [f"{name} ({state})" for state, _, name in databases if state != "ONLINE"]:
         yield warn(RULE, f"not ONLINE, so not checked: {format_names(not_online)}")
+    # Number 0 marks a credential that the plan doesn't list.
     if others := [row[-1] for row in rows if row[:2] == ["credential", "0"]]:
         why = f"other credentials of the provider were left as they are: {format_names(others)}"
         yield warn(RULE, why, "Where they name the lost HSM, add them to the list and plan again.")

@@ -58,7 +58,10 @@ class CreateKey(PairAction):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Check whether the key exists, and whether its tag names this run."""
+        """Check whether the first vault has the new key, and whether its tag names this run.
+
+        A key of that name that this run didn't create is `Undecidable`: a person must decide.
+        """
         first, _ = await read_vault_pair(ctx)
         key = protector_key(ctx)
         versions = await ctx.cloud.vaults.versions(first, key)
@@ -85,6 +88,7 @@ class CreateKey(PairAction):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block until the first vault lists the new key, and then output its id as `kid`."""
         first, _ = await read_vault_pair(ctx)
         key = protector_key(ctx)
         versions = await ctx.cloud.vaults.versions(first, key)
@@ -116,6 +120,11 @@ class CopyKeys(PairAction):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return `Present` if the second vault has every key, and `Absent` if it only lacks some.
+
+        The result is `Undecidable` if a key can't be copied: the first vault lacks it, or the
+        second has a deleted, different or older key of that name.
+        """
         pair, states = await self._read_states(ctx)
         for key, state in states.items():
             if state not in (ABSENT, EQUAL):
@@ -125,14 +134,18 @@ class CopyKeys(PairAction):
         return Present({}, "both vaults hold the same keys")
 
     async def before(self, ctx: StepContext) -> JsonObject:
+        """Choose the next key that the second vault lacks; `key` is empty if there is none."""
         _, states = await self._read_states(ctx)
         return {"key": next((key for key, state in states.items() if state == ABSENT), "")}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """Back the key up in the first vault, and restore it in the second.
+        """Back up the key that `before` chose in the first vault, and restore it in the second.
+
+        A conflict counts as success if the second vault already has the same key.
 
         Raises:
-            GuardError: the second vault has another key of that name.
+            GuardError: a vault is gone, or the second has a deleted, different or older key of that
+                name.
         """
         key = str(ctx.before.get("key") or "")
         if not key:
@@ -150,6 +163,10 @@ class CopyKeys(PairAction):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block on a conflicting key, or until the copied key is listed in the second vault.
+
+        Ask for another request while further keys are missing there.
+        """
         pair, states = await self._read_states(ctx)
         conflicts = [(key, state) for key, state in states.items() if state not in (ABSENT, EQUAL)]
         if conflicts:
@@ -163,7 +180,11 @@ class CopyKeys(PairAction):
         return Verified((finding,), more=len(equal) < len(states))
 
     async def _read_states(self, ctx: StepContext) -> tuple[tuple[Vault, Vault], dict[str, str]]:
-        """Return the vaults, and the state of each key in the second vault."""
+        """Return both vaults, and key name -> the result of `state_in_second` for each key.
+
+        Raises:
+            GuardError: a vault is gone.
+        """
         pair = await read_vault_pair(ctx)
         keys = keys_to_copy(ctx)
         return pair, {key: await state_in_second(ctx.cloud, pair, key) for key in keys}
@@ -218,6 +239,7 @@ class GrantKeys(PairAction):
         return {"grant": [vault.name, principal]}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Give the principal that `before` chose access to the keys of the chosen vault, if any."""
         grant = ctx.before.get("grant")
         if not grant:
             return {}
@@ -228,6 +250,7 @@ class GrantKeys(PairAction):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block until the last grant is listed, and ask for another request if more are missing."""
         missing = await self._find_missing_grants(ctx)
         if not missing:
             return Verified((ok("I04", "every instance may read, wrap and unwrap in both vaults"),))
@@ -244,6 +267,11 @@ class GrantKeys(PairAction):
         return Verified((ok("I04", text),), more=True)
 
     async def _find_missing_grants(self, ctx: StepContext) -> list[tuple[Vault, str]]:
+        """Return each (vault, principal) where an instance may not read, wrap and unwrap keys.
+
+        Raises:
+            GuardError: a vault is gone.
+        """
         return [
             (vault, principal)
             for vault in await read_vault_pair(ctx)

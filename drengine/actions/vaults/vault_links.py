@@ -58,10 +58,16 @@ class LinkVaultKeys(PairAction):
         return Present({}, f"all {count} keys are linked")
 
     async def before(self, ctx: StepContext) -> JsonObject:
+        """Choose the next key version to link, as `kid`; return nothing if none is missing."""
         missing, _ = await self._find_missing_keys(ctx)
         return {"kid": missing[0]} if missing else {}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Link the key that `before` chose to the instance; send nothing if there is none.
+
+        Raises:
+            GuardError: no instance has the step's role.
+        """
         kid = str(ctx.before.get("kid") or "")
         if not kid:
             return {}
@@ -70,6 +76,7 @@ class LinkVaultKeys(PairAction):
         )
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block until the last key is listed, and ask for another request if more are missing."""
         missing, count = await self._find_missing_keys(ctx)
         name = short_name(await _instance_with_role(ctx))
         sent_kid = ctx.before.get("kid")
@@ -79,7 +86,14 @@ class LinkVaultKeys(PairAction):
         return Verified((finding,), more=bool(missing))
 
     async def _find_missing_keys(self, ctx: StepContext) -> tuple[list[str], int]:
-        """Return the ids of the keys that the instance lacks, and how many it needs in all."""
+        """Return the ids of the key versions that the instance lacks, and how many it needs.
+
+        From both vaults, it needs the newest version of each planned key and every version that a
+        member has linked, unless they are disabled.
+
+        Raises:
+            GuardError: no instance has the step's role, or a vault is gone or lacks a key.
+        """
         instance = await _instance_with_role(ctx)
         pair = await read_vault_pair(ctx)
         members = [str(member["id"]) for member in ctx.values["group"]["members"]]
@@ -156,6 +170,15 @@ class SetVaultProtector(PairAction):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Return `Present` if the regional vault's key is the protector, and doesn't rotate.
+
+        Otherwise the result is `Busy` while another operation runs on the instance, `Undecidable`
+        if it has inaccessible databases, and else `Absent`. A recorded operation that runs or has
+        succeeded takes precedence.
+
+        Raises:
+            GuardError: no instance has the step's role, or its region has no vault with the key.
+        """
         if probed := await probe_recorded_operation(ctx, self):
             return probed
         instance, kid = await self._instance_and_key(ctx)
@@ -175,10 +198,14 @@ class SetVaultProtector(PairAction):
         return Absent(f"the protector is {protector.key_name}")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Choose the key, and check that both members have linked its key material.
+        """Choose the key, as `kid`, and check that both members have that version linked.
+
+        The instance itself needs the link to its own region's vault. Its partner may have the same
+        version from either vault.
 
         Raises:
-            GuardError: a member hasn't, so SQL would refuse the switch.
+            GuardError: a member lacks the link, so SQL would refuse the switch. Or no instance has
+                the step's role, or its region has no vault with the key.
         """
         instance, kid = await self._instance_and_key(ctx)
         members = [str(member["id"]) for member in ctx.values["group"]["members"]]
@@ -205,6 +232,7 @@ class SetVaultProtector(PairAction):
         )
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block until the regional vault's key is the protector, with automatic rotation off."""
         instance, kid = await self._instance_and_key(ctx)
         protector = await ctx.cloud.sql.protector(instance)
         text = f"{short_name(instance)}: protector is {protector.key_name}"
@@ -217,7 +245,11 @@ class SetVaultProtector(PairAction):
         return Verified((ok("protector-in-region", text),), outputs, evidence)
 
     async def _instance_and_key(self, ctx: StepContext) -> tuple[str, str]:
-        """Return the instance, and the newest version of the key in its region's vault."""
+        """Return the ids of the step's instance, and of the newest key in its region's vault.
+
+        Raises:
+            GuardError: no instance has the step's role, or its region has no vault with the key.
+        """
         instance = await _instance_with_role(ctx)
         return instance, await _regional_key_id(ctx, instance)
 
@@ -228,14 +260,15 @@ class SetVaultProtector(PairAction):
 
 
 def _is_pinned_to(protector: Protector, kid: str) -> bool:
+    """Whether the protector is exactly this key version, with automatic rotation off."""
     return protector.uri.lower() == kid.lower() and not protector.auto_rotation
 
 
 async def _regional_key_id(ctx: StepContext, instance: str) -> str:
-    """Return the id of the key that an instance should have as its protector.
+    """Return the id of the protector key's newest version in the vault of an instance's region.
 
     Raises:
-        GuardError: there is no vault in its region, or the vault lacks the key.
+        GuardError: a vault of the pair is gone, none is in that region, or it lacks the key.
     """
     pair = await read_vault_pair(ctx)
     members = {str(member["id"]).lower(): member for member in ctx.values["group"]["members"]}
@@ -258,9 +291,11 @@ class ProvePair(PairAction):
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Record when the watch begins. Nothing is sent."""
         return {"since": ctx.now_ms}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block while a database isn't online on its region's key, and until `watch_ms` is over."""
         members = ctx.values["group"]["members"]
         rows_by_member = await each(partial(self._read_databases, ctx), members)
         rows = [row for of_member in rows_by_member for row in of_member]
@@ -282,7 +317,14 @@ class ProvePair(PairAction):
         return Verified((ok("databases", text),), evidence=evidence)
 
     async def _read_databases(self, ctx: StepContext, member: JsonObject) -> list[dict[str, Any]]:
-        """Return a row for each listed or planned database. `problem` is empty if it passes."""
+        """Return a row for each listed or planned database. `problem` is empty if it passes.
+
+        A database passes if it is online, and the instance's protector is the newest version of the
+        key in its region's vault.
+
+        Raises:
+            GuardError: the instance's region has no vault with the key.
+        """
         instance = str(member["id"])
         protector, databases, kid = await gather(
             ctx.cloud.sql.protector(instance),

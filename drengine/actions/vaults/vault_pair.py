@@ -118,7 +118,10 @@ async def state_in_second(cloud: Cloud, pair: tuple[Vault, Vault], key: str) -> 
 
 
 async def validity_of(cloud: Cloud, vaults: Sequence[Vault], key: str) -> int | None:
-    """Return the validity period of a key's newest version, in the first vault that has the key."""
+    """Return for how many seconds a key's newest version is valid, in the first vault with it.
+
+    The result is None if no vault has the key, or if the version has no validity period.
+    """
     for vault in vaults:
         versions = await cloud.vaults.versions(vault, key)
         if versions:
@@ -129,8 +132,13 @@ async def validity_of(cloud: Cloud, vaults: Sequence[Vault], key: str) -> int | 
 async def discover_pair(ctx: StepContext) -> dict[str, Any]:
     """Find two vaults, a failover group, and the keys that the group uses from the first vault.
 
+    In the result, `key` is the name of the primary's protector, `keys` adds the other keys that are
+    linked from the first vault, and `new_key` is empty unless the run rotates to a new key.
+
     Raises:
-        InputError: a vault or the group doesn't exist, or the group uses neither vault.
+        InputError: a vault or the group doesn't exist, both names are the same vault, `new_key` is
+            invalid, a member can't be read in this subscription, or the primary's protector is in
+            neither vault.
         NotAuthorized: this principal may not read the keys.
     """
     listed = await ctx.cloud.vaults.all()
@@ -234,7 +242,11 @@ async def _find_group(ctx: StepContext, name: str, instances: Sequence[Instance]
 
 
 async def _read_group(ctx: StepContext, name: str) -> dict[str, Any]:
-    """Return a failover group as `sqlmi.groups` does, with the keys that each member has linked."""
+    """Return a failover group as `sqlmi.groups` does, with the keys that each member has linked.
+
+    Raises:
+        InputError: the group wasn't found, or a member isn't listed in this subscription.
+    """
     instances = await ctx.cloud.sql.instances()
     group = await _find_group(ctx, name, instances)
     by_id = {instance.id.lower(): instance for instance in instances}
@@ -278,7 +290,13 @@ async def _read_member(ctx: StepContext, role: str, instance: Instance) -> dict[
 
 
 async def observe_pair(ctx: StepContext) -> dict[str, Any]:
-    """Read where the vaults are, how they are protected, and which of the keys they have."""
+    """Read where the vaults are, how they are protected, and which of the keys they have.
+
+    If a vault is in another tenant, no keys are read: `keys` is empty, and `new_key` is None.
+
+    Raises:
+        GuardError: a vault is gone.
+    """
     pair, geographies = await gather(read_vault_pair(ctx), ctx.cloud.subscription.geographies())
     planned: Mapping[str, Any] = ctx.plan["pair"]
     is_readable = all(_is_in_own_tenant(ctx, vault) for vault in pair)
