@@ -46,44 +46,51 @@ _GONE: Final = "it no longer exists"
 async def consumer_changes(ctx: StepContext) -> list[Change]:
     """Return a change for each consumer that the inventory or a search of the tenant knows.
 
-    Each scope that could not be searched is a manual task, too.
+    Managed instances are not included. A consumer in a region that is still lost is a manual task,
+    and so is a recorded one that no search shows, and each scope that could not be searched.
 
     Raises:
         AzureError: transient; the network or throttling kept something from being read.
     """
     search = await find_users(ctx.cloud, ctx.where, ctx.source.name)
     raise_if_transient(search)
-    known = await list_known_consumers(ctx, search)
-    raise_if_transient(known.search)
+    known_consumers = await list_known_consumers(ctx, search)
+    raise_if_transient(known_consumers.search)
     hsms = await ctx.cloud.hsms.all()
     regions = regions_of(find_named(hsms, ctx.target.name))
     reader = KeyStateReader.of_step(ctx, *lost_hsms(ctx), no_groups=search.principals)
 
     lost_region = await find_region_still_lost(ctx, find_named(hsms, ctx.source.name))
-    in_lost_region = [consumer for consumer in known.readable if consumer.location == lost_region]
-    others = [consumer for consumer in known.readable if consumer not in in_lost_region]
-    changes: list[Change] = [*await each(partial(_compare_consumer, ctx, reader, regions), others)]
+    in_lost_region = [
+        consumer for consumer in known_consumers.readable if consumer.location == lost_region
+    ]
+    in_working_regions = [
+        consumer for consumer in known_consumers.readable if consumer not in in_lost_region
+    ]
+    changes: list[Change] = [
+        *await each(partial(_compare_consumer, ctx, reader, regions), in_working_regions)
+    ]
     changes += map(_task_for_lost_region, in_lost_region)
     reader.raise_if_passing()
     why = f"the search doesn't show it among the users of {ctx.target.name}"
-    for consumer in known.unseen:
+    for consumer in known_consumers.unseen:
         if only_names_hsm(consumer):
             continue
-        manual = describe_manual_switch(ctx, consumer, ctx.target, regions)
+        manual_switch = describe_manual_switch(ctx, consumer, ctx.target, regions)
         changes.append(
             Change(
                 consumer.id,
                 _title(consumer),
                 _owner(consumer),
                 Next.PEOPLE,
-                commands=(manual["command"],),
+                commands=(manual_switch["command"],),
                 why=why,
             )
         )
 
     title = f"other users of the keys of {ctx.source.name}"
-    unread = search.unread if ctx.source.host != ctx.target.host else ()
-    reasons = {gap: f"not searched: {gap}" for gap in unread}
+    unsearched_scopes = search.unread if ctx.source.host != ctx.target.host else ()
+    reasons = {gap: f"not searched: {gap}" for gap in unsearched_scopes}
     compared = {change.id.lower() for change in changes}
     reasons |= {gap: gap for gap in await find_predecessor_gaps(ctx, search, compared)}
     return changes + [
@@ -134,10 +141,15 @@ def _owner(consumer: Consumer) -> str:
 async def _compare_consumer(
     ctx: StepContext, reader: KeyStateReader, regions: set[str], consumer: Consumer
 ) -> ConsumerChange:
-    """Return what a consumer needs: nothing, a change by this run, or a task for its owner."""
+    """Return what a consumer needs: nothing, a change by this run, or a task for its owner.
+
+    The run itself switches a consumer that is on the lost HSM if it can, revalidates a SQL server
+    with inaccessible databases, and links the keys that a server's older backups need. A consumer
+    that only lacks the region that this run adds gets `Next.LATER`.
+    """
     state = await reader.read_consumer(consumer)
     remedy = find_remedy(consumer, state, ctx.target, ctx.where.subscription, regions)
-    manual = ConsumerChange(
+    manual_task = ConsumerChange(
         consumer.id,
         _title(consumer),
         _owner(consumer),
@@ -150,22 +162,24 @@ async def _compare_consumer(
     is_server = consumer.type == SQL_SERVER
 
     if state.has_key or state.cause is Cause.USES_NO_KEY:
-        return replace(manual, next=Next.NOTHING, why="", advice="")
+        return replace(manual_task, next=Next.NOTHING, why="", advice="")
     if state.cause is Cause.GONE:
-        return replace(manual, commands=(), advice="")
+        return replace(manual_task, commands=(), advice="")
     if state.cause is Cause.ELSEWHERE and is_server:
-        return await _compare_older_keys(ctx, consumer, manual)
+        return await _compare_older_keys(ctx, consumer, manual_task)
     if state.cause is Cause.ELSEWHERE:
-        return replace(manual, advice="")
+        return replace(manual_task, advice="")
     if state.cause is Cause.INACCESSIBLE and is_server:
         permissions = _needed_permissions(consumer, REVALIDATE)
-        return replace(manual, next=Next.PUT, why="", permissions=permissions)
+        return replace(manual_task, next=Next.PUT, why="", permissions=permissions)
     if state.cause is Cause.ON_LOST_HSM:
-        return _plan_switch(ctx, regions, consumer, manual)
+        return _plan_switch(ctx, regions, consumer, manual_task)
     if state.cause is Cause.NO_REGION and consumer.location == _added_region(ctx):
-        title = f"{manual.title}, by adding the region {consumer.location} to {ctx.target.name}"
-        return replace(manual, title=title, next=Next.LATER, why="")
-    return manual
+        title = (
+            f"{manual_task.title}, by adding the region {consumer.location} to {ctx.target.name}"
+        )
+        return replace(manual_task, title=title, next=Next.LATER, why="")
+    return manual_task
 
 
 def _added_region(ctx: StepContext) -> object:
@@ -176,7 +190,16 @@ def _added_region(ctx: StepContext) -> object:
 def _plan_switch(
     ctx: StepContext, regions: set[str], consumer: Consumer, manual: ConsumerChange
 ) -> ConsumerChange:
-    """Return the change for a consumer that still uses a lost HSM."""
+    """Return the change for a consumer that still uses a lost HSM.
+
+    It is a switch by this run (`Next.PUT`), or one that waits until the run has added the
+    consumer's region to the HSM (`Next.LATER`). It stays a manual task if drengine can't switch
+    that type, the HSM won't be in its region, or it uses an HSM from an earlier loss.
+
+    Parameters:
+        regions: those of the production HSM.
+        manual: the consumer's manual task, from which the result is derived.
+    """
     needs_region = is_left_behind(consumer, regions)
     gets_region = consumer.location == _added_region(ctx)
     if consumer.type not in SWITCHED or (needs_region and not gets_region):
@@ -184,7 +207,7 @@ def _plan_switch(
         why = f"{task['why']}; {task['source']}"
         return replace(manual, commands=(task["command"],), why=why)
     if not ctx.source.holds(manual.state.key_uri):
-        return manual  # an earlier recovery left it behind, and this run switches from its source
+        return manual  # it uses an HSM of an earlier loss; this run only switches from its source
 
     change = replace(
         manual, next=Next.PUT, why="", permissions=_needed_permissions(consumer, LINK, REPOINT)
@@ -200,7 +223,12 @@ def _plan_switch(
 async def _compare_older_keys(
     ctx: StepContext, server: Consumer, manual: ConsumerChange
 ) -> ConsumerChange:
-    """Check that a server whose protector is elsewhere has the keys that its older backups need."""
+    """Check that a SQL server has linked the target's copies of the keys that its backups need.
+
+    This is for a server whose protector is on neither a lost nor the production HSM. The result is
+    derived from its manual task `manual`: it needs nothing if all are linked, and a PUT if not. It
+    stays a manual task if the keys can't be read; a transient error is raised.
+    """
     try:
         linked = {row.uri.lower() for row in await ctx.cloud.consumers.keys(server.id)}
     except AzureError as error:
@@ -253,6 +281,12 @@ async def rotation_changes(ctx: StepContext) -> list[Change]:
 
 
 async def _compare_rotation(ctx: StepContext, server: Consumer) -> Change:
+    """Return whether automatic rotation of a SQL server's protector must be turned on again.
+
+    The run does that for a protector on the target HSM, and after the switch for one on the source.
+    It is a manual task if the server is gone, can't be read, or has another protector that doesn't
+    rotate. A transient error is raised.
+    """
     change = Change(
         server.id + _PROTECTOR,
         f"automatic key rotation of the SQL server {server.name}",
@@ -280,14 +314,14 @@ async def _compare_rotation(ctx: StepContext, server: Consumer) -> Change:
         key_on(current.key_uri, ctx.target.host),
     )
     if not is_switched:
-        needs = Next.LATER  # the switch comes first, and turns rotation off
+        next_step = Next.LATER  # the switch comes first, and turns rotation off
     elif current.auto_rotation:
-        needs = Next.NOTHING
+        next_step = Next.NOTHING
     else:
-        needs = Next.PUT
+        next_step = Next.PUT
     return replace(
         change,
-        next=needs,
+        next=next_step,
         body={"key_name": instance_key_name(current.key_uri)},
         commands=(turn_on,),
     )

@@ -43,10 +43,17 @@ ADD_REGION: Final = "drengine explain mhsm-region-extend"
 
 
 async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
-    """Find every consumer of an HSM's keys, and decide which of them a run can switch.
+    """Find the consumers of an HSM's keys, except managed instances, and plan their switch.
 
-    With an inventory, the run searches the rest of the tenant. A scope that can't be read is listed
-    under `unread`, and doesn't stop the plan.
+    With an inventory and without the parameter `changes`, only its subscriptions and the session's
+    are searched; the run searches the rest of the tenant later. With `changes`, only the consumers
+    that it lists are switched, and nothing is searched if it lists none.
+
+    Returns:
+        `switched`: the consumers that the run will switch, in order.
+        `after_region`: those that it switches after adding their region to the HSM.
+        `people`: those that are a manual task, with the reason and the command.
+        `unread`: the scopes that could not be searched. They don't stop the plan.
 
     Raises:
         InputError: `first` has a name that no consumer has.
@@ -62,7 +69,7 @@ async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
         }
     inventory_input = ctx.values.get("inventory")
     inventory = read_inventory(ctx.objects, inventory_input) if inventory_input else {}
-    users = await find_users(
+    search = await find_users(
         ctx.cloud,
         ctx.where,
         str(ctx.values["hsm"]),
@@ -71,9 +78,9 @@ async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
         skipped=as_names(ctx.values.get("written_off")),
     )
     hsms = await ctx.cloud.hsms.all() if ctx.values.get("target") else ()
-    destination = _describe_target(ctx, hsms, inventory, users)
-    consumers = [*users.consumers, *await _already_on_target(ctx, destination, inventory, users)]
-    switched, after_region, people = [], [], []
+    destination = _describe_target(ctx, hsms, inventory, search)
+    consumers = [*search.consumers, *await _already_on_target(ctx, destination, inventory, search)]
+    switched, after_region, manual_switches = [], [], []
     for consumer in consumers:
         is_approved = approved_ids is not None and consumer.id.lower() in approved_ids
         if destination.can_switch(consumer):
@@ -83,23 +90,23 @@ async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
             if not destination.is_on_target(consumer):
                 after_region.append(consumer)
         elif destination.needs_people(consumer):
-            people.append(
+            manual_switches.append(
                 describe_manual_switch(
                     ctx, consumer, destination.target, destination.regions, destination.lost_region
                 )
             )
-    first = [name.lower() for name in as_names(ctx.values.get("first"))]
-    _refuse_unknown_names(first, [consumer.name for consumer in consumers])
+    first_names = [name.lower() for name in as_names(ctx.values.get("first"))]
+    _refuse_unknown_names(first_names, [consumer.name for consumer in consumers])
     return {
-        "switched": _order_switches(switched, first),
-        "after_region": _order_switches(after_region, first),
-        "people": people,
+        "switched": _order_switches(switched, first_names),
+        "after_region": _order_switches(after_region, first_names),
+        "people": manual_switches,
         "exist": bool(consumers),
         "has_disks": any(consumer.type == DISK_SET for consumer in switched),
         "has_sql_servers": any(consumer.type == SQL_SERVER for consumer in consumers),
         "lost_region": destination.lost_region or None,
-        "subscriptions": list(users.subscriptions),
-        "unread": list(users.unread),
+        "subscriptions": list(search.subscriptions),
+        "unread": list(search.unread),
     }
 
 
@@ -120,7 +127,11 @@ class _SwitchTarget:
     lost_region: str
 
     def can_switch(self, consumer: Consumer) -> bool:
-        """Whether a run can switch a consumer: by its type, and with the target in its region."""
+        """Whether a run can switch a consumer to the target.
+
+        Its type must be supported, and its region must not be lost. If it needs an HSM in its own
+        region, the target must be there.
+        """
         if consumer.type not in SWITCHED:
             return False
         if _is_in_region(consumer, self.lost_region):
@@ -132,13 +143,17 @@ class _SwitchTarget:
         return self.target is not None and self.target.holds(consumer.key_uri)
 
     def needs_people(self, consumer: Consumer) -> bool:
-        """Whether a consumer that the run can't switch needs a change to get its key."""
+        """Whether a consumer that the run can't switch needs a change to get its key.
+
+        It needs none only if the target has the source's name, and is in a region that it can use.
+        """
         return not self.keeps_name or is_left_behind(consumer, self.regions)
 
 
 def _describe_target(
     ctx: StepContext, hsms: Sequence[HsmResource], inventory: Inventory, users: KeyUsers
 ) -> _SwitchTarget:
+    """Return the target HSM's name and regions, and the lost region, from the parameters."""
     name = str(ctx.values.get("target") or "")
     regions = regions_of(find_named(hsms, name))
     if not regions and ctx.values.get("location"):  # the run has yet to create the target
@@ -154,22 +169,30 @@ def _describe_target(
 def _find_lost_region(
     ctx: StepContext, hsms: Sequence[HsmResource], inventory: Inventory, users: KeyUsers
 ) -> str:
-    """Return the region that the plan names as lost, or that was lost with an HSM; else empty."""
-    written_off = str(ctx.values.get("region_lost_with") or "")
-    if not written_off:
+    """Return the short name of the region whose consumers can't be switched; empty if none.
+
+    That is the region of the HSM in the parameter `region_lost_with`, unless the search found a
+    running instance there whose protector is on the searched HSM. Without that parameter, it is the
+    parameter `lost_region`.
+    """
+    lost_hsm_name = str(ctx.values.get("region_lost_with") or "")
+    if not lost_hsm_name:
         return region_key(str(ctx.values.get("lost_region") or ""))
-    source = find_named(hsms, written_off)
+    source = find_named(hsms, lost_hsm_name)
     recorded_location = str((inventory.get("hsm") or {}).get("location") or "")
     region = region_key(source.location if source else recorded_location)
-    # The search skips the instances that are written off. Another one there shows that it works.
+    # The search skips the instances declared lost. Any other one there shows that the region works.
     instances = users.protected_by_hsm().instances
-    if any(region_key(seen.instance.location) == region for seen in instances):
+    if any(region_key(running.instance.location) == region for running in instances):
         return ""
     return region
 
 
 def _ids_to_switch(ctx: StepContext) -> set[str] | None:
-    """Return the ids of the consumers that a gate lists; None if the plan has no such list."""
+    """Return the lower-case ids of the consumers that the parameter `changes` has the run change.
+
+    The result is None without that parameter. Every consumer may be switched then.
+    """
     changes: Any = ctx.values.get("changes")
     if changes is None:
         return None
@@ -181,9 +204,10 @@ def _ids_to_switch(ctx: StepContext) -> set[str] | None:
 async def _already_on_target(
     ctx: StepContext, destination: _SwitchTarget, inventory: Inventory, users: KeyUsers
 ) -> list[Consumer]:
-    """Return the inventory's consumers that have moved to the target: the run still verifies them.
+    """Return the inventory's consumers that already use the target: the run still verifies them.
 
-    A consumer that can't be read may have moved, so it is returned as it was recorded.
+    Only switchable consumers that the search of the source (`users`) didn't find are read. One that
+    can't be read may use the target, so it is returned as it was recorded.
     """
     target = destination.target
     if target is None:
@@ -225,7 +249,11 @@ def _refuse_unknown_names(first: Sequence[str], names: Sequence[str]) -> None:
 
 
 def _order_switches(switched: Iterable[Consumer], first: Sequence[str]) -> list[dict[str, Any]]:
-    """Return the consumers for the plan, in the order of their switch and with unique names."""
+    """Return the consumers for the plan, in the order of their switch and with unique names.
+
+    Those named in `first` come first, in that order, then those tagged as first, then the others by
+    type and id. A name that occurs twice gets the resource group as a suffix.
+    """
 
     def sort_key(consumer: Consumer) -> tuple[int, bool, int, str]:
         name = consumer.name.lower()
@@ -260,7 +288,11 @@ def describe_manual_switch(
     regions: set[str],
     lost_region: str = "",
 ) -> dict[str, Any]:
-    """Describe a consumer that the run doesn't switch: why not, and the command for a person."""
+    """Describe a consumer that the run doesn't switch: why not, and the command for a person.
+
+    If it already has the target's key address and only lacks the HSM in its region, the command is
+    about adding that region instead. Without a `target`, the command has a placeholder.
+    """
     kind = kind_of(consumer.type)
     kid = key_on(consumer.key_uri, target.host if target else "TARGET")
     row = {
@@ -285,6 +317,7 @@ def advise_region(consumer: Consumer, hsm: NamedHsm) -> str:
 
 
 def _why_not_switched(consumer: Consumer, regions: set[str], lost_region: str) -> str:
+    """Return why a run doesn't switch a consumer: a lost region, no HSM there, or its type."""
     needs_region = is_left_behind(consumer, regions)
     if _is_in_region(consumer, lost_region):
         why = f"it must wait until the lost region {consumer.location} is available again"
@@ -303,7 +336,7 @@ def _is_in_region(consumer: Consumer, region: str) -> bool:
 
 
 def key_on(uri: str, host: str) -> str:
-    """Return the address of a key on another HSM, with the placeholder KEY if it has no name."""
+    """Return the URI of the same key and version on `host`; `/keys/KEY` if `uri` names no key."""
     try:
         return kid_on(uri, host)
     except InputError:
@@ -311,7 +344,7 @@ def key_on(uri: str, host: str) -> str:
 
 
 async def observe_planned_consumers(ctx: StepContext) -> dict[str, Any]:
-    """Which consumers does the run switch, in which order, and which are left to people?"""
+    """List the consumers that the plan switches, in order, and those that it leaves to people."""
     planned = ctx.plan["consumers"]
     switched = [
         {
@@ -337,23 +370,27 @@ async def observe_planned_consumers(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_consumer_keys(ctx: StepContext) -> dict[str, Any]:
-    """Does the target have the keys that the consumers use?"""
-    switched = ctx.plan["consumers"]["switched"]
+    """Check that the target HSM has a usable copy of the key of each consumer to be switched.
+
+    `missing` maps each key and its problem to the names of its consumers. It is also empty if the
+    target doesn't exist or isn't active, or if the operator may not list its keys.
+    """
+    to_switch = ctx.plan["consumers"]["switched"]
     hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
     facts: dict[str, Any] = {
         "target": ctx.target.name,
         "is_source": ctx.target.host == ctx.source.host,
         "activation": hsm.activation_status if hsm else "",
         "purge_protection": bool(hsm and hsm.purge_protection),
-        "consumers": len(switched),
+        "consumers": len(to_switch),
         "missing": {},
     }
     if hsm is None or hsm.activation_status != "Active":
         return facts
-    uris = [str(consumer.get("used_uri") or consumer["key_uri"]) for consumer in switched]
+    uris = [str(consumer.get("used_uri") or consumer["key_uri"]) for consumer in to_switch]
     keys = await read_target_keys(ctx, uris)
     lacking: dict[str, list[str]] = {}
-    for consumer, uri in zip(switched, uris, strict=True):
+    for consumer, uri in zip(to_switch, uris, strict=True):
         kid = kid_on(uri, ctx.target.host)
         if keys.versions is not None and not keys.versions.get(key_parts(kid)[0].lower()):
             problem = "is not on the target"
@@ -369,18 +406,19 @@ class ListManualSwitches(ReadAction):
     """List a manual task, with its command, for each consumer that the run doesn't switch."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        people = ctx.plan["consumers"]["people"]
+        """Output the tasks, and one for each unsearched scope unless `searched_again` is set."""
+        manual_switches = ctx.plan["consumers"]["people"]
         tasks = [
             f"owner of {row['name']}: {row.get('advice', 'switch it')}; {row['why']}:"
             f" {row['command']}"
-            for row in people
+            for row in manual_switches
         ]
-        closable = mark_tasks(CONSUMERS, tasks)
+        task_kinds = mark_tasks(CONSUMERS, tasks)
         if not ctx.values.get("searched_again"):
             unread = ctx.plan["consumers"]["unread"]
             tasks += [f"look for consumers that were not found: {scope}" for scope in unread]
         text = f"{format_count(len(tasks), 'is', 'are')} left for people"
-        return Verified((ok("consumers", text),), {WORK_LEFT: tasks, **closable})
+        return Verified((ok("consumers", text),), {WORK_LEFT: tasks, **task_kinds})
 
     def manual(self, ctx: StepContext) -> str:
         """Return the commands of all manual switches."""
@@ -410,35 +448,35 @@ def recorded_consumers(ctx: StepContext) -> list[Consumer]:
 async def list_known_consumers(
     ctx: StepContext, on_lost: KeyUsers, planned: Iterable[Consumer] = ()
 ) -> KnownConsumers:
-    """Return the consumers of the inventory, the plan and a search of the lost HSM.
+    """Return the consumers of the inventory, the plan and a search of the lost HSM (`on_lost`).
 
     That search no longer finds the consumers that have been switched. If such a consumer can't be
     read directly, the target HSM is searched for it.
     """
     from_search = {consumer.id.lower(): consumer for consumer in on_lost.consumers}
     recorded = {consumer.id.lower(): consumer for consumer in (*planned, *recorded_consumers(ctx))}
-    unseen = {
+    unseen_ids = {
         consumer_id
         for consumer_id, consumer in recorded.items()
         if consumer_id not in from_search and consumer.type not in SWITCHED
     }
 
     search = KeyUsers((), ())
-    if unseen and on_lost.host != ctx.target.host:
+    if unseen_ids and on_lost.host != ctx.target.host:
         subscriptions = sorted(
-            {recorded[consumer_id].subscription.lower() for consumer_id in unseen}
+            {recorded[consumer_id].subscription.lower() for consumer_id in unseen_ids}
         )
         search = await ctx.cloud.consumers.using(ctx.target.host, subscriptions)
         on_target = {consumer.id.lower(): consumer for consumer in search.consumers}
         from_search |= {
-            consumer_id: on_target[consumer_id] for consumer_id in unseen & on_target.keys()
+            consumer_id: on_target[consumer_id] for consumer_id in unseen_ids & on_target.keys()
         }
-        unseen -= on_target.keys()
+        unseen_ids -= on_target.keys()
 
-    known = recorded | from_search
+    by_id = recorded | from_search
     return KnownConsumers(
-        readable=[known[consumer_id] for consumer_id in sorted(known.keys() - unseen)],
-        unseen=[known[consumer_id] for consumer_id in sorted(unseen)],
+        readable=[by_id[consumer_id] for consumer_id in sorted(by_id.keys() - unseen_ids)],
+        unseen=[by_id[consumer_id] for consumer_id in sorted(unseen_ids)],
         search=search,
     )
 
@@ -446,14 +484,15 @@ async def list_known_consumers(
 async def find_predecessor_gaps(
     ctx: StepContext, search: KeyUsers, counted: Collection[str]
 ) -> list[str]:
-    """Describe each resource with a role on the production HSM, and its key on a missing HSM.
+    """Describe each resource with a role on the production HSM whose key is on an unlisted HSM.
 
-    Such a resource may be stranded on a predecessor that no inventory or journal here names: a
-    restore carries the role assignments from each HSM to the next. But the missing HSM may also be
-    in another subscription, so the resource counts as unknown, not as without a key.
+    Such a resource may still use an HSM from an earlier loss that no inventory or journal here
+    names: a restore carries the role assignments from each HSM to the next. But the unlisted HSM
+    may also be in another subscription, so the resource counts as unknown, not as without a key.
 
     Parameters:
-        counted: the ids, in lower case, of the consumers that the result already has.
+        search: a search for the lost HSM's consumers, with every resource that it has read.
+        counted: the ids, in lower case, of the consumers that the caller already reports.
     """
     suffix = ctx.where.hsm_suffix
     known_hsms = {"", ctx.target.name.lower(), hsm_of_key(f"https://{search.host}", suffix)}

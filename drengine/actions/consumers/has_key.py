@@ -111,7 +111,10 @@ class KeyRoles:
         return cls(operations, frozenset(unsure))
 
     def find_users(self, consumer: Consumer) -> set[str]:
-        """Return the principals that may do what this kind of consumer does with a key."""
+        """Return the principals whose roles allow what this kind of consumer does with the key.
+
+        That is to wrap and unwrap; for an AKS cluster, to encrypt and decrypt is enough, too.
+        """
         return {
             principal
             for principal, allowed in self.operations.items()
@@ -125,7 +128,8 @@ class BeforeLoss:
 
     Attributes:
         consumers: by id in lower case.
-        no_groups: the identities of its resources, and the HSM's administrators, in lower case.
+        no_groups: principals that are known not to be Entra groups, in lower case: the identities
+            of the recorded resources, and the HSM's administrators.
     """
 
     consumers: Mapping[str, Consumer]
@@ -222,7 +226,12 @@ class KeyStateReader:
         no_groups: frozenset[str] = frozenset(),
         is_hsm_ready: bool = True,
     ) -> KeyStateReader:
-        """Return a reader for a step's target HSM; by default, its source HSM is the lost one."""
+        """Return a reader for which the step's target is the production HSM.
+
+        `lost` are the HSMs that it replaces; by default, the run's source. The inventory from
+        before the loss is used if the run has one as an input. For the other parameters, see
+        `__init__`.
+        """
         if not lost and ctx.inputs.get("source_hsm"):
             lost = (ctx.source,)
         operator = ctx.where.principal.lower()
@@ -233,10 +242,10 @@ class KeyStateReader:
         return cls(ctx.cloud, homes, ctx.now_ms, no_groups, before, is_hsm_ready=is_hsm_ready)
 
     async def read_consumer(self, consumer: Consumer) -> KeyState:
-        """Return whether a consumer has its key now.
+        """Return whether a consumer has its key now. A failed read gives an unknown state.
 
-        The kinds that can be switched are read again. Only a search shows the other kinds, so
-        pass those as a search has just returned them.
+        Managed instances and the kinds that a run can switch are read again from Azure. Only a
+        search shows the other kinds, so pass those as a search has just returned them.
         """
         if consumer.type == MANAGED_INSTANCE:
             return await self.read_instance_by_id(consumer.id)
@@ -282,10 +291,10 @@ class KeyStateReader:
         return await self.read_instance(instance, "", awaits_reseeding)
 
     def raise_if_passing(self) -> None:
-        """Raise the first error of this reader that another attempt may not have.
+        """Raise the first error so far that the network or throttling has caused, if there is one.
 
         Raises:
-            AzureError: the network or throttling was the cause, not the resource that was read.
+            AzureError: transient; reading again may succeed.
         """
         for error in self.errors:
             if affects_everything(error):
@@ -299,6 +308,11 @@ class KeyStateReader:
     async def _read_instance(
         self, instance: Instance, key_uri: str, awaits_reseeding: Callable[[str], bool]
     ) -> ConsumerReading:
+        """Read an instance's protector, unless `key_uri` names it, and whether it can be used.
+
+        Its inaccessible databases, key version and role are read only if the protector is on the
+        production HSM. Databases for which `awaits_reseeding` is true are left out.
+        """
         sql = self._cloud.sql
         if not key_uri:
             protector = await sql.protector(instance.id)
@@ -316,6 +330,12 @@ class KeyStateReader:
         )
 
     async def _read_consumer(self, recorded: Consumer) -> ConsumerReading:
+        """Read a consumer's key and, if that is on the production HSM, whether it can be used.
+
+        Besides the key version and the role, that depends on the databases of a SQL server, and on
+        the HSM's regions and firewall for the other kinds. Only a kind that a run can switch is
+        read again; any other is taken as `recorded`.
+        """
         consumer = (
             await self._cloud.consumers.read(recorded) if recorded.type in SWITCHED else recorded
         )
@@ -342,7 +362,10 @@ class KeyStateReader:
     async def _add_region_and_firewall(
         self, reading: ConsumerReading, consumer: Consumer, hsm: NamedHsm
     ) -> ConsumerReading:
-        """Return a reading with whether the HSM is in the consumer's region, and admits it."""
+        """Add to a reading whether the HSM lacks the consumer's region, and its firewall admits it.
+
+        The reading is returned unchanged if Azure doesn't list the HSM.
+        """
         async with self._reading_hsms:
             if self._hsms is None:
                 self._hsms = await self._cloud.hsms.all()
@@ -364,9 +387,16 @@ class KeyStateReader:
         *,
         was_switched: bool = False,
     ) -> ConsumerReading:
-        """Return a reading with whether the key version is usable, and the consumer has a role."""
-        shows_health = reading.inaccessible is not None
-        if shows_health and not self._is_hsm_ready:
+        """Add to a reading whether the key version is usable, and the consumer has a role on it.
+
+        What can't be determined stays None, with the reason in `unproved`. While the HSM isn't
+        ready, the reading of a SQL server or managed instance is returned unchanged.
+
+        Parameters:
+            was_switched: whether Azure has accepted the consumer's switch to this HSM.
+        """
+        has_database_status = reading.inaccessible is not None
+        if has_database_status and not self._is_hsm_ready:
             return reading
         key, version = key_and_version(consumer.key_uri)
         if not key:
@@ -376,7 +406,7 @@ class KeyStateReader:
             version = used_version  # it follows the newest version, and reports the one in use
 
         access = await self._read_access_once(hsm, key)
-        if not shows_health:  # otherwise, the answer is known without the HSM
+        if not has_database_status:  # otherwise, the answer is known without the HSM
             self.errors += [error for error in access.errors if error not in self.errors]
         has_role, why_unknown = None, ""
         if access.roles is not None:
@@ -396,12 +426,14 @@ class KeyStateReader:
         )
 
     async def _read_access_once(self, hsm: NamedHsm, key: str) -> _KeyAccess:
+        """Return a key's versions and roles; only the first call for a key reads them."""
         async with self._reading_key[key]:
             if key not in self._access:
                 self._access[key] = await self._read_access(self._cloud.hsm(hsm.uri), key)
             return self._access[key]
 
     async def _read_access(self, hsm: HsmData, key: str) -> _KeyAccess:
+        """Read a key's versions, and who may use it. Errors are returned, not raised."""
         versions = None
         errors = []
         try:
@@ -428,6 +460,7 @@ class KeyStateReader:
 
 
 def _describe_unread(error: AzureError) -> str:
+    """Return why a read failed, and say so if the cause is a missing permission."""
     if isinstance(error, NotAuthorized):
         return f"a permission is missing: {gap_text(error)}"
     return gap_text(error)
@@ -480,7 +513,9 @@ def decide_role(
     *,
     was_switched: bool,
 ) -> tuple[bool | None, str]:
-    """Return whether a consumer's identity has its role; if that is not known, None and why.
+    """Return whether a consumer's identity has a role that allows using the key, and a reason.
+
+    The first value is None if that is not known. Only then is the reason not empty.
 
     An HSM lists only the id of a group, not its members. So only other evidence shows a role
     through a group: the service's own report, the inventory from before the loss, or an accepted
@@ -488,7 +523,7 @@ def decide_role(
 
     Parameters:
         roles_before: the roles under which the consumer used this key before the loss, if known.
-        no_groups: principals that are known not to be groups.
+        no_groups: principals that are known not to be Entra groups.
         was_switched: whether Azure has accepted its switch to this HSM, which tests the role.
     """
     identities = {principal.lower() for principal in consumer.principals}

@@ -78,14 +78,23 @@ class _LostHsmConsumers:
         self._gaps: list[str] = []
 
     async def run_early(self, *, only_likely: bool) -> _SearchResult:
-        """Check the consumers that a search finds, without reading the target: it may not exist."""
+        """Search for the lost HSM's consumers, and check them while the target may not be restored.
+
+        Running instances that the plan already has are not checked. If the target has the lost
+        HSM's name, SQL servers are the only other consumers that are checked.
+
+        Parameters:
+            only_likely: let the search skip instances whose protector is somewhere else.
+        """
         search = await self._find(only_likely=only_likely)
         reader = KeyStateReader.of_step(self._ctx, self._lost, is_hsm_ready=False)
         consumers = list(search.consumers)
         if self._lost.host == self._ctx.target.host:
             consumers = [consumer for consumer in consumers if consumer.type == SQL_SERVER]
         planned = _planned_ids(self._ctx)
-        unplanned = [seen for seen in search.instances if seen.instance.id.lower() not in planned]
+        unplanned = [
+            running for running in search.instances if running.instance.id.lower() not in planned
+        ]
         return await self._read_key_states(reader, search, unplanned, consumers)
 
     async def run_for_verdict(self) -> _SearchResult:
@@ -94,23 +103,25 @@ class _LostHsmConsumers:
         search = await self._find(only_likely=False)
         # The target has the role assignments that the lost HSM had.
         search = await with_roles_of(ctx, ctx.target, search.with_named(ctx.signed.consumers))
-        known = await list_known_consumers(ctx, search, _planned_consumers(ctx))
-        self._gaps += known.search.unread
+        known_consumers = await list_known_consumers(ctx, search, _planned_consumers(ctx))
+        self._gaps += known_consumers.search.unread
         reader = KeyStateReader.of_step(ctx, self._lost, no_groups=search.principals)
-        result = await self._read_key_states(reader, search, search.instances, known.readable)
+        result = await self._read_key_states(
+            reader, search, search.instances, known_consumers.readable
+        )
 
         # The search lacks the known instances that it couldn't read, or that have no old key left.
         checked_ids = {instance_id.lower() for instance_id in result.instances}
         unchecked_ids = search.expected - checked_ids
-        others = [
+        unchecked_instances = [
             instance
             for instance in search.listed
             if instance.id.lower() in unchecked_ids and not is_among(instance.id, self._written_off)
         ]
         states = await self._read_instance_states(
-            reader, [(instance, "") for instance in others], ()
+            reader, [(instance, "") for instance in unchecked_instances], ()
         )
-        errors = [*search.errors.values(), *known.search.errors.values(), *reader.errors]
+        errors = [*search.errors.values(), *known_consumers.search.errors.values(), *reader.errors]
         result = replace(result, instances={**result.instances, **states}, errors=errors)
         if not any(_is_stranded(state) for _, state in result.consumers):
             return result
@@ -118,6 +129,10 @@ class _LostHsmConsumers:
         return replace(result, regions=regions_of(find_named(hsms or (), ctx.target.name)))
 
     async def _find(self, *, only_likely: bool) -> KeyUsers:
+        """Search the tenant for the lost HSM's consumers, including the plan's instances.
+
+        Instances that were declared lost are not read.
+        """
         ctx = self._ctx
         inventory = inventory_if_any(ctx)
         planned = [member for group in _planned_groups(ctx) for member in group["members"]]
@@ -137,16 +152,21 @@ class _LostHsmConsumers:
         instances: Sequence[InstanceWithKeys],
         consumers: Sequence[Consumer],
     ) -> _SearchResult:
-        groups = await self._failover_groups([seen.instance for seen in search.instances])
+        """Read whether `instances`, the search's stopped instances and `consumers` have their key.
+
+        The result also has the failover groups whose primary is lost, and the scopes that could not
+        be checked.
+        """
+        groups = await self._failover_groups([running.instance for running in search.instances])
         secondaries = [
             instance_id
             for instance_id in sorted(groups)
             if groups[instance_id].role.lower() == SECONDARY.lower()
         ]
-        protectors = [(seen.instance, seen.protector.uri) for seen in instances]
+        protectors = [(running.instance, running.protector.uri) for running in instances]
         protectors += [(stopped.instance, stopped.protector_uri) for stopped in search.stopped]
-        of_instances = await self._read_instance_states(reader, protectors, secondaries)
-        of_consumers = await each(reader.read_consumer, consumers)
+        instance_states = await self._read_instance_states(reader, protectors, secondaries)
+        consumer_states = await each(reader.read_consumer, consumers)
         leaderless = [
             groups[instance_id]
             for instance_id in secondaries
@@ -154,8 +174,8 @@ class _LostHsmConsumers:
         ]
         return _SearchResult(
             search,
-            of_instances,
-            list(zip(consumers, of_consumers, strict=True)),
+            instance_states,
+            list(zip(consumers, consumer_states, strict=True)),
             leaderless,
             sorted({*search.gaps, *self._gaps}),
         )
@@ -168,7 +188,11 @@ class _LostHsmConsumers:
     ) -> dict[str, KeyState]:
         """Return instance id -> whether it has its key.
 
-        Lost secondary databases don't count, because they are reseeded instead of recovered.
+        Inaccessible secondary databases don't count, because they are reseeded, not recovered.
+
+        Parameters:
+            protectors: each instance with the URI of its TDE protector; empty if that must be read.
+            secondaries: the lower-case ids of the instances that are secondaries now.
         """
 
         async def ask(instance_and_protector: tuple[Instance, str]) -> KeyState:
@@ -186,10 +210,12 @@ class _LostHsmConsumers:
         return dict(zip((instance.id for instance, _ in protectors), states, strict=True))
 
     async def _find_lost_copies(self, instance: Instance) -> Callable[[str], bool] | None:
-        """Return the test by which the proof of databases recognizes a lost secondary.
+        """Return a function that says, by name, whether a database is a former secondary's.
 
-        The failover group may be gone by now, so only the plan shows which instance was the
-        secondary. The result is None for an instance that the plan doesn't have.
+        That is true of every database if the instance was the secondary or that can't be read, and
+        otherwise of those that were inaccessible before the incident. The failover group may be
+        gone by now, so only the plan shows the roles. The result is None for an instance that the
+        plan doesn't have.
         """
         groups = [
             group
@@ -207,7 +233,10 @@ class _LostHsmConsumers:
         return lambda database: was_secondary or database.lower() in lost_earlier
 
     async def _failover_groups(self, instances: Sequence[Instance]) -> dict[str, FailoverGroup]:
-        """Return each instance's failover group as its own region sees it, by instance id."""
+        """Return each instance's failover group as its own region sees it, by instance id.
+
+        The ids are in lower case. A listing that fails is noted as an unchecked scope.
+        """
 
         async def read_groups(neighbors: Sequence[Instance]) -> dict[str, FailoverGroup]:
             try:
@@ -228,11 +257,15 @@ class _LostHsmConsumers:
     async def _is_primary_lost(
         self, secondary: str, group: FailoverGroup, search: KeyUsers
     ) -> bool:
-        """Whether the primary of a group is written off, gone, or doesn't respond."""
+        """Whether the partner of `secondary` in a group was declared lost, is gone or fails a read.
+
+        A missing permission, a network error or throttling gives False, and is noted as an
+        unchecked scope.
+        """
         primary = next(iter(_member_ids(group) - {secondary}), "")
         if is_among(primary, self._written_off):
             return True
-        if any(seen.instance.id.lower() == primary for seen in search.instances):
+        if any(running.instance.id.lower() == primary for running in search.instances):
             return False
         try:
             await self._ctx.cloud.sql.protector(primary)
@@ -246,9 +279,11 @@ class _LostHsmConsumers:
 
 
 async def _search_predecessors(ctx: StepContext) -> list[tuple[StepContext, _SearchResult]]:
-    """Find the consumers that earlier recoveries have left on the lost HSM's predecessors.
+    """Find the consumers that still use an HSM that the lost HSM had itself replaced.
 
-    Each result comes with a context in which that predecessor is the lost HSM.
+    Only predecessors that Azure no longer lists are searched. Each result comes with a context in
+    which that predecessor is the lost HSM, and includes the stopped instances that have their
+    protector there.
     """
     lineage = known_lineage(ctx)
     names = [
@@ -258,31 +293,39 @@ async def _search_predecessors(ctx: StepContext) -> list[tuple[StepContext, _Sea
     ]
     if not names:
         return []
-    live, _ = await try_read(ctx.cloud.hsms.all())
+    live_hsms, _ = await try_read(ctx.cloud.hsms.all())
     results = []
     for name in names:
-        if find_named(live or (), name):
+        if find_named(live_hsms or (), name):
             continue
         values = {"hsm": name, "written_off": ctx.values.get("written_off")}
-        earlier = replace(ctx, values=values, inputs={**ctx.inputs, "inventory": None})
-        result = await _LostHsmConsumers(earlier).run_early(only_likely=False)
+        predecessor_ctx = replace(ctx, values=values, inputs={**ctx.inputs, "inventory": None})
+        result = await _LostHsmConsumers(predecessor_ctx).run_early(only_likely=False)
         stopped = result.search.protected_by_hsm().stopped
         instances = {
             instance_id: state
             for instance_id, state in result.instances.items()
             if _is_stranded(state)
         }
-        instances |= {seen.instance.id: result.instances[seen.instance.id] for seen in stopped}
+        instances |= {
+            found_instance.instance.id: result.instances[found_instance.instance.id]
+            for found_instance in stopped
+        }
         consumers = [
             (consumer, state) for consumer, state in result.consumers if _is_stranded(state)
         ]
-        stranded = tuple(seen for seen in result.search.instances if seen.instance.id in instances)
-        search = replace(result.search, instances=stranded, stopped=stopped)
-        results.append((earlier, _SearchResult(search, instances, consumers)))
+        still_on_predecessor = tuple(
+            found_instance
+            for found_instance in result.search.instances
+            if found_instance.instance.id in instances
+        )
+        search = replace(result.search, instances=still_on_predecessor, stopped=stopped)
+        results.append((predecessor_ctx, _SearchResult(search, instances, consumers)))
     return results
 
 
 def _is_stranded(state: KeyState) -> bool:
+    """Whether a consumer's key is still on a lost HSM."""
     return state.cause is Cause.ON_LOST_HSM
 
 
@@ -307,16 +350,20 @@ def _planned_ids(ctx: StepContext) -> set[str]:
 
 
 def _manual_tasks(ctx: StepContext, result: _SearchResult) -> list[str]:
-    """Return the manual tasks for consumers that the plan doesn't have, and for lost primaries."""
+    """Return the manual tasks that follow from a search.
+
+    They are for instances that need the target's key and aren't in the plan, failover groups whose
+    primary is lost, stopped instances, and other consumers without their key.
+    """
     planned = _planned_ids(ctx)
-    late = []
-    for seen in result.search.instances:
-        if seen.instance.id.lower() in planned:
+    unplanned = []
+    for running in result.search.instances:
+        if running.instance.id.lower() in planned:
             continue
-        lacks_key = result.instances[seen.instance.id].answer is HasKey.NO
-        if lacks_key or _has_only_lost_keys(ctx, seen):
-            late.append(seen)
-    tasks = [_instances_task(ctx, late)] if late else []
+        lacks_key = result.instances[running.instance.id].answer is HasKey.NO
+        if lacks_key or _has_only_lost_keys(ctx, running):
+            unplanned.append(running)
+    tasks = [_instances_task(ctx, unplanned)] if unplanned else []
     tasks += [
         f"database owner: the failover group {group.name} has no writable primary. When its"
         " secondary has its key back, and not earlier, fail it over. This loses what the primary"
@@ -335,7 +382,11 @@ def _stopped_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[str]:
 
 
 def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[str]:
-    """Yield a task for each consumer that lacks its key, unless another step lists one."""
+    """Yield a task for each consumer that may lack its key, unless another step lists one.
+
+    A stopped consumer gets one only if its key isn't on the target. Managed instances are not
+    included.
+    """
     planned = _planned_ids(ctx)
     people = (ctx.plan.get("consumers") or {}).get("people") or ()
     recorded = inventory_if_any(ctx).get("consumers") or ()
@@ -359,15 +410,20 @@ def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[str]:
 
 
 def _has_only_lost_keys(ctx: StepContext, seen: InstanceWithKeys) -> bool:
-    """Whether an instance that may be online has keys of the lost HSM, and none of the target.
+    """Whether an instance that the search of the lost HSM found has linked no key of the target.
 
-    Its older backups need those keys.
+    Even if it is online, its older backups need the target's copies of the lost HSM's keys.
     """
     return not any(ctx.target.holds(row.uri) for row in seen.rows)
 
 
 def _instances_task(ctx: StepContext, late: Sequence[InstanceWithKeys]) -> str:
-    """Return the task for the instances that need the target's key, and aren't in the plan."""
+    """Return the task for the instances that need the target's key, and aren't in the plan.
+
+    With the parameter `switches_late`, it only says that this run will switch them. Otherwise it
+    has the command that switches them, or that revalidates them if the target has the lost HSM's
+    name.
+    """
     names = format_names([seen.instance.name for seen in late])
     if ctx.values.get("switches_late"):
         return (
@@ -385,6 +441,7 @@ def _instances_task(ctx: StepContext, late: Sequence[InstanceWithKeys]) -> str:
 
 
 def _switch_command(ctx: StepContext, instance_ids: Sequence[str]) -> str:
+    """Return the command that plans `sqlmi-repoint` for these instances only."""
     inputs = {
         "source_hsm": ctx.values["hsm"],
         "target_hsm": ctx.target.name,
@@ -412,6 +469,7 @@ def _describe_search(result: _SearchResult) -> str:
 
 
 def _gap_findings(result: _SearchResult) -> list[Finding]:
+    """Return one warning that names the scopes that could not be checked; empty if none."""
     text = f"the search has {format_count(len(result.gaps), 'gap')}: {format_names(result.gaps)}"
     return [warn(_RULE, text)] if result.gaps else []
 
@@ -421,6 +479,7 @@ class SearchUsers(ReadAction):
 
     async def verify(self, ctx: StepContext) -> Verified:
         # This search shares Azure's read limit with the switch. The verdict reads every instance.
+        """Search the lost HSM and its predecessors, and report each manual task as a warning."""
         result = await _LostHsmConsumers(ctx).run_early(only_likely=True)
         results = [(ctx, result), *await _search_predecessors(ctx)]
         tasks = [warn(_RULE, task) for pair in results for task in _manual_tasks(*pair)]
@@ -445,16 +504,22 @@ class ProveUsers(SearchUsers):
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Send nothing, and record when the step began, which limits the retries of `verify`."""
         return {"since": ctx.now_ms}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Search again, and record how many consumers have their key, with the manual tasks.
+
+        After a network error or throttling, it blocks, so that the search is repeated for up to
+        five minutes. Consumers without their key and unchecked scopes only cause warnings.
+        """
         result = await _LostHsmConsumers(ctx).run_for_verdict()
         transient_errors = [error for error in result.errors if affects_everything(error)]
         since = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
         if transient_errors and ctx.now_ms - since < _PATIENCE_MS:
             return Verified((block(_RULE, transient_errors[0].message),), again_ms=30_000)
         results = [(ctx, result), *await _search_predecessors(ctx)]
-        # A consumer that is stranded on a predecessor can be in two results; the later one counts.
+        # A consumer that still uses a predecessor can be in two results; the later one counts.
         rows = {
             row.id.lower(): row for _, searched in results for row in _evidence_rows(ctx, searched)
         }
@@ -463,8 +528,8 @@ class ProveUsers(SearchUsers):
             for consumer_id, row in rows.items()
             if row.state.cause is not Cause.ELSEWHERE
         }
-        uncounted = await find_predecessor_gaps(ctx, result.search, judged)
-        result = replace(result, gaps=[*uncounted, *result.gaps])
+        on_unlisted_hsms = await find_predecessor_gaps(ctx, result.search, judged)
+        result = replace(result, gaps=[*on_unlisted_hsms, *result.gaps])
         without_key = [row for row in rows.values() if row.state.is_open]
         with_key, total = count_with_key(row.state for row in rows.values())
         summary = f"{_describe_search(result)}: {format_key_count(with_key, total)}"
@@ -492,17 +557,17 @@ class ProveUsers(SearchUsers):
             "subscriptions": len(result.search.subscriptions),
         }
         # A follow-up compares the consumers of this loss, and so closes their tasks.
-        closable = mark_tasks(CONSUMERS, [*_consumer_tasks(ctx, result)])
-        closable = mark_tasks(PROTECTORS, _stopped_tasks(ctx, result), closable)
-        outputs = {WORK_LEFT: tasks, **closable} if tasks else {}
+        task_kinds = mark_tasks(CONSUMERS, [*_consumer_tasks(ctx, result)])
+        task_kinds = mark_tasks(PROTECTORS, _stopped_tasks(ctx, result), task_kinds)
+        outputs = {WORK_LEFT: tasks, **task_kinds} if tasks else {}
         return Verified((*findings, *_gap_findings(result)), outputs, evidence)
 
 
 def _application_tasks(ctx: StepContext, search: KeyUsers) -> Iterator[str]:
-    """Yield a task for each named application: drengine can neither switch nor check one."""
-    is_moved = search.host != ctx.target.host
+    """Yield a task for each application that the kit names: drengine can't switch or check one."""
+    has_new_address = search.host != ctx.target.host
     for name, principal in search.named.items():
-        reconfigure = f"configure it to use {ctx.target.uri}, and " if is_moved else ""
+        reconfigure = f"configure it to use {ctx.target.uri}, and " if has_new_address else ""
         owner = f"Application owner: {name} (principal {principal})"
         yield f"{owner}: {reconfigure}check that it can use its keys"
 
@@ -536,6 +601,11 @@ class _EvidenceRow:
 
 
 def _evidence_rows(ctx: StepContext, result: _SearchResult) -> Iterator[_EvidenceRow]:
+    """Yield a row for each instance and each other consumer that a search has checked.
+
+    `to_switch` is set for an instance that is known to lack its key, and for a planned consumer
+    unless it waits for the HSM in its region.
+    """
     for instance_id, state in result.instances.items():
         # An instance that can't be read is an unchecked scope, which doesn't block a recovery.
         to_switch = state.answer is HasKey.NO

@@ -69,6 +69,9 @@ def find_remedy(
 ) -> Remedy:
     """Return the remedy for a consumer that lacks its key, or is not known to have it.
 
+    If it has inaccessible databases and the remedy repairs its key or its role, a revalidation is
+    appended.
+
     Parameters:
         hsm: the production HSM.
         subscription: the one that az uses by default.
@@ -93,6 +96,11 @@ def find_remedy(
 def _remedy_for_cause(
     consumer: Consumer, state: KeyState, hsm: NamedHsm, subscription: str, regions: Collection[str]
 ) -> Remedy:
+    """Return the advice and the command for `state.cause`, with the parameters of `find_remedy`.
+
+    A readable consumer whose key isn't on `hsm` is advised to switch, whatever the cause, unless it
+    is a stopped managed instance. Where no fix is known, the command only shows more details.
+    """
     key_uri = state.key_uri or consumer.key_uri
     key, _ = key_and_version(key_uri)
     show = command("az resource show --ids {}", consumer.id)
@@ -139,6 +147,7 @@ def _remedy_for_cause(
 
 
 def _make_key_usable(hsm: NamedHsm, key: str, state: KeyState) -> Remedy:
+    """Return the remedy for a key version that is disabled, expired, not yet valid, or missing."""
     if state.key_problem not in _KEY_CHANGES:
         recover = command("az keyvault key recover --hsm-name {} -n {}", hsm.name, key)
         return Remedy("restore a backup that has that version, or recover a deleted key", recover)
@@ -151,6 +160,7 @@ def _make_key_usable(hsm: NamedHsm, key: str, state: KeyState) -> Remedy:
 
 
 def _advise_switch(consumer: Consumer, hsm: NamedHsm) -> str:
+    """Return the advice to switch a consumer, or the last resort where Azure may refuse that."""
     switch = kind_of(consumer.type).switch
     if switch is Switch.YES:
         return f"switch it to {hsm.name}"
@@ -207,8 +217,8 @@ def _advise_after_refusal(
 ) -> str:
     """Return the next step after a failed switch.
 
-    The refused request is advised only if another person, or a change that the advice names, would
-    make it succeed.
+    `manual_command` is advised if someone with more permissions can run it, or once the cause is
+    removed. If Azure needs the key at its old address, the advice is a failback to the old name.
     """
     refused = [step for step in ctx.by_action.values() if step.status is StepStatus.SKIPPED]
     if any(step.last_code in _NO_PERMISSION for step in refused):
@@ -234,7 +244,11 @@ def _advise_after_refusal(
 
 
 def _needs_old_address(ctx: StepContext, consumer: Consumer, problem: str) -> bool:
-    """Whether Azure's response says that the lost HSM's key wasn't found during the switch."""
+    """Whether Azure's response says that the lost HSM's key wasn't found during the switch.
+
+    It is False if the target has the lost HSM's name, or this kind of consumer is known to switch
+    without its old key.
+    """
     if ctx.source.host == ctx.target.host or kind_of(consumer.type).switch is Switch.YES:
         return False
     return ctx.source.host in problem.lower() and "not found" in problem.lower()

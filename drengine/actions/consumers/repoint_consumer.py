@@ -72,9 +72,13 @@ class LinkServerKeys(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Check whether any key is not linked yet."""
-        if known := await probe_recorded_operation(ctx, self):
-            return known
+        """Check whether any key is not linked yet.
+
+        Raises:
+            GuardError: the target has no usable copy of the server's protector.
+        """
+        if operation_result := await probe_recorded_operation(ctx, self):
+            return operation_result
         missing = await _find_unlinked_keys(ctx)
         count = format_count(len(missing), "key is", "keys are")
         return Absent(f"{count} not linked") if missing else Present({}, "linked")
@@ -93,19 +97,22 @@ class LinkServerKeys(Action):
         return await ctx.cloud.consumers.put_key(server, instance_key_name(kid), kid)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Check that the key is listed, and that each new key has its original's thumbprint."""
+        """Check that the key is listed, and that each new key has its original's thumbprint.
+
+        The step continues while further keys are to be linked.
+        """
         server = _consumer(ctx)
-        rows = {row.uri.lower(): row for row in await ctx.cloud.consumers.keys(server.id)}
-        for old in rows.values():
-            new = rows.get(key_on(old.uri, ctx.target.host).lower())
+        linked_keys = {row.uri.lower(): row for row in await ctx.cloud.consumers.keys(server.id)}
+        for old in linked_keys.values():
+            new = linked_keys.get(key_on(old.uri, ctx.target.host).lower())
             if new is None or not ctx.source.holds(old.uri):
                 continue
             if new.thumbprint.upper() != old.thumbprint.upper():
                 text = f"{new.name} has thumbprint {new.thumbprint}, {old.name} {old.thumbprint}"
                 return Verified((block("K06", text, "The key on the target is another one."),))
-        sent = str(ctx.before.get("kid") or "")
-        if sent and sent.lower() not in rows:
-            return Verified((block("K07", f"{server.name} does not list {sent} yet"),))
+        sent_kid = str(ctx.before.get("kid") or "")
+        if sent_kid and sent_kid.lower() not in linked_keys:
+            return Verified((block("K07", f"{server.name} does not list {sent_kid} yet"),))
         missing = await _find_unlinked_keys(ctx)
         text = (
             f"{server.name}: {format_count(len(missing), 'key is', 'keys are')} still to be linked"
@@ -131,22 +138,26 @@ def _require_key(ctx: StepContext, consumer: Consumer, keys: TargetKeys, uri: st
 
 
 async def _find_unlinked_keys(ctx: StepContext) -> list[str]:
-    """Return the target's keys that a server has yet to link, beginning with its protector.
+    """Return the URIs of the target's keys that the step's SQL server has yet to link.
+
+    These are the copies of the keys that it has linked from the source, its protector first, and
+    the newest version of that protector. Versions that the target lacks or can't use are left out.
+    The result is empty if the server is gone.
 
     Raises:
-        GuardError: the target does not have the key that the databases are encrypted with.
+        GuardError: the target has no usable copy of the protector, which the databases need.
     """
     server = _consumer(ctx)
     current, rows = await gather(_read_consumer(ctx), ctx.cloud.consumers.keys(server.id))
-    old = [row.uri for row in rows if ctx.source.holds(row.uri)]
-    if current is None or not old:
+    source_uris = [row.uri for row in rows if ctx.source.holds(row.uri)]
+    if current is None or not source_uris:
         return []
-    needed = [current.key_uri] if ctx.source.holds(current.key_uri) else []
-    keys = await read_target_keys(ctx, (*needed, *old))
-    for uri in needed:
+    protector_uris = [current.key_uri] if ctx.source.holds(current.key_uri) else []
+    keys = await read_target_keys(ctx, (*protector_uris, *source_uris))
+    for uri in protector_uris:
         _require_key(ctx, server, keys, uri)
-    wanted = [kid_on(uri, ctx.target.host) for uri in (*needed, *old)]
-    wanted += [keys.newest(uri) for uri in needed]
+    wanted = [kid_on(uri, ctx.target.host) for uri in (*protector_uris, *source_uris)]
+    wanted += [keys.newest(uri) for uri in protector_uris]
     linked = {row.uri.lower() for row in rows}
     usable = (kid for kid in dict.fromkeys(wanted) if not keys.problem(kid))
     return [kid for kid in usable if kid.lower() not in linked]
@@ -162,8 +173,12 @@ class RepointConsumer(Action):
     stays = "with the key of the lost HSM its data could not be read"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await probe_recorded_operation(ctx, self):
-            return known
+        """Report `Absent` if the consumer still uses the lost HSM, or `Busy` while it is changed.
+
+        A consumer that is gone, or uses a key from somewhere else, counts as `Present`.
+        """
+        if operation_result := await probe_recorded_operation(ctx, self):
+            return operation_result
         current = await _read_consumer(ctx)
         if current is None:
             return Present({}, "it no longer exists")
@@ -206,6 +221,8 @@ class RepointConsumer(Action):
             newest = instance_key_name(keys.newest(current.key_uri))
             return await ctx.cloud.consumers.put_protector(current.id, newest)
         except AzureError as error:
+            # A role that this run has just granted may not be in effect yet, so the engine may
+            # retry a denial until it should be.
             granted = ctx.by_action.get(GRANT)
             since_ms = granted.intent_at_ms if granted else None
             if error.service_code in _ACCESS_DENIED_CODES and since_ms is not None:
@@ -213,6 +230,10 @@ class RepointConsumer(Action):
             raise
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Wait until the consumer no longer uses the lost HSM, and isn't being changed.
+
+        Warn if it is gone, or if the switch has turned off a server's automatic rotation.
+        """
         current = await _read_consumer(ctx)
         if current is None:
             return Verified((warn("consumer", f"{_consumer(ctx).name} no longer exists"),))
@@ -240,8 +261,9 @@ class Revalidate(Action):
     """Make a SQL Database server check its key again, if any of its databases is inaccessible."""
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await probe_recorded_operation(ctx, self):
-            return known
+        """Report `Absent` if a database is inaccessible, unless the server uses another HSM."""
+        if operation_result := await probe_recorded_operation(ctx, self):
+            return operation_result
         if await _is_on_another_hsm(ctx):
             return Present({}, "it was not switched, so there is no key to revalidate")
         inaccessible = await _inaccessible_databases(ctx)
@@ -270,12 +292,15 @@ class Revalidate(Action):
 
 
 async def _is_on_another_hsm(ctx: StepContext) -> bool:
-    """Whether a server is gone or doesn't use the step's `hsm`, so that waiting can't help."""
+    """Whether the step's SQL server is gone, or its protector isn't on the HSM `hsm`.
+
+    A revalidation can't help then. The result is False if the step has no parameter `hsm`.
+    """
     if not ctx.values.get("hsm"):
         return False
     server = await _read_consumer(ctx)
-    working = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
-    return server is None or not working.holds(server.key_uri)
+    expected_hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
+    return server is None or not expected_hsm.holds(server.key_uri)
 
 
 async def _inaccessible_databases(ctx: StepContext) -> list[str]:
@@ -318,7 +343,7 @@ class ProveConsumer(ReadAction):
 
 
 def _describe_problem(ctx: StepContext, state: KeyState) -> str:
-    """Return why a consumer counts against the result; empty if it doesn't.
+    """Return why a running consumer lacks its key, or may lack it; otherwise empty.
 
     The text ends with the error of the first step that should have removed the cause.
     """

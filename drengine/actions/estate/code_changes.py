@@ -46,16 +46,20 @@ class LostHsmRecord:
     inventory: Inventory
 
     def owns(self, resource: str) -> bool:
-        """Whether an id belongs to this HSM, or to a resource in or on this HSM."""
+        """Whether an id is this HSM's own resource id or URI, or lies below one of them."""
         return self._prefix.match(resource) is not None
 
     def moved_to(self, hsm: HsmResource, resource: str) -> str:
-        """Return the id that a resource of this HSM has on another HSM."""
+        """Return an id with this HSM's resource id or URI replaced by that of `hsm`.
+
+        An id that doesn't belong to this HSM is returned unchanged.
+        """
         start = hsm.id if resource.startswith("/") else hsm.uri.rstrip("/")
         return self._prefix.sub(lambda _: start, resource)
 
     @property
     def _prefix(self) -> re.Pattern[str]:
+        """A pattern for the HSM's resource id or URI at the start of an id, in any case."""
         return re.compile(f"(?i)^(?:{re.escape(self.id)}|{re.escape(self.uri)})(?=$|[/|])")
 
 
@@ -134,7 +138,7 @@ def _last_segment(resource: object) -> str:
 
 
 def _changed_arguments(old: Mapping[str, object], new: Mapping[str, object]) -> dict[str, object]:
-    """Return the new arguments whose values differ from the old ones, ignoring case."""
+    """Return the arguments of `new` whose values differ from those in `old`, ignoring case."""
     return {
         name: value
         for name, value in new.items()
@@ -143,6 +147,7 @@ def _changed_arguments(old: Mapping[str, object], new: Mapping[str, object]) -> 
 
 
 def _hsm_arguments(hsm: HsmEntry) -> dict[str, object]:
+    """Return the Terraform arguments that describe an HSM's inventory entry."""
     return {
         "name": hsm.get("name"),
         "resource_group_name": part_of_id(str(hsm.get("id")), "resourceGroups"),
@@ -155,16 +160,21 @@ def _hsm_arguments(hsm: HsmEntry) -> dict[str, object]:
 
 
 def _hsm_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
-    old = before.inventory.get("hsm") or {}
+    """Yield the one edit for the HSM itself, with `prevent_destroy` and the changed arguments.
+
+    It ignores drengine's new tags, and the arguments with which an apply would replace the HSM or
+    download a new security domain.
+    """
+    recorded_hsm = before.inventory.get("hsm") or {}
     hsm = current.hsm
     arguments = _changed_arguments(
-        _hsm_arguments(old) if old else {}, _hsm_arguments(hsm_entry(hsm))
+        _hsm_arguments(recorded_hsm) if recorded_hsm else {}, _hsm_arguments(hsm_entry(hsm))
     )
     edit = Edit(hsm.name, before.id, hsm.id, arguments)
     ignored: list[str] = []
     actual: dict[str, object] = {}
     notes = []
-    if edit.has_moved or set(old.get("admins") or ()) != set(hsm.admins):
+    if edit.has_moved or set(recorded_hsm.get("admins") or ()) != set(hsm.admins):
         ignored.append("admin_object_ids")
         actual["admin_object_ids"] = sorted(hsm.admins)
         notes.append("Other initial administrators would replace the HSM.")
@@ -176,7 +186,7 @@ def _hsm_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
     if part_of_id(before.id, "subscriptions") not in (part_of_id(hsm.id, "subscriptions"), UNKNOWN):
         notes.append("The HSM is in another subscription: its resources need a provider for that.")
     for name, value in sorted(hsm.tags.items()):
-        is_new = edit.has_moved or value != (old.get("tags") or {}).get(name)
+        is_new = edit.has_moved or value != (recorded_hsm.get("tags") or {}).get(name)
         if name.startswith("drengine-") and is_new:
             ignored.append(tag_argument(name))
     if tag_argument(PREDECESSOR_TAG) in ignored:
@@ -190,6 +200,11 @@ def tag_argument(name: str) -> str:
 
 
 def _key_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
+    """Yield an edit for each key of the recovered HSM, with `prevent_destroy`.
+
+    If a key's id has changed and its name contains that of the lost HSM, `name` is ignored: the
+    code may derive it from the HSM's name.
+    """
     for name in sorted(current.keys):
         edit = Edit(name, f"{before.uri}/keys/{name}", f"{current.uri}/keys/{name}", is_kept=True)
         if edit.has_moved and before.name.lower() in name.lower():
@@ -199,6 +214,11 @@ def _key_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
 
 
 def _local_role_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
+    """Yield an edit for each role assignment inside the recovered HSM (local RBAC).
+
+    Its old id has the name that the inventory records for the same scope, principal and role, or
+    else its present name.
+    """
     old_names = {
         (role["scope"], role["principal"], role["role"]): role.get("name")
         for role in before.inventory.get("roles") or ()
@@ -216,6 +236,10 @@ def _local_role_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator
 
 
 def _protector_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
+    """Yield an edit for each managed instance whose TDE protector is on the recovered HSM.
+
+    A protector keeps its id, so only its key and its automatic rotation can differ.
+    """
     old_protectors = {
         str(instance["id"]).lower(): instance.get("protector") or {}
         for instance in before.inventory.get("instances") or ()
@@ -241,16 +265,21 @@ def _protector_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[
 
 
 def _endpoint_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
+    """Yield an edit for each private endpoint of the recovered HSM.
+
+    An endpoint with its old id and arguments gets an edit without changes. For one that was created
+    again, the edit ignores the arguments that would make Terraform replace it.
+    """
     recorded = list(map(Endpoint.from_json, before.inventory.get("endpoints") or ()))
-    for doc in current.documents.get(ENDPOINT, ()):
-        properties = doc["properties"]
-        name = _last_segment(doc["id"])
-        old = _find_old_endpoint(recorded, doc, current.hsm.name)
-        edit = Edit(name, old.id if old else "", doc["id"])
-        if not edit.has_moved and _is_as_recorded(doc, old):
+    for endpoint in current.documents.get(ENDPOINT, ()):
+        properties = endpoint["properties"]
+        name = _last_segment(endpoint["id"])
+        old = _find_old_endpoint(recorded, endpoint, current.hsm.name)
+        edit = Edit(name, old.id if old else "", endpoint["id"])
+        if not edit.has_moved and _is_as_recorded(endpoint, old):
             yield edit
             continue
-        connection, is_manual = connection_in(doc)
+        connection, is_manual = connection_in(endpoint)
         arguments: dict[str, object] = {}
         ignored = ["private_service_connection", "custom_network_interface_name"]
         actual: dict[str, object] = {
@@ -262,16 +291,16 @@ def _endpoint_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[E
         if edit.has_moved:
             arguments = {
                 "name": name,
-                "resource_group_name": part_of_id(doc["id"], "resourceGroups"),
+                "resource_group_name": part_of_id(endpoint["id"], "resourceGroups"),
             }
             note += " The old endpoint stays in Azure until someone deletes it."
-        if edit.has_moved or _address_names(doc):
+        if edit.has_moved or _address_names(endpoint):
             ignored.append("ip_configuration")
-        if _address_names(doc):
-            actual["ip_configuration.name"] = _address_names(doc)[0]
+        if _address_names(endpoint):
+            actual["ip_configuration.name"] = _address_names(endpoint)[0]
         elif old and old.is_static:
             actual["ip_configuration"] = None
-        if connection_of(doc)[1] != "approved":
+        if connection_of(endpoint)[1] != "approved":
             note += " The connection is not approved yet."
         if old and old.zones:
             ignored.append("private_dns_zone_group")
@@ -281,9 +310,10 @@ def _endpoint_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[E
 def _find_old_endpoint(
     recorded: Sequence[Endpoint], endpoint: Mapping[str, Any], hsm_name: str
 ) -> Endpoint | None:
-    """Return the recorded endpoint that an endpoint replaces; None if none was in its subnet.
+    """Return the recorded endpoint that `endpoint` replaces; None if none was in its subnet.
 
-    Of several in that subnet, the one whose id for the new HSM matches is preferred.
+    Of several in that subnet, it prefers the one whose successor for the HSM `hsm_name` would have
+    the id of `endpoint`, and otherwise takes the first.
     """
     in_same_subnet = [
         old for old in recorded if is_same_id(old.subnet, endpoint["properties"]["subnet"]["id"])
@@ -312,10 +342,15 @@ def _is_as_recorded(endpoint: Mapping[str, Any], recorded: Endpoint | None) -> b
 
 
 def _dns_record_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
-    for doc in current.documents.get(RECORD, ()):
-        zone, _, name = str(doc["id"]).rpartition("/")
-        edit = Edit(name, f"{zone}/{before.name.lower()}", doc["id"])
-        records = doc["properties"].get("aRecords") or ()
+    """Yield an edit for each A record of the recovered HSM in a private DNS zone.
+
+    It sets `name` if the HSM's name has changed, and `records` if the record has an address that no
+    recorded endpoint had.
+    """
+    for record_set in current.documents.get(RECORD, ()):
+        zone, _, name = str(record_set["id"]).rpartition("/")
+        edit = Edit(name, f"{zone}/{before.name.lower()}", record_set["id"])
+        records = record_set["properties"].get("aRecords") or ()
         addresses = sorted(record["ipv4Address"] for record in records)
         old_endpoints = before.inventory.get("endpoints") or ()
         old_addresses = {endpoint.get("address") for endpoint in old_endpoints}
@@ -330,7 +365,11 @@ def _dns_record_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator
 def _recorded_name(
     before: LostHsmRecord, current: CurrentEstate, kind: type[Lock | DiagnosticSetting], name: str
 ) -> str:
-    """Return the name that a lock or diagnostic setting had on the lost HSM."""
+    """Return the name that a lock or diagnostic setting had on the lost HSM.
+
+    `name` is its name on the recovered HSM, which may contain the new HSM's name in place of the
+    old one. If the inventory records no counterpart, `name` itself is returned.
+    """
     recorded_names = [
         str(extension.get("name")) for extension in before.inventory.get(kind.MEMBER) or ()
     ]
@@ -344,30 +383,37 @@ def _recorded_name(
 
 
 def _lock_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
+    """Yield an edit for each management lock on the recovered HSM."""
     path = f"/providers/{Lock.TYPE}/"
-    for doc in current.documents.get(LOCK, ()):
-        name = _last_segment(doc["id"])
-        old = _recorded_name(before, current, Lock, name)
-        arguments = _changed_arguments({"name": old}, {"name": name})
-        edit = Edit(name, before.id + path + old, current.hsm.id + path + name, arguments)
+    for lock in current.documents.get(LOCK, ()):
+        name = _last_segment(lock["id"])
+        old_name = _recorded_name(before, current, Lock, name)
+        arguments = _changed_arguments({"name": old_name}, {"name": name})
+        edit = Edit(name, before.id + path + old_name, current.hsm.id + path + name, arguments)
         if edit.has_moved:
-            notes = (doc.get("properties") or {}).get("notes")
+            notes = (lock.get("properties") or {}).get("notes")
             edit = replace(edit, ignored=("notes",), actual={"notes": notes})
         yield edit
 
 
 def _diagnostic_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
-    for doc in current.documents.get(DIAGNOSTICS, ()):
-        name = _last_segment(doc["id"])
-        old = _recorded_name(before, current, DiagnosticSetting, name)
-        arguments = _changed_arguments({"name": old}, {"name": name})
-        yield Edit(name, f"{before.id}|{old}", f"{current.hsm.id}|{name}", arguments)
+    """Yield an edit for each diagnostic setting of the recovered HSM."""
+    for setting in current.documents.get(DIAGNOSTICS, ()):
+        name = _last_segment(setting["id"])
+        old_name = _recorded_name(before, current, DiagnosticSetting, name)
+        arguments = _changed_arguments({"name": old_name}, {"name": name})
+        yield Edit(name, f"{before.id}|{old_name}", f"{current.hsm.id}|{name}", arguments)
 
 
 def _azure_role_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
-    for doc in current.documents.get(AZURE_ROLE, ()):
-        properties = doc["properties"]
-        name = _last_segment(doc["id"])
+    """Yield an edit for each Azure RBAC role assignment on the recovered HSM's resource.
+
+    Its old id is empty (unknown), unless the HSM has kept its id and the assignment is older than
+    the inventory.
+    """
+    for assignment in current.documents.get(AZURE_ROLE, ()):
+        properties = assignment["properties"]
+        name = _last_segment(assignment["id"])
         new_id = f"{current.hsm.id}/providers/Microsoft.Authorization/roleAssignments/{name}"
         # An inventory doesn't record the names of role assignments, so only its age shows that an
         # assignment has outlasted the loss. Both times are UTC.
@@ -382,6 +428,10 @@ def _azure_role_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator
 
 
 def _group_edits(before: LostHsmRecord, current: CurrentEstate) -> Iterator[Edit]:
+    """Yield an edit for each recorded failover group that is gone, or has another id or primary.
+
+    A group that is gone has an empty new id. If the groups could not be read, none counts as gone.
+    """
     for old in before.inventory.get("failover_groups") or ():
         same_name = [
             group for group in current.groups if group.name.lower() == str(old["name"]).lower()
@@ -447,7 +497,11 @@ RESOURCE_TYPES: Final[Mapping[str, ResourceType]] = {
 def edits_of(
     before: LostHsmRecord, current: CurrentEstate, state: Sequence[ManagedResource]
 ) -> list[Edit]:
-    """Return each changed resource, in the order of `RESOURCE_TYPES`, with its address if known."""
+    """Return an edit for each resource whose code or Terraform state must be changed.
+
+    The edits are in the order of `RESOURCE_TYPES`. They cover what Azure shows now, and the lost
+    HSM's resources that only `state` has. An edit has an address if `state` has its resource.
+    """
     all_edits: list[Edit] = []
     for kind, resource_type in RESOURCE_TYPES.items():
         in_state = [resource for resource in state if resource.type == kind]
@@ -511,7 +565,11 @@ def edits_of_all(
 def _add_addresses(
     before: LostHsmRecord, edits: Sequence[Edit], state: Sequence[ManagedResource]
 ) -> Iterator[Edit]:
-    """Yield each edit, with the address of its resource if the state has that resource."""
+    """Yield each edit, with the Terraform address of its resource if the state has that resource.
+
+    The resource is looked up by its old id, then by a role assignment's principal and role, then by
+    its new id. If the state has both the old and the new resource, `twin` is the new one's address.
+    """
     by_id = {_normalize_id(resource.id): resource for resource in state}
     on_hsm = f"{before.id.lower()}/providers/"
     by_grant = {
@@ -532,7 +590,7 @@ def _add_addresses(
 
 
 def _was_lost(before: LostHsmRecord, resource: ManagedResource) -> bool:
-    """Whether a resource of the state belonged to the lost HSM, or led to it."""
+    """Whether a resource in the state is the lost HSM, part of it, or its endpoint or A record."""
     if resource.type == RECORD:
         return _last_segment(resource.id).lower() == before.name.lower()
     endpoints = (before.inventory.get("hsm") or {}).get("private_endpoints") or ()
@@ -544,7 +602,12 @@ def _was_lost(before: LostHsmRecord, resource: ManagedResource) -> bool:
 def _edit_from_state(
     before: LostHsmRecord, current: CurrentEstate, resource: ManagedResource
 ) -> Edit:
-    """Return the edit for a resource of the state that was not found in Azure."""
+    """Return the edit for a resource of the Terraform state that matches nothing read from Azure.
+
+    Its new id is empty if resources of its type were read, so that it is missing. Otherwise the new
+    id is derived from the old one, if that lies below the lost HSM. It stays empty for an Azure
+    role assignment, which doesn't keep its name.
+    """
     resource_type = RESOURCE_TYPES.get(resource.type)
     is_missing = (
         resource_type is not None
@@ -563,7 +626,10 @@ def _edit_from_state(
 
 
 def _id_on_new_hsm(before: LostHsmRecord, current: CurrentEstate, resource: str) -> str:
-    """Return the new id of a resource of any type. A lock or diagnostic setting may be renamed."""
+    """Return the id that a resource below the lost HSM has on the recovered one.
+
+    A lock or diagnostic setting may have another name there, so it is looked up first.
+    """
     for kind, extension in ((LOCK, Lock), (DIAGNOSTICS, DiagnosticSetting)):
         for doc in current.documents.get(kind, ()):
             old = _recorded_name(before, current, extension, _last_segment(doc["id"]))

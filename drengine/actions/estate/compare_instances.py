@@ -60,7 +60,10 @@ from drengine.shell import command
 
 
 async def instance_key_changes(ctx: StepContext) -> list[Change]:
-    """Check that each instance that used a lost or the production HSM has its key from the latter.
+    """Check the TDE protector of each managed instance that used a lost or the production HSM.
+
+    Each change says whether the instance has its key from the production HSM, or what people must
+    do about it. Nothing is sent.
 
     Raises:
         AzureError: transient; the network or throttling kept an instance from being read.
@@ -75,7 +78,13 @@ async def instance_key_changes(ctx: StepContext) -> list[Change]:
 async def _compare_protector(
     reader: KeyStateReader, ctx: StepContext, recorded: InstanceEntry
 ) -> list[Change]:
-    """Return the state of an instance's TDE protector; nothing if it was on an unrelated HSM."""
+    """Return a list with one change that says whether an instance can use its TDE protector.
+
+    The list is empty if the recorded protector was on neither a lost nor the production HSM. A
+    problem is a manual task, with commands where they are known. An instance that was declared
+    lost, or that has inaccessible databases, gets `Next.NOTHING` because `group_changes` reports
+    it.
+    """
     protector = recorded.get("protector")
     uri = str(protector.get("uri")) if isinstance(protector, dict) else ""
     if not any(hsm.holds(uri) for hsm in (*lost_hsms(ctx), ctx.target)):
@@ -85,12 +94,16 @@ async def _compare_protector(
     if await is_still_written_off(ctx, instance):
         # No command reaches it, and Azure shows only its last known state. The comparison of the
         # failover groups lists the instance itself, with its remedy.
-        lost = KeyState(Cause.ON_LOST_HSM, "the recovery wrote the instance off")
-        return [ConsumerChange(instance + PROTECTOR_PATH, title, TEAM, Next.NOTHING, state=lost)]
-    groups = [
+        lost_state = KeyState(Cause.ON_LOST_HSM, "the recovery wrote the instance off")
+        return [
+            ConsumerChange(instance + PROTECTOR_PATH, title, TEAM, Next.NOTHING, state=lost_state)
+        ]
+    views_as_primary = [
         group for group in recorded_group_views(ctx, instance) if group.get("role") != SECONDARY
     ]
-    was_secondary = any(is_same_id(str(group.get("secondary")), instance) for group in groups)
+    was_secondary = any(
+        is_same_id(str(group.get("secondary")), instance) for group in views_as_primary
+    )
     state = await reader.read_instance_by_id(instance, lambda _database: was_secondary)
 
     change = ConsumerChange(instance + PROTECTOR_PATH, title, TEAM, Next.NOTHING, state=state)
@@ -113,34 +126,38 @@ async def _compare_protector(
 
 
 async def group_changes(ctx: StepContext) -> list[Change]:
-    """Compare each recorded failover group with Azure, and check every database, also new ones."""
+    """Compare each recorded failover group with Azure, and check every database, also new ones.
+
+    The result also has a manual task for each instance outside a failover group that a recovery has
+    declared lost.
+    """
     plan: Any = ctx.plan["reseed"]
     pairs = [Pair.from_json(group) for group in plan["recorded"]]
     groups = await each(partial(_group_change, ctx), pairs)
     reseeded = {pair.copy_id(name).lower() for pair in due_groups(ctx) for name in pair.copies}
     instances = [*recorded_instances(inventory_if_any(ctx)), *await added_instances(ctx)]
-    lost = [
+    lost_instance_ids = [
         instance["id"] for instance in instances if await is_still_written_off(ctx, instance["id"])
     ]
     databases = await each(
-        lambda instance: _database_changes(ctx, instance, lost, reseeded), instances
+        lambda instance: _database_changes(ctx, instance, lost_instance_ids, reseeded), instances
     )
     paired = {member.lower() for pair in pairs for member in (pair.primary, pair.secondary)}
     standalone = [
         _lost_instance(instance)
         for instance in instances
-        if instance["id"] in lost and instance["id"].lower() not in paired
+        if instance["id"] in lost_instance_ids and instance["id"].lower() not in paired
     ]
     return [*groups, *standalone, *chain.from_iterable(databases)]
 
 
 def _written_off_instances(ctx: StepContext) -> list[str]:
-    """Return the instances that the recoveries wrote off."""
+    """Return the names or ids of the instances that the recoveries declared lost ("wrote off")."""
     return as_names(ctx.plan["reseed"]["written_off"])
 
 
 async def is_still_written_off(ctx: StepContext, instance: str) -> bool:
-    """Return whether a recovery wrote an instance off, and nothing shows that it is online again.
+    """Return whether a recovery declared an instance lost, and nothing shows it is online again.
 
     Azure lists the last known state of a lost region's instances. Only a failover group that is in
     sync shows that such an instance is online.
@@ -156,7 +173,7 @@ async def is_still_written_off(ctx: StepContext, instance: str) -> bool:
 
 
 def _lost_instance(recorded: InstanceEntry) -> Change:
-    """Return the manual task for a written-off instance without a partner, whatever Azure lists."""
+    """Return the manual task of rebuilding a lost instance that is in no failover group."""
     instance = str(recorded["id"])
     why = (
         "the recovery wrote it off, and it has no partner. Unless its region returns, create a new"
@@ -177,19 +194,28 @@ async def _group_change(ctx: StepContext, pair: Pair) -> Change:
         if not pair.location:
             pair = await add_regions(ctx, pair)
         group_id = pair.id
-        seen = await read_pair(ctx, pair)
-        needs, why, commands = await _decide_group_change(ctx, pair, seen)
+        pair_state = await read_pair(ctx, pair)
+        next_step, why, commands = await _decide_group_change(ctx, pair, pair_state)
     except AzureError as error:
-        needs = Next.PEOPLE
+        next_step = Next.PEOPLE
         why = pair.why or f"it can't be read: {error.message}"
         commands = (list_command(pair.primary), list_command(pair.secondary))
-    return Change(group_id, title, DATABASE_OWNER, needs, commands=commands, why=why)
+    return Change(group_id, title, DATABASE_OWNER, next_step, commands=commands, why=why)
 
 
 async def _decide_group_change(
     ctx: StepContext, pair: Pair, seen: PairState
 ) -> tuple[Next, str, tuple[str, ...]]:
-    """Return what a group needs, why, and the commands. Either instance may be its primary."""
+    """Return what a failover group needs next, the reason, and the commands for a person.
+
+    It needs nothing if it is in sync and has the recorded policy and, unless it has failed over, a
+    copy of every database. One that is still seeding is waited for. One that is gone or has
+    inaccessible secondary databases is left to `_decide_broken_group_change`. Anything else is a
+    manual task.
+
+    Parameters:
+        seen: what Azure shows of the pair now. Either instance may be the primary.
+    """
     views = [group for group in seen.groups if pair.is_group(group)]
     lost_copies = [copy.name for copy in seen.replicas.values() if copy.status == INACCESSIBLE]
     if not views or lost_copies:
@@ -216,7 +242,15 @@ async def _decide_group_change(
 async def _decide_broken_group_change(
     ctx: StepContext, pair: Pair, seen: PairState, lost_copies: Sequence[str], *, exists: bool
 ) -> tuple[Next, str, tuple[str, ...]]:
-    """Return what a group needs that is gone or has lost copies, why, and the commands."""
+    """Return the next step, reason and commands for a group that is gone or must be reseeded.
+
+    The step is `Next.LATER` if this run reseeds the group and nothing forbids that now. Otherwise
+    it is a manual task, whose reason names the obstacles.
+
+    Parameters:
+        lost_copies: the names of the inaccessible databases on the secondary.
+        exists: whether the failover group still exists.
+    """
     blockers = await find_obstacles(ctx, replace(pair, copies=lost_copies), seen)
     if not blockers and any(due.name == pair.name for due in due_groups(ctx)):
         return Next.LATER, "", reseed_commands(pair, seen, blockers)  # this run reseeds it
@@ -240,8 +274,13 @@ async def _database_changes(
 ) -> list[Change]:
     """Return a change for each recorded or listed database of an instance; each must be online.
 
+    A database that isn't online is a manual task, unless this run reseeds it. The result is empty
+    for a stopped instance, and a single task if the list can't be read and no database is recorded.
+
     Parameters:
-        reseeded: the ids of the copies that this run replaces, in lower case.
+        written_off: the instances that were declared lost. Their databases aren't read, and count
+            as not online.
+        reseeded: the ids of the secondary databases that this run replaces, in lower case.
     """
     instance = str(recorded["id"])
     names = {

@@ -54,16 +54,21 @@ _MAX_LISTED: Final = 200
 async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
     """Read the recovery that this follow-up run continues.
 
+    Besides its id and incident time, the result has the `earlier` losses, the region that it
+    treated as lost, the tags that it removed on purpose, and the path of its security domain file.
+    `backup` is the folder that the previous follow-up run, or else the recovery, backed up to;
+    empty if none.
+
     Raises:
-        InputError: the recovery was for another HSM, or its HSM is gone again.
+        InputError: the recovery was for another HSM, or its HSM is not listed as active now.
     """
     recovery = ctx.past_run(str(ctx.values["run"]))
     name = str(ctx.values["hsm"])
-    recovered_with = recovery.state.first_record["inputs"]
+    recovery_inputs = recovery.state.first_record["inputs"]
     run = recovery.state.run
-    if str(recovered_with["target_hsm"]).lower() != name.lower():
+    if str(recovery_inputs["target_hsm"]).lower() != name.lower():
         raise InputError(
-            f"run {run} recovered {recovered_with['target_hsm']}, not {name}; nothing was sent",
+            f"run {run} recovered {recovery_inputs['target_hsm']}, not {name}; nothing was sent",
             hint="Leave the input target_hsm out: it is taken from that run.",
         )
     hsms = await ctx.cloud.hsms.all()
@@ -81,7 +86,7 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
     backup_folder = ""
     if backup and not backup.outputs.get("problem"):
         backup_folder = str(backup.outputs.get("folder") or "")
-    tags = recovered_with.get("tags") or {}
+    tags = recovery_inputs.get("tags") or {}
     return {
         "run": str(run),
         "incident_at": recovery.incident_at,
@@ -91,7 +96,7 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
         "hsm_id": hsm.id,
         "lost_region": declared_region(recovery, hsms),
         "removed_tags": [tag for tag, value in tags.items() if value is None],
-        "sd_file": (recovered_with.get("sd_file") or {}).get("path", ""),
+        "sd_file": (recovery_inputs.get("sd_file") or {}).get("path", ""),
         "backup": backup_folder,
     }
 
@@ -100,7 +105,8 @@ def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
     """Return the region that a recovery treated as lost; empty if there is none."""
     if region := given_object(recovery.plan, "lost").get("region"):
         return str(region)
-    # A rebuild or a takeover names no region. It writes off its source, or the instances there.
+    # A rebuild or a takeover names no region. It declares its source HSM or some instances lost
+    # ("written off"), and the source's region then counts as lost.
     inputs = recovery.state.first_record["inputs"]
     source = find_named(hsms, str(inputs.get("source_hsm") or ""))
     if source is None:
@@ -122,20 +128,36 @@ def _describe_loss(ctx: StepContext, recovery: str) -> dict[str, Any]:
 
 
 async def discover_changes(ctx: StepContext) -> dict[str, Any]:
-    """Compare the estate with the inventory, and list what the run and what people will change."""
+    """Compare the estate with the inventory, and list what the run and what people will change.
+
+    Returns:
+        `by_run`: the changes that the run makes once a gate has approved them.
+        `by_people`: the missing items that it can't restore, each with the reason.
+        `accepted`: the missing items that the parameter `accept` allows to stay missing.
+        `kinds`: kind of resource -> whether `by_run` has a change of that kind.
+        `new`, if any: the ids that the changes connect to the HSM, and that no owner of the kit has
+            signed.
+
+    Raises:
+        InputError: `accept` has an id that no item has.
+    """
     values: Any = ctx.values
-    planning = replace(ctx, inputs=KnownValues(values["inputs"]), plan=KnownValues(values["plan"]))
-    surveys = dict(zip(KINDS, await each(partial(survey, planning), KINDS), strict=True))
+    planning_ctx = replace(
+        ctx, inputs=KnownValues(values["inputs"]), plan=KnownValues(values["plan"])
+    )
+    surveys = dict(zip(KINDS, await each(partial(survey, planning_ctx), KINDS), strict=True))
     compared = [(name, change) for name in KINDS for change in surveys[name].changes]
-    ids = accepted_ids(values.get("accept"))
-    not_comparable, _ = _find_unrecorded(planning)
-    accepted = _find_accepted_items(ids, [*compared, *not_comparable, _whole_comparison_as_done()])
+    waived_ids = accepted_ids(values.get("accept"))
+    not_comparable, _ = _find_unrecorded(planning_ctx)
+    accepted = _find_accepted_items(
+        waived_ids, [*compared, *not_comparable, _whole_comparison_as_done()]
+    )
 
     by_run: list[dict[str, str]] = []
     by_people: list[dict[str, str]] = []
     for name, kind in KINDS.items():
         for change in surveys[name].missing:
-            if item_id(name, change) in ids:
+            if item_id(name, change) in waived_ids:
                 continue
             planned = {
                 "kind": name,
@@ -157,17 +179,25 @@ async def discover_changes(ctx: StepContext) -> dict[str, Any]:
         by_run = [planned for planned in by_run if planned not in waiting]
         by_people += [{**planned, "why": "this run doesn't add that region"} for planned in waiting]
     kinds = {name: any(planned["kind"] == name for planned in by_run) for name in KINDS}
-    new = ctx.signed.mark(change for name in KINDS for change in surveys[name].missing)
-    return {"by_run": by_run, "by_people": by_people, "accepted": accepted, "kinds": kinds, **new}
+    unsigned_parties = ctx.signed.mark(change for name in KINDS for change in surveys[name].missing)
+    return {
+        "by_run": by_run,
+        "by_people": by_people,
+        "accepted": accepted,
+        "kinds": kinds,
+        **unsigned_parties,
+    }
 
 
 def _find_accepted_items(
     ids: set[str], compared: Sequence[tuple[str, Change]]
 ) -> list[dict[str, str]]:
-    """Return the items with these ids that are missing now.
+    """Describe the items that a person accepts as missing by their ids, if they are missing now.
+
+    `compared` has pairs of a kind of resource and a change.
 
     Raises:
-        InputError: no item has one of the ids.
+        InputError: one of the ids belongs to no item, whether missing or in place.
     """
     if unknown := sorted(ids - {item_id(kind, change) for kind, change in compared}):
         missing = [
@@ -204,7 +234,7 @@ def _find_waiting_for_region(
 
 
 async def observe_changes(ctx: StepContext) -> dict[str, Any]:
-    """What will the run change, as the plan found it?"""
+    """List what the run will restore or replace, and what it leaves to people, from the plan."""
     planned: Any = ctx.plan["changes"]
     changes = []
     for change in planned["by_run"]:
@@ -221,7 +251,7 @@ async def observe_changes(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_accepted(ctx: StepContext) -> list[dict[str, str]]:
-    """Which missing items will not count against the protection?"""
+    """List the items that the plan accepts as missing; they don't count against the protection."""
     planned: Any = ctx.plan["changes"]
     return [
         {"item": waiver["what"], "resource": waiver["resource"]} for waiver in planned["accepted"]
@@ -232,6 +262,12 @@ class ProveProtection(ReadAction):
     """Read every recorded resource again. What is missing is a manual task, and no failure."""
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Report whether the estate is protected as before the loss; warn if it is not.
+
+        It is protected if no recorded resource is missing, and the run has a current backup and a
+        new inventory. Stopped consumers and accepted items don't count. The outputs list what is
+        missing, with a manual task for each item.
+        """
         recovery: Any = ctx.plan["recovery"]
         by_kind = await each(lambda kind: _compare_kind(ctx, kind), KINDS)
         compared = [*chain.from_iterable(by_kind)]
@@ -246,8 +282,8 @@ class ProveProtection(ReadAction):
 
         # An item that the plan accepts as missing doesn't count either.
         acceptable_ids = {item_id(kind, change) for kind, change in lacking}
-        approved: Any = given_object(ctx.plan, "changes").get("accepted") or ()
-        accepted = {waiver["id"]: waiver for waiver in approved if waiver["id"] in acceptable_ids}
+        waivers: Any = given_object(ctx.plan, "changes").get("accepted") or ()
+        accepted = {waiver["id"]: waiver for waiver in waivers if waiver["id"] in acceptable_ids}
         lacking = [
             (kind, change) for kind, change in lacking if item_id(kind, change) not in accepted
         ]
@@ -291,7 +327,11 @@ def _manual_task(title: str, why: str, *commands: str) -> Change:
 
 
 async def _compare_kind(ctx: StepContext, kind: str) -> list[tuple[str, Change]]:
-    """Return the kind with each of its resources. A kind that can't be read is a manual task."""
+    """Compare the resources of one kind with Azure, and return a (kind, change) pair for each.
+
+    If a read fails, the only change is a manual task, unless the error is transient: that is
+    raised.
+    """
     try:
         resources = await survey(ctx, kind)
         why = "; ".join(resources.obstacles)
@@ -304,7 +344,7 @@ async def _compare_kind(ctx: StepContext, kind: str) -> list[tuple[str, Change]]
 
 
 def _count_databases(compared: Sequence[tuple[str, Change]]) -> dict[str, int]:
-    """Count the databases, and those that are online: only these need no change."""
+    """Return how many of the compared databases are `online`, and their `total`."""
     databases = [
         change
         for kind, change in compared
@@ -328,10 +368,11 @@ def _is_stopped(change: Change) -> bool:
 
 
 def _describe_missing(change: Change) -> str:
-    """Return what is missing and why; for a consumer, also what would help."""
+    """Return a missing item's title and why it is missing; for a consumer, also what would help."""
     remarks = [change.why]
     if isinstance(change, ConsumerChange):
-        # A switch that this run has tried in vain has no command left, and isn't advised again.
+        # A consumer on the lost HSM has no command only if this run's switch of it has failed.
+        # The same switch isn't advised again.
         has_failed = change.state.cause is Cause.ON_LOST_HSM and not change.commands
         advice = IF_REFUSED if has_failed else change.advice
         remarks = [change.why or change.state.reason, advice]
@@ -342,6 +383,7 @@ def _describe_missing(change: Change) -> str:
 
 
 def _format_task(change: Change) -> str:
+    """Return the text of the manual task that restores a missing item: team, item and commands."""
     parts = (change.team, f"restore {_describe_missing(change)}", join_commands([change]))
     return ": ".join(filter(None, parts))
 
@@ -351,7 +393,11 @@ async def _missing_backup_and_inventory(
 ) -> list[tuple[str, Change]]:
     """Return a task if the run has no current backup, and another if it has no new inventory.
 
-    No one can accept that these are missing.
+    Each comes as a pair of "backup" or "inventory" and the task. Unlike other items, these can't be
+    accepted as missing.
+
+    Parameters:
+        earlier_backup: the folder of an earlier run's backup, which this run may have reused.
     """
     tasks = []
     for kind, action, output in (
@@ -376,13 +422,14 @@ async def _missing_backup_and_inventory(
 
 
 def _whole_comparison(why: str) -> Change:
+    """Return the manual task of comparing the whole estate, for a run that has no inventory."""
     return _manual_task("a comparison with the earlier estate", why)
 
 
 def _whole_comparison_as_done() -> tuple[str, Change]:
-    """Return the item that stands for a missing inventory, marked as done.
+    """Return the kind and the item that stand for a missing inventory, as needing nothing.
 
-    Its id can then still be accepted after an inventory has turned up.
+    This keeps the item's id valid in `accept_missing` after an inventory has been found.
     """
     return "inventory", replace(_whole_comparison(""), next=Next.NOTHING)
 
@@ -412,7 +459,7 @@ def _find_unrecorded(ctx: StepContext) -> tuple[list[tuple[str, Change]], list[s
 
 
 def _missing_item(kind: str, change: Change, acceptable: Collection[str]) -> dict[str, str]:
-    """Return a missing item for the step's outputs. It has an id only if it can be accepted."""
+    """Describe a missing item for the step's outputs; its `id` is empty unless in `acceptable`."""
     missing_id = item_id(kind, change)
     return {
         "kind": kind,

@@ -172,11 +172,18 @@ class _EstateReader:
     unread: dict[str, str] = field(default_factory=dict)
 
     async def read(self, state: Sequence[ManagedResource]) -> CurrentEstate:
-        data = self.ctx.cloud.hsm(self.hsm.uri)
-        versions = await self._read_or_default(KEY, data.keys(), ())
+        """Read the HSM's keys and roles, and the related resources that the code may describe.
+
+        The inventory and the Terraform `state` say which protectors, failover groups and DNS zones
+        are read.
+        """
+        data_plane = self.ctx.cloud.hsm(self.hsm.uri)
+        versions = await self._read_or_default(KEY, data_plane.keys(), ())
         oldest_first = sorted(versions, key=lambda key: key.created or 0)
         keys = {key.name: key.version for key in oldest_first}
-        roles = await self._read_or_default(LOCAL_ROLE, data.role_assignments(*sorted(keys)), ())
+        roles = await self._read_or_default(
+            LOCAL_ROLE, data_plane.role_assignments(*sorted(keys)), ()
+        )
         protectors, groups, documents = await gather(
             self._protectors(state),
             self._read_or_default(GROUP, self._groups(), ()),
@@ -186,6 +193,7 @@ class _EstateReader:
         return CurrentEstate(self.hsm, keys, roles, protectors, groups, documents, unread)
 
     async def _read_or_default(self, kind: str, read: Awaitable[T], default: T) -> T:
+        """Await a read. After an `AzureError`, note it in `unread[kind]` and return `default`."""
         try:
             return await read
         except AzureError as error:
@@ -193,6 +201,10 @@ class _EstateReader:
             return default
 
     async def _protectors(self, state: Sequence[ManagedResource]) -> dict[str, Protector]:
+        """Return instance id -> TDE protector, for the instances in the state or the inventory.
+
+        An instance that can't be read is left out.
+        """
         sql = self.ctx.cloud.sql
 
         async def read(instance: str) -> dict[str, Protector]:
@@ -213,12 +225,18 @@ class _EstateReader:
         return protectors
 
     async def _groups(self) -> Sequence[FailoverGroup]:
+        """Read the failover groups of the instances that were in one, and that still exist."""
         recorded = self.inventory.get("failover_groups") or ()
         ids = sorted({str(group[role]) for group in recorded for role in ("primary", "secondary")})
         instances = [instance for instance in await each(self.ctx.cloud.sql.get, ids) if instance]
         return await self.ctx.cloud.sql.failover_groups(instances) if instances else ()
 
     async def _documents(self, state: Sequence[ManagedResource]) -> dict[str, list[dict[str, Any]]]:
+        """Return Terraform resource type -> Resource Manager's documents of that type.
+
+        These are the HSM's private endpoints, A records, locks, diagnostic settings and Azure role
+        assignments.
+        """
         recorded = map(Endpoint.from_json, self.inventory.get("endpoints") or ())
         zones = [zone for endpoint in recorded for zone in endpoint.records]
         zones += [resource.id.rsplit("/", 2)[0] for resource in state if resource.type == RECORD]
@@ -232,6 +250,7 @@ class _EstateReader:
         return dict(zip(reads, documents, strict=True))
 
     async def _read_existing(self, ids: Sequence[str]) -> list[dict[str, Any]]:
+        """Return the documents of the resources that exist, with their ids as in `ids`."""
         documents = await each(self.ctx.cloud.resources.get, ids)
         return [
             {**doc, "id": resource_id}
@@ -249,7 +268,11 @@ class _EstateReader:
 def _lost_hsms(
     ctx: StepContext, hsm: HsmResource, state: Sequence[ManagedResource]
 ) -> list[LostHsmRecord]:
-    """Return each HSM that the code may still describe, in the order of their losses."""
+    """Return each lost HSM that the code may still describe, the earliest loss first.
+
+    The run's source is always the last. `hsm` is the production HSM: an earlier loss with its id is
+    left out.
+    """
 
     def describe(name: str, inventory: Inventory) -> LostHsmRecord:
         uri = f"https://{name.lower()}.{ctx.where.hsm_suffix}"
@@ -268,7 +291,10 @@ def _lost_hsms(
 
 
 def _find_lost_hsm_id(name: str, hsm: HsmResource, state: Sequence[ManagedResource]) -> str:
-    """Return the id of a lost HSM that no inventory records; with placeholders if it is unknown."""
+    """Return the id of the lost HSM `name` from the Terraform state, or from `hsm` if so named.
+
+    If neither has it, the id has `UNKNOWN` as its subscription and resource group.
+    """
     suffix = f"/providers/Microsoft.KeyVault/managedHSMs/{name}"
     for resource_id in (*(resource.id for resource in state), hsm.id):
         if resource_id.lower().endswith(suffix.lower()):
@@ -289,9 +315,9 @@ def instructions(
     """
     lost = [before, *later]
     resources = state or ()
-    described = [hsm for hsm in lost if any(hsm.owns(resource.id) for resource in resources)]
-    if described:
-        lost = described
+    in_state = [hsm for hsm in lost if any(hsm.owns(resource.id) for resource in resources)]
+    if in_state:
+        lost = in_state
     edits = edits_of_all(lost, current, resources)
     blocks = [f"# Update Terraform or Bicep for {current.hsm.name}"]
     if current.unread:
@@ -353,6 +379,7 @@ def _example_address(edit: Edit, number: int) -> str:
 
 
 def _save_step(lost: Sequence[LostHsmRecord]) -> Iterator[str]:
+    """Yield the Markdown on saving the Terraform state and each lost HSM's security domain."""
     yield (
         "If Terraform activated the HSM, the state may have the only copy of its security domain,"
         " which the recovered HSM still needs. `state rm` discards it. These files are secret: keep"
@@ -373,12 +400,14 @@ def _save_step(lost: Sequence[LostHsmRecord]) -> Iterator[str]:
 
 
 def _remove_step(moved: Sequence[Edit]) -> Iterator[str]:
+    """Yield the Markdown with `terraform state rm` for each resource whose id has changed."""
     if moved:
         yield "This changes nothing in Azure."
         yield _code_block("sh", (command("terraform state rm {}", edit.address) for edit in moved))
 
 
 def _import_step(edits: Iterable[Edit]) -> Iterator[str]:
+    """Yield the Markdown with an `import` block for each edit; nothing without edits."""
     lines = [
         line
         for edit in edits
@@ -392,17 +421,24 @@ def _import_step(edits: Iterable[Edit]) -> Iterator[str]:
 def _change_code_step(
     lost: Sequence[LostHsmRecord], current: CurrentEstate, in_state: Sequence[Edit]
 ) -> Iterator[str]:
-    snippets: dict[tuple[str, str], list[str]] = {}
+    """Yield the Markdown on editing the code: changed HSM ids, arguments and `lifecycle` blocks.
+
+    Resources with the same note and snippet are listed together. If the state already has a
+    resource's replacement, the reader is told to delete the old one from the code.
+    """
+    addresses_by_snippet: dict[tuple[str, str], list[str]] = {}
     for edit in in_state:
         if edit.twin:
             text = (
                 f"The state has the new one as `{edit.twin}`. Delete this resource from the code,"
             )
-            snippets[f"{text} and refer to that.", ""] = [edit.address]
+            addresses_by_snippet[f"{text} and refer to that.", ""] = [edit.address]
         elif edit.new_id:
             lines = _snippet(edit)
             if lines:
-                snippets.setdefault((edit.note, _code_block("hcl", lines)), []).append(edit.address)
+                addresses_by_snippet.setdefault((edit.note, _code_block("hcl", lines)), []).append(
+                    edit.address
+                )
     if renamed := list(_changed_hsm_ids(lost, current)):
         yield "Wherever the code or its variables spell out an old value, write the new one:"
         yield _markdown_table(("", "old", "new"), renamed)
@@ -412,23 +448,28 @@ def _change_code_step(
                 f"Some addresses have the key `{name}`. If you change that key, change it in the"
                 " `import` blocks, too."
             )
-    if snippets:
+    if addresses_by_snippet:
         yield (
             "Set these arguments; a reference that gives the same value can stay. Add the"
             " `lifecycle` lines to the resource's block, or to its own `lifecycle` if it has one."
         )
-    for (note, snippet), addresses in snippets.items():
+    for (note, snippet), addresses in addresses_by_snippet.items():
         yield _join_lines(f"#### `{address}`" for address in addresses)
         yield from filter(None, (_join_lines([note]), snippet))
 
 
 def _snippet(edit: Edit) -> list[str]:
+    """Return the HCL lines for a resource: its changed arguments and its `lifecycle` block."""
     arguments = [f"{name} = {hcl(value)}" for name, value in edit.arguments.items()]
     return [*arguments, *_lifecycle([edit])]
 
 
 def _lifecycle(instances: Sequence[Edit]) -> list[str]:
-    """Return the `lifecycle` block that suits all instances of a resource, if they need one."""
+    """Return the lines of one `lifecycle` block for all instances of a Terraform resource.
+
+    It has `prevent_destroy` if any edit asks for it, and every ignored argument. The result is
+    empty if neither is needed.
+    """
     lines = []
     if any(edit.is_kept for edit in instances):
         lines.append("  prevent_destroy = true")
@@ -487,6 +528,7 @@ def _override_file(module: str) -> str:
 
 
 def _install_override_command(module: str) -> str:
+    """Return the shell command that copies a module's override file into its downloaded folder."""
     query = f".Modules[] | select(.Key == {hcl(module)}) | .Dir"
     find_folder = command("jq -er {} .terraform/modules/modules.json", query)
     copy = command("cp {}", _override_file(module))
@@ -494,6 +536,8 @@ def _install_override_command(module: str) -> str:
 
 
 def _missing_step(current: CurrentEstate, missing: Sequence[Edit]) -> Iterator[str]:
+    """Yield a Markdown list of the resources without a new id, and what follows for each."""
+
     def effect(edit: Edit) -> str:
         if edit.type in current.unread or edit.type not in RESOURCE_TYPES:
             return "its new id is not known: if it exists, import it"
@@ -504,6 +548,7 @@ def _missing_step(current: CurrentEstate, missing: Sequence[Edit]) -> Iterator[s
 
 
 def _other_states_step(edits: Sequence[Edit]) -> Iterator[str]:
+    """Yield a Markdown table of changed resources that this Terraform state doesn't have."""
     if rows := [(_type_title(edit.type), edit.new_id) for edit in edits if edit.new_id]:
         yield (
             "They have changed, too, and this state doesn't have them. If another state does, run"
@@ -526,6 +571,7 @@ def _changed_hsm_ids(
 def _bicep_section(
     lost: Sequence[LostHsmRecord], current: CurrentEstate, edits: Sequence[Edit]
 ) -> Iterator[str]:
+    """Yield the Markdown for Bicep: a table of old and new values, and the final check."""
     rows = [*_changed_hsm_ids(lost, current)]
     for edit in edits:
         title = f"{_type_title(edit.type)} {edit.name}"
@@ -552,7 +598,10 @@ def _bicep_section(
 
 
 def _arm_id(resource: str) -> str:
-    """Return the Resource Manager id. The provider has its own form for a diagnostic setting."""
+    """Return the Resource Manager id for an id of the azurerm provider.
+
+    The two differ only for a diagnostic setting, which the provider writes as `RESOURCE|NAME`.
+    """
     return resource.replace("|", "/providers/Microsoft.Insights/diagnosticSettings/")
 
 

@@ -20,7 +20,12 @@ from drengine.model.resources import join_commands
 async def discover_like_source(ctx: StepContext) -> dict[str, Any]:
     """Plan which of the source's identities a new HSM gets, and its soft-delete retention.
 
-    The result also says whether the source had diagnostic settings.
+    Returns:
+        `identities`: the recorded user-assigned identities that it gets, other than the one for the
+            backup storage.
+        `left_out`: those that it doesn't get, each with the reason.
+        `retention`: the source's retention in days; None if no valid one is recorded.
+        `has_diagnostics`: whether the source had diagnostic settings.
     """
     values: Any = ctx.values
     inventory = read_inventory(ctx.objects, values["inventory"]) if values.get("inventory") else {}
@@ -52,18 +57,21 @@ async def _identity_obstacle(ctx: StepContext, identity: str) -> str:
     """Return why Azure might refuse to create an HSM with an identity; empty if it won't."""
     if subscription_of_identity(identity) is None:
         return "that is not the id of a user-assigned identity"
-    principal, unread = await try_read(ctx.cloud.subscription.principal_of(identity))
+    principal, read_error = await try_read(ctx.cloud.subscription.principal_of(identity))
     if principal is None:
-        return f"it can't be read: {unread}" if unread else "it no longer exists"
-    allowed, unread = await try_read(ctx.cloud.subscription.permissions(identity))
-    if allowed is None:
-        return f"your permissions on it can't be read: {unread}"
-    missing = find_missing_actions(allowed, CREATE.spec.permissions.identity)
+        return f"it can't be read: {read_error}" if read_error else "it no longer exists"
+    permissions, read_error = await try_read(ctx.cloud.subscription.permissions(identity))
+    if permissions is None:
+        return f"your permissions on it can't be read: {read_error}"
+    missing = find_missing_actions(permissions, CREATE.spec.permissions.identity)
     return f"{missing[0]} is missing on it" if missing else ""
 
 
 async def observe_diagnostics(ctx: StepContext) -> dict[str, Any]:
-    """Which recorded diagnostic settings are missing, and can this principal create them?"""
+    """List the recorded diagnostic settings that the HSM lacks, with their commands.
+
+    A setting has a `why` if the run can't create it, such as for lack of a permission.
+    """
     missing = (await survey(ctx, "diagnostics")).missing
     settings = [
         {"title": change.title, "why": change.why, "commands": join_commands([change])}

@@ -81,6 +81,12 @@ class _PlannedEndpoint:
 async def discover_network(ctx: StepContext) -> dict[str, Any]:
     """Plan the firewall and the private endpoints of the target HSM.
 
+    Each endpoint of the source gets a successor. It is `left_out` if its region is lost, its subnet
+    is gone, or the old endpoint can't be read. `firewall` has the rules of a private source, and is
+    None if the target doesn't inherit them. `first_endpoints` are those through which this machine
+    most likely reaches the HSM. `deletes_early` says whether an undelete may first delete the
+    disconnected old endpoints.
+
     Raises:
         InputError: the HSM's firewall doesn't accept one of the operator's addresses.
     """
@@ -114,9 +120,9 @@ async def discover_network(ctx: StepContext) -> dict[str, Any]:
     endpoints.sort(key=lambda endpoint: endpoint.in_dns)
 
     firewall = _inherited_firewall(source, values)
-    has_address = values.get("only_from") is not None
+    has_operator_addresses = values.get("only_from") is not None
     is_private = firewall is not None or values.get("public_access") is False
-    is_public_path_chosen = bool(has_address or values.get("allow_all_networks"))
+    is_public_path_chosen = bool(has_operator_addresses or values.get("allow_all_networks"))
     has_ip_rules = bool(firewall and firewall["networkAcls"].get("ipRules"))
 
     # A network whose private zone has no record would lose the path that the person chose.
@@ -128,20 +134,20 @@ async def discover_network(ctx: StepContext) -> dict[str, Any]:
         why_manual = f"no DNS record of {without_dns[0]} is known"
 
     # Whether this machine comes through one of the source's IP rules isn't known.
-    needs_endpoint = bool(endpoints) and is_private and not has_address
-    first = choose_first_endpoints(
+    needs_endpoint = bool(endpoints) and is_private and not has_operator_addresses
+    first_endpoints = choose_first_endpoints(
         endpoints,
         resolved=await _find_resolved_endpoints(ctx, recorded, planned),
         needs_endpoint=needs_endpoint,
         region=str(values.get("location") or ""),
     )
-    first_ids = [endpoint.id for endpoint in first]
-    later_ids = [endpoint.id for endpoint in endpoints if endpoint not in first]
+    first_ids = [endpoint.id for endpoint in first_endpoints]
+    later_ids = [endpoint.id for endpoint in endpoints if endpoint not in first_endpoints]
 
     in_inventory = [
         Endpoint.from_json(doc)
         for doc in inventory.get("endpoints") or ()
-        if not is_kept(inventory, doc.get("id"))  # it may be outdated
+        if not is_kept(inventory, doc.get("id"))  # copied from an older inventory: may be outdated
     ]
     # If the undelete fails, the next plan must not need the old endpoints to read them.
     deletes_early = bool(endpoints) and all(old in in_inventory for old in recorded)
@@ -162,7 +168,10 @@ async def discover_network(ctx: StepContext) -> dict[str, Any]:
 
 
 def _replaced_addresses(planned: Sequence[_PlannedEndpoint]) -> dict[str, str]:
-    """Return endpoint id -> its earlier address, from Azure or else from the inventory."""
+    """Return lower-case endpoint id -> the private IP address that it had before, if known.
+
+    The address is the one read from Azure, or else the inventory's.
+    """
     addresses = {}
     for new in planned:
         if new.old_address is not None:
@@ -226,6 +235,15 @@ async def _plan_addresses(
 
     An old endpoint is deleted to free its address only if it is Disconnected. Then it can't work
     again, even if its HSM is recovered.
+
+    Parameters:
+        recorded, planned: the old endpoints and their successors, in the same order.
+        order: the endpoints in the order of their creation, in which they take the free addresses.
+
+    Returns:
+        `predecessors`: new id -> old id, for the endpoints whose name changes.
+        `without_address`: the id of each endpoint that doesn't fit -> its subnet's free addresses.
+        `deletes_predecessor`: the ids of those among them whose old endpoint is deleted first.
     """
     predecessors = {
         new.endpoint.id: old.id
@@ -277,13 +295,18 @@ async def _find_resolved_endpoints(
 async def _recorded_endpoints(
     ctx: StepContext, inventory: Inventory, hsm: HsmEntry
 ) -> list[Endpoint]:
-    """Return the source's endpoints. What the inventory could not read is read from Azure."""
+    """Return the private endpoints of the source `hsm`, sorted by id.
+
+    An endpoint is read from Azure if the inventory has only its id, knows no DNS record of it, or
+    has copied it from an older inventory. If that fails or times out, the recorded entry is
+    returned; without one, the endpoint has the reason in `unread`.
+    """
     name = str(hsm.get("name"))
     recorded = [Endpoint.from_json(doc) for doc in inventory.get("endpoints") or ()]
     endpoints = {endpoint.id.lower(): endpoint for endpoint in recorded}
     for endpoint_id in map(str, hsm.get("private_endpoints") or ()):
-        unread = Endpoint(endpoint_id, name, unread="Azure did not respond in time")
-        endpoints.setdefault(endpoint_id.lower(), unread)
+        placeholder = Endpoint(endpoint_id, name, unread="Azure did not respond in time")
+        endpoints.setdefault(endpoint_id.lower(), placeholder)
     to_read = [
         endpoint.id
         for endpoint in endpoints.values()
@@ -291,23 +314,26 @@ async def _recorded_endpoints(
     ]
     with suppress(TimeoutError):
         async with asyncio.timeout(_TIMEOUT_SECONDS):
-            for read in await read_endpoints(
+            for as_read in await read_endpoints(
                 ctx.cloud, name, ctx.where.hsm_suffix, to_read, recorded
             ):
-                before = endpoints[read.id.lower()]
-                for_recorded_hsm = replace(read, hsm=before.hsm)  # it may be a predecessor's
+                as_recorded = endpoints[as_read.id.lower()]
+                # The recorded endpoint may connect to a predecessor of this HSM.
+                for_recorded_hsm = replace(as_read, hsm=as_recorded.hsm)
                 current = Endpoint.from_json(endpoint_entry(for_recorded_hsm))
-                is_outdated = is_kept(inventory, before.id)
-                endpoints[read.id.lower()] = _update_endpoint(
-                    before, current, is_outdated=is_outdated
+                is_outdated = is_kept(inventory, as_recorded.id)
+                endpoints[as_read.id.lower()] = _update_endpoint(
+                    as_recorded, current, is_outdated=is_outdated
                 )
     return [endpoints[endpoint_id] for endpoint_id in sorted(endpoints)]
 
 
 def _update_endpoint(before: Endpoint, current: Endpoint, *, is_outdated: bool) -> Endpoint:
-    """Return a recorded endpoint, updated with what Azure shows now.
+    """Combine an endpoint's recorded entry (`before`) with what Azure shows now (`current`).
 
-    Recorded DNS settings are kept, because the loss may have removed them in Azure.
+    If either could not be read, the other is returned. Otherwise the recorded settings win, unless
+    `is_outdated`. DNS settings are merged from both, because the loss may have removed them in
+    Azure.
     """
     if before.unread:
         return current
@@ -323,7 +349,11 @@ def _update_endpoint(before: Endpoint, current: Endpoint, *, is_outdated: bool) 
 
 
 async def _read_written_off_source(ctx: StepContext) -> HsmEntry:
-    """Return a written-off source as Azure lists it after the loss of a region; else empty."""
+    """Return the HSM that the parameter `written_off` declares lost, as an inventory entry.
+
+    Azure still lists an HSM after the loss of its region. The result is empty without that
+    parameter, or if the HSM isn't listed.
+    """
     name = ctx.values.get("written_off")
     if not name:
         return {}
@@ -332,7 +362,10 @@ async def _read_written_off_source(ctx: StepContext) -> HsmEntry:
 
 
 def _lost_regions(ctx: StepContext, inventory: Inventory) -> set[str]:
-    """Return the regions of the written-off HSM and instances, unless another instance is there."""
+    """Return the regions of the HSM and the instances that the parameters declare lost.
+
+    A region doesn't count if the inventory has another instance there that isn't declared lost.
+    """
     names = as_names(ctx.values.get("written_off_instances"))
     written_off: list[InstanceEntry | HsmEntry] = []
     working_regions = set()
@@ -348,9 +381,12 @@ def _lost_regions(ctx: StepContext, inventory: Inventory) -> set[str]:
 
 
 async def _check_dependencies(ctx: StepContext, endpoint: Endpoint) -> _PlannedEndpoint:
-    """Adapt an endpoint to what is left of its subnet, DNS zones and resource group.
+    """Plan an endpoint according to what is left of its subnet, DNS zones and resource group.
 
-    Without its subnet, the endpoint is left out. If Azure can't be read, the run tries it anyway.
+    Without its subnet, the endpoint is left out. Zones that are gone are dropped from it, and if
+    its resource group is gone, it moves to the subnet's. The result also has the subnet's free
+    addresses, or the address of an endpoint that already has this id and connects to an HSM of this
+    name. If Azure can't be read in time, the endpoint is planned anyway.
     """
     resources = ctx.cloud.resources
     with suppress(AzureError, TimeoutError):
@@ -359,26 +395,31 @@ async def _check_dependencies(ctx: StepContext, endpoint: Endpoint) -> _PlannedE
             if subnet is None:
                 return _PlannedEndpoint(endpoint, f"its subnet {endpoint.place} no longer exists")
             zones = (*endpoint.zones, *endpoint.records)
-            gone = [zone for zone in zones if await _read_unless_gone(ctx, zone) is None]
+            gone_zones = [zone for zone in zones if await _read_unless_gone(ctx, zone) is None]
             endpoint = replace(
                 endpoint,
-                zones=tuple(zone for zone in endpoint.zones if zone not in gone),
-                records={zone: ttl for zone, ttl in endpoint.records.items() if zone not in gone},
+                zones=tuple(zone for zone in endpoint.zones if zone not in gone_zones),
+                records={
+                    zone: ttl for zone, ttl in endpoint.records.items() if zone not in gone_zones
+                },
             )
             if await _is_group_gone(ctx, endpoint.id):
                 path_in_group = endpoint.id.removeprefix(group_of(endpoint.id))
                 endpoint = replace(endpoint, id=group_of(endpoint.subnet) + path_in_group)
-            old = await resources.get(endpoint.id)
-            if old is None:
+            existing = await resources.get(endpoint.id)
+            if existing is None:
                 return _PlannedEndpoint(endpoint, free_addresses=count_free_addresses(subnet))
-            if connects_to(old, endpoint.hsm):
-                address = await address_of(ctx.cloud, old) or endpoint.address
+            if connects_to(existing, endpoint.hsm):
+                address = await address_of(ctx.cloud, existing) or endpoint.address
                 return _PlannedEndpoint(endpoint, old_address=address)
     return _PlannedEndpoint(endpoint)
 
 
 async def _read_unless_gone(ctx: StepContext, resource: str) -> Mapping[str, Any] | None:
-    """Return a resource: None if it doesn't exist, and empty if Azure refuses the read."""
+    """Return a resource: None if it doesn't exist, and empty if Azure refuses the read.
+
+    It is also None if its resource group doesn't exist. A transient error is raised.
+    """
     try:
         return await ctx.cloud.resources.get(resource)
     except AzureError as error:
@@ -399,7 +440,11 @@ async def _is_group_gone(ctx: StepContext, resource: str) -> bool:
 
 
 def _inherited_firewall(source: HsmEntry, values: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Return the firewall rules of a private source; None if the target doesn't get them."""
+    """Return the firewall rules that the target inherits from a private source, with default Deny.
+
+    The result is None if the source was public, or if the parameters choose other rules:
+    `only_from`, no public access, or `allow_all_networks`.
+    """
     if not is_private_hsm(source):
         return None
     if values.get("only_from") is not None or values.get("public_access") is False:
@@ -412,7 +457,11 @@ def _inherited_firewall(source: HsmEntry, values: Mapping[str, Any]) -> dict[str
 
 
 async def observe_endpoints(ctx: StepContext) -> dict[str, Any]:
-    """Which planned endpoints and DNS records are missing, and can this principal create them?"""
+    """List the planned private endpoints and DNS records that are missing, with their commands.
+
+    `obstacles` says why the run can create none of them, such as for lack of a permission.
+    `target_locks` are the locks on the HSMs from which it must delete an old endpoint.
+    """
     if not planned_endpoints(ctx).endpoints:
         return {"missing": [], "obstacles": []}
     endpoints = await survey_planned(ctx, "endpoints")

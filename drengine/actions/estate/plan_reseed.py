@@ -1,4 +1,8 @@
-"""Plan which failover groups are reseeded after a recovery, and which copies are dropped."""
+"""Plan which failover groups are reseeded after a recovery, and which copies are dropped.
+
+A copy is a database on a group's secondary instance, and a lost copy is one that is Inaccessible.
+To reseed a group is to drop these and create the group again. A `Pair` describes one group.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +70,7 @@ async def discover_reseed(ctx: StepContext) -> dict[str, Any]:
         `groups`: the groups that this run reseeds.
         `recorded`: all groups that a recovery or the inventory knows, each with the reason if it
         is left to people.
-        `written_off`: the instances that the recoveries wrote off.
+        `written_off`: the instances that the recoveries declared lost.
     """
     runs = list(_with_children(ctx, str(ctx.values["run"])))
     earlier = [list(_with_children(ctx, run)) for run in as_names(ctx.values.get("earlier"))]
@@ -77,9 +81,9 @@ async def discover_reseed(ctx: StepContext) -> dict[str, Any]:
     from_recoveries = _add_inventory_dates(_groups_of_recovery(runs), inventory)
     for earlier_runs in sorted(earlier, key=lambda recovery: -recovery[0].state.created_ms):
         # A later inventory would not show that a primary was replaced between the two losses.
-        its_inventory = earlier_inventory(ctx, _inputs(earlier_runs[0]).get("inventory"))
+        inventory_of_that_loss = earlier_inventory(ctx, _inputs(earlier_runs[0]).get("inventory"))
         for key, pair in _add_inventory_dates(
-            _groups_of_recovery(earlier_runs), its_inventory
+            _groups_of_recovery(earlier_runs), inventory_of_that_loss
         ).items():
             if key in from_recoveries:
                 from_recoveries[key] = _join_readings(pair, from_recoveries[key])
@@ -110,9 +114,10 @@ async def discover_reseed(ctx: StepContext) -> dict[str, Any]:
 def _add_inventory_dates(
     pairs: Mapping[_GroupKey, Pair], inventory: Inventory
 ) -> dict[_GroupKey, Pair]:
-    """Return the pairs with the creation dates and the primary that an inventory records.
+    """Return the pairs with their databases' creation dates and primary, from an inventory.
 
-    A pair has failed over if the inventory records another primary.
+    `recorded_at` is set to when the inventory read them. A pair counts as failed over if the
+    inventory records another primary.
     """
     dates = _creation_dates(inventory)
     recorded = _groups_of_inventory(inventory)
@@ -131,7 +136,10 @@ def _add_inventory_dates(
 
 
 def _oldest_reading(inventory: Inventory, pair: Pair) -> str:
-    """Return the time of the oldest value that an inventory has of a group and its databases."""
+    """Return when an inventory's oldest value of a group and its databases was read, as UTC text.
+
+    That is before the inventory was taken if it has copied a value from an older inventory.
+    """
     members = (pair.primary, pair.secondary)
     times = [last_read_at(inventory, member, "databases") for member in members]
     times += [
@@ -143,9 +151,11 @@ def _oldest_reading(inventory: Inventory, pair: Pair) -> str:
 
 
 def _join_readings(earlier: Pair, later: Pair) -> Pair:
-    """Combine what two recoveries have read of a group.
+    """Combine what an earlier and a later recovery have read of the same failover group.
 
-    Its copies may date from the earlier loss, so the earlier times count.
+    The result has the later roles but the earlier times, because its secondary databases may have
+    been inaccessible since the earlier loss. It counts as failed over if either reading does, or if
+    their primaries differ.
     """
     oldest = min(earlier, later, key=lambda pair: pair.recorded_at)
     joined = replace(
@@ -178,16 +188,18 @@ def _inputs(run: PastRun) -> Mapping[str, Any]:
 
 
 def _written_off_by(run: PastRun) -> list[str]:
-    """Return the instances that a run's inputs or plan wrote off."""
+    """Return the names or ids of the instances that a run's inputs or plan declared lost."""
     lost = given_object(run.plan, "lost").get("instances")
     return [*as_names(_inputs(run).get("written_off_instances")), *as_names(lost)]
 
 
 def _groups_of_recovery(runs: Sequence[PastRun]) -> dict[_GroupKey, Pair]:
-    """Return each group with the roles that the recovery read last while the group existed.
+    """Return each failover group with the roles that a recovery read last while it existed.
 
-    The recovery's plan counts as a reading: an undelete has no other, and a late auto-heal may
-    remove the group before the step that reads the roles.
+    `runs` are the recovery's root run, followed by its child runs. Their plans count as a reading:
+    an undelete has no other, and a late auto-heal may remove the group before the step that reads
+    the roles. A group counts as failed over if a step found the roles swapped, or may have failed
+    it over.
     """
     began_ms = runs[0].state.created_ms
     incident_ms = instant_ms(_inputs(runs[0]).get("incident_at")) or began_ms
@@ -230,9 +242,10 @@ def _groups_of_recovery(runs: Sequence[PastRun]) -> dict[_GroupKey, Pair]:
 
 
 def _seen_lost(group: Mapping[str, Any], run_created_ms: int) -> dict[str, str]:
-    """Return name -> time for each copy that a run's plan read as inaccessible.
+    """Return name -> UTC time for each secondary database that a plan read as Inaccessible.
 
-    The time is that of the run's creation, because a plan is older than its run.
+    The time is that of the run's creation. A plan is older than its run, so the database was
+    inaccessible by then.
     """
     return {
         str(database["name"]).lower(): utc_text(run_created_ms)
@@ -244,7 +257,11 @@ def _seen_lost(group: Mapping[str, Any], run_created_ms: int) -> dict[str, str]:
 
 
 def _key_absent_until(runs: Sequence[PastRun], pair: Pair) -> str:
-    """Return the last time at which the journals show the secondary without its key; or empty."""
+    """Return the latest UTC time at which the secondary still lacked its key; empty if unknown.
+
+    This is the latest start of a step that restored or undeleted the HSM, found that the secondary
+    had no access to the key, or first gave the secondary the new HSM's key.
+    """
     steps: list[StepState] = []
     for run in runs:
         for action in _HSM_KEY_ACTIONS:
@@ -265,7 +282,10 @@ def _key_absent_until(runs: Sequence[PastRun], pair: Pair) -> str:
 
 
 def _shows_no_access(access: Any, instance: str) -> bool:
-    """Whether the facts of `sql.key_access` show that an instance could not use its key."""
+    """Whether the facts of `sql.key_access` show that an instance could not use its key.
+
+    They do if they list the instance, and it lacks a role or every key has a problem.
+    """
     if not access:
         return False
     rows = [row for row in access["instances"] if is_same_id(row["id"], instance)]
@@ -276,7 +296,11 @@ def _shows_no_access(access: Any, instance: str) -> bool:
 
 
 def _parse_planned_group(group: Mapping[str, Any], since: str) -> Pair | None:
-    """Return a group that the discovery `sqlmi.groups` found; None for a standalone instance."""
+    """Return a group that the discovery `sqlmi.groups` found, as a pair.
+
+    The result is None for a standalone instance, or if no member is the secondary. `since` is when
+    the incident began, as UTC text.
+    """
     members = sorted(group.get("members") or (), key=lambda member: member.get("role") == SECONDARY)
     if not group.get("failover_group") or not members or members[-1].get("role") != SECONDARY:
         return None
@@ -287,6 +311,7 @@ def _parse_planned_group(group: Mapping[str, Any], since: str) -> Pair | None:
 
 
 def _groups_of_inventory(inventory: Inventory) -> dict[_GroupKey, Pair]:
+    """Return the failover groups of an inventory, with their recorded roles and policy."""
     pairs = {}
     for view in primary_views(inventory):
         name = view["name"]
@@ -332,6 +357,9 @@ def _with_endpoints(ctx: StepContext, pair: Pair) -> Pair:
 
     These are the endpoints in the secondary's region. If there is none, the secondary may use any
     endpoint, through a peered network.
+
+    Endpoints that a person has accepted as missing are left out. If none remains, the pair is
+    returned unchanged.
     """
     network: Any = ctx.values.get("network") or {}
     hsm = short_name(str(network.get("id") or ""))
@@ -346,20 +374,22 @@ def _with_endpoints(ctx: StepContext, pair: Pair) -> Pair:
             endpoint for endpoint in recorded if region_key(endpoint.location) in (region, "")
         ]
     accepted = accepted_ids(ctx.values.get("accept"))
-    unwanted = [
+    accepted_as_missing = [
         endpoint
         for endpoint in recorded
         if item_id("endpoints", Change(endpoint.id, "", DATABASE_OWNER, Next.PEOPLE)) in accepted
     ]
-    wanted = [endpoint for endpoint in usable if endpoint not in unwanted]
+    wanted = [endpoint for endpoint in usable if endpoint not in accepted_as_missing]
     if not wanted:
         return pair
     ids = [endpoint.for_hsm(hsm).id for endpoint in wanted]
-    return replace(pair, hsm=hsm, endpoints=ids, endpoint_count=len(recorded) - len(unwanted))
+    return replace(
+        pair, hsm=hsm, endpoints=ids, endpoint_count=len(recorded) - len(accepted_as_missing)
+    )
 
 
 def _planned_endpoints(ctx: StepContext) -> list[str]:
-    """Return the ids of the private endpoints that the plan doesn't leave to people."""
+    """Return the ids of the private endpoints that the run will create; none if people must."""
     network: Any = ctx.values.get("network") or {}
     if network.get("left_to_people"):
         return []
@@ -369,7 +399,10 @@ def _planned_endpoints(ctx: StepContext) -> list[str]:
 async def endpoint_obstacles(
     ctx: StepContext, pair: Pair, planned_ids: Sequence[str] = ()
 ) -> list[Obstacle]:
-    """Return the secondary's missing private endpoints, except those that the run will create."""
+    """Return an obstacle for each private endpoint that the secondary needs and the HSM lacks.
+
+    Those in `planned_ids` are no obstacle, because the run will create them.
+    """
     return [
         Obstacle(
             f"the private endpoint {short_name(endpoint)} must exist first",
@@ -381,6 +414,7 @@ async def endpoint_obstacles(
 
 
 def _advise_new_partner(pair: Pair, lost: str) -> str:
+    """Return the advice on replacing `lost`, the member of a group that was declared lost."""
     survivor = pair.secondary if lost == pair.primary else pair.primary
     create = command("az sql mi create --dns-zone-partner {}", survivor)
     return (
@@ -393,9 +427,11 @@ def _advise_new_partner(pair: Pair, lost: str) -> str:
 
 
 def _was_failed_back(pair: Pair, seen: PairState) -> bool:
-    """Whether the group was failed back after the recovery had read its roles.
+    """Whether a group that had failed over is now the other way round than `pair` records.
 
-    A group that is gone shows no roles, but a late heal, which removes it, works only on a primary.
+    That is so if all databases of the recorded primary are inaccessible, and all of the recorded
+    secondary are online, unless Azure still shows the group with the recorded roles. A group that
+    is gone shows no roles, but the late auto-heal that removes it works only on a primary.
     """
     if not pair.failed_over:
         return False
@@ -407,7 +443,10 @@ def _was_failed_back(pair: Pair, seen: PairState) -> bool:
 
 
 def with_swapped_roles(pair: Pair) -> Pair:
-    """Return the pair after a failback, without the times that concern the other instance."""
+    """Return the pair with primary and secondary exchanged, as after a failback.
+
+    The times at which the former secondary lacked its key are cleared.
+    """
     return replace(
         pair,
         primary=pair.secondary,
@@ -424,48 +463,54 @@ def with_swapped_roles(pair: Pair) -> Pair:
 async def _plan_group(
     ctx: StepContext, pair: Pair, written_off: Sequence[str]
 ) -> tuple[Pair, bool]:
-    """Return the pair with the copies to drop, and whether this run reseeds it.
+    """Return the pair with the secondary databases to drop, and whether this run reseeds it.
 
-    If the run doesn't, `why` has the reason. It is empty for a group that needs nothing.
+    A group is reseeded if it is gone or has inaccessible secondary databases. It isn't if a member
+    was declared lost (`written_off`), a safety check or a permission forbids it, or Azure can't be
+    read; the pair's `why` then has the reason. `why` is empty for a group that needs nothing.
     """
     for member in (pair.primary, pair.secondary):
         if is_among(member, written_off):
             return replace(pair, why=_advise_new_partner(pair, member)), False
     try:
         pair = await add_regions(ctx, pair)
-        seen = await read_pair(ctx, pair)
-        if _was_failed_back(pair, seen):
+        pair_state = await read_pair(ctx, pair)
+        if _was_failed_back(pair, pair_state):
             pair = with_swapped_roles(pair)
-            seen = await read_pair(ctx, pair)
+            pair_state = await read_pair(ctx, pair)
         pair = _with_endpoints(ctx, pair)
 
-        lost_copies = [copy.name for copy in seen.replicas.values() if copy.status == INACCESSIBLE]
-        if seen.groups and not lost_copies:
+        lost_copies = [
+            copy.name for copy in pair_state.replicas.values() if copy.status == INACCESSIBLE
+        ]
+        if pair_state.groups and not lost_copies:
             return pair, False  # the group exists, and has lost nothing
         if lost_copies:
             pair = replace(pair, discards_writes=await has_discard_tag(ctx, pair))
-        due = replace(pair, copies=lost_copies, replaces=bool(seen.groups))
-        with_policy = [group for group in seen.at_primary if pair.is_group(group) and group.policy]
+        to_reseed = replace(pair, copies=lost_copies, replaces=bool(pair_state.groups))
+        with_policy = [
+            group for group in pair_state.at_primary if pair.is_group(group) and group.policy
+        ]
         if with_policy:
             # The present policy replaces the recorded one: people may have changed it on purpose.
-            due = replace(due, policy=with_policy[0].policy)
+            to_reseed = replace(to_reseed, policy=with_policy[0].policy)
 
-        blockers = await find_obstacles(ctx, due, seen)
+        blockers = await find_obstacles(ctx, to_reseed, pair_state)
         if not blockers:
-            blockers = await find_refusals(ctx, due)
+            blockers = await find_refusals(ctx, to_reseed)
         if lost_copies:
-            blockers += await endpoint_obstacles(ctx, due, _planned_endpoints(ctx))
+            blockers += await endpoint_obstacles(ctx, to_reseed, _planned_endpoints(ctx))
         if blockers:
             return replace(pair, why=format_reasons(blockers)), False
-        if lost_copies and (await failovers_since_inventory(ctx, due)).logged:
-            due = replace(due, failed_over=True)  # so that the gate names the failover
+        if lost_copies and (await failovers_since_inventory(ctx, to_reseed)).logged:
+            to_reseed = replace(to_reseed, failed_over=True)  # so that the gate names the failover
     except AzureError as error:
         return replace(pair, why=error.message), False
-    return due, True
+    return to_reseed, True
 
 
 async def observe_reseed(ctx: StepContext) -> list[dict[str, Any]]:
-    """Which databases are dropped, and which failover groups are created?
+    """List the failover groups that the run will create, and the databases that it will drop.
 
     This is the plan's list, which the run's own requests don't change. Each drop checks Azure.
     """

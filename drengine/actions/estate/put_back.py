@@ -196,7 +196,7 @@ class Survey:
 
     @property
     def due(self) -> list[Change]:
-        """The resources whose request can be sent now."""
+        """The resources that need a PUT or DELETE now; none if there are `obstacles`."""
         if self.obstacles:
             return []
         return [change for change in self.changes if change.next in _NEEDS_REQUEST]
@@ -209,7 +209,14 @@ def _find_kind(name: str) -> ResourceKind:
 
 
 async def survey(ctx: StepContext, name: str) -> Survey:
-    """Compare the resources of a kind, and find out which of the missing ones can be created."""
+    """Compare the recorded resources of the kind `name` with Azure, for a plan or a report.
+
+    Unlike `survey_planned`, it adds the cause and remedy to each change that this run has failed to
+    make, and includes the resources that the plan left out.
+
+    Raises:
+        InputError: `name` is not in `KINDS`.
+    """
     planned = await survey_planned(ctx, name)
     left_out = _find_kind(name).left_out
     changes = [await explain_failure(ctx, change) for change in planned.changes]
@@ -221,7 +228,9 @@ async def survey(ctx: StepContext, name: str) -> Survey:
 async def explain_failure(ctx: StepContext, change: Change) -> Change:
     """Return a change with what a person needs to make it manually.
 
-    A switch that this run has tried in vain loses its command, which would fail, too.
+    If this run has failed to make it, it gets the cause and a remedy. Its commands lift the HSM's
+    locks if they delete a private endpoint. An approved consumer that is still on the lost HSM, or
+    still inaccessible, counts as a failed switch: it loses its command, which would fail, too.
     """
     change = await unlock_target(ctx, await add_remedy(ctx, change))
     if change.next not in _NEEDS_REQUEST or change.why:
@@ -236,7 +245,10 @@ async def explain_failure(ctx: StepContext, change: Change) -> Change:
 
 
 def _approved_ids(ctx: StepContext) -> set[str] | None:
-    """Return the ids of the changes that a gate lists; None if the plan has no such list."""
+    """Return the ids of the changes that the plan has the run make, which its gate approves.
+
+    The result is None if the plan has no such list. No approval restricts the changes then.
+    """
     planned = ctx.plan.get("changes")
     if not isinstance(planned, Mapping) or "by_run" not in planned:
         return None
@@ -244,16 +256,25 @@ def _approved_ids(ctx: StepContext) -> set[str] | None:
 
 
 async def survey_planned(ctx: StepContext, name: str) -> Survey:
-    """Compare the resources of a kind as `survey` does, without those that the plan left out."""
+    """Compare the resources of the kind `name` with Azure, and decide which the run may restore.
+
+    A missing resource becomes a manual task if this step has already failed to restore it, the gate
+    didn't list it, or a missing permission, a lock or a deny assignment would refuse it. For an
+    all-or-nothing kind, such refusals become `obstacles` to all resources instead, and are checked
+    only until the step has sent a request. Resources that the plan left out aren't included.
+
+    Raises:
+        InputError: `name` is not in `KINDS`.
+    """
     kind = _find_kind(name)
     changes = await kind.compare(ctx)
     changes = _leave_to_people(changes, abandoned_resources(ctx))
     if not kind.has_own_gate:
         changes = await _leave_unapproved_to_people(ctx, kind, changes)
-    possible = [change for change in changes if change.next not in (Next.NOTHING, Next.PEOPLE)]
-    if not possible or (ctx.sends and kind.is_all_or_nothing):
+    restorable = [change for change in changes if change.next not in (Next.NOTHING, Next.PEOPLE)]
+    if not restorable or (ctx.sends and kind.is_all_or_nothing):
         return Survey(changes)
-    refusals, locks = await _find_refusals(ctx, possible)
+    refusals, locks = await _find_refusals(ctx, restorable)
     changes = [around_locks(change, locks) for change in changes]
     if not kind.is_all_or_nothing:
         reasons = {change_id: format_names(why) for change_id, why in refusals.items()}
@@ -280,9 +301,10 @@ def _leave_to_people(changes: Iterable[Change], reasons: Mapping[str, str]) -> l
 async def _leave_unapproved_to_people(
     ctx: StepContext, kind: ResourceKind, changes: list[Change]
 ) -> list[Change]:
-    """Leave the changes to people that a gate didn't list, if the plan has such a list.
+    """Turn each PUT or DELETE that isn't in the plan's approved list into a manual task.
 
-    The usual reason is a missing permission or a lock, so those are read again and named.
+    Without such a list, the changes are returned as they are. A change is usually unlisted because
+    of a missing permission or a lock, so those are read again and given as the reason.
     """
     approved = _approved_ids(ctx)
     if approved is None:
@@ -290,29 +312,34 @@ async def _leave_unapproved_to_people(
     due = [change for change in changes if change.next in _NEEDS_REQUEST]
     unapproved = [change for change in due if change.id not in approved]
     refusals, locks = await _find_refusals(ctx, unapproved)
-    shared = _all_reasons(refusals) if kind.is_all_or_nothing else []
+    reasons_for_all = _all_reasons(refusals) if kind.is_all_or_nothing else []
     reasons = {
-        change.id: "; ".join(refusals.get(change.id, shared)) or _NOT_APPROVED
+        change.id: "; ".join(refusals.get(change.id, reasons_for_all)) or _NOT_APPROVED
         for change in unapproved
     }
     return _leave_to_people([around_locks(change, locks) for change in changes], reasons)
 
 
 def _all_reasons(refusals: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return the reasons of all changes in one list, without duplicates."""
     return [*dict.fromkeys(why for reasons in refusals.values() for why in reasons)]
 
 
 async def _find_refusals(
     ctx: StepContext, changes: Sequence[Change]
 ) -> tuple[dict[str, list[str]], list[JsonObject]]:
-    """Return change id -> why Azure would refuse it, and the locks that are among the causes."""
+    """Return change id -> why Azure would refuse it, and the locks that are among the causes.
+
+    The causes are missing permissions, locks and deny assignments. A restriction from which the
+    operator may be excluded doesn't count. A change without a cause has no entry.
+    """
     needed: dict[str, tuple[str, ...]] = {}
     for scope, action in dict.fromkeys(pair for change in changes for pair in change.permissions):
         needed[scope] = (*needed.get(scope, ()), action)
     if not needed:
         return {}, []
     access = await check_permissions(ctx, needed)
-    why = {
+    reason_by_permission = {
         (scope, action): f"the operator lacks the permission {action} on {scope}"
         for scope, action in access["lacking"]
     }
@@ -320,9 +347,16 @@ async def _find_refusals(
         if restriction["may_be_excluded"]:
             continue
         for scope, action in restriction["refuses"]:
-            why[scope, action] = f"{restriction['name']} ({restriction['kind']}) refuses {action}"
+            reason_by_permission[scope, action] = (
+                f"{restriction['name']} ({restriction['kind']}) refuses {action}"
+            )
     by_change = {
-        change.id: [why[pair] for pair in change.permissions if pair in why] for change in changes
+        change.id: [
+            reason_by_permission[pair]
+            for pair in change.permissions
+            if pair in reason_by_permission
+        ]
+        for change in changes
     }
     locks = [
         restriction
@@ -333,13 +367,14 @@ async def _find_refusals(
 
 
 def _recorded_requests(ctx: StepContext) -> list[JsonObject]:
-    """Return the requests of the step's last intent."""
+    """Return the requests that `PutBack.before` recorded last; a batch is in the object store."""
     batch: Any = ctx.before.get("batch")
     requests: Any = decode(ctx.objects.get_object(batch)) if batch else ctx.before.get("requests")
     return list(requests or ())
 
 
 def _build_request(change: Change) -> JsonObject:
+    """Return a change as the JSON that the journal records and `ResourceKind.send` takes."""
     body = change.body if change.next is Next.PUT else {}
     request: JsonObject = {"id": change.id, "next": str(change.next), "body": body}
     if change.deletes:
@@ -348,23 +383,30 @@ def _build_request(change: Change) -> JsonObject:
 
 
 async def _with_remedies(ctx: StepContext, missing: Sequence[Change]) -> Sequence[Change]:
-    """Return the missing resources with their remedies, as the run's later steps will list them."""
+    """Return the missing resources with their remedies, as the run's later steps will list them.
+
+    They are returned as they are unless one has failed with an error code that has a known remedy.
+    """
     if not any(find_known_code(change.why) for change in missing):
         return missing
-    # This step no longer compares the resources that it has abandoned, but a remedy depends on
-    # their state.
-    later = await survey(replace(ctx, step=""), str(ctx.values["kind"]))
-    tasks = {change.id: change for change in later.missing}
+    # This step no longer compares the resources that it has failed to restore, but a remedy depends
+    # on their state. A context without the step's id compares them again.
+    full_survey = await survey(replace(ctx, step=""), str(ctx.values["kind"]))
+    tasks = {change.id: change for change in full_survey.missing}
     return [tasks.get(change.id, change) for change in missing]
 
 
 def _limit_reasons(reasons: Mapping[str, str]) -> dict[str, str]:
-    """Return as many reasons as a journal record has room for."""
+    """Shorten id -> reason to fit a journal record: `_MANY` entries of 300 characters at most."""
     return {resource_id: why[:300] for resource_id, why in list(reasons.items())[:_MANY]}
 
 
 async def _survey_for_step(ctx: StepContext) -> Survey:
-    """Return the resources that the step works on."""
+    """Compare the resources of the step's `kind` with Azure, and return those it works on.
+
+    With `only_first`, these are the private endpoints that this machine needs. With `only_delete`,
+    they are the resources to delete, and those that Azure is still working on.
+    """
     resources = await survey_planned(ctx, str(ctx.values["kind"]))
     if ctx.values.get("only_first"):
         # An obstacle to any of the endpoints still counts, because the survey covers them all.
@@ -379,8 +421,13 @@ class PutBack(Action):
     """Create the recorded resources of a kind that are missing, one request after the other."""
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await probe_recorded_operation(ctx, self):
-            return known
+        """Report `Absent` if a request is due, or `Busy` while a resource or the HSM is updated.
+
+        `Present` means that nothing is left to send. Resources may still be missing, as manual
+        tasks.
+        """
+        if operation_result := await probe_recorded_operation(ctx, self):
+            return operation_result
         resources = await _survey_for_step(ctx)
         if busy := [change for change in resources.changes if change.next is Next.WAIT]:
             return Busy(f"Azure is working on {busy[0].title}")
@@ -392,7 +439,7 @@ class PutBack(Action):
         return Absent(f"{resources.due[0].title} is missing")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Record the requests, so that the journal has each id and body."""
+        """Choose the next request, or all that are due for a batched kind, and record them."""
         name = str(ctx.values["kind"])
         due = (await _survey_for_step(ctx)).due
         if not _find_kind(name).is_batched:
@@ -403,6 +450,11 @@ class PutBack(Action):
         return {"requests": requests, "commands": join_commands(due)}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Send the recorded requests. Return the operation to poll if there is only one.
+
+        Otherwise the outputs list the requests that Azure refused, which become manual tasks and
+        don't fail the step. An error is raised only if it is transient, or says that Azure is busy.
+        """
         kind = _find_kind(str(ctx.values["kind"]))
         requests = _recorded_requests(ctx)
         refused: dict[str, str] = {}
@@ -422,7 +474,11 @@ class PutBack(Action):
         return {GIVEN_UP: _limit_reasons({**abandoned_resources(ctx), **refused})}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Follow the operation. Unless Azure was busy, the step continues after a failure."""
+        """Poll the operation. A failure counts as success, unless Azure was only busy.
+
+        It keeps its error code, so `verify` makes the resource a manual task, and the step
+        continues with the next one.
+        """
         status = await super().poll(ctx, operation)
         return status if status.error_code in _BUSY_CODES else treat_failure_as_ended(status)
 
@@ -430,6 +486,11 @@ class PutBack(Action):
         return problem_outputs(status) if status.error_code else {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Read the resources back, and wait until the last requests have taken effect.
+
+        The step continues while further requests are due. Resources that are still missing at the
+        end only cause a warning, and are recorded with their reasons in the output `GIVEN_UP`.
+        """
         sent = {(str(request["id"]), str(request["next"])) for request in _recorded_requests(ctx)}
         problem = (ctx.outputs.get(ctx.step) or {}).get(_PROBLEM)
         failed = dict(abandoned_resources(ctx))
@@ -443,10 +504,10 @@ class PutBack(Action):
                 return Verified(
                     (block(_RULE, f"{change.title} is not ready yet"),), again_ms=again_ms
                 )
-        manual = {
+        manual_reasons = {
             change.id: change.why for change in resources.changes if change.next is Next.PEOPLE
         }
-        outputs: JsonObject = {GIVEN_UP: _limit_reasons({**failed, **manual}), _PROBLEM: ""}
+        outputs: JsonObject = {GIVEN_UP: _limit_reasons({**failed, **manual_reasons}), _PROBLEM: ""}
         done = [change for change in resources.changes if change.next is Next.NOTHING]
         text = f"{len(done)} of {format_count(len(resources.changes), 'resource')} in place"
         if ctx.values.get("only_delete"):  # the step that creates them reports what is in the way

@@ -1,5 +1,8 @@
 """Reseed a failover group: drop the lost copies, create the group again, and follow the seeding.
 
+A copy is a database on the secondary instance. It is lost if it is Inaccessible, and has healed if
+it is online again. The approved copies are those that the plan lists for dropping (`Pair.copies`).
+
 Source: "Transparent data encryption with customer-managed keys", section on geo-replication: the
 secondary of an inaccessible database must be dropped, and its link created again.
 
@@ -120,7 +123,10 @@ def _pair(ctx: StepContext) -> Pair:
 
 
 def _existing_copies(pair: Pair, seen: PairState) -> list[str]:
-    """Return the approved copies that still exist."""
+    """Return the names of the secondary databases that the plan may drop, and that still exist.
+
+    A database with another creation date than the recorded one is not the same, and is left out.
+    """
     existing = []
     for name in pair.copies:
         copy = seen.replicas.get(name.lower())
@@ -133,7 +139,7 @@ def _existing_copies(pair: Pair, seen: PairState) -> list[str]:
 
 
 def _copies_still_lost(pair: Pair, seen: PairState) -> list[str]:
-    """Return the approved copies that were neither dropped nor have healed."""
+    """Return the secondary databases that the plan may drop, and that exist and aren't online."""
     return [
         name
         for name in _existing_copies(pair, seen)
@@ -142,7 +148,10 @@ def _copies_still_lost(pair: Pair, seen: PairState) -> list[str]:
 
 
 def _has_healed_without_group(pair: Pair, seen: PairState) -> bool:
-    """Whether the copies are online again but the group is gone, as after a late auto-heal."""
+    """Whether the databases to be dropped are online again, but the failover group is gone.
+
+    A late auto-heal has this effect. The result is False if none of those databases exists.
+    """
     return (
         bool(_existing_copies(pair, seen))
         and not _copies_still_lost(pair, seen)
@@ -193,6 +202,9 @@ async def find_refusals(ctx: StepContext, pair: Pair) -> list[Obstacle]:
     """Return why Azure would refuse a request of the reseeding, as far as that can be read.
 
     This covers missing permissions, locks, deny assignments and the requirements of a new group.
+
+    If there are databases to drop and the SQL API can't test keys, that is the only obstacle
+    returned.
     """
     if pair.copies and not ctx.cloud.sql.tries_keys():
         return [_CANNOT_TEST]
@@ -227,6 +239,7 @@ def _needed_permissions(pair: Pair) -> dict[str, tuple[str, ...]]:
 
 
 def _missing_permission(scope: str, action: str) -> Obstacle:
+    """Return the obstacle for a permission that the operator lacks on a scope."""
     advice = (
         "Give the operator the missing permissions; SQL Managed Instance Contributor on both"
         " resource groups has them."
@@ -245,7 +258,13 @@ def _restriction_obstacle(restriction: Mapping[str, Any]) -> Obstacle:
 
 @dataclass(frozen=True, slots=True)
 class _Examination:
-    """The decision about a pair's copies, with what is needed to act on it."""
+    """Whether a pair's secondary databases may be dropped, with what is needed to act on that.
+
+    Attributes:
+        seen: the databases and failover groups that Azure showed.
+        untested_keys: the keys that the secondary must still prove, or prove again, that it can
+            use.
+    """
 
     decision: DropDecision
     seen: PairState
@@ -254,18 +273,23 @@ class _Examination:
 
 
 class _HealFirstAction(Action):
-    """A step that first tries to heal the lost copies, one request at a time.
+    """A step that first tries to bring the inaccessible secondary databases online again.
 
     A subclass defines what is deleted once `decide_drop` allows it.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await probe_recorded_operation(ctx, self):
-            return known
+        if operation_result := await probe_recorded_operation(ctx, self):
+            return operation_result
         return (await self._check(ctx))[0]
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Check every condition again, directly before the request."""
+        """Check every condition again, and choose the request: key test, revalidation or deletion.
+
+        Raises:
+            GuardError: an obstacle forbids the reseeding.
+            AzureError: transient; no request is due just now, so the step is probed again.
+        """
         probe_result, examined = await self._check(ctx)
         _raise_unless_absent(probe_result)
         if examined.decision.move is Move.TEST_KEY:
@@ -275,6 +299,11 @@ class _HealFirstAction(Action):
         return self.deletion(_pair(ctx), examined.seen)
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Send the key test, revalidation or deletion that `before` has chosen.
+
+        An error that is an expected result of the test or the revalidation becomes an output. Any
+        other is raised, with a remedy as its hint if one is known.
+        """
         sql = ctx.cloud.sql
         secondary = _pair(ctx).secondary
         try:
@@ -294,7 +323,7 @@ class _HealFirstAction(Action):
         return operation or _outputs_for("")
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Follow the operation, and add the remedy if it fails."""
+        """Poll the operation. An expected error counts as success; any other gets its remedy."""
         status = await super().poll(ctx, operation)
         if status.state is not OperationState.FAILED:
             return status
@@ -308,24 +337,25 @@ class _HealFirstAction(Action):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Read a deletion back; or record a finished key test or revalidation, and decide again."""
+        # Only a deletion records an `id`.
         if "id" in ctx.before:
             verified = await self.verify_result(ctx)
             return replace(verified, outputs={**verified.outputs, _ANSWERED: False})
-        learned = _outputs_of_finished_request(ctx)
-        own_outputs = {**ctx.outputs.get(ctx.step, {}), **learned}
+        new_outputs = _outputs_of_finished_request(ctx)
+        own_outputs = {**ctx.outputs.get(ctx.step, {}), **new_outputs}
         ctx = replace(ctx, outputs={**ctx.outputs, ctx.step: own_outputs})
         decision = (await self.examine(ctx)).decision
         if self.is_finished(decision):
             verified = await self.verify_result(ctx)
-            return replace(verified, outputs={**verified.outputs, **learned})
+            return replace(verified, outputs={**verified.outputs, **new_outputs})
         # The outputs are stored only when the wait ends, so a time that was taken just now would
         # move with each verification. Then they are stored first, and the next probe waits.
-        has_new_time = KEY_TESTS in learned or ACCEPTED in learned
+        has_new_time = KEY_TESTS in new_outputs or ACCEPTED in new_outputs
         if decision.move is Move.WAIT_FOR_HEALING and not has_new_time:
             again_ms = min(_HEALING_POLL_MS, decision.until_ms - ctx.now_ms)
             waiting = (block(_RULE, decision.why),)
             return Verified(waiting, again_ms=again_ms, watches=True, settle_ms=_HEALING_TIMEOUT_MS)
-        return Verified((ok(_RULE, decision.why),), learned, more=True)
+        return Verified((ok(_RULE, decision.why),), new_outputs, more=True)
 
     def manual(self, ctx: StepContext) -> str:
         secondary = _pair(ctx).secondary
@@ -340,19 +370,23 @@ class _HealFirstAction(Action):
         return self.own_command(ctx)
 
     async def examine(self, ctx: StepContext) -> _Examination:
-        """Read everything that the decision depends on, and decide."""
+        """Read the pair's state, and let `decide_drop` say what must happen next. Nothing is sent.
+
+        The decision is `Move.DONE` if no database that the plan may drop is still inaccessible, or
+        if the step isn't needed.
+        """
         pair = _pair(ctx)
-        seen = await read_pair(ctx, pair)
-        lost_names = _copies_still_lost(pair, seen)
-        if not lost_names or not self.is_needed(seen):
-            return _Examination(decide_drop(DropFacts(now_ms=ctx.now_ms, copies=())), seen)
+        pair_state = await read_pair(ctx, pair)
+        lost_names = _copies_still_lost(pair, pair_state)
+        if not lost_names or not self.is_needed(pair_state):
+            return _Examination(decide_drop(DropFacts(now_ms=ctx.now_ms, copies=())), pair_state)
         proof = await read_key_proof(ctx, pair)
-        blockers = await find_obstacles(ctx, pair, seen)
+        blockers = await find_obstacles(ctx, pair, pair_state)
         if not ctx.cloud.sql.tries_keys():
             blockers.append(_CANNOT_TEST)
         elif proof.first_ms is None and not proof.untested:
             blockers.append(Obstacle("neither instance has a customer-managed key to test"))
-        copies = [seen.replicas[name.lower()] for name in lost_names]
+        copies = [pair_state.replicas[name.lower()] for name in lost_names]
         facts = DropFacts(
             now_ms=ctx.now_ms,
             copies=await read_lost_copies(ctx, pair, copies),
@@ -368,14 +402,19 @@ class _HealFirstAction(Action):
         # These obstacles only forbid the deletion, so they are read last: the copies still get
         # their chance to heal.
         if decide_drop(facts).move is Move.DROP:
-            facts = replace(facts, obstacles=await self.deletion_obstacles(ctx, seen))
-        return _Examination(decide_drop(facts), seen, facts.obstacles, proof.untested)
+            facts = replace(facts, obstacles=await self.deletion_obstacles(ctx, pair_state))
+        return _Examination(decide_drop(facts), pair_state, facts.obstacles, proof.untested)
 
     async def _check(self, ctx: StepContext) -> tuple[ProbeResult, _Examination]:
-        """Return the decision as a probe's result, with the examination that it rests on.
+        """Examine the pair, and return the decision as a probe's result, with that examination.
+
+        The result is `Present` if the step is finished, `Undecidable` if an obstacle forbids
+        reseeding, `Busy` while the secondary is working or may still heal, and `Absent` if a
+        request is due.
 
         Raises:
-            AzureError: transient; another step of the run may be creating the private endpoints.
+            AzureError: transient; the HSM lacks a private endpoint that the secondary needs.
+                Another step of the run may be creating it.
         """
         secondary = _pair(ctx).secondary
         # This is read first: a revalidation that ends in between may bring a copy online.
@@ -409,7 +448,7 @@ class _HealFirstAction(Action):
         return []
 
     def deletion(self, pair: Pair, seen: PairState) -> JsonObject:
-        """Return the `id` that the step deletes next."""
+        """Return what `before` records for the next deletion, with the resource's `id`."""
         del pair, seen
         return {}
 
@@ -423,10 +462,10 @@ class _HealFirstAction(Action):
 
 
 async def _plan_key_test(ctx: StepContext, key: str) -> JsonObject:
-    """Return the intent for a key test.
+    """Return what `before` records for a test of whether the secondary can use `key`.
 
-    If Azure has refused the key as a new one although it is the protector already, the protector
-    is revalidated instead.
+    If an earlier test was refused for lack of purge protection and `key` is already the secondary's
+    protector, the test is a revalidation of that protector instead.
     """
     if _was_refused_as_new(ctx):
         protector = await ctx.cloud.sql.protector(_pair(ctx).secondary)
@@ -436,11 +475,19 @@ async def _plan_key_test(ctx: StepContext, key: str) -> JsonObject:
 
 
 def _was_refused_as_new(ctx: StepContext) -> bool:
+    """Whether a key test of this run was refused because the HSM has no purge protection.
+
+    Azure may demand that only of a key that is new to the instance.
+    """
     return any(outputs.get(_REFUSED_AS_NEW) for outputs in ctx.outputs.values())
 
 
 def _is_expected(ctx: StepContext, error_code: str) -> bool:
-    """Whether an error is a result with which the step continues."""
+    """Whether the error of the step's last request is a result with which the step continues.
+
+    For a revalidation, these are the errors that say that the databases stay inaccessible. For a
+    key test, it is the run's first refusal for lack of purge protection. A deletion has none.
+    """
     if _REVALIDATES in ctx.before:
         return error_code in _STAYS_LOST
     if _TESTED_KEY in ctx.before:
@@ -456,21 +503,26 @@ def _outputs_for(error_code: str) -> JsonObject:
 
 
 def _outputs_of_finished_request(ctx: StepContext) -> dict[str, Any]:
-    """Return the outputs that record a finished key test or revalidation; else nothing."""
+    """Return the outputs that record a passed key test or a finished revalidation, with its time.
+
+    They also reset `_ANSWERED`, so that a request is recorded only once. The result is empty if
+    Azure has finished no request since.
+    """
     own_outputs = ctx.outputs.get(ctx.step, {})
     if not own_outputs.get(_ANSWERED):
         return {}
-    learned: dict[str, Any] = {_ANSWERED: False}
+    new_outputs: dict[str, Any] = {_ANSWERED: False}
     if _TESTED_KEY in ctx.before:
-        learned[KEY_TESTS] = with_passed_test(ctx, str(ctx.before[_TESTED_KEY]))
+        new_outputs[KEY_TESTS] = with_passed_test(ctx, str(ctx.before[_TESTED_KEY]))
     elif _REVALIDATES in ctx.before:
-        learned[REVALIDATED] = ctx.intent_at_ms
+        new_outputs[REVALIDATED] = ctx.intent_at_ms
         if not own_outputs.get(_DECLINED):
-            learned[ACCEPTED] = ctx.now_ms
-    return learned
+            new_outputs[ACCEPTED] = ctx.now_ms
+    return new_outputs
 
 
 def _endpoint_error(ctx: StepContext, decision: DropDecision) -> AzureError:
+    """Return the transient error with which a step waits for the HSM's private endpoints."""
     hint = command(
         "Approve the gate approve-changes, or create and approve the endpoint yourself. Then:"
         " drengine resume {}",
@@ -524,14 +576,18 @@ class RevalidateCopies(_HealFirstAction):
     stays = "it only made the instance check its key"
 
     def is_finished(self, decision: DropDecision) -> bool:
+        """Whether no inaccessible database is left, or they may be dropped by a later step."""
         return decision.move in (Move.DONE, Move.DROP)
 
     async def verify_result(self, ctx: StepContext) -> Verified:
+        """Report how many databases of the secondary are inaccessible. This always passes."""
         secondary = _pair(ctx).secondary
-        lost = format_count(
+        count_text = format_count(
             len(await ctx.cloud.sql.inaccessible(secondary)), "inaccessible database"
         )
-        return Verified((ok(_RULE, f"{short_name(secondary)} has {lost}"),), {_FINISHED: True})
+        return Verified(
+            (ok(_RULE, f"{short_name(secondary)} has {count_text}"),), {_FINISHED: True}
+        )
 
     def own_command(self, ctx: StepContext) -> str:
         return revalidate_instance_command(_pair(ctx).secondary)
@@ -563,6 +619,10 @@ class DropCopies(_HealFirstAction):
     stays = "a dropped copy is replaced by seeding"
 
     async def deletion_obstacles(self, ctx: StepContext, seen: PairState) -> list[Obstacle]:
+        """Forbid a drop while the failover group exists.
+
+        Before the first drop, also check that Azure would accept the rest of the reseeding.
+        """
         pair = _pair(ctx)
         if seen.groups:
             return [Obstacle("the group still exists, and could fail over during the drop")]
@@ -575,13 +635,14 @@ class DropCopies(_HealFirstAction):
         return {"database": name, "id": pair.copy_id(name)}
 
     async def verify_result(self, ctx: StepContext) -> Verified:
+        """Wait until the database that was just dropped is gone; continue while others are left."""
         pair = _pair(ctx)
-        seen = await read_pair(ctx, pair)
-        still_lost = _copies_still_lost(pair, seen)
-        existing = _existing_copies(pair, seen)
-        sent = ctx.before.get("database")
-        if sent in still_lost:
-            return Verified((block(_RULE, f"{pair.copy_id(str(sent))} still exists"),))
+        pair_state = await read_pair(ctx, pair)
+        still_lost = _copies_still_lost(pair, pair_state)
+        existing = _existing_copies(pair, pair_state)
+        requested_drop = ctx.before.get("database")
+        if requested_drop in still_lost:
+            return Verified((block(_RULE, f"{pair.copy_id(str(requested_drop))} still exists"),))
         dropped = [pair.copy_id(name) for name in pair.copies if name not in existing]
         text = (
             f"{len(dropped)} of {format_count(len(pair.copies), 'lost copy', 'lost copies')}"
@@ -608,6 +669,7 @@ class DeleteGroup(_HealFirstAction):
         return bool(seen.groups)
 
     async def deletion_obstacles(self, ctx: StepContext, seen: PairState) -> list[Obstacle]:
+        """Return why Azure would refuse the deletion, the drops after it, or the new group."""
         pair = _pair(ctx)
         return await find_refusals(
             ctx, replace(pair, copies=_copies_still_lost(pair, seen), replaces=True)
@@ -618,12 +680,16 @@ class DeleteGroup(_HealFirstAction):
         return {"id": pair.id}
 
     async def verify_result(self, ctx: StepContext) -> Verified:
+        """Wait until the group is gone, or none of the databases to drop is inaccessible any more.
+
+        If it is gone, the outputs record its listener, to which applications can no longer connect.
+        """
         pair = _pair(ctx)
-        seen = await read_pair(ctx, pair)
-        if seen.groups and _copies_still_lost(pair, seen):
+        pair_state = await read_pair(ctx, pair)
+        if pair_state.groups and _copies_still_lost(pair, pair_state):
             return Verified((block(_RULE, f"{pair.group} still exists"),))
         finding = ok(_RULE, f"no lost copy is in {pair.group} any more")
-        if seen.groups:
+        if pair_state.groups:
             return Verified((finding,))  # the copies have healed
         listener = await lost_listener(ctx, pair.group, pair.primary)
         return Verified((finding,), {DELETED_LISTENERS: [listener.to_json()]})
@@ -635,10 +701,12 @@ class DeleteGroup(_HealFirstAction):
 
 
 def _has_reported_listener(ctx: StepContext) -> bool:
+    """Whether this step's outputs already record that the group's listener is down."""
     return bool(ctx.outputs.get(ctx.step, {}).get(LOST_LISTENERS))
 
 
 async def _listener_advice(ctx: StepContext) -> str:
+    """Return the advice after a failed create: first what to do about the missing listener."""
     pair = _pair(ctx)
     listener = await lost_listener(ctx, pair.group, pair.primary)
     resume = command("drengine resume {}", ctx.root)
@@ -660,26 +728,37 @@ class CreateGroup(Action):
         return await probe_recorded_operation(ctx, self) or await self._check(ctx)
 
     async def _check(self, ctx: StepContext) -> ProbeResult:
+        """Return `Absent` if the group may be created, or `Undecidable` if something forbids that.
+
+        The secondary must be empty. `Present` means that the group exists, or that the secondary's
+        databases are online again without it. It is also returned once before the first request, so
+        that `verify` records the manual task for the missing listener and then continues the step.
+        """
         pair = _pair(ctx)
-        seen = await read_pair(ctx, pair)
-        if any(map(pair.is_group, seen.groups)):
+        pair_state = await read_pair(ctx, pair)
+        if any(map(pair.is_group, pair_state.groups)):
             return Present({}, f"{pair.group} exists", by_anyone=True)
-        if _has_healed_without_group(pair, seen):
+        if _has_healed_without_group(pair, pair_state):
             return Present({}, "the copies have healed", by_anyone=True)
         if not ctx.sends and not _has_reported_listener(ctx):
             # A step that fails has no outputs, so the task is recorded before the request.
             return Present({}, f"the listener of {pair.group} is down", by_anyone=True)
-        blockers = await find_obstacles(ctx, pair, seen)
-        if seen.replicas:
+        blockers = await find_obstacles(ctx, pair, pair_state)
+        if pair_state.replicas:
             blockers.append(Obstacle(f"{short_name(pair.secondary)} is not empty"))
         if not blockers:
             blockers = await unmet_requirements(ctx, pair)
         if blockers:
-            return _refuse_reseeding(ctx, seen, blockers)
+            return _refuse_reseeding(ctx, pair_state, blockers)
         return Absent(f"{pair.group} does not exist")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Check again that the group is absent: the same request would change an existing group."""
+        """Check again that the group is absent: the same request would change an existing group.
+
+        Raises:
+            GuardError: an obstacle forbids creating it.
+            AzureError: transient; no request is due any more, so the step is probed again.
+        """
         _raise_unless_absent(await self._check(ctx))
         return {"id": _pair(ctx).id, "body": _pair(ctx).body}
 
@@ -699,13 +778,18 @@ class CreateGroup(Action):
         return status
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Wait until the group exists, and then clear the manual task for its listener.
+
+        Before the first request, this records that task instead. If the secondary's databases are
+        online again without the group, the step ends with a warning and keeps the task.
+        """
         pair = _pair(ctx)
-        seen = await read_pair(ctx, pair)
-        if any(map(pair.is_group, seen.groups)):
+        pair_state = await read_pair(ctx, pair)
+        if any(map(pair.is_group, pair_state.groups)):
             no_tasks: JsonObject = {LOST_LISTENERS: [], WORK_LEFT: []}
             return Verified((ok(_RULE, f"{pair.group} exists"),), no_tasks)
         tasks = listener_outputs([await lost_listener(ctx, pair.group, pair.primary)])
-        if _has_healed_without_group(pair, seen):
+        if _has_healed_without_group(pair, pair_state):
             return Verified((_warn_healed_without_group(pair),), tasks)
         if not ctx.sends and not _has_reported_listener(ctx):
             down = ok(_RULE, f"the listener of {pair.group} is down until seeding ends")
@@ -720,20 +804,26 @@ class ProveSeeded(ReadAction):
     """Wait until the group is in sync, and every database is online on both members."""
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Block until the seeding is complete, for up to 14 days while Azure shows it in progress.
+
+        If the secondary's databases are online again but the group is gone, only warn.
+        """
         pair = _pair(ctx)
-        seen = await read_pair(ctx, pair)
-        if _has_healed_without_group(pair, seen):
+        pair_state = await read_pair(ctx, pair)
+        if _has_healed_without_group(pair, pair_state):
             return Verified((_warn_healed_without_group(pair),))
-        views = [group for group in seen.groups if pair.is_group(group)]
-        names = sorted({*seen.originals, *seen.replicas, *(name.lower() for name in pair.copies)})
-        members = ((pair.primary, seen.originals), (pair.secondary, seen.replicas))
-        waiting = [
+        views = [group for group in pair_state.groups if pair.is_group(group)]
+        names = sorted(
+            {*pair_state.originals, *pair_state.replicas, *(name.lower() for name in pair.copies)}
+        )
+        members = ((pair.primary, pair_state.originals), (pair.secondary, pair_state.replicas))
+        not_online = [
             f"{short_name(instance)}/{name}"
             for instance, listed in members
             for name in names
             if name not in listed or listed[name].status != ONLINE
         ]
-        if views and all(map(is_in_sync, views)) and not waiting:
+        if views and all(map(is_in_sync, views)) and not not_online:
             text = (
                 f"{pair.group} is in sync: {format_count(len(names), 'database')} online on both"
                 " members"
@@ -741,9 +831,9 @@ class ProveSeeded(ReadAction):
             return Verified((ok(_RULE, text),), evidence={"seeded": names})
         state = format_names(sorted({view.state for view in views})) if views else "gone"
         text = f"{pair.group} is {state}"
-        if waiting:
-            text += f"; not online yet: {format_names(waiting)}"
-        is_copying = any(copy.status == "Creating" for copy in seen.replicas.values())
+        if not_online:
+            text += f"; not online yet: {format_names(not_online)}"
+        is_copying = any(copy.status == "Creating" for copy in pair_state.replicas.values())
         settle_ms = _SEEDING_MS if is_copying or any(map(is_seeding, views)) else None
         finding = block(_RULE, text, list_command(pair.secondary))
         return Verified((finding,), again_ms=300_000, settle_ms=settle_ms)
@@ -753,7 +843,7 @@ class ProveSeeded(ReadAction):
 
 
 async def observe_originals(ctx: StepContext) -> dict[str, Any]:
-    """For which copies does the primary have no accessible original?"""
+    """List the secondary databases to be dropped that the primary lacks, or has as Inaccessible."""
     pair = _pair(ctx)
     listed = await ctx.cloud.sql.databases(pair.primary)
     usable = {database.name.lower() for database in listed if database.status != INACCESSIBLE}

@@ -62,6 +62,7 @@ async def discover_abandoned(ctx: StepContext) -> dict[str, Any]:
     """
     past = ctx.past_run(str(ctx.values["run"]))
     ctx = replace(ctx, inputs={name: ctx.values.get(name) for name in _INPUTS})
+    # Only the first problem is reported.
     for why, hint in _run_problems(ctx, past):
         raise _adoption_error(ctx, past, why, hint)
     hsm = await target_hsm(ctx)
@@ -96,20 +97,26 @@ def _has_domain(ctx: StepContext, sha256: str) -> bool:
 
 
 def _adoption_error(ctx: StepContext, past: PastRun, why: str, hint: str) -> InputError:
+    """Return the error that refuses to adopt the HSM of the run `past`, for the caller to raise."""
     what = f"adopting {ctx.target.name}, which run {past.state.run} left"
     return InputError(f"{what}: {why}; nothing was sent", hint=hint)
 
 
 def _run_problems(ctx: StepContext, past: PastRun) -> Iterator[tuple[str, str]]:
-    """Yield each reason in a run's journal not to adopt its HSM, with a hint on what to do."""
+    """Yield each reason in a run's journal not to adopt its HSM, with a hint on what to do.
+
+    The run must be a root run of the same class that has ended on this host. It must have sent no
+    restore, and no security domain with an unknown outcome. The target must not have the lost HSM's
+    name.
+    """
     state = past.state
     if "/" in state.run:
         yield "it is a child run, and these create no HSM", "Name the run above it."
     if state.handed_to:
         yield f"that run was handed over to {state.handed_to}", "Continue it there."
     if not state.status.is_over:
-        end = command("drengine cancel {} --reason TEXT", state.run)
-        yield f"that run is {state.status}, and can still use it", f"Resume it, or end it: {end}"
+        cancel = command("drengine cancel {} --reason TEXT", state.run)
+        yield f"that run is {state.status}, and can still use it", f"Resume it, or end it: {cancel}"
     if state.run_class is not ctx.run_class:
         why = f"that run was a run of class {state.run_class}, this one is of class {ctx.run_class}"
         yield why, INSTEAD_OF_ADOPTING
@@ -133,10 +140,12 @@ def _run_problems(ctx: StepContext, past: PastRun) -> Iterator[tuple[str, str]]:
 
 
 def _abandoned_hsm_record(past: PastRun, hsm: HsmResource) -> dict[str, Any]:
-    """Return what the earlier run knew about its HSM.
+    """Return the record of the HSM that an earlier run left, with which it is compared later.
 
-    If that run had adopted the HSM itself, the record in its plan takes precedence. `domain` is the
-    SHA-256 of the uploaded security domain, or empty if none was uploaded.
+    `administrators` are those that the run asked for, and its own principal. `domain` is the
+    SHA-256 of the uploaded security domain; it is empty if none was uploaded, or a person only
+    marked that step as done. If that run had adopted the HSM itself, the record in its plan takes
+    precedence.
     """
     state = past.state
     inputs = state.first_record["inputs"]
@@ -157,7 +166,10 @@ def _abandoned_hsm_record(past: PastRun, hsm: HsmResource) -> dict[str, Any]:
 
 
 def _origin_problems(ctx: StepContext, past: PastRun, hsm: HsmResource) -> Iterator[str]:
-    """Yield each reason to doubt that the run left this HSM, and that no other host controls it."""
+    """Yield each reason to doubt that `past` created or adopted this HSM, and still controls it.
+
+    It doesn't control it if the HSM's tags show that another host has continued that run.
+    """
     if not past.plan.get("abandoned"):
         yield from ownership_doubts(
             replace(ctx, root=past.state.run, by_action=past.by_action), hsm
@@ -173,7 +185,11 @@ def _origin_problems(ctx: StepContext, past: PastRun, hsm: HsmResource) -> Itera
 async def _hsm_problems(
     ctx: StepContext, abandoned: Mapping[str, Any], hsm: HsmResource
 ) -> list[str]:
-    """Return how the HSM differs from its record, and why it doesn't suit this run's inputs."""
+    """Return how the HSM differs from its record, and why it doesn't suit this run's inputs.
+
+    This compares its id and creation time, its state, whether it has a security domain, who has a
+    role on it, its region and its storage identity. The operator must be one of its administrators.
+    """
     problems = []
     is_active = hsm.activation_status == "Active"
     has_same_id = hsm.id.lower() == abandoned["id"].lower()
@@ -191,9 +207,9 @@ async def _hsm_problems(
     # Several roles let a person become an administrator, so that each one counts.
     roles = await ctx.cloud.hsm(hsm.uri).role_assignments() if is_active else ()
     principals = admins | {role.principal.lower() for role in roles}
-    if unknown := sorted(principals - set(abandoned["administrators"])):
+    if unexpected := sorted(principals - set(abandoned["administrators"])):
         problems.append(
-            f"{', '.join(unknown)} may administer it, and that run did not ask for that"
+            f"{', '.join(unexpected)} may administer it, and that run did not ask for that"
         )
     if ctx.where.principal.lower() not in admins:
         problems.append("this principal is not among its administrators")
@@ -241,6 +257,13 @@ class AdoptHsm(UpdateTarget):
     instead: ClassVar[str] = INSTEAD_OF_ADOPTING
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Check whose run tag the HSM has: this run's, or still the one that the plan saw.
+
+        Any other tag, or a missing HSM, is `Undecidable`.
+
+        Raises:
+            HandedOver: it has this run's tag, but another host has continued the run.
+        """
         hsm = await target_hsm(ctx)
         if hsm is None:
             return Undecidable(f"{ctx.target.name} no longer exists", self.instead)

@@ -60,7 +60,14 @@ _RETENTION_DAYS: Final = range(7, 91)
 
 
 def new_hsm(ctx: StepContext) -> NewHsm:
-    """Return the HSM that the step will create, from the values in the step's `with`."""
+    """Return the HSM that the step will create, from the values in the step's `with`.
+
+    The operator is always an administrator. The retention and the SKU default to the source's, and
+    its tags are added. The parameter `firewall` replaces the other network parameters.
+
+    Raises:
+        GuardError: `only_from` contains an address that the firewall doesn't accept.
+    """
     values = ctx.values
     admins = [str(admin) for admin in values.get("admins") or ()]
     if not any(is_same_id(admin, ctx.where.principal) for admin in admins):
@@ -100,17 +107,20 @@ def retention_in(inventory: Inventory) -> int | None:
 
 
 async def _without_lost_identities(ctx: StepContext, new: NewHsm) -> NewHsm:
-    """Leave out the further identities that can't be read now: Azure would refuse the HSM."""
+    """Return `new` without those of the step's `further_identities` that are gone or unreadable.
+
+    Azure would refuse to create the HSM with an identity that no longer exists.
+    """
     identities = [str(identity) for identity in ctx.values.get("further_identities") or ()]
     lookups = await each(
         lambda identity: try_read(ctx.cloud.subscription.principal_of(identity)), identities
     )
-    lost = {
+    unavailable = {
         identity
         for identity, (principal, _) in zip(identities, lookups, strict=True)
         if principal is None
     }
-    remaining = tuple(identity for identity in new.identities if identity not in lost)
+    remaining = tuple(identity for identity in new.identities if identity not in unavailable)
     return replace(new, identities=remaining)
 
 
@@ -165,6 +175,13 @@ class CreateHsm(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Check whether the HSM exists with this run's tag, and is provisioned.
+
+        An HSM without that tag, or one that has failed or is being deleted, is `Undecidable`.
+
+        Raises:
+            HandedOver: another host has continued this run.
+        """
         hsm = await target_hsm(ctx)
         if hsm is None:
             return Absent("no HSM of that name in the resource group")
@@ -235,10 +252,14 @@ class CreateHsm(Action):
         return Verified((finding,), hsm_outputs(hsm), {"resource": hsm.to_json()})
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Allow the HSM to be deleted only if this run created it and it has no consumer.
+        """Return None if a rollback may delete the HSM, or else why it is kept.
+
+        It is kept if this run didn't create it, or if it has the lost HSM's name, under which the
+        consumers look for their keys.
 
         Raises:
             GuardError: a resource in any readable subscription uses one of its keys.
+            AzureError: a managed instance that may use one can't be read.
         """
         hsm = await target_hsm(ctx)
         if hsm is None:
@@ -270,7 +291,12 @@ class CreateHsm(Action):
         return (ok("hsm-deleted", f"{name} is deleted{until}; drengine never purges by itself"),)
 
     async def undo(self, ctx: StepContext) -> Operation | JsonObject:
-        """Soft-delete the HSM that this run created."""
+        """Soft-delete the HSM that this run created.
+
+        Raises:
+            GuardError: the HSM doesn't exist, or is not this run's.
+            HandedOver: another host has continued this run.
+        """
         hsm = await our_target(ctx)
         return await ctx.cloud.hsms.start_delete(hsm.resource_group, hsm.name)
 
@@ -300,9 +326,10 @@ class CreateHsm(Action):
 
 
 async def _users_of_target(ctx: StepContext) -> list[str]:
-    """Return the consumers that have a key of the target HSM linked.
+    """Return the names of the consumers that have a key of the target HSM linked.
 
-    An unchecked scope doesn't block a rollback, unless it may hide a managed instance.
+    If there are none, it returns the plan's stopped instances, whose keys can't be read. A scope
+    that can't be searched doesn't block a rollback, unless it may hide a managed instance.
 
     Raises:
         AzureError: a managed instance can't be read, and the run may have switched it.
@@ -371,7 +398,12 @@ async def observe_old_name(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _why_name_is_unavailable(ctx: StepContext, trace: HsmTrace) -> str:
-    """Return why the target's name can't be used although no active HSM was found; else empty."""
+    """Return why the target's name can't be used although no active HSM was found; else empty.
+
+    The name is unavailable if a soft-deleted HSM has it, or Azure's name check refuses it or fails.
+    If the operator may not run that check, it is enough that `trace` shows that the lost HSM is
+    gone.
+    """
     if trace.deleted is not None:
         return f"it is deleted, until {trace.deleted.scheduled_purge_date}"
     try:

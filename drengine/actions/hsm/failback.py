@@ -39,11 +39,13 @@ _AT_ONCE: Final = 8
 
 
 async def discover_original(ctx: StepContext) -> dict[str, Any]:
-    """Find the HSM to fail back to, or the id of a new one, and the groups that fail back too.
+    """Find the HSM to fail back to, and the failover groups that fail back with it.
 
     Returns:
-        `alive`, `id`, `uri`, `created_at` and the tag `run` of the HSM; `failovers`: the failover
-        groups with an instance in that region, which becomes the primary without loss of data.
+        `alive`: whether the HSM exists. If it doesn't, `id` is the one that a new HSM will get.
+        `uri`, `created_at`, and `run`: the value of its run tag, or None.
+        `failovers`: the failover groups with an instance in that region, which becomes the primary
+            without loss of data.
     """
     hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     live = (await find_hsm(ctx, hsm.name)).live
@@ -77,7 +79,12 @@ def _has_member_in(region: str, group: Mapping[str, Any]) -> bool:
 
 
 async def observe_original(ctx: StepContext) -> dict[str, Any]:
-    """Read the HSM to fail back to, and why it can't be the target. Its keys are not read."""
+    """Read the HSM to fail back to, and why it can't be the target. Its keys are not read.
+
+    `planned` says whether it existed when the plan was made, and `alive` whether it exists now.
+    `is_newer` says that it was created after the production HSM. `without_identity` names those of
+    the two that lack the identity for the backup storage.
+    """
     planned: Mapping[str, Any] = ctx.plan["original"]
     trace = await find_hsm(ctx, ctx.target.name)
     live, deleted = trace.live, trace.deleted
@@ -179,7 +186,11 @@ async def observe_key_difference(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_target_users(ctx: StepContext) -> dict[str, Any]:
-    """Find the consumers of the key versions that the restore would remove or make unusable."""
+    """Find the consumers of the key versions that the restore would remove or make unusable.
+
+    These are the target's versions that the source lacks, and its usable ones that are unusable on
+    the source. If an HSM can't be read, the result is empty; a transient error is raised.
+    """
     source, target = ctx.cloud.hsm(ctx.source.uri), ctx.cloud.hsm(ctx.target.uri)
     try:
         source_keys, target_keys = await gather(key_versions(source), key_versions(target))
@@ -187,15 +198,15 @@ async def observe_target_users(ctx: StepContext) -> dict[str, Any]:
         if error.transient:
             raise
         return {"users": [], "gaps": []}  # `key-difference` reports it, and that blocks
-    lost = []
+    versions_at_risk = []
     for version_id, target_key in target_keys.items():
         if version_id not in source_keys:
-            lost.append(version_id)
+            versions_at_risk.append(version_id)
             continue
         will_be_unusable = why_unusable(source_keys[version_id], ctx.now_ms)
         if will_be_unusable and not why_unusable(target_key, ctx.now_ms):
-            lost.append(version_id)
-    return await users_of_lost(ctx, ctx.target, target_keys, lost)
+            versions_at_risk.append(version_id)
+    return await users_of_lost(ctx, ctx.target, target_keys, versions_at_risk)
 
 
 async def key_versions(hsm: HsmData, at_once: int = _AT_ONCE) -> dict[tuple[str, str], KeyVersion]:
@@ -239,24 +250,30 @@ class CheckLeft(ReadAction):
     """
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Output a manual task that says what to do with the HSM that the failback has left.
+
+        It must stay if a consumer uses it. Otherwise, if it has standby tags, it becomes a standby
+        again. Otherwise it may be deleted later, unless an unchecked scope or an application may
+        hide a consumer. This never blocks.
+        """
         hsm = ctx.source
         rule = "left-hsm"
         search = await find_users(ctx.cloud, ctx.where, hsm.name, inventory=inventory_if_any(ctx))
         consumers = tuple(consumer for consumer in search.consumers if hsm.holds(consumer.key_uri))
-        users = replace(search.protected_by_hsm(), consumers=consumers).names
+        consumer_names = replace(search.protected_by_hsm(), consumers=consumers).names
         # A consumer that has failed back still has its role here, and is not an unknown principal.
-        failed_back = await find_users(ctx.cloud, ctx.where, ctx.target.name)
-        search = replace(search, principals=search.principals | failed_back.principals)
+        target_search = await find_users(ctx.cloud, ctx.where, ctx.target.name)
+        search = replace(search, principals=search.principals | target_search.principals)
         search = await with_roles_of(ctx, hsm, search.with_named(ctx.signed.consumers))
         search = search.with_stopped_as_gaps()
         gaps = (
             *search.gaps,
             *(f"{application} may still use it" for application in search.applications),
         )
-        backups = "no database backup is left from the time when it was used"
-        if users:
-            finding = warn(rule, f"{hsm.name} is still used by {format_names(users)}")
-            task = f"do not delete {hsm.name}: it is still used by {format_names(users)}"
+        condition = "no database backup is left from the time when it was used"
+        if consumer_names:
+            finding = warn(rule, f"{hsm.name} is still used by {format_names(consumer_names)}")
+            task = f"do not delete {hsm.name}: it is still used by {format_names(consumer_names)}"
         elif await _has_standby_tags(ctx, hsm.name):
             finding = ok(rule, f"no user of {hsm.name} was found; it can be a standby again")
             protect_again = protect_command(ctx.root, ctx.run_class)
@@ -264,16 +281,16 @@ class CheckLeft(ReadAction):
         elif gaps:
             finding = warn(rule, f"{hsm.name} may still be in use: {format_names(gaps)}")
             task = (
-                f"keep {hsm.name} until {backups}, and its audit log shows no use:"
+                f"keep {hsm.name} until {condition}, and its audit log shows no use:"
                 f" {format_names(gaps)}"
             )
         else:
             finding = ok(rule, f"nothing uses {hsm.name} any more")
             task = (
-                f"keep {hsm.name} until {backups}; then delete it, which costs its price until it"
+                f"keep {hsm.name} until {condition}; then delete it, which costs its price until it"
                 f" is purged: {command('az keyvault delete --hsm-name {}', hsm.name)}"
             )
-        evidence = {"users": users, "gaps": list(gaps)}
+        evidence = {"users": consumer_names, "gaps": list(gaps)}
         tasks = [f"HSM administrator: {task}"]
         tasks += [
             stopped_task(ctx, stopped.instance.id, stopped.protector_uri)

@@ -95,6 +95,12 @@ class GrantIdentities(Action):
         return {"grant": list(grant)}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Send what `before` has chosen: one role assignment, or an instance's test of its key.
+
+        Raises:
+            GuardError: the target doesn't exist, or should be this run's and is not.
+            HandedOver: another host has continued this run.
+        """
         await named_target(ctx)
         if validation := ctx.before.get("validate"):
             return await _start_validation(ctx, validation["instance"], validation["kid"])
@@ -102,10 +108,10 @@ class GrantIdentities(Action):
         if not chosen:
             return {}
         principal, scope = map(str, chosen)
-        seed = f"{ctx.target.uri}#{principal}"
+        name_seed = f"{ctx.target.uri}#{principal}"
         if scope != _ALL_KEYS:
-            seed += f"#{scope}"
-        name = uuid.uuid5(uuid.NAMESPACE_URL, seed)
+            name_seed += f"#{scope}"
+        name = uuid.uuid5(uuid.NAMESPACE_URL, name_seed)
         grant = RoleAssignment(str(name), scope, CRYPTO_SERVICE_USER, principal)
         await ctx.cloud.hsm(ctx.target.uri).put_role_assignment(grant)
         return {}
@@ -117,7 +123,11 @@ class GrantIdentities(Action):
         return {_VALIDATION: status.result}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """List the assignments again. Wait for one that was sent, instead of sending it again."""
+        """List the assignments again. Wait for one that was sent, instead of sending it again.
+
+        If the last request was an instance's test of its key, its result is recorded. The step
+        continues while further grants are missing.
+        """
         missing = await self._missing(ctx)
         wanted = _step_grants(ctx)
         if missing and ctx.before.get("validate"):
@@ -127,8 +137,8 @@ class GrantIdentities(Action):
             return Verified((ok("I03", f"{identities} may wrap and unwrap"),))
         # A listing may show a new assignment, and lack one that the previous listing had.
         granted = _recorded_grants(ctx, "made")
-        if sent := ctx.before.get("grant"):
-            granted.append(tuple(sent))
+        if last_grant := ctx.before.get("grant"):
+            granted.append(tuple(last_grant))
         if unlisted := [grant for grant in granted if grant in missing]:
             text = f"the role of {unlisted[0][0]} at {unlisted[0][1]} is not listed yet"
             return Verified((block("I03", text),), again_ms=5_000)
@@ -136,13 +146,17 @@ class GrantIdentities(Action):
         return Verified((finding,), {"made": [list(grant) for grant in granted]}, more=True)
 
     async def _missing(self, ctx: StepContext) -> list[tuple[str, str]]:
-        """Return the step's grants that have no role assignment, and no role through a group."""
+        """Return the (principal, scope) pairs that still need a role assignment on the target.
+
+        A pair needs none if its instance has shown that it can use the key through an Entra group.
+        """
         through_group = _recorded_grants(ctx, "through_group")
         grants = [grant for grant in _step_grants(ctx) if grant not in through_group]
         assignments = await self._assignments(ctx)
         return [grant for grant in grants if not _may_use_keys(*grant, assignments)]
 
     async def _assignments(self, ctx: StepContext) -> Sequence[RoleAssignment]:
+        """Read the target's role assignments, including those on each key that the step needs."""
         keys = {
             scope.removeprefix("/keys/") for _, scope in _step_grants(ctx) if scope != _ALL_KEYS
         }
@@ -161,7 +175,11 @@ def _recorded_grants(ctx: StepContext, output: str) -> list[tuple[str, str]]:
 
 
 def _record_validation(ctx: StepContext, missing: Sequence[tuple[str, str]]) -> Verified:
-    """Record the result of a validation. If it failed, the next request grants the role."""
+    """Record whether an instance could use its key without a role assignment of its own.
+
+    The grant is added to the output `validated`, and to `through_group` if the instance could.
+    Otherwise it stays among the `missing` grants, and the next request assigns the role.
+    """
     principal, scope = grant = tuple(ctx.before["validate"]["grant"])
     result = ctx.outputs.get(ctx.step, {}).get(_VALIDATION) or "no result"
 
@@ -192,6 +210,11 @@ class GrantSelf(Action):
     roles: tuple[str, ...] = _READER_ROLES
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Check whether this principal has one of `roles` on the target.
+
+        Like `start` and `verify`, it refuses a target that is missing or isn't this run's, and a
+        run that another host has continued.
+        """
         hsm = await our_target(ctx)
         assignments = await ctx.cloud.hsm(hsm.uri).role_assignments()
         for assignment in assignments:
@@ -201,6 +224,7 @@ class GrantSelf(Action):
         return Absent("this principal has no role that reads keys")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Assign this principal the first of `roles` on all keys, if the target is this run's."""
         hsm = await our_target(ctx)
         principal = ctx.where.principal
         name = uuid.uuid5(uuid.NAMESPACE_URL, f"{hsm.uri}#{principal}#read")
@@ -256,7 +280,11 @@ def _member_principals(ctx: StepContext) -> list[str]:
 
 
 def _step_grants(ctx: StepContext) -> list[tuple[str, str]]:
-    """Return the (principal, scope) pairs at which the step's instances need a role."""
+    """Return the (principal, scope) pairs at which the step's instances need a role.
+
+    Raises:
+        GuardError: an instance has no identity.
+    """
     return _grants_for_group(
         _member_principals(ctx), ctx.values.get("members") or (), _inventory_roles(ctx)
     )
@@ -269,8 +297,9 @@ def _grants_for_group(
 ) -> list[tuple[str, str]]:
     """Return the (principal, scope) pairs at which the identities of one group need a role.
 
-    An identity that had no role on all keys needs one on each key that a member has linked: both
-    members of a group use the same keys. If no key is linked, it needs a role on all keys.
+    `members` are the instances of a failover group, or a single resource. An identity that had a
+    role on all keys in the inventory needs that again. Any other needs one on each key that a
+    member has linked, because both members use the same keys; or on all keys if none is linked.
     """
     key_scopes = [f"{_ALL_KEYS}/{key}" for key in keys_of(members)]
     grants = []
@@ -283,13 +312,13 @@ def _grants_for_group(
 
 
 def missing_grants(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> set[tuple[str, str]]:
-    """Return the (principal, scope) pairs that the groups need and the inventory doesn't have."""
+    """Return the (principal, scope) pairs that groups of instances need and the inventory lacks."""
     roles = _inventory_roles(ctx)
     return {grant for grant in needed_grants(ctx, groups) if not _may_use_keys(*grant, roles)}
 
 
 def needed_grants(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> set[tuple[str, str]]:
-    """Return the (principal, scope) pairs at which the groups' identities need a role."""
+    """Return the (principal, scope) pairs at which the instances of these groups need a role."""
     roles = _inventory_roles(ctx)
     grants: set[tuple[str, str]] = set()
     for group in groups:
@@ -321,7 +350,9 @@ def had_group_role(
 ) -> bool:
     """Whether the inventory shows that an instance used a key through an Entra group.
 
-    Every principal that may be that group must still have its role in `assignments`.
+    It did if it had no role of its own at `scope`, and yet its databases were online with that key
+    as protector. Some principal must be able to be that group, and all that are must still have
+    their role in `assignments`.
     """
     roles = _inventory_roles(ctx)
     if _may_use_keys(principal, scope, roles) or not _could_use_key(ctx, principal, scope):
@@ -335,6 +366,8 @@ def crowded_scopes(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> dic
 
     The number is that of the inventory's assignments, which the restore brings, plus the grants
     that the groups' identities lack.
+
+    Assignments at "/" and "/keys" are counted together, under "/".
     """
     roles = _inventory_roles(ctx)
     added = [
@@ -360,6 +393,10 @@ def _assignment(role: RoleEntry) -> RoleAssignment:
 
 
 def _may_use_keys(principal: str, scope: str, assignments: Sequence[RoleAssignment]) -> bool:
+    """Whether a principal is Crypto Service Encryption User or Crypto User at `scope` or above.
+
+    Only its own assignments of these two built-in roles count; groups and custom roles don't.
+    """
     return any(
         is_same_id(assignment.principal, principal)
         and assignment.role.lower() in _KEY_USER_ROLES
@@ -413,16 +450,18 @@ def _could_use_key(ctx: StepContext, principal: str, scope: str) -> bool:
 
 
 def _is_key_of(scope: str, kid: str) -> bool:
+    """Whether `scope` is `/keys/NAME` for the key that the URI `kid` names."""
     return "/keys/" in kid and scope.lower() == f"/keys/{key_parts(kid)[0]}".lower()
 
 
 async def _choose_validation(
     ctx: StepContext, principal: str, scope: str, assignments: Iterable[RoleAssignment]
 ) -> JsonObject:
-    """Return the instance and the key to validate before a role is granted.
+    """Return the `instance` and the `kid` for a test of whether an identity can use a key.
 
-    The result is empty if the identity can't have its role through a group, or if no managed
-    instance can be asked to try the key.
+    The test shows whether it has its role through an Entra group, and so needs no grant. The result
+    is empty if `scope` isn't a single key, no principal with a role there can be a group, or no
+    managed instance can be asked to try the key.
     """
     members = ctx.values["members"]
     instances = [
@@ -443,7 +482,10 @@ async def _choose_validation(
 
 
 async def _start_validation(ctx: StepContext, instance: str, kid: str) -> Operation | JsonObject:
-    """Ask an instance to try a key. An error is returned as the result, and a role is granted."""
+    """Ask an instance to try a key, and return the operation to poll or the result as an output.
+
+    An error isn't raised. Its message is the result, and the instance then gets its own role.
+    """
     try:
         return await ctx.cloud.sql.start_validate(instance, kid) or {_VALIDATION: _VALID}
     except (AzureError, UnknownOutcome) as error:
@@ -479,7 +521,7 @@ def planned_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
 
 
 def _key_sharing_groups(ctx: StepContext) -> Iterator[list[Mapping[str, Any]]]:
-    """Yield the planned resources, grouped by the keys that they share."""
+    """Yield the members of each planned group of instances, then each other consumer by itself."""
     yield from (group["members"] for group in planned_groups(ctx))
     yield from ([consumer] for consumer in (ctx.plan.get("consumers") or {}).get("switched", ()))
 
@@ -521,7 +563,10 @@ async def observe_restored_roles(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_standby_roles(ctx: StepContext) -> dict[str, Any]:
-    """List the role assignments that the old standby gets; empty unless the plan attaches it."""
+    """List the role assignments that an old standby gets with the production HSM's backup.
+
+    They are those of the inventory. The result is empty unless the plan attaches a standby.
+    """
     is_attached = (ctx.plan.get("changes") or {}).get("kinds", {}).get("standby")
     return await observe_restored_roles(ctx) if is_attached else {}
 

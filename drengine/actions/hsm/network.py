@@ -54,6 +54,11 @@ class ConfigureNetwork(UpdateTarget):
     meant = (FIREWALL, PUBLIC_ACCESS)
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Compare the target's firewall with the rules that it should have now.
+
+        Like `start` and `verify`, it refuses a target that is missing or isn't this run's, and a
+        run that another host has continued.
+        """
         hsm = await our_target(ctx)
         if hsm.provisioning_state.lower() == "updating":
             return Busy("the HSM is being updated")
@@ -63,12 +68,18 @@ class ConfigureNetwork(UpdateTarget):
         )
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PATCH the rules that the target should have now, if it is this run's HSM."""
         hsm = await our_target(ctx)
         return await ctx.cloud.hsms.start_update(
             hsm.resource_group, hsm.name, {"properties": await _rules_to_set(ctx, hsm)}
         )
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Wait until the target has the rules that were to be set.
+
+        Warn if these aren't its final rules, if the inventory lacks some of the source's settings,
+        or if the target lacks one of the source's regions.
+        """
         hsm = await our_target(ctx)
         wanted = await _rules_to_set(ctx, hsm)
         final_rules = _final_rules(ctx)
@@ -150,7 +161,11 @@ async def _rules_to_set(ctx: StepContext, hsm: HsmResource) -> dict[str, Any]:
 
 
 async def _has_endpoints(ctx: StepContext, hsm: HsmResource) -> bool:
-    """Whether every endpoint whose subnet still exists is in place, with its DNS record."""
+    """Whether every private endpoint whose subnet still exists is in place, with its DNS record.
+
+    The HSM must have at least one, and one for each old endpoint that could not be read. The result
+    is always False if the plan leaves the endpoints to people.
+    """
     planned = planned_network(ctx)
     unread_count = sum(
         bool(omitted["endpoint"]["unread"]) for omitted in planned.get("left_out") or ()
@@ -167,7 +182,12 @@ async def _has_endpoints(ctx: StepContext, hsm: HsmResource) -> bool:
 def _choose_rules(
     ctx: StepContext, final_rules: dict[str, Any], *, has_endpoint: bool
 ) -> dict[str, Any]:
-    """Return the final rules, adapted to a missing endpoint and the input `operator_addresses`."""
+    """Return the final rules, adapted to a missing endpoint and the input `operator_addresses`.
+
+    While instances lack the endpoint that they need, an HSM that may be public allows all networks.
+    With `operator_addresses` it never does: where it would, it admits only those addresses and
+    trusted services.
+    """
     waits_for_endpoint = _may_open(ctx) and not has_endpoint
     addresses = ctx.inputs.get("operator_addresses")
     if not addresses:
@@ -184,7 +204,11 @@ def _choose_rules(
 
 
 def _may_open(ctx: StepContext) -> bool:
-    """Whether the target may be public until it has the private endpoint that instances need."""
+    """Whether the target may be public until it has the private endpoint that instances need.
+
+    It may not if the inputs forbid public access, or it was created with the source's firewall. The
+    result is also False if no endpoint is needed.
+    """
     return needs_endpoint(ctx) and not is_private(ctx) and not planned_network(ctx).get("firewall")
 
 
@@ -194,7 +218,11 @@ def is_private(ctx: StepContext) -> bool:
 
 
 def needs_endpoint(ctx: StepContext) -> bool:
-    """Whether the source HSM was private, and instances reached it through private endpoints."""
+    """Whether instances need a private endpoint to reach the target under its final rules.
+
+    They do if the rules make it private, unless trusted services bypass the firewall and the source
+    had no endpoint.
+    """
     rules = _final_rules(ctx)
     acls = rules["networkAcls"]
     was_private = (
@@ -208,13 +236,18 @@ def needs_endpoint(ctx: StepContext) -> bool:
 
 
 def _with_public_access(rules: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the rules with public access, default Allow and the bypass for trusted services."""
     return {"networkAcls": {**rules["networkAcls"], **_DEFAULTS}, "publicNetworkAccess": "Enabled"}
 
 
 def _warn_about_other_rules(
     ctx: StepContext, hsm: HsmResource, final_rules: Mapping[str, Any]
 ) -> Finding:
-    """Explain why the firewall differs from the final rules, and what to do about it."""
+    """Return the warning that the firewall differs from the final rules, with what to do.
+
+    Either it is left as it is until the private endpoints exist, or `operator_addresses` keeps it
+    at default Deny, or it stays public for lack of an endpoint.
+    """
     acls, name = final_rules["networkAcls"], hsm.name
     endpoints = inventory_of(ctx)["hsm"].get("private_endpoints") or ()
     old_endpoints = f"; it had {len(endpoints)}: {', '.join(endpoints)}" if endpoints else ""
@@ -275,7 +308,11 @@ def is_private_hsm(hsm: HsmEntry) -> bool:
 
 
 def recorded_rules(hsm: HsmEntry) -> dict[str, Any]:
-    """Return the network properties of a recorded HSM, built from named fields."""
+    """Return `networkAcls` and `publicNetworkAccess` of an HSM's inventory entry, for a request.
+
+    Only known fields are copied. A missing setting gets Azure's default, and a missing list of
+    rules is left out.
+    """
     network = hsm.get("network") or {}
     acls: dict[str, Any] = {
         name: network.get(name) or default for name, default in _DEFAULTS.items()
@@ -287,7 +324,10 @@ def recorded_rules(hsm: HsmEntry) -> dict[str, Any]:
 
 
 def _final_rules(ctx: StepContext) -> dict[str, Any]:
-    """Return the rules that the target should have in the end: the plan's, else the source's."""
+    """Return the rules that the target should have in the end: the plan's, else the source's.
+
+    If the plan has none and the inputs forbid public access, the source's rules are made private.
+    """
     if planned := planned_network(ctx).get("firewall"):
         return dict(planned)
     rules = recorded_rules(inventory_of(ctx)["hsm"])
@@ -317,6 +357,7 @@ def _differences(hsm: HsmResource, wanted: Mapping[str, Any]) -> list[str]:
 
 
 def _comparable(name: str, value: Any) -> Any:
+    """Return a firewall setting in a form in which case and the order of rules don't matter."""
     return _normalize(name, value) if name in _RULE_LISTS else str(value).lower()
 
 
@@ -339,6 +380,7 @@ def _normalize_address(text: str) -> str:
 
 
 def _report_rules_in_force(wanted: Mapping[str, Any], unrecorded: Sequence[str]) -> Finding:
+    """Return a finding that sums up the rules; a warning if the inventory lacks some settings."""
     acls = wanted["networkAcls"]
     parts = [f"default action {acls['defaultAction']}", f"bypass {acls['bypass']}"]
     parts += [f"{len(acls[name])} {name}" for name in _RULE_LISTS if name in acls]

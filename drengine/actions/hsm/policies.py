@@ -53,7 +53,10 @@ async def policies_requiring(cloud: Cloud, new: NewHsm, changed: NewHsm) -> list
 
 
 async def discover_policies(ctx: StepContext) -> dict[str, Any]:
-    """Find out whether a policy requires purge protection. If that can't be read, none does."""
+    """Find the Azure Policy assignments that allow the new HSM only with purge protection.
+
+    If the policies can't be read, the result says that none requires it.
+    """
     inputs = {name: ctx.values.get(name) for name in ("inventory", "source_hsm")}
     required: list[str] = []
     with suppress(GuardError):  # the rule `new-hsm` reports a wrong address
@@ -63,7 +66,11 @@ async def discover_policies(ctx: StepContext) -> dict[str, Any]:
 
 
 def _create_values(ctx: StepContext) -> JsonObject:
-    """Return the values of this step if it creates the HSM, else those of the last that does."""
+    """Return the resolved parameters of the runbook's step that creates the HSM.
+
+    That is the current step if it creates one, and else the last such step. If there is none, or
+    its parameters can't be resolved yet, they are taken from the run's inputs.
+    """
     create_steps = [step for step in ctx.steps if step.action == CREATE_ACTION]
     steps = [step for step in create_steps if step.id == ctx.step] or create_steps
     if steps:
@@ -75,7 +82,12 @@ def _create_values(ctx: StepContext) -> JsonObject:
 
 
 async def observe_policies(ctx: StepContext) -> dict[str, Any]:
-    """Find the policies that would deny the requested HSM, and the tags that it can't get."""
+    """Find the policies that would deny the requested HSM, and the tags that it can't get.
+
+    `denying` is always present. The other entries appear only if they aren't empty: why the
+    policies are `unread`, those that deny it only `for_purge_protection`, the step's
+    `refused_tags`, and the source's `left_out_tags`.
+    """
     create_ctx = replace(ctx, values=_create_values(ctx))
     new = requested_hsm(create_ctx)
     tags = tags_of(create_ctx)

@@ -65,19 +65,24 @@ Each takes a request, and an HSM answers five of them a second. Source: its serv
 
 
 class ProveKeys(ReadAction):
-    """Compare every key version with the inventory, and use every canary.
+    """Compare every key version with the inventory, and test the versions that are in use.
 
-    Without an inventory, it uses the newest version of each key and the versions that databases
-    need.
+    These are the newest enabled version of each key, and those that instances have linked. The test
+    uses a canary: a value that the inventory has recorded from an operation with the original key.
+    Without an inventory, new canaries only show that the keys work.
     """
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read all versions, compare public keys, use the canaries."""
-        data = ctx.cloud.hsm(str(ctx.values["uri"]))
+        """Read all versions, compare their public keys, and test them with the canaries.
+
+        It blocks if a public key differs, a canary fails, or every recorded version is missing. If
+        only some are missing, it warns and adds manual tasks.
+        """
+        data_plane = ctx.cloud.hsm(str(ctx.values["uri"]))
         inventory = inventory_if_any(ctx)
         if not inventory:
-            return await _prove_without_inventory(ctx, data)
-        keys = {(key.name, key.version): key for key in await data.keys()}
+            return await _prove_without_inventory(ctx, data_plane)
+        keys = {(key.name, key.version): key for key in await data_plane.keys()}
         canaries = {
             (canary["name"], canary["version"]): canary
             for canary in inventory.get("canaries") or ()
@@ -94,7 +99,7 @@ class ProveKeys(ReadAction):
                 return {**row, "canary": BY_PUBLIC_KEY}
             try:
                 canary = canaries.get(version_id)
-                outcome, why = await use_canary(data, key, expected, canary, ctx.now_ms)
+                outcome, why = await use_canary(data_plane, key, expected, canary, ctx.now_ms)
             except AzureError as error:
                 outcome, why = outcome_of_refusal(error, key, ctx.now_ms)
             return {**row, "canary": outcome, "why": why}
@@ -124,7 +129,11 @@ class ProveKeys(ReadAction):
 
 
 async def _prove_without_inventory(ctx: StepContext, data: HsmData) -> Verified:
-    """Prove the keys only by using them, because there is no inventory to compare with."""
+    """Prove the keys only by using them, because there is no inventory to compare with.
+
+    Each version in use gets a new canary, and is tested with it. A failed test blocks. There is
+    always a warning that missing keys can't be detected.
+    """
     keys = {(key.name, key.version): key for key in await data.keys()}
     members = [member for group in ctx.plan.get("groups") or () for member in group["members"]]
     linked: list[InstanceEntry] = [{"protector": member.get("protector")} for member in members]
@@ -211,6 +220,7 @@ def _format_versions(rows: Sequence[Mapping[str, Any]]) -> str:
 
 
 def _describe_missing_keys(ctx: StepContext, missing: Sequence[Mapping[str, Any]]) -> str:
+    """Return the sentence that counts and names the inventory's key versions that the HSM lacks."""
     subject = format_count(
         len(missing), "key version of the inventory is", "key versions of the inventory are"
     )
@@ -251,6 +261,7 @@ def _missing_key_tasks(
 
 
 def _wrong_inventory_advice(ctx: StepContext) -> str:
+    """Return the advice for an HSM that wasn't restored, and has none of the inventory's keys."""
     return command(
         "Not one of its keys is there: it may be the inventory of another HSM of this name. Then"
         " this check has no use: drengine skip {} {} --reason TEXT",
@@ -269,7 +280,7 @@ def _extra_key_findings(extra: Sequence[tuple[str, str]], taken_at: str) -> Iter
 
 
 def _searched_place(ctx: StepContext) -> str:
-    """Return where keys and roles came from, for a message. An undeleted HSM has no backup."""
+    """Return "in the backup" for a message, or "on the HSM" if the plan restores no backup."""
     return "in the backup" if ctx.plan.get("backup") else "on the HSM"
 
 
@@ -287,7 +298,11 @@ def _why_missing(ctx: StepContext, removed: str, added: str) -> str:
 
 
 def _key_findings(rows: list[dict[str, Any]]) -> tuple[Finding, ...]:
-    """Report the key versions that differ from the inventory or don't work, then a summary."""
+    """Report the key versions that differ from the inventory or don't work, then a summary.
+
+    Another public key or a failed canary blocks, and changed attributes cause a warning. Missing
+    versions are left out, also from the summary's total.
+    """
     findings: list[Finding] = []
     rows = [row for row in rows if row["status"] != "missing"]
     present = [row for row in rows if row["status"] == "present"]
@@ -333,19 +348,23 @@ class ProveRoles(ReadAction):
     """Compare the target's role assignments with the inventory."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """List the assignments and compare scope, role and principal."""
+        """List the assignments, and compare scope, role and principal. Differences only warn.
+
+        Assignments on single keys are compared for a limited number of keys, and not at all if the
+        HSM refuses to list them. An extra role of an unknown principal also becomes a manual task.
+        """
         inventory = inventory_of(ctx)
-        data = ctx.cloud.hsm(str(ctx.values["uri"]))
+        data_plane = ctx.cloud.hsm(str(ctx.values["uri"]))
         keys = _keys_to_compare(ctx, inventory)
         why_skipped = "it takes a request for each key"
         try:
-            assignments = await data.role_assignments(*keys)
+            assignments = await data_plane.role_assignments(*keys)
         except AzureError as error:
             if error.transient or not keys:
                 raise
             keys = []
             why_skipped = error.message
-            assignments = await data.role_assignments()
+            assignments = await data_plane.role_assignments()
         scopes = {"/", _ALL_KEYS, *(f"{_ALL_KEYS}/{key}".lower() for key in keys)}
         recorded = _index_roles(inventory["roles"])
         expected = {role_id: role for role_id, role in recorded.items() if role_id[0] in scopes}
@@ -401,7 +420,10 @@ class ProveRoles(ReadAction):
 
 
 async def _find_owners(ctx: StepContext, inventory: Inventory) -> dict[str, str]:
-    """Return a description of each identity of the HSM's consumers, by its lower-case id."""
+    """Return lower-case principal id -> a text that names the consumer with that identity.
+
+    It searches for the consumers of the HSM in the parameter `used_hsm`, and is empty without one.
+    """
     hsm = ctx.values.get("used_hsm")
     if not hsm:
         return {}
@@ -428,7 +450,11 @@ async def _find_owners(ctx: StepContext, inventory: Inventory) -> dict[str, str]
 def _unknown_role_tasks(
     ctx: StepContext, roles: Sequence[list[str]], owners: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield a manual task for each unknown role, unless a consumer needs it to use its key."""
+    """Yield a manual task for each [scope, role, principal] that the inventory doesn't have.
+
+    If the principal is a consumer's identity (in `owners`), the task doesn't advise removing the
+    role, and there is no task for the role Crypto Service Encryption User.
+    """
     for scope, role, principal in roles:
         owner = owners.get(principal.lower())
         task = (
@@ -490,15 +516,16 @@ async def observe_unknown_roles(ctx: StepContext) -> dict[str, Any]:
     on single keys are read only for the instances' keys, because a gate is checked more than once.
     """
     facts: dict[str, Any] = {"hsm": ctx.target.name, "roles": [], "unread": ""}
+    # `own_target` says that the parent run has created the target.
     if not ctx.inputs.get("own_target"):
         return facts
     inventory = inventory_if_any(ctx)
     if not inventory:
         return {**facts, "no_inventory": True}
-    data = ctx.cloud.hsm(ctx.target.uri)
+    data_plane = ctx.cloud.hsm(ctx.target.uri)
     keys = _keys_in_use(ctx, inventory)
     try:
-        assignments = await data.role_assignments(*sorted(keys))
+        assignments = await data_plane.role_assignments(*sorted(keys))
     except AzureError as error:
         if ctx.step and error.transient:
             raise  # a run tries again; a plan reports that the roles are unread
@@ -512,7 +539,7 @@ async def observe_unknown_roles(ctx: StepContext) -> dict[str, Any]:
 
 
 def _roles_of_unknown_principals(ctx: StepContext, roles: Sequence[list[str]]) -> list[list[str]]:
-    """Return `roles` without those of the operator and the instances, and without auditors.
+    """Filter [scope, role, principal] rows: drop the operator, planned instances and auditors.
 
     Managed HSM Crypto Auditor lists keys, and can neither use them nor grant roles.
     """

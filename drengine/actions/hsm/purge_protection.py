@@ -30,6 +30,7 @@ class ProtectHsm(UpdateTarget):
     meant = (PURGE_PROTECTION,)
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Check whether the target has purge protection; refuse one that isn't this run's."""
         hsm = await our_target(ctx)
         if hsm.provisioning_state.lower() == "updating":
             return Busy("the HSM is being updated")
@@ -38,11 +39,18 @@ class ProtectHsm(UpdateTarget):
         return Absent(f"{hsm.name} has no purge protection")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PATCH the resource.
+
+        Raises:
+            GuardError: the target doesn't exist, or is not this run's.
+            HandedOver: another host has continued this run.
+        """
         hsm = await our_target(ctx)
         patch = {"properties": {"enablePurgeProtection": True}}
         return await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Wait until this run's HSM shows purge protection; warn if other settings changed, too."""
         hsm = await our_target(ctx)
         if hsm.purge_protection:
             finding = ok("purge-protection", f"{hsm.name} has purge protection")

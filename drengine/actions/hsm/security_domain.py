@@ -62,7 +62,11 @@ _ENDPOINT_POLL_SECONDS: Final = 60.0
 
 
 def _is_private_target(ctx: StepContext, hsm: HsmResource) -> bool:
-    """Whether the target is private, as planned or because of a policy with the effect Modify."""
+    """Whether the target is private, as planned or because of a policy with the effect Modify.
+
+    It is if the inputs forbid public access, or if its firewall denies by default and either is the
+    source's or has no IP rules.
+    """
     if is_private(ctx):
         return True
     if str(hsm.network.get("defaultAction")).lower() != "deny":
@@ -74,7 +78,8 @@ def _is_private_target(ctx: StepContext, hsm: HsmResource) -> bool:
 async def _wait_for_endpoint(ctx: StepContext, error: AzureError, hsm: HsmResource) -> None:
     """Make `error` transient, so that the run waits until this machine can reach a private HSM.
 
-    The error's hint is set to say what is missing, and how to create it.
+    This only changes `error`: once the caller raises it, the engine retries for up to 24 hours. Its
+    hint is set to say which private endpoints are missing, and how to create them.
     """
     changes = await endpoint_changes(ctx)
     missing = [
@@ -121,6 +126,13 @@ class ExchangeKey(Action):
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Read the exchange key, store its certificate, and output its thumbprint.
+
+        Raises:
+            GuardError: the target doesn't exist, is not this run's, or is active already.
+            HandedOver: another host has continued this run.
+            AzureError: transient if this machine can't reach a private target yet.
+        """
         hsm = await our_target(ctx)
         if hsm.activation_status == "Active":
             raise GuardError(
@@ -175,9 +187,14 @@ class UploadDomain(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Check the activation, the pending upload, and whether the blob still matches the key."""
+        """Check the activation, the pending upload, and whether the blob still matches the key.
+
+        An HSM that is active although this step has sent nothing is `Undecidable`. If the HSM shows
+        another exchange key than the blob's, the result is `Stale`. A target that is missing or
+        isn't this run's is refused.
+        """
         hsm = await our_target(ctx)
-        data = ctx.cloud.hsm(hsm.uri)
+        data_plane = ctx.cloud.hsm(hsm.uri)
         if hsm.activation_status == "Active":
             if ctx.sends == 0:
                 return Undecidable(
@@ -190,7 +207,7 @@ class UploadDomain(Action):
                     ),
                 )
             return Present({}, "the HSM is active and this run sent the domain")
-        pending = await data.upload_status() if ctx.sends else None
+        pending = await data_plane.upload_status() if ctx.sends else None
         if pending is not None and pending.state is OperationState.RUNNING:
             return InProgress(_upload_operation(hsm.uri), pending.detail)
         if pending is not None and pending.state is OperationState.SUCCEEDED:
@@ -200,7 +217,7 @@ class UploadDomain(Action):
             return Absent(
                 f"not active, no upload pending; the key {recorded_key} is not read again"
             )
-        key = await data.transfer_key()
+        key = await data_plane.transfer_key()
         if key.x5t_256 != ctx.values["exchange"]:
             return Stale(
                 f"the HSM now shows exchange key {key.x5t_256}; the blob was made for"
@@ -209,6 +226,13 @@ class UploadDomain(Action):
         return Absent("not active, no upload pending, the exchange key is the blob's")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Check the delivered restore blob again, and upload it.
+
+        Raises:
+            GuardError: the target doesn't exist or is not this run's; or the blob is invalid, or
+                was made for another exchange key.
+            HandedOver: another host has continued this run.
+        """
         hsm = await our_target(ctx)
         blob = ctx.objects.get_object(str(ctx.values["blob"]))
         for finding in check_restore_blob(blob, {"exchange": ctx.values["exchange"]}):
@@ -222,6 +246,7 @@ class UploadDomain(Action):
         return status or OperationStatus(OperationState.LOST)
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Wait until the target is active; refuse one that is missing or isn't this run's."""
         hsm = await our_target(ctx)
         if hsm.activation_status == "Active":
             return Verified((ok("hsm-active", f"{hsm.name} is active"),))
@@ -235,7 +260,10 @@ class UploadDomain(Action):
 
 
 def unstable_key(ctx: StepContext) -> str | None:
-    """Return the recorded exchange key if reading it again would replace it, else None."""
+    """Return the thumbprint of the run's exchange key if the HSM changes that key at each read.
+
+    The caller must then not read it again. The result is None if the key is stable, or wasn't read.
+    """
     for outputs in ctx.outputs.values():
         if outputs.get("stable") is False and "x5t_256" in outputs:
             return str(outputs["x5t_256"])
@@ -243,12 +271,16 @@ def unstable_key(ctx: StepContext) -> str | None:
 
 
 def _upload_operation(uri: str) -> Operation:
+    """Return the operation that polls an HSM's pending security domain upload."""
     url = f"{uri.rstrip('/')}/securitydomain/upload/pending"
     return Operation(OperationKind.SD_UPLOAD, url, resource=uri)
 
 
 def check_restore_blob(data: bytes, expects: JsonObject) -> Findings:
-    """Return whether delivered bytes are a restore blob for the expected exchange key."""
+    """Return one finding, which blocks unless `data` is a restore blob for the expected key.
+
+    `expects["exchange"]` is the thumbprint of the target's exchange key.
+    """
     try:
         blob = inspect_restore_blob(data)
     except DrError as error:
@@ -328,13 +360,22 @@ class DownloadDomain(Action):
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """POST the certificates, and store the response before anything else is done with it."""
+        """POST the certificates, and store the response before anything else is done with it.
+
+        The operation's `job` is the SHA-256 of the stored domain. A target that isn't active is
+        refused, and so are unsuitable certificates or an impossible quorum.
+        """
         hsm = await self._hsm(ctx)
         certificates, required = _custodians_and_quorum(ctx)
         domain, operation = await ctx.cloud.hsm(hsm.uri).start_download(certificates, required)
         return replace(operation, job=ctx.objects.put_object(domain))
 
     async def _hsm(self, ctx: StepContext) -> HsmResource:
+        """Return the target HSM.
+
+        Raises:
+            GuardError: it doesn't exist, or is not active.
+        """
         hsm = await target_hsm(ctx)
         if hsm is None or hsm.activation_status != "Active":
             raise GuardError(
@@ -373,7 +414,12 @@ class DownloadDomain(Action):
 
 
 def _custodians_and_quorum(ctx: StepContext) -> tuple[list[bytes], int]:
-    """Return the step's custodian certificates, after checking them, and the quorum."""
+    """Return the step's custodian certificates as DER, and how many custodians are required.
+
+    Raises:
+        QuorumError: there are too few or too many, one appears twice, or the quorum is impossible.
+        InputFileError: a certificate is unreadable or unsuitable.
+    """
     bundle = ctx.objects.get_object(str(ctx.values["custodians"]))
     required = int(str(ctx.values["required"]))
     new_domain = _new_domain_module()
@@ -455,6 +501,9 @@ def check_attestation(data: bytes, expects: JsonObject, run_class: RunClass) -> 
 
     The signature must verify under the key that the attestation itself names. The transcript later
     proves that this is the enrolled key, because its request names that key too.
+
+    The result blocks if the attestation is damaged or unsigned, or is for another exchange key or
+    run class.
     """
     from drengine.ceremony.documents.contribution import check_signature, parse_attestation  # noqa: PLC0415 - as below
 
@@ -485,7 +534,12 @@ def check_attestation(data: bytes, expects: JsonObject, run_class: RunClass) -> 
 
 
 def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> AttachmentResult:
-    """Return what a ceremony's transcript proves, and whether it is for this delivery."""
+    """Return what a ceremony's transcript proves, and whether it is for this delivery.
+
+    The result blocks if the transcript doesn't verify, or is for another run class, exchange key,
+    security domain or target. It warns of a ceremony without a blob, keys that were combined on one
+    machine, unsigned parts and deviations.
+    """
     from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - loads cryptography
 
     try:
@@ -526,7 +580,11 @@ def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> A
 
 
 def _participants(proven: VerifiedTranscript) -> dict[str, Any]:
-    """Return who took part in a ceremony, and whether each custodian used a separate machine."""
+    """Return who took part in a ceremony, and whether each custodian used a separate machine.
+
+    `apart` is true if no custodian shared a machine with another one or with the combiner. It is
+    false, and the only entry, if the transcript has no request.
+    """
     request = proven.request
     if request is None:
         return {"apart": False}
@@ -561,7 +619,11 @@ _MISMATCH_TEXTS: Final[Mapping[str, tuple[str, str]]] = {
 def _find_mismatch(
     ceremony_class: str, made_for: Mapping[str, str], expects: JsonObject, run_class: RunClass
 ) -> Finding | None:
-    """Return a blocking finding if a ceremony was not held for this run; else None."""
+    """Return a blocking finding if a ceremony was not held for this run; else None.
+
+    Its class must be the run's. `made_for` has what it is bound to: the exchange key, which must
+    always match `expects`, and the domain and the target, which must match if `expects` names them.
+    """
     if ceremony_class != str(run_class):
         return block(
             _RULE,

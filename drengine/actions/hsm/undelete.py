@@ -45,7 +45,10 @@ _REBUILD_ADVICE: Final = (
 
 
 async def _find_target(ctx: StepContext) -> HsmTrace:
-    """Find the target HSM, also by the id and region that the plan saw it soft-deleted with."""
+    """Return whether the target HSM exists, is soft-deleted or is gone, or why that is unknown.
+
+    If no list shows it, it is looked up by the id and region that the plan has recorded.
+    """
     planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
     resource_id, region = str(planned.get("hsm_id") or ""), str(planned.get("location") or "")
     return await find_hsm(ctx, ctx.target.name, resource_id, region)
@@ -90,7 +93,10 @@ async def discover_deleted(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _who_deleted(ctx: StepContext, deleted: DeletedHsm) -> tuple[str, str]:
-    """Return who deleted the HSM, and why that is unknown. An unreadable log blocks nothing."""
+    """Return who deleted the HSM according to the activity log, and the error of reading that log.
+
+    The error is empty if the log was read. The name is empty if it wasn't, or doesn't show it.
+    """
     since = (instant_ms(deleted.deletion_date) or ctx.now_ms) - HOUR_MS
     try:
         return await ctx.cloud.subscription.who_deleted(deleted.hsm_id, utc_text(since)), ""
@@ -139,6 +145,11 @@ class RecoverDeleted(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Report `Present` if the HSM is ready again, and `Absent` while it is soft-deleted.
+
+        If Azure shows it as neither existing nor deleted, the step waits after its own request.
+        Without one, the result is `Undecidable`.
+        """
         trace = await _find_target(ctx)
         live, deleted = trace.live, trace.deleted
         if live is not None and live.provisioning_state.lower() in READY_STATES:
@@ -198,7 +209,11 @@ class RecoverDeleted(Action):
 
 
 async def _check_response(ctx: StepContext, hsm: HsmResource) -> Finding:
-    """Report whether the HSM's data plane responds. A refusal counts as a response."""
+    """Report whether the HSM's data plane responds. A refusal counts as a response.
+
+    No response blocks, or only warns if the HSM has no public access. An HSM that has none of its
+    planned private endpoints yet isn't asked, and passes.
+    """
     if planned_endpoints(ctx).endpoints and not hsm.private_endpoints:
         # Its name may still resolve to a disconnected endpoint.
         return ok("recovered", f"Azure lists {hsm.name} again; it has no private endpoint yet")

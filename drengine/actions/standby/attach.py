@@ -45,6 +45,9 @@ _PLAN_AGAIN: Final = "Find out who changed its tags, then plan again."
 async def observe_old_standby(ctx: StepContext) -> dict[str, Any]:
     """Read the standby's consumers, and compare its key versions with the production HSM's.
 
+    `serving` is the production HSM. `gaps` are the scopes that may hide a consumer. `common` counts
+    the versions that both have, and `lacks` those that only the production HSM has.
+
     Raises:
         AzureError: one of the two HSMs can't be read.
     """
@@ -88,12 +91,13 @@ async def _unchecked_scopes(ctx: StepContext, users: KeyUsers) -> tuple[str, ...
 
 
 def _attached_tags(ctx: StepContext) -> dict[str, str]:
+    """Return the tags that make the target a ready standby of the production HSM."""
     # The tag with the time of the last refresh stays as it is until the next refresh.
     return {OF_TAG: ctx.source.name, STATE_TAG: StandbyState.READY.value}
 
 
 def is_attached(hsm: HsmResource, serving: str) -> bool:
-    """Whether an HSM is tagged as a ready standby of `serving`, so that it may be refreshed."""
+    """Whether an HSM's tags say that it is a ready standby of the production HSM `serving`."""
     standby = standby_of(hsm)
     if standby is None:
         return False
@@ -101,7 +105,10 @@ def is_attached(hsm: HsmResource, serving: str) -> bool:
 
 
 def _change_since_plan(ctx: StepContext, hsm: HsmResource | None) -> str:
-    """Return how the standby differs from the plan, as it does in a takeover; empty if not."""
+    """Return why the standby is no longer as the plan saw it; empty if it is.
+
+    It may be gone, or its tags may name another source or state, as they do after a takeover.
+    """
     if hsm is None:
         return f"{ctx.target.name} does not exist"
     standby = standby_of(hsm)
@@ -118,6 +125,7 @@ class AttachStandby(UpdateTarget):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Check the standby's tags; `Undecidable` if it is gone or has changed since the plan."""
         hsm = await target_hsm(ctx)
         if hsm is not None and is_attached(hsm, ctx.source.name):
             return Present({}, f"{hsm.name} is the standby of {ctx.source.name}", by_anyone=True)

@@ -35,7 +35,7 @@ async def observe_catch_up(ctx: StepContext) -> dict[str, Any]:
     older than the inventory and not in it.
     """
     hsm = await target_hsm(ctx)
-    taken_ms = folder_time_ms(ctx.plan["backup"]["folder"]) or 0
+    backup_ms = folder_time_ms(ctx.plan["backup"]["folder"]) or 0
     standby = (standby_of(hsm) if hsm else None) or Standby("", "", "")
     facts = {
         "standby": ctx.target.name,
@@ -44,7 +44,7 @@ async def observe_catch_up(ctx: StepContext) -> dict[str, Any]:
         "standby_of": standby.source,
         "state": standby.state,
         "refreshed_at": standby.refreshed_at,
-        "backup_at": utc_seconds(taken_ms),
+        "backup_at": utc_seconds(backup_ms),
     }
     if standby.source.lower() != ctx.source.name.lower():
         return facts
@@ -53,7 +53,7 @@ async def observe_catch_up(ctx: StepContext) -> dict[str, Any]:
     inventory = inventory_if_any(ctx)
     recorded = {(key["name"], key["version"]) for key in inventory.get("keys") or ()}
     inventory_ms = instant_ms(inventory.get("taken_at")) or 0
-    younger = [version_id for version_id in standby_keys if created_ms[version_id] > taken_ms]
+    younger = [version_id for version_id in standby_keys if created_ms[version_id] > backup_ms]
     unrecorded = standby_keys.keys() - recorded
     deleted = [version_id for version_id in unrecorded if created_ms[version_id] < inventory_ms]
     return {
@@ -93,7 +93,11 @@ def catch_up_findings(
 ) -> Iterator[Finding]:
     """Report whether the standby still has the key versions in use after a catch-up restore.
 
+    It blocks if the standby has no key, or has lost a version that consumers use. It warns if other
+    versions are missing, or there are fewer than before.
+
     Parameters:
+        standby_keys: the standby's versions after the restore.
         lacking: the inventory's versions that are older than the backup and not on the standby.
     """
     name = ctx.target.name

@@ -63,7 +63,10 @@ class _OldStandby:
 
 
 def _as_refresh(ctx: StepContext, hsm: HsmResource) -> StepContext:
-    """Return the context of a refresh from the production HSM into `hsm`."""
+    """Return a context whose source is the production HSM and whose target is `hsm`.
+
+    The functions for a standby's refresh expect the HSMs in these roles.
+    """
     names = {"source_hsm": ctx.target.name, "target_hsm": hsm.name}
     return replace(ctx, inputs={**ctx.inputs, **names, "resource_group": hsm.resource_group})
 
@@ -88,7 +91,8 @@ async def _list_hsms(ctx: StepContext) -> Sequence[HsmResource]:
 def _predecessors(ctx: StepContext, hsms: Sequence[HsmResource]) -> set[str]:
     """Return the lower-case names of the HSMs that had the keys before the production HSM.
 
-    An HSM that only the lineage names is left out if it still exists: it may need its standby.
+    These are the HSMs that the recoveries replaced, and the older ones that the inventory names. An
+    older one is left out if it is still among `hsms`: it may need its standby.
     """
     named_only = lineage_of(inventory_if_any(ctx)).names(ctx.source.name)
     gone = {name for name in named_only if find_named(hsms, name) is None}
@@ -113,7 +117,11 @@ def _related_standbys(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[Hsm
 
 
 def _may_be_taking_over(ctx: StepContext, hsm: HsmResource, tags: Standby) -> bool:
-    """Whether a takeover from the production HSM may have marked it, and switched nothing yet."""
+    """Whether a standby's tags suggest that it is taking over from the production HSM.
+
+    They do if they name that HSM as its source, with another state than ready. The exception is a
+    failback whose inventory of this standby already has the same tags: that takeover is over.
+    """
     if tags.state == StandbyState.READY:
         return False
     if tags.source.lower() != ctx.target.name.lower():
@@ -127,9 +135,13 @@ def _may_be_taking_over(ctx: StepContext, hsm: HsmResource, tags: Standby) -> bo
 
 
 async def _why_source_may_need(ctx: StepContext, hsm: HsmResource, tags: Standby) -> str:
-    """Return why a standby may still protect a predecessor that no list shows; empty if not."""
-    replaced = {lost.name.lower() for lost in (*lost_hsms(ctx), ctx.target)}
-    if not tags.source or {tags.source.lower(), hsm.name.lower()} & replaced:
+    """Return why a standby may still be needed by the older HSM that its tags name; empty if not.
+
+    It is needed if that HSM exists, or may exist. This isn't checked if either of the two is the
+    production HSM, or one that a recovery has replaced.
+    """
+    lost_or_production = {lost.name.lower() for lost in (*lost_hsms(ctx), ctx.target)}
+    if not tags.source or {tags.source.lower(), hsm.name.lower()} & lost_or_production:
         return ""
     trace = await find_hsm(ctx, tags.source)
     if trace.live:
@@ -142,8 +154,14 @@ async def _why_source_may_need(ctx: StepContext, hsm: HsmResource, tags: Standby
 async def _assess_standby(
     ctx: StepContext, listed: HsmResource, production: HsmResource
 ) -> _OldStandby:
+    """Decide whether this run can attach and refresh a standby, or what must be done first.
+
+    It needs nothing if it is attached and has the current keys. It is a manual task if another HSM
+    may need it, it is in use, its keys don't allow a refresh, a takeover may have begun, or the
+    backup container or its identity is missing. A task without commands means that it can't be
+    attached at all.
+    """
     # The list of all HSMs may show earlier tags.
-    """Decide whether this run can attach and refresh a standby, or what must be done first."""
     hsm = await ctx.cloud.hsms.get(listed.resource_group, listed.name) or listed
     tags = standby_of(hsm) or Standby("", "", "")
     refresh_ctx = _as_refresh(ctx, hsm)
@@ -160,8 +178,8 @@ async def _assess_standby(
         why = "a takeover has marked it; make sure that it was cancelled, then mark it as ready"
         return _OldStandby(hsm, Next.PEOPLE, why, (ready, _follow_up_command(ctx)))
     # A standby that was attached by a run whose refresh failed has keys from before the recovery.
-    has_served = hsm.name.lower() == ctx.source.name.lower()
-    since = inventory_if_any(ctx).get("taken_at") if has_served else production.created_at
+    was_production = hsm.name.lower() == ctx.source.name.lower()
+    since = inventory_if_any(ctx).get("taken_at") if was_production else production.created_at
     is_current = (instant_ms(tags.refreshed_at) or 0) + 1000 > (instant_ms(since) or 0)
     if is_attached(hsm, production.name) and is_current and not comparison["lacks"]:
         return _OldStandby(hsm, Next.NOTHING)
@@ -208,6 +226,7 @@ async def _assess_standbys(ctx: StepContext, hsms: Sequence[HsmResource]) -> lis
 
 
 def _follow_up_command(ctx: StepContext) -> str:
+    """Return the command for another follow-up run of the same recovery."""
     return protect_command(ctx.plan["recovery"]["run"], ctx.run_class)
 
 
@@ -217,16 +236,17 @@ def _plan_command(ctx: StepContext, runbook: str, inputs: Mapping[str, object]) 
         "container_url": ctx.inputs.get("container_url") or "URL",
         "storage_identity": ctx.inputs.get("storage_identity"),
     }
-    words: list[str] = []
+    arguments: list[str] = []
     for name, input_value in {**inputs, **storage}.items():
         if input_value:
-            words += ["--input", f"{name}={input_value}"]
+            arguments += ["--input", f"{name}={input_value}"]
     return command(
-        "drengine plan {} --class {} {} --out standby.json", runbook, ctx.run_class, words
+        "drengine plan {} --class {} {} --out standby.json", runbook, ctx.run_class, arguments
     )
 
 
 def _refresh_command(ctx: StepContext) -> str:
+    """Return the command that plans a refresh. `ctx` must have the standby as its target."""
     names = {"source_hsm": ctx.source.name, "standby_hsm": ctx.target.name}
     return _plan_command(
         ctx, "mhsm-standby-refresh", {**names, "resource_group": ctx.inputs["resource_group"]}
@@ -236,7 +256,11 @@ def _refresh_command(ctx: StepContext) -> str:
 def _former_standbys(
     ctx: StepContext, hsms: Sequence[HsmResource]
 ) -> Iterator[tuple[str, str, str, str]]:
-    """Yield (name, resource group, region, fate) of each HSM that is no longer a standby."""
+    """Yield (name, resource group, region, fate) of each HSM that is no longer a standby.
+
+    The fate is a clause for a message: it is in production now, has other tags, or is gone.
+    Resource group (an id) and region are where its replacement belongs; they are empty if unknown.
+    """
     recorded = _inventory_standbys(ctx)
     lost_name = ctx.source.name.lower()
     production = find_named(hsms, ctx.target.name)
@@ -266,7 +290,12 @@ def _former_standbys(
 def _build_commands(
     ctx: StepContext, hsms: Sequence[HsmResource], group: str, region: str
 ) -> list[str]:
-    """Return the commands that plan a new standby in an earlier one's resource group and region."""
+    """Return the commands that plan a new standby in an earlier one's resource group and region.
+
+    `group` is the id of that resource group. If it is empty or the production HSM's own, a new
+    group is used. A lost region becomes a placeholder. Without a kit, the commands take an
+    inventory first.
+    """
     name = ctx.target.name
     production = find_named(hsms, name)
     production_region = region_key(production.location) if production else ""
@@ -305,6 +334,7 @@ def _build_commands(
 
 
 def _change_title(ctx: StepContext, standby: _OldStandby) -> str:
+    """Return the title of a standby's change; if the run attaches it, also what that involves."""
     title = f"the standby {standby.hsm.name}"
     if standby.next is not Next.PUT:
         return title
@@ -318,7 +348,11 @@ def _change_title(ctx: StepContext, standby: _OldStandby) -> str:
 
 
 async def standby_changes(ctx: StepContext) -> list[Change]:
-    """Return a change for each standby that the estate had, unless a new one has replaced it."""
+    """Return a change for each standby that the estate had, unless a new one has replaced it.
+
+    A standby that is attached and current needs nothing, and one that this run can attach needs a
+    PUT. The others are manual tasks, as are those that are gone or no longer a standby.
+    """
     hsms = await _list_hsms(ctx)
     standbys = await _assess_standbys(ctx, hsms)
     changes: list[Change] = []
@@ -377,7 +411,11 @@ async def discover_old_standby(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _left_over_task(ctx: StepContext, hsm: HsmResource) -> str:
-    """Return the manual task for a left-over HSM. It never advises deleting one that is needed."""
+    """Return the manual task for an HSM that is no longer needed as production HSM or standby.
+
+    The task forbids deleting it if it has a consumer, has a key version that the production HSM
+    lacks, or shares none with it. Otherwise it says what to check first, and has the command.
+    """
     cost = f"It costs about {MONTHLY_COST} a month until it is purged"
     conditions = ["no database backup needs its keys"]
     try:
@@ -398,6 +436,7 @@ class NameLeftOver(ReadAction):
     """List the old HSM and the old standbys that still exist, and protect nothing any more."""
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Output a task for each replaced HSM, and each standby that can't be attached any more."""
         hsms = await _list_hsms(ctx)
         # A standby that can be attached, once people have removed an obstacle, is still needed.
         left_over = [

@@ -84,7 +84,7 @@ async def discover_standby(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _refuse_if_it_may_exist(ctx: StepContext, name: str) -> None:
-    """Keep people from a rebuild while an unlisted standby may still exist.
+    """Raise if a standby that no list shows may still exist, so that people don't rebuild instead.
 
     Raises:
         InputError: the standby is soft-deleted, or it can't be read.
@@ -104,14 +104,21 @@ async def _refuse_if_it_may_exist(ctx: StepContext, name: str) -> None:
 def _may_use_as_standby(
     ctx: StepContext, standby: Standby, source: str, *, is_takeover: bool
 ) -> bool:
-    """Whether the run may use an HSM with these tags as the standby of `source`."""
+    """Whether the run may use an HSM with these tags as the standby of `source`.
+
+    It may if the tags name `source`. A takeover may also use a ready standby of an HSM that
+    `source` has replaced.
+    """
     if standby.source.lower() == source.lower():
         return True
     return is_takeover and _is_inherited(ctx, standby, source)
 
 
 def _is_inherited(ctx: StepContext, standby: Standby, source: str) -> bool:
-    """Whether the tags are those of an unused standby of a predecessor that the inventory has."""
+    """Whether these are the tags of a ready standby of an HSM that `source` has replaced.
+
+    The inventory says which HSMs those are.
+    """
     if standby.state != StandbyState.READY or standby.source.lower() == source.lower():
         return False
     return standby.source.lower() in lineage_of(inventory_if_any(ctx)).names(source)
@@ -123,6 +130,7 @@ def is_catch_up(ctx: StepContext) -> bool:
 
 
 def _no_standby_hint(ctx: StepContext, source: str, hsms: Sequence[HsmResource]) -> str:
+    """Return the hint for an HSM that has no standby: how to recover without one, or build one."""
     is_id = str(ctx.inputs.get("resource_group")).startswith("/")
     hint = "" if is_id else _OTHER_SUBSCRIPTION_HINT
     recover = command("drengine recover --hsm {}", source)
@@ -139,7 +147,11 @@ _OTHER_SUBSCRIPTION_HINT: Final = (
 
 
 async def observe_standby(ctx: StepContext) -> dict[str, Any]:
-    """Read the standby that is to take over, and the inventory's keys that are newer than it."""
+    """Read the standby that is to take over: its tags, region, activation and purge protection.
+
+    `younger_keys` are the inventory's key versions that were created after the standby's last
+    refresh, as [name, version].
+    """
     hsm = await target_hsm(ctx)
     facts: dict[str, Any] = {
         "name": ctx.target.name,
@@ -177,7 +189,11 @@ async def observe_standby_answer(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_place(ctx: StepContext) -> dict[str, Any]:
-    """Read the regions of the HSM and its new standby, and which consumers can't use it there."""
+    """Read the regions of the HSM and of its planned standby, and search for its consumers.
+
+    `left_behind` names those that need an HSM in their own region, and so can't use the standby.
+    `unread` are the scopes that could not be searched.
+    """
     location = region_key(str(ctx.inputs["location"]))
     users = await find_users(ctx.cloud, ctx.where, ctx.source.name, inventory=inventory_if_any(ctx))
     return {
@@ -207,7 +223,11 @@ def _tags_to_set(ctx: StepContext, hsm: HsmResource) -> Standby:
 
 
 def _why_not_mark(ctx: StepContext, hsm: HsmResource) -> str:
-    """Return why an HSM may not be marked; empty if it may."""
+    """Return why the step must not set an HSM's standby tags; empty if it may.
+
+    It must not if the HSM is another HSM's standby, or has taken over and the step would set it
+    back to ready. An HSM without standby tags may always be tagged.
+    """
     current = standby_of(hsm)
     is_takeover = ctx.values["state"] == StandbyState.TAKEN_OVER
     if current is None:
@@ -234,12 +254,19 @@ _PATIENCE_MS: Final = 10 * 60_000
 
 
 def _is_in_incident(ctx: StepContext) -> bool:
-    """Whether databases may be waiting for their key, so that the run can do without the mark."""
+    """Whether this is a takeover or a catch-up, in which databases may be waiting for their key.
+
+    The run then continues even if the standby's tags can't be written.
+    """
     return ctx.values["state"] == StandbyState.TAKEN_OVER or is_catch_up(ctx)
 
 
 def _may_wait(ctx: StepContext) -> bool:
-    """Whether the step may wait for Azure, and repeat its request."""
+    """Whether the step may wait for Azure, and repeat its request.
+
+    Outside an incident, it always may. In an incident, only the step with `attempt: last` may, for
+    ten minutes.
+    """
     if not _is_in_incident(ctx):
         return True
     return ctx.values.get("attempt") == _LAST and ctx.now_ms - _began_ms(ctx) < _PATIENCE_MS
@@ -262,6 +289,11 @@ class MarkStandby(UpdateTarget):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Check whether the HSM has the tags; `Undecidable` if it is gone or must not get them.
+
+        If the step may not wait, `Present` also covers an HSM without the tags: one that isn't
+        ready, or didn't get them from an earlier request. The output `_UNMARKED` then says why.
+        """
         hsm = await target_hsm(ctx)
         if hsm is None:
             return Undecidable(f"{ctx.target.name} does not exist", _MARK_ADVICE)
@@ -306,33 +338,39 @@ class MarkStandby(UpdateTarget):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Wait until the HSM shows the tags.
+
+        If the step may not wait, it passes without them: with a warning, unless Azure is still
+        applying the update.
+        """
         hsm = await target_hsm(ctx)
         state = ctx.values["state"]
         text = f"{ctx.target.name} is not marked as {state} yet"
         if hsm is None:
             return Verified((block(_RULE, text),))
-        why = ctx.outputs[ctx.step].get(_UNMARKED)
+        why_unmarked = ctx.outputs[ctx.step].get(_UNMARKED)
         if standby_of(hsm) == _tags_to_set(ctx, hsm):
             verified = Verified((ok(_RULE, f"{hsm.name} is marked as {state}"),))
-        elif not why and _may_wait(ctx):
+        elif not why_unmarked and _may_wait(ctx):
             return Verified((block(_RULE, text),))
-        elif not why and hsm.provisioning_state.lower() == "updating":
+        elif not why_unmarked and hsm.provisioning_state.lower() == "updating":
             # Azure took the request, and databases wait for the switch that comes next.
             verified = Verified((ok(_RULE, f"Azure is marking {hsm.name} as {state}"),))
         else:
             verified = self._report_unmarked(
-                ctx, f"{text}: {why or 'Azure does not show the new tags'}"
+                ctx, f"{text}: {why_unmarked or 'Azure does not show the new tags'}"
             )
         return self.report_side_effects(ctx, hsm, verified)
 
     def _report_unmarked(self, ctx: StepContext, text: str) -> Verified:
+        """Warn that the tags are not set. Add a manual task, unless a later step tries again."""
         if ctx.values.get("attempt") == _FIRST:
             return Verified((warn(_RULE, text, "A later step tries again."),))
         task = f"HSM administrator: set the tags of the standby: {self.manual(ctx)}"
         return Verified((warn(_RULE, text, "Set its tags manually."),), {WORK_LEFT: [task]})
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep the mark: consumers may use the standby."""
+        """Keep the tags in a rollback: after a takeover, consumers may use the standby."""
         if ctx.values["state"] != StandbyState.TAKEN_OVER:
             return Kept("the tags do no harm")
         ready = tag_command(ctx, {STATE_TAG: StandbyState.READY})

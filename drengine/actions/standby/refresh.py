@@ -87,7 +87,9 @@ _ADMINISTRATOR_ROLES: Final = (ADMINISTRATOR, CRYPTO_OFFICER, POLICY_ADMINISTRAT
 async def observe_refresh(ctx: StepContext) -> dict[str, Any]:
     """Read the reasons not to refresh: the standby is in use, or the production HSM has an outage.
 
-    The standby is read by itself, because the list of all HSMs may show outdated tags.
+    `answers` and `why` say whether the production HSM responds, and `outages` are those in about
+    the last hour. If either HSM isn't found, `answers` is false and nothing more is read. The
+    standby is read by itself, because the list of all HSMs may show outdated tags.
     """
     hsms, hsm = await gather(ctx.cloud.hsms.all(), target_hsm(ctx))
     listed = find_named(hsms, ctx.target.name)
@@ -160,7 +162,9 @@ async def standby_users(ctx: StepContext) -> KeyUsers:
 async def observe_refresh_changes(ctx: StepContext) -> dict[str, Any]:
     """Read what the production HSM lost since the last refresh, and who became an administrator.
 
-    The standby still shows the state of the production HSM at that time.
+    The standby still shows the state of the production HSM at that time. `vanished` are the key
+    versions that only the standby has, and `weakened` describes those that can do less now. If an
+    HSM can't be read, `unread` says why, and these entries and `administrators` are absent.
     """
     difference, users = await gather(observe_key_difference(ctx), observe_standby_users(ctx))
     facts = {name: difference[name] for name in ("source", "target", "unread")}
@@ -183,7 +187,10 @@ async def observe_refresh_changes(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _weakened_versions(ctx: StepContext) -> list[str]:
-    """Describe the key versions that can do less on the production HSM than on the standby."""
+    """Describe the key versions that can do less on the production HSM than on the standby.
+
+    Such a version was disabled, expires soon, isn't valid yet, or allows fewer operations.
+    """
     source, target = ctx.cloud.hsm(ctx.source.uri), ctx.cloud.hsm(ctx.target.uri)
     source_keys, standby_keys = await gather(key_versions(source), key_versions(target))
     hsm = await target_hsm(ctx)
@@ -211,7 +218,11 @@ async def _weakened_versions(ctx: StepContext) -> list[str]:
 def _describe_losses(
     current: KeyVersion, earlier: KeyVersion, lost_operations: set[str], now_ms: int
 ) -> Iterator[str]:
-    """Yield what a key version has lost since the last refresh."""
+    """Yield a phrase for each way in which a key version can do less than at the last refresh.
+
+    `current` is the version on the production HSM, and `earlier` the same one on the standby. A
+    changed expiry counts only if it is at most 24 hours away.
+    """
     if earlier.enabled and not current.enabled:
         yield "is disabled"
     if current.exp and current.exp != earlier.exp and 1000 * current.exp <= now_ms + _SOON_MS:
@@ -236,7 +247,10 @@ async def _read_standby(ctx: StepContext) -> HsmResource:
 
 
 def _planned_state(ctx: StepContext) -> str:
-    """Return the state in which the standby may be restored into."""
+    """Return the state tag that the standby must have for a restore into it.
+
+    That is ready, unless the plan of a catch-up found it already tagged as taken over.
+    """
     was_marked = (ctx.plan.get("standby") or {}).get("state") == StandbyState.TAKEN_OVER
     return StandbyState.TAKEN_OVER if was_marked else StandbyState.READY
 
@@ -248,7 +262,8 @@ class _StandbyAction(OfLivingHsm):
         """Return the target, after checking that it is the source's standby, in the planned state.
 
         Raises:
-            GuardError: it is the standby of another HSM, or a takeover has begun.
+            GuardError: it doesn't exist, isn't the source's standby, or a takeover has begun.
+            HandedOver: another host has continued this run.
         """
         hsm = await _read_standby(ctx)
         refuse_if_superseded(hsm, ctx.holder, run_holder_tag(ctx.root))
@@ -280,7 +295,10 @@ def _digest_of(versions: Iterable[tuple[str, str]]) -> str:
 
 
 def _change_since_plan(ctx: StepContext, hsm: HsmResource) -> str:
-    """Return the change since the plan that forbids a restore into the standby; empty if none."""
+    """Return what forbids a restore into the standby: a takeover or a refresh since the plan.
+
+    The result is empty if there was neither, and also for an HSM without standby tags.
+    """
     standby = standby_of(hsm)
     if standby is None:
         return ""
@@ -294,7 +312,10 @@ def _change_since_plan(ctx: StepContext, hsm: HsmResource) -> str:
 
 
 def _why_wait(hsm: HsmResource) -> str:
-    """Return why a restore has to wait, or empty: an update may be marking a takeover."""
+    """Return why a restore must wait while the HSM is being updated; empty if it isn't.
+
+    The update may be a takeover that is setting the standby's tags.
+    """
     is_updating = hsm.provisioning_state.lower() == "updating"
     return f"{hsm.name} is Updating: a takeover may have begun" if is_updating else ""
 
@@ -311,8 +332,10 @@ class RestoreStandby(_StandbyAction, RestoreHsm):
         """Return the standby, if it is as it was when the plan was made.
 
         Raises:
-            GuardError: a takeover has begun, or another run has refreshed it.
-            AzureError: its tags may be about to change.
+            GuardError: it doesn't exist or isn't the source's standby, a takeover has begun, or
+                another run has refreshed it.
+            HandedOver: another host has continued this run.
+            AzureError: transient; it is being updated, so its tags may be about to change.
         """
         hsm = await super().hsm(ctx)
         if why := _change_since_plan(ctx, hsm):
@@ -343,7 +366,12 @@ class RefreshStandby(RestoreStandby):
         return state
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Poll the recorded job; without one, check whether the standby has the backup's keys."""
+        """Poll the recorded job; without one, check whether the standby has the backup's keys.
+
+        After a request without a known outcome, it is `Present` only if the key versions have
+        changed and none from before the backup is missing, and otherwise `Undecidable`. It is
+        `Stale` if the standby's own backup is too old for a restore.
+        """
         if operation_result := await probe_recorded_operation(ctx, self):
             return operation_result
         stale = check_backup_age(ctx)
@@ -369,8 +397,11 @@ class RefreshStandby(RestoreStandby):
     async def _missing_versions(
         self, ctx: StepContext, standby_keys: Collection[tuple[str, str]]
     ) -> list[str]:
-        """Return the source's key versions that predate the backup and that the standby lacks."""
-        taken_ms = folder_time_ms(str(ctx.values["folder"])) or 0
+        """Return the source's key versions that predate the backup and that the standby lacks.
+
+        Each is NAME/VERSION. In a catch-up the source is lost, so its versions are the inventory's.
+        """
+        backup_ms = folder_time_ms(str(ctx.values["folder"])) or 0
         if is_catch_up(ctx):
             recorded = inventory_if_any(ctx).get("keys") or ()
             creation_times = {(key["name"], key["version"]): key.get("created") for key in recorded}
@@ -380,11 +411,14 @@ class RefreshStandby(RestoreStandby):
         return sorted(
             "/".join(version_id)
             for version_id, created in creation_times.items()
-            if version_id not in standby_keys and 1000 * (created or 0) < taken_ms
+            if version_id not in standby_keys and 1000 * (created or 0) < backup_ms
         )
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """List both HSMs' keys: every version from before the backup must be on the standby."""
+        """List both HSMs' keys: every version from before the backup must be on the standby.
+
+        In a catch-up, only an empty standby or the loss of a version that is in use blocks.
+        """
         standby_keys = await key_versions(ctx.cloud.hsm(ctx.target.uri))
         lacking = await self._missing_versions(ctx, standby_keys)
         if is_catch_up(ctx):
@@ -417,9 +451,10 @@ class GoBack(RestoreStandby):
         return ""
 
     async def _why_keep_new_keys(self, ctx: StepContext) -> str:
-        """Return why the standby keeps its new keys; empty if it doesn't.
+        """Return why the standby keeps the keys of a successful restore; empty if it doesn't.
 
-        It keeps them if the production HSM is lost, because a takeover needs them.
+        It keeps them if the production HSM is lost or doesn't respond, because a takeover needs
+        them. It doesn't if they failed their proof, or this step may already have replaced them.
         """
         if ctx.by_action[_REFRESH].status is not StepStatus.SUCCEEDED:
             return ""
@@ -435,11 +470,17 @@ class GoBack(RestoreStandby):
         return ""
 
     def _digest_before_refresh(self, ctx: StepContext) -> str:
+        """Return the digest of the standby's key versions that the refresh step recorded first."""
         refresh_step = ctx.by_action[_REFRESH]
         return str(refresh_step.before.get("versions") or "")
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Read the journal, then compare the standby's key versions with those from before."""
+        """Read the journal, then compare the standby's key versions with those from before.
+
+        `Present` means that no restore is to be sent: the refresh finished or restored nothing, the
+        standby has its old key versions, or it keeps its present keys. The output `kept` has the
+        reason for the last case, such as a takeover, a consumer or a lost production HSM.
+        """
         if why := self._why_not_needed(ctx):
             return Present({NOT_NEEDED: why}, why, by_anyone=True)
         if operation_result := await probe_recorded_operation(ctx, self):
@@ -470,6 +511,10 @@ class GoBack(RestoreStandby):
         return {"kept": ""}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Restore the standby's own backup, from the container that the run writes backups to.
+
+        `RestoreStandby.hsm` first refuses a standby that has changed since the plan was made.
+        """
         return await super().start(with_writable_container(ctx))
 
     def folder(self, ctx: StepContext) -> str:
