@@ -10,5 +10,12 @@ synchronous, return values and raise `DrError`; they don't print, prompt or hand
     decisions/   approve, deliver, skip, cancel, note; where an approval is checked
     evidence/    inventory, readiness, report, seal, archive
     runbooks/    list and validate runbooks
+    ceremony/    the custodians' and the combiner's side of a ceremony
+    check/       the daily check
+    recovery_plan/   write and sign the recovery plan
+    incident/    carry a recovery through its runs; list, report and seal incidents
+    init/, kit/  set up an estate; open and maintain its kit
+    schedule/    the scheduled jobs
+    whatif/      plan each loss in advance
     notify/, telemetry/   follow a run's records
 """

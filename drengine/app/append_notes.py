@@ -22,7 +22,10 @@ from drengine.model.run import RunState
 
 
 def record_pending_notes(home: Home, store: JournalStore, run: RunId, reporter: Reporter) -> None:
-    """Record the notes that are still in the inbox, before the run is sealed or handed over."""
+    """Record the notes that are still in the inbox, before the run is sealed or handed over.
+
+    Nothing is done if another process has locked the run, because that process reads the inbox.
+    """
     if any(signal.kind in NOTES for signal in store.peek_signals(run)):
         with suppress(Locked):  # the process that has the lock records them
             append_notes(home, store, run, reporter=reporter)
@@ -33,8 +36,13 @@ def append_notes(
 ) -> None:
     """Append the notes in the run's inbox to its journal, followed by `new_notes`.
 
+    A note that isn't accepted is recorded as ignored, with the reason. The notes are then removed
+    from the inbox.
+
     Raises:
-        Locked: another process holds the run.
+        Locked: another process has locked the run.
+        HandedOver: the run was handed over to another host.
+        JournalError: the journal copy has more records than this state directory.
     """
     with locked_run(home, store, run, reporter) as (lease, state):
         refuse_if_handed_over(state)
@@ -61,7 +69,7 @@ def append_notes(
 def locked_run(
     home: Home, store: JournalStore, run: RunId, reporter: Reporter
 ) -> Iterator[tuple[Lease, RunState]]:
-    """Lock a run and yield its state. If the block succeeds, update the journal's copy.
+    """Lock a run, and yield the lease and the run's state; update the journal copy on success.
 
     Raises:
         Locked: a process drives the run.

@@ -59,9 +59,10 @@ def with_approvers(
     initiator: str | None = None,
     begun_by: Sequence[str] = (),
 ) -> Setup:
-    """Return `env` with a signature check, if the run has a register or gets one now.
+    """Return `env` with a check for signed decisions, if the run has a register of approvers.
 
-    A new run gets the register in `folder`. An existing run keeps the register that it began with.
+    For a new run, the register in `folder` is checked and stored with the journal. An existing run
+    keeps the register that it began with. Without a register, `env` is returned unchanged.
 
     Parameters:
         folder: the trust folder to read the register from.
@@ -69,9 +70,10 @@ def with_approvers(
         begun_by: other people who count as starting the run, because they submit it to a fleet.
 
     Raises:
-        GuardError: the people in the folder can't approve every gate.
+        GuardError: the people in the folder can't approve every gate of a new run, or a remaining
+            gate of an existing run needs the approval of someone in `begun_by`.
         UsageError: the run exists and has another register, or none.
-        JournalDamaged: the register that record 0 names is missing.
+        JournalDamaged: the register that the run's first record names is missing or was changed.
     """
     recorded_digest = _recorded_digest(env.store, run)
     register = read_trust(folder).register if folder else None
@@ -103,7 +105,11 @@ def with_kit_approvers(
 ) -> Setup:
     """Return `env` for a new run whose approvers come from a kit, beginning with `version`.
 
-    A role that nobody can fill is only a warning, because owners can fill it during the run.
+    If a gate lacks approvers, this calls `warn` and doesn't refuse, because the kit's owners can
+    admit people during the run. Nothing is stored.
+
+    Parameters:
+        starters: the people who start the run, and so can't approve it.
     """
     people = version.content.people
     problems, roles = _describe_unfilled_gates(people.register, env, starters)
@@ -128,11 +134,14 @@ def _check_later_submit(
     """Refuse to submit an existing run if a remaining gate needs a submitter's approval.
 
     People who submit a run count as its starters, and so can no longer approve it.
+
+    Raises:
+        GuardError: a gate has enough approvers only if a submitter is counted.
     """
     run = env.plan.run_id
     state = fold(env.store.read(run))
     starters = (state.first_record["initiator"], *state.begun_by, *stored_starters(env.store, run))
-    before = [
+    approvers_before = [
         person
         for person in _eligible_approvers(register, env)
         if not person.is_initiator(*starters)
@@ -140,17 +149,19 @@ def _check_later_submit(
     for path, gate in _reachable_gates(env.plan, env.load):
         step = state.steps[path.partition("/")[0]]
         approved_by = step.gate.approvers if step.gate else ()
-        after = [
+        approvers_after = [
             person
-            for person in before
+            for person in approvers_before
             if person.actor in approved_by or not person.is_initiator(*submitters)
         ]
         if step.status.is_done or gate.break_glass:
             continue
-        if describe_missing_approvers(gate, before):
+        if describe_missing_approvers(gate, approvers_before):
             continue  # the gate lacks approvers whoever submits the run
-        if describe_missing_approvers(gate, after):
-            needed = ", ".join(person.name for person in before if person not in after)
+        if describe_missing_approvers(gate, approvers_after):
+            needed = ", ".join(
+                person.name for person in approvers_before if person not in approvers_after
+            )
             raise GuardError(
                 f"gate {path} of run {run} needs the approval of {needed}, but whoever plans or"
                 " submits a run of the fleet can't approve it; the run was not submitted",
@@ -161,9 +172,12 @@ def _check_later_submit(
 def with_standing(env: Setup, run: RunId, file: Path | None) -> Setup:
     """Return `env` with the standing approval in `file`, or else the one stored with the run.
 
+    A standing approval is signed in advance, and approves one gate in repeated runs. The one in
+    `file` is stored with the run; its signature isn't checked here.
+
     Raises:
         InputFileError: the file is not a standing approval.
-        UsageError: the run accepts unsigned decisions.
+        UsageError: `file` is given, but the run has no register of approvers to check it against.
     """
     if file is None:
         if _STANDING not in env.store.documents(run):
@@ -187,18 +201,26 @@ def with_standing(env: Setup, run: RunId, file: Path | None) -> Setup:
 
 
 def _eligible_approvers(register: ApproverRegister, env: RunSetup) -> list[Approver]:
-    """Return the people who have a key that this run would accept now."""
+    """Return the people who have a valid key that this run would accept now, in any role.
+
+    Passkeys count only if the register lists a signing page that this class of run may use.
+    """
     plan = env.plan
     is_lab_drill = plan.cloud.lab and plan.run_class is RunClass.DRILL
     run_class, lab = str(plan.run_class), plan.cloud.lab
     pages = register.addresses
-    has_page = any(not why_not_at(page, pages, run_class=run_class, lab=lab) for page in pages)
-    people = register.people if has_page else map(without_passkeys, register.people)
+    has_usable_page = any(
+        not why_not_at(page, pages, run_class=run_class, lab=lab) for page in pages
+    )
+    people = register.people if has_usable_page else map(without_passkeys, register.people)
     return who_may_approve(people, at_ms=env.clock.now_ms(), is_lab_drill=is_lab_drill)
 
 
 def check_gates(register: ApproverRegister, folder: Path, env: RunSetup, *begun_by: str) -> None:
     """Check that the people in a register can approve every gate, including those of child runs.
+
+    Parameters:
+        begun_by: the people who start the run, and so can't approve it.
 
     Raises:
         GuardError: they can't. The error names the gates, the missing roles, and the command that
@@ -221,9 +243,10 @@ def check_gates(register: ApproverRegister, folder: Path, env: RunSetup, *begun_
 def _describe_unfilled_gates(
     register: ApproverRegister, env: RunSetup, begun_by: Sequence[str]
 ) -> tuple[str, list[str]]:
-    """Describe the gates that lack approvers, and return the first role that each one asks for.
+    """Return a description of the gates that lack approvers, and the first role of each such gate.
 
-    The description is empty if every gate can be approved.
+    The description is empty if every gate can be approved. The people in `begun_by` start the run,
+    so they don't count as approvers.
     """
     eligible = _eligible_approvers(register, env)
     approvers = [person for person in eligible if not person.is_initiator(*begun_by)]
@@ -254,7 +277,7 @@ def _reachable_gates(plan: Plan, load: Callable[[PlanPart], Runbook]) -> Iterato
 
 
 def _recorded_digest(store: JournalStore, run: RunId) -> str | None:
-    """Return the digest of the register that record 0 names.
+    """Return the digest of the register of approvers that a run's first record names.
 
     The digest is empty if the run has no register, and None if the run doesn't exist yet.
     """
@@ -263,10 +286,11 @@ def _recorded_digest(store: JournalStore, run: RunId) -> str | None:
 
 
 def stored_register(store: JournalStore, run: RunId, digest: str) -> ApproverRegister:
-    """Return the register that is stored with a run's journal.
+    """Return the register of approvers that is stored with a run's journal.
 
     Raises:
-        JournalDamaged: it is missing, or isn't the one that record 0 names.
+        JournalDamaged: it is missing or invalid, or doesn't have `digest`, which is from the run's
+            first record.
     """
     try:
         register = ApproverRegister.from_json(store.get_document(run, DOCUMENT))
@@ -294,11 +318,13 @@ def current_approvers(store: JournalStore, run: RunId) -> ApproverRegister:
 def rejected_key_hint(store: JournalStore, state: RunState, signal: Signal) -> str:
     """Return the hint for a signed decision whose key, name or role the run doesn't accept."""
     run, envelope = root_of(state.run), signal.body["envelope"]
-    owner = current_approvers(store, run).owner_of(envelope["signatures"][0]["keyid"])
-    if owner is not None and owner[0].actor != signal.actor:
+    person_and_key = current_approvers(store, run).owner_of(envelope["signatures"][0]["keyid"])
+    if person_and_key is not None and person_and_key[0].actor != signal.actor:
         return command(
-            "The key belongs to {0}: give --as {0}, or sign with your own key.", owner[0].name
+            "The key belongs to {0}: give --as {0}, or sign with your own key.",
+            person_and_key[0].name,
         )
+    # The run takes its approvers from a kit, so they can still change.
     if KIT_VERSION in state.first_record:
         return command(
             "Sign with a key and a role that the kit's owners have admitted. If they have just"
@@ -314,14 +340,24 @@ def rejected_key_hint(store: JournalStore, state: RunState, signal: Signal) -> s
 
 
 def judge_of(store: JournalStore, state: RunState) -> Judge | None:
-    """Return the function that checks a run's signatures; None if the run has no register."""
+    """Return the function that checks a run's signed decisions.
+
+    The result is None if the run has no register of approvers.
+
+    Raises:
+        JournalDamaged: the stored register is missing or was changed.
+    """
     digest = str(state.first_record.get("approvers", ""))
     root = root_of(state.run)
     return _make_judge(store, root, stored_register(store, root, digest)) if digest else None
 
 
 def judge_at_cancel(store: JournalStore, run: RunId) -> Judge | None:
-    """Like `judge_of`, but return None for a damaged register, which must not prevent a cancel."""
+    """Return the function that checks the signed decisions of a run that is being cancelled.
+
+    The result is None if the run has no register of approvers, and also if the register is damaged,
+    because that must not prevent a cancel.
+    """
     with suppress(JournalError):
         if digest := _recorded_digest(store, run):
             return _make_judge(store, run, stored_register(store, root_of(run), digest))
@@ -331,7 +367,12 @@ def judge_at_cancel(store: JournalStore, run: RunId) -> Judge | None:
 def check_signed(
     store: JournalStore, state: RunState, runbook: Runbook | None, signal: Signal, at_ms: int
 ) -> SignalCheck:
-    """Check the signature of a signal, if it has one, in the same way as the engine."""
+    """Check the signature of a signal, if it has one, in the same way as the engine.
+
+    A bad signature raises no error: the result's `refusal` gives the reason. It is empty for a
+    valid signature, and also if nothing was checked, such as for an unsigned signal or an unknown
+    step.
+    """
     if "envelope" not in signal.body:
         return SignalCheck()
     judge_signature, step_id = judge_of(store, state), signal.body.get("step")
@@ -375,5 +416,6 @@ def _make_judge(store: JournalStore, run: RunId, first_register: ApproverRegiste
 
 
 def _with_register(env: Setup, register: ApproverRegister) -> Setup:
+    """Return `env` with the register's digest, and a function that checks signed decisions."""
     judge_in_run = _make_judge(env.store, env.plan.run_id, register)
     return replace(env, judge=judge_in_run, approvers=register.digest)

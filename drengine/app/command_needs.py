@@ -63,8 +63,11 @@ class CommandSecrets:
             may_ask: also read prompts and file descriptors. This is done only before a run starts.
 
         Raises:
-            GuardError: the secret is not in the plan, or is one of drengine's own credentials.
-            DrError: the secret is not available.
+            GuardError: the secret is not in the plan, or is one of drengine's own credentials,
+                which include the SAS of the backup container.
+            DrError: the secret can't be read for another reason.
+            Waiting: the secret is not set, or needs a prompt or file descriptor that can't be used
+                now.
         """
         if reference not in self.references or is_own_credential(reference):
             raise _forbidden_secret_error(reference)
@@ -88,6 +91,7 @@ class CommandSecrets:
         return reference.startswith(_REPEATABLE) or self._resolver.has_read(reference)
 
     def _sas_values(self) -> Iterator[Secret]:
+        """Yield the SAS tokens of the plan's backup containers that can be read without asking."""
         for reference in self._sas_references:
             if self._is_ready(reference):
                 with suppress(DrError):
@@ -108,6 +112,7 @@ def is_own_credential(reference: str) -> bool:
     own_settings = [text for key, text in os.environ.items() if _OWN_VARIABLES.fullmatch(key)]
     if scheme == "file":
         return _is_own_file(_real_path(name), own_settings)
+    # `mint:` creates a SAS for the backup container with the session's own permissions.
     if scheme == "mint":
         return True
     if reference in own_settings:  # one of drengine's variables contains this reference
@@ -116,7 +121,11 @@ def is_own_credential(reference: str) -> bool:
 
 
 def _is_own_file(path: Path, own_settings: list[str]) -> bool:
-    """Return whether a file may hold one of drengine's credentials."""
+    """Return whether a file may hold one of drengine's credentials.
+
+    Parameters:
+        own_settings: the values of drengine's own environment variables; some are paths.
+    """
     if path in (_real_path(setting.removeprefix("file:")) for setting in own_settings):
         return True
     if path.match("job-*.key"):
@@ -132,7 +141,8 @@ def _real_path(path: str) -> Path:
 def _can_ask_for(reference: str) -> bool:
     """Return whether a reference is a prompt, or a file descriptor that the shell has passed.
 
-    Any other descriptor may belong to the journal.
+    Descriptors 1 and 2 don't count. Nor does one that isn't inheritable: this process may have
+    opened it itself, for example for the journal.
     """
     with suppress(OSError, ValueError, OverflowError):
         descriptor = int(reference.removeprefix("fd:"))
@@ -143,17 +153,18 @@ def _can_ask_for(reference: str) -> bool:
 def command_findings(plan: Plan, load: Callable[[PlanPart], Runbook]) -> dict[str, Findings]:
     """Return, by step, the programs and secrets that the commands of a new plan lack here.
 
-    They block the plan, unless the step is optional or the run is a tabletop exercise.
+    Each finding blocks the plan. It is only a warning if the step is optional or the run is a
+    tabletop exercise.
     """
     findings: dict[str, Findings] = {}
     for planned in plan.summary.get("commands", ()):
         *path, step_id = planned["step"].split("/")
         is_optional = load(plan.part(path)).step(step_id).optional
-        report = warn if is_optional or plan.run_class is RunClass.TABLETOP else block
+        make_finding = warn if is_optional or plan.run_class is RunClass.TABLETOP else block
         consequence = "; the run would leave this step as a manual task" if is_optional else ""
         problems = _find_problems(planned, CommandSecrets(plan, load, SecretResolver()))
         findings[planned["step"]] = tuple(
-            report("command", problem + consequence, fix) for problem, fix in problems
+            make_finding("command", problem + consequence, fix) for problem, fix in problems
         )
     return findings
 

@@ -62,7 +62,7 @@ def check_files(plan: Plan, store: JournalStore, *, resuming: bool, optional: st
 
     Parameters:
         resuming: accept content that is already stored, because this host may not have the file.
-        optional: the digest of a file that is no longer needed.
+        optional: the SHA-256 of an input file that isn't needed, and so is skipped.
 
     Raises:
         PlanStale: a file is missing or has changed.
@@ -105,7 +105,8 @@ def check_secrets(
     A command's missing secret is only a warning: its step may be optional, or already done.
 
     Raises:
-        Waiting: a secret is missing; nothing was sent.
+        Waiting: a secret that isn't for a command is missing; nothing was sent.
+        InputError: the reference to such a secret is malformed, or its file can't be used.
     """
     command_secrets = CommandSecrets(plan, library.from_part, resolve)
     for reference in secrets_of(plan, library.from_part):
@@ -131,7 +132,13 @@ def make_environment(
     copies_to: Path | str | None,
     copied: Copied,
 ) -> Environment:
-    """Return the services and settings that the engine needs to drive the plan."""
+    """Return the services and settings that the engine needs to drive the plan.
+
+    Parameters:
+        waits_for_people: keep polling at a gate or delivery, instead of stopping.
+        copies_to: where the journals are copied; None if they aren't.
+        copied: waits for that copy before anything that must not be lost with this host.
+    """
     clock = home.clock()
     secrets = CommandSecrets(plan, library.from_part, secret)
     return Environment(
@@ -187,7 +194,8 @@ async def signed_in(
         objects: has the inventory that `inputs` names, which locates its HSM without a search.
         hsms: names of further HSMs to find.
         standbys_of: the HSM whose standbys are found, too; an empty name means every HSM.
-        outage_seconds, manager_outage_seconds: as in `Patience`.
+        outage_seconds, manager_outage_seconds: how long a read waits in total for a network that
+            worked before; the second applies only to Azure Resource Manager.
 
     Raises:
         NotAuthorized: the credential is not signed in.
@@ -213,6 +221,7 @@ async def signed_in(
         if warning := await session.fetch_tokens_early():
             reporter.warning(warning)
         visible_cloud = cloud
+        # A simulated loss: `view` wraps the clients, and changes what they read.
         if sign_in.view:
             visible_cloud = cast("AzureCloud", sign_in.view(cloud))
             identity = replace(identity, principal=sign_in.plans_for or identity.principal)
@@ -232,9 +241,10 @@ def _hsm_names(inputs: Mapping[str, Json]) -> list[str]:
 
 
 def _inventory_hsm_ids(inputs: Mapping[str, Json], objects: Objects) -> list[str]:
-    """Return the resource id of the inventory's HSM, or nothing without a readable inventory.
+    """Return a list with the resource id of the HSM in the input `inventory`.
 
-    A bad inventory is no error here, because planning refuses it.
+    The list is empty if there is no such input, or it can't be read. That is no error here, because
+    planning refuses a bad inventory.
     """
     inventory_file = inputs.get("inventory")
     if not isinstance(inventory_file, Mapping):

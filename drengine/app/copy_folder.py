@@ -48,11 +48,12 @@ def check_copy_folder(
 
 
 def previous_copy_folder(home: Path, run: RunId, copied_to: str, reporter: Reporter) -> Path:
-    """Return the folder that the run's last process copied to.
+    """Return `copied_to`, the folder with a run's journal copy, if it can still be used.
 
     Raises:
-        InputError: it no longer exists. It isn't created again, because the mount point of an
-            unmounted share is either missing or an empty folder on this host's disk.
+        InputError: it no longer exists, or it is on the disk of the state directory `home` and
+            lacks the run. It isn't created again, because the mount point of an unmounted share is
+            either missing or an empty folder on this host's disk.
     """
     folder = Path(copied_to)
     if not folder.is_dir():
@@ -71,7 +72,10 @@ def previous_copy_folder(home: Path, run: RunId, copied_to: str, reporter: Repor
 def open_copy(
     store: JournalStore, run: RunId, folder: Path | None, before: str, reporter: Reporter
 ) -> JournalCopy | None:
-    """Check the existing copies, then return the updated copy that this process maintains.
+    """Bring the journal copy in `folder` up to date, and return it; None without a folder.
+
+    First, both that copy and the one in `before` are checked for records that this state directory
+    lacks.
 
     Parameters:
         folder: where to copy to; None for no copy.
@@ -95,12 +99,13 @@ def open_copy(
 def refuse_if_copy_is_ahead(
     store: JournalStore, run: RunId, copied_to: str, reporter: Reporter
 ) -> None:
-    """Refuse to append to a run if its copy has more records than this state directory.
+    """Refuse to append to a run if its journal copy has records that this state directory lacks.
 
-    A missing folder is ignored; an unreadable one is reported.
+    Nothing is checked if `copied_to` is empty or not a folder. An unreadable copy only gets a
+    warning.
 
     Raises:
-        JournalError, HandedOver: the copy has more records.
+        JournalError, HandedOver: the copy has such records.
     """
     folder = Path(copied_to)
     if not copied_to or not _is_folder(folder):
@@ -112,7 +117,11 @@ def refuse_if_copy_is_ahead(
 
 
 def update_copy(store: JournalStore, run: RunId, copied_to: str, reporter: Reporter) -> None:
-    """Copy the new records of a run that no process is driving; warn if that fails."""
+    """Copy a run's new records to the folder `copied_to`; a failure is only a warning.
+
+    This is for a run that no process is driving. A journal copy in the kit isn't updated here: a
+    run with a kit gets a warning that names the command for that.
+    """
     if kit_link(store, root_of(run)):  # only an operator's key can sign that copy
         reporter.warning(
             "⚠ The kit doesn't show this yet, and a take-over from it would miss it.\n"

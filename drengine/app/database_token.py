@@ -28,7 +28,9 @@ Workers connect every few seconds, and the managed identity endpoint limits requ
 
 
 def database_token(auth: str, *, lab: bool) -> str:
-    """Return a token for one connection; this call blocks.
+    """Return a Microsoft Entra token as the password for one database connection.
+
+    A cached token is used until five minutes before it expires. Fetching a new one blocks.
 
     Raises:
         InputError: `auth` is not a known kind of credential.
@@ -53,6 +55,7 @@ def database_token(auth: str, *, lab: bool) -> str:
 
 
 async def _fetch_token(kind: AuthKind, lab: bool) -> _DatabaseToken:
+    """Sign in, and return a new token for Azure Database for PostgreSQL."""
     session = await session_of(kind, lab)
     try:
         scope = f"https://ossrdbms-aad.{session.endpoints.sql_suffix}/.default"

@@ -36,6 +36,9 @@ def follow_subscription(sign_in: SignIn, subscription: str, reporter: Reporter) 
 
     A default subscription in the same tenant is kept. It decides where a resource group's name
     points, and it is how an operator avoids a subscription that was deleted with the HSM.
+
+    `sign_in` is also returned unchanged if `subscription` is empty, if the user has chosen the
+    tenant, or if the Azure CLI doesn't know the subscription.
     """
     if not subscription or _is_chosen_by_user(sign_in):
         return sign_in
@@ -71,7 +74,10 @@ def _is_chosen_by_user(sign_in: SignIn) -> bool:
 def _usable_subscription(
     wanted: CliSubscription, subscriptions: Sequence[CliSubscription]
 ) -> CliSubscription:
-    """Return `wanted` or, if nothing can be created in it, another subscription of its tenant."""
+    """Return `wanted` if it is enabled, or else an enabled subscription of the same tenant.
+
+    If the tenant has none, `wanted` is returned although it isn't enabled.
+    """
     if wanted.is_enabled:
         return wanted
     same_tenant = (

@@ -84,7 +84,7 @@ class Home:
         return lambda: database_token(self.database_auth, lab=self.lab is not None)
 
     def in_lab(self, lab: Path) -> Home:
-        """Return the home inside a lab, with the same database."""
+        """Return this `Home` for the lab in a folder, with the state directory inside the lab."""
         return replace(self, folder=lab / "drengine", lab=lab)
 
     def clock(self) -> SystemClock:
@@ -127,7 +127,7 @@ class Home:
             yield store
 
     def has_runs(self) -> bool:
-        """Return whether there may be runs, without creating a store.
+        """Return whether there may be runs, without creating a store; always true with a database.
 
         Raises:
             JournalError: the folder can't be read.
@@ -137,7 +137,10 @@ class Home:
         return bool(self.database) or has_journal(self.folder)
 
     def lab_has_runs(self, lab: Path) -> bool:
-        """Return whether the lab in a folder may have runs. The folder need not contain a lab."""
+        """Return whether the lab in a folder may have runs. The folder need not contain a lab.
+
+        With a database, this is true if the folder has a lab at all; the database isn't read.
+        """
         return (lab / _LAB_IDENTITY).exists() if self.database else self.in_lab(lab).has_runs()
 
     def remove_lab_runs(self) -> None:
@@ -170,6 +173,11 @@ class Home:
         return f"{self.user}@{socket.gethostname()}/{os.getpid()}{worker}"
 
     def _open_database(self, *, only_reads: bool) -> PostgresStore:
+        """Open the PostgreSQL journal store.
+
+        Raises:
+            InputError: psycopg isn't installed, or there is no lab in the lab's folder.
+        """
         schema = self.schema()
         try:
             from drengine.journal.postgres import PostgresStore  # noqa: PLC0415 - psycopg is an extra
@@ -192,6 +200,7 @@ def default_lab(environ: Mapping[str, str] = os.environ) -> Path:
 
 
 def _data_folder(environ: Mapping[str, str]) -> Path:
+    """Return `XDG_DATA_HOME` if it is an absolute path, or else `~/.local/share`."""
     # Not LOCALAPPDATA on Windows: the Store's Python redirects that into its own package folder.
     data_home = Path(environ.get("XDG_DATA_HOME", ""))
     return data_home if data_home.is_absolute() else Path.home() / ".local" / "share"

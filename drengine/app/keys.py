@@ -43,7 +43,10 @@ class PublicKey:
 
     @property
     def synced(self) -> str:
-        """Whether a passkey was synced when it was created; empty if that is unknown."""
+        """Whether a passkey was synced when it was created: `yes`, `not yet` or `no`.
+
+        It is empty if that is unknown, and for other kinds of key.
+        """
         return passkeys.read_passkey(self.text).synced if self.kind == passkeys.KIND else ""
 
 
@@ -83,7 +86,11 @@ def create_key(path: Path, passphrase: Secret) -> tuple[Path, str]:
 
 
 def public_key_of(path: Path) -> PublicKey:
-    """Return the public key in a file; for a private key, the one in the file next to it."""
+    """Return the public key in a file; for a private key, read the public key file next to it.
+
+    Raises:
+        InputError: a file can't be read, or has no valid key.
+    """
     text = extract_public_key(read_file(path, "the key"))
     if "PRIVATE KEY" in text:
         text = public_text(read_file(path.with_suffix(PUBLIC_SUFFIX), "the public key"))
@@ -159,13 +166,21 @@ def existing_key(folder: Path, name: str) -> PublicKey | None:
 
 
 def trust_key(folder: Path, entry: KeyToEnrol, reporter: Reporter = SILENT) -> TrustFolderKey:
-    """Add or change an entry of a trust folder, and warn about roles that look mistyped."""
+    """Add or change an entry of a trust folder, and warn about roles that look mistyped.
+
+    The result describes the key as the folder lists it afterwards.
+
+    Raises:
+        InputError: the entry is invalid, the key belongs to another person, or the folder can't be
+            written.
+    """
     warnings = _unknown_role_warnings(entry.roles)
     enrol(folder, entry)
     register = read_trust(folder).register
     key = PublicKey(entry.kind, key_id(entry.kind, entry.public), entry.public)
     people = register.people
     roles: tuple[str, ...] = ()
+    # A key that seals evidence belongs to no person, and so has no roles.
     if not entry.sealer:
         roles = next(person.roles for person in people if person.name == entry.name)
     approvers = (
@@ -177,6 +192,7 @@ def trust_key(folder: Path, entry: KeyToEnrol, reporter: Reporter = SILENT) -> T
 
 
 def _unknown_role_warnings(roles: tuple[str, ...]) -> list[str]:
+    """Return a warning for each role that no gate of a shipped runbook asks for."""
     if not roles:
         return []
     from drengine.app.library import roles_of_gates  # noqa: PLC0415 - loads the runbook parser
@@ -193,9 +209,13 @@ def _unknown_role_warnings(roles: tuple[str, ...]) -> list[str]:
 def remove_key(home: Home, folder: Path, name: str, keyid: str, *, sealer: bool = False) -> str:
     """Remove a key, given by a prefix of its id, from a trust folder; return the full id.
 
+    Parameters:
+        sealer: the key seals evidence, and is not an approver's. The runs aren't searched for it.
+
     Raises:
         GuardError: a run in this state directory lists the key, so its evidence could no longer
             be verified.
+        InputError: the prefix doesn't match exactly one key.
     """
     runs = [] if sealer else _runs_with_key(home, keyid)
     if runs:
@@ -222,6 +242,7 @@ def _runs_with_key(home: Home, keyid: str) -> list[str]:
 
 
 def _register_has_key(store: JournalStore, run: RunId, keyid: str) -> bool:
+    """Return whether the register of approvers that a run began with has a key with this prefix."""
     if "approvers" not in store.documents(run):
         return False
     people: Any = store.get_document(run, "approvers")["people"]

@@ -113,6 +113,11 @@ def roles_of_gates() -> tuple[str, ...]:
 
 
 def _read_document(path: Path) -> Document:
+    """Read a runbook file, up to one byte more than the limit, so that loading can refuse it.
+
+    Raises:
+        InputFileError: it can't be read.
+    """
     try:
         with path.open("rb") as stream:
             text = stream.read(MAX_RUNBOOK_BYTES + 1)
@@ -165,11 +170,14 @@ class Library:
         return self.load(find_shipped(name))
 
     def from_part(self, part: PlanPart) -> Runbook:
-        """Return the runbook of a part of a plan, as it was approved."""
+        """Return the runbook whose text a part of a plan contains; no file is read."""
         return _load_planned(part.runbook_text, part.derived, self._catalogue)
 
     def by_name(self, name: str) -> Runbook:
         """Return a child runbook by its name.
+
+        The children that were given to the constructor come first, then the folder `beside`, then
+        the shipped runbooks.
 
         Raises:
             InputFileError: there is none of that name.

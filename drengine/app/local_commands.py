@@ -77,14 +77,19 @@ class LocalCommands:
     secrets: CommandSecrets | None = None
 
     async def run(self, call: CommandCall) -> CommandResult:
-        """Run a command, and kill its process group if it times out.
+        """Run a command; return its exit code and the end of its output, with secrets masked.
+
+        A non-zero exit code raises no error. After a timeout, the command's process group is
+        killed, and the exit code is None.
 
         Raises:
-            StepFailed: it could not be started; nothing was done.
+            StepFailed: it could not be started, or a command of the same name is still running;
+                nothing was done.
             DrError: one of its secrets is not available; nothing was done.
         """
         variables = dict(call.environment)
         if self.secrets:
+            # For a secret, the variable's value is a reference, which is replaced with the secret.
             variables |= {
                 name: self.secrets.read(variables[name]).reveal() for name in call.secrets
             }
@@ -115,7 +120,7 @@ class LocalCommands:
             return await _wait_for(process, call, masker)
 
     def is_running(self, name: str) -> bool:
-        """Return whether a process still holds the lock of the command with this name."""
+        """Return whether the command with this name still runs, according to its lock file."""
         with suppress(FileNotFoundError), self._lock_path(name).open("rb") as lock:
             return not try_lock(lock.fileno())
         return False
@@ -148,6 +153,9 @@ class LocalCommands:
         """Return a command's whole environment, given the variables that its step sets.
 
         In a lab, the step's variables can't direct the command to anything outside the lab.
+
+        Raises:
+            ValueError: in a lab, `lab_variables` is not set.
         """
         if self.lab is None:
             inherited = {name: os.environ[name] for name in _INHERITED & os.environ.keys()}
@@ -193,7 +201,7 @@ async def _wait_for(
 
 
 def _decode_output(written: bytes) -> str:
-    """Return a command's output for the journal, without the proxy password that it was given."""
+    """Return a command's output as text for the journal, without the proxy's password."""
     text = written.decode("utf-8", "replace").replace("\r\n", "\n")
     return visible(without_proxy_password(text))
 
@@ -206,7 +214,7 @@ async def _read_tail(stream: asyncio.StreamReader, buffer: bytearray, size: int)
 
 
 async def _kill_process_group(process: asyncio.subprocess.Process, seconds: float) -> None:
-    """End the whole process group, first with SIGTERM and then with SIGKILL."""
+    """End a process group with SIGTERM and then SIGKILL, waiting up to `seconds` after each."""
     for signal_number in (signal.SIGTERM, signal.SIGKILL):
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal_number)
@@ -229,7 +237,11 @@ class Masker:
         self.margin = 3 * max(map(len, self._forms), default=0)
 
     def tail(self, written: bytes, size: int) -> bytes:
-        """Return the last `size` bytes, with a mask on each line that has a part of a secret."""
+        """Return the last `size` bytes of a command's output, with each secret replaced by `MASK`.
+
+        A secret that spans several lines gets a mask on each of them.
+        """
+        # `_HIDDEN` marks the bytes of secrets below, so the output itself must not contain it.
         masked = bytearray(written.replace(_HIDDEN, b"\xfe"))
         # Secrets are searched without line breaks; `offsets` leads back to the original bytes.
         offsets = [offset for offset, byte in enumerate(written) if byte not in _LINE_BREAKS]

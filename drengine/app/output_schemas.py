@@ -55,14 +55,22 @@ def output_schema(command: str) -> dict[str, Any]:
 
 
 class _SchemaBuilder:
-    """Expands the notation, and collects the objects that it refers to."""
+    """Translates the type notation of `output-schemas.yaml` to JSON Schema.
+
+    Attributes:
+        used: the schema of each named object that a translated type refers to.
+    """
 
     def __init__(self, objects: dict[str, dict[str, str]]) -> None:
         self._objects = objects
         self.used: dict[str, Any] = {}
 
     def type_of(self, text: str) -> dict[str, Any]:
-        """Return the JSON Schema for a type in the notation of the file."""
+        """Return the JSON Schema for a type in the notation of `output-schemas.yaml`.
+
+        `A|B` is a union, `A[]` an array, `A{}` an object with values of type A, and `=x` a
+        constant. A named object becomes a reference, and its schema is added to `used`.
+        """
         if "|" in text:
             return {"anyOf": [self.type_of(part) for part in text.split("|")]}
         if text.endswith("[]"):
@@ -100,7 +108,7 @@ class _SchemaBuilder:
 
 
 def _notation(hint: Any) -> str:
-    """Return a Python type in the notation of the file."""
+    """Return a Python type hint in the notation of `output-schemas.yaml`, such as `string|null`."""
     if isinstance(hint, str):  # a value of a Literal
         return f"={hint}"
     parts = get_args(hint)

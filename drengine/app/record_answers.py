@@ -57,7 +57,7 @@ _listeners: list[AnswerListener] = []
 def recording(
     home: Home, folder: Path, reporter: Reporter = SILENT, command: RecordedCommand | None = None
 ) -> Iterator[AnswerListener]:
-    """Record the sessions that are opened in the block, all in one new file in `folder`."""
+    """Record Azure's responses to the sessions opened in the block, in one new file in `folder`."""
     listener = _Recorder(home, folder.absolute(), reporter, command or RecordedCommand()).add
     _listeners.append(listener)
     try:
@@ -93,7 +93,11 @@ class _Recorder:
         self._has_stopped = False
 
     def add(self, flight: Flight, seconds: float) -> None:
-        """Write a response. Any thread may call this; an error here must never reach the run."""
+        """Append one of Azure's responses to the file, after `ResponseCleaner` has cleaned it.
+
+        Any thread may call this. An error must never reach the run, so it only ends the recording,
+        with a warning.
+        """
         if self._has_stopped:
             return
         try:
@@ -125,6 +129,11 @@ class _Recorder:
 
     # Each line opens the file, so threads and a worker's child processes share no descriptor.
     def _write(self, document: dict[str, Any], flags: int = 0) -> None:
+        """Append one line of JSON to the file; `flags` are added to those of `os.open`.
+
+        Raises:
+            OSError: the line can't be written completely, or the size limit is reached.
+        """
         line = json.dumps(document, separators=(",", ":")).encode() + b"\n"
         self._bytes_left -= len(line)
         if self._bytes_left < 0:

@@ -27,7 +27,10 @@ class Reporter:
             self.notice(text)
 
     def is_news(self, subject: str) -> bool:  # noqa: ARG002 - for subclasses
-        """Return whether a subject has not been reported yet, and mark it as reported."""
+        """Return whether a subject has not been reported yet, and mark it as reported.
+
+        This base class remembers nothing, and always returns True.
+        """
         return True
 
     def forget(self) -> None:

@@ -48,7 +48,10 @@ def versions_of(store: JournalStore, run: RunId) -> Chain:
 
 
 def custodian_names(store: JournalStore, run: RunId) -> tuple[str, ...]:
-    """Return the custodians who hold a share, according to the run's newest version of its kit."""
+    """Return the custodians who hold a share, according to the run's newest version of its kit.
+
+    The run must have been started with a kit. A share is a part of the security domain's key.
+    """
     content = versions_of(store, run)[-1].content
     return tuple(sorted({holder.name for holder in share_holders(content.people, content.domain)}))
 

@@ -53,10 +53,14 @@ class SecretResolver:
         return Secret(_trim_sas(self.read_untrimmed(reference).reveal()))
 
     def read_untrimmed(self, reference: str) -> Secret:
-        """Return the secret without trimming it like a SAS.
+        """Return a secret without removing the quotes and the URL that may be pasted with a SAS.
 
-        Trimming would damage a Teams workflow URL, which looks like a SAS. The errors are the same
-        as when the resolver is called.
+        That would damage a Teams workflow URL, which looks like a SAS. Only line breaks at both
+        ends are removed. The secret is read once, and then cached.
+
+        Raises:
+            Waiting: it is empty or not available now; the message says what to provide.
+            InputError: the reference is malformed, or its file can't be used.
         """
         if reference not in self._cache:
             ref = SecretRef.parse(reference)
@@ -76,6 +80,13 @@ class SecretResolver:
         return reference in self._cache
 
     def _read(self, ref: SecretRef) -> str:
+        """Read a secret from its source, without the cache.
+
+        Raises:
+            Waiting: it is not available now.
+            InputError: its source can't be used, or it is a `mint:` reference, which isn't read
+                here.
+        """
         match ref.scheme:
             case "env":
                 if ref.name not in self._environ:
@@ -103,6 +114,7 @@ def _trim_sas(text: str) -> str:
 
 
 def _how_to_provide(ref: SecretRef) -> str:
+    """Return the hint that says how to provide a missing secret."""
     match ref.scheme:
         case "env" if is_in_lab():
             env_prefix = f'env {ref.name}="${ref.name}"'
@@ -118,6 +130,13 @@ def _how_to_provide(ref: SecretRef) -> str:
 
 
 def _read_file(ref: SecretRef) -> str:
+    """Read a `file:` secret.
+
+    Raises:
+        Waiting: the file can't be opened.
+        InputError: it isn't a regular file, other users can read it, or it is too large or not
+            text.
+    """
     path = Path(os.path.expanduser(ref.name))  # noqa: PTH111 - never raises
     try:
         descriptor = os.open(path, os.O_RDONLY | O_BINARY | O_NONBLOCK)
@@ -143,6 +162,12 @@ def _read_file(ref: SecretRef) -> str:
 
 
 def _read_descriptor(ref: SecretRef) -> str:
+    """Read an `fd:` secret, and close the descriptor.
+
+    Raises:
+        Waiting: the descriptor can't be read.
+        InputError: the name isn't a number, or the content is too large or not text.
+    """
     if not ref.name.isdigit():
         raise InputError(
             f"the secret {ref} does not name a file descriptor", hint="fd:3, with 3<FILE"
@@ -167,6 +192,7 @@ def _decode_secret(content: bytes, ref: SecretRef) -> str:
 
 
 def _ask(ref: SecretRef, reporter: Reporter) -> str:
+    """Ask the user for a `prompt:` secret; raise `Waiting` if there is no one to ask."""
     typed = reporter.ask_secret(ref.name or "Secret")
     if typed is None:
         label = ref.name or "a secret"

@@ -15,15 +15,19 @@ ID_FILE: Final = "id"
 
 
 def seen_chain(copy: Path) -> Chain:
-    """Return the verified chain up to the newest version in this machine's copy of a kit.
+    """Return the verified versions in this machine's copy of a kit, the oldest first.
 
-    A version that doesn't verify is passed over. The result is empty if no version verifies.
+    The chain ends with the newest version that verifies. It is empty if no version does.
+
+    Parameters:
+        copy: the folder of that copy.
     """
     # A damaged file is skipped silently, because the kit has it too.
     versions = read_versions(read_files(copy / "files", "versions/*"), lambda *_: None)
     kit_id = dict(read_files(copy, ID_FILE)).get(ID_FILE, b"").decode(errors="replace")
     for newest in sorted(versions.values(), key=lambda version: -version.number):
         with suppress(KitRefused):  # it was damaged here
+            # The version's own fingerprint is trusted, because this machine has accepted it before.
             return verify_chain(
                 versions, words=newest.words, kit_id=kit_id, by_earlier_rule=True
             ).chain

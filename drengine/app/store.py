@@ -28,6 +28,9 @@ def claim_run_for_store(home: Home, store: JournalStore, run: RunId) -> None:
     A state directory can use two stores: its own files, and a database. Two terminals of one person
     may differ in `DRENGINE_DATABASE`, but a plan must still run only once.
 
+    A run in the database is recorded with a marker file in the state directory. A run in the files
+    needs none.
+
     Raises:
         InputError: the run was already started in the other store.
     """

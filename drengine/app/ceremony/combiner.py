@@ -39,7 +39,7 @@ _VALID_MS: Final = 8 * HOUR_MS
 
 
 def purpose_of(need: NeededCeremony, channel: str) -> str:
-    """Return the `purpose` text of a ceremony request.
+    """Return the `purpose` text of a ceremony request; `channel` is `connected` or `offline`.
 
     It names the channel, so the code that the combiner reads aloud also confirms the channel.
     """
@@ -47,7 +47,7 @@ def purpose_of(need: NeededCeremony, channel: str) -> str:
 
 
 def check_witness(mailbox: Mailbox, combiner: str, witness: str) -> None:
-    """Refuse a missing witness, or one who is also the combiner or a custodian.
+    """Raise `CeremonyError` if there is no witness, or they are the combiner or a custodian.
 
     Creating the request checks this too, but much later in the ceremony.
     """
@@ -71,7 +71,20 @@ def open_session(
     witness: str,
     swap_accepted: bool,
 ) -> CeremonySession:
-    """Open a session for the exchange certificate, after the combiner has typed its words."""
+    """Create the request of a ceremony, and return a new session that collects the shares for it.
+
+    The caller has had the combiner type the code words of the exchange certificate in `need`. The
+    session gets a new folder on this machine; nothing is sent yet.
+
+    Parameters:
+        key_process: has the combiner's key, for which the custodians encrypt their shares.
+        domain: the content of the security domain file.
+        name: the combiner's name.
+
+    Raises:
+        CeremonyError: a name is invalid, a rule of dual control is broken, or the register's
+            enrollments conflict.
+    """
     kit = mailbox.kit
     certificate = need.certificate.encode()
     clock = kit.home.clock()
@@ -120,9 +133,9 @@ def open_session(
 
 
 def finished_result(mailbox: Mailbox, need: NeededCeremony) -> CeremonyResult | None:
-    """Return the newest result that this machine has created for exactly this ceremony.
+    """Return the newest restore blob and transcript that this machine created for this ceremony.
 
-    The result is None if there is none, or if the run has rejected its blob.
+    The result is None if there is none, or if an approver has rejected that blob.
     """
     results = (result for result, _ in _read_results(_sessions_folder(mailbox, need).glob("*")))
     newest = next(results, None)
@@ -132,7 +145,11 @@ def finished_result(mailbox: Mailbox, need: NeededCeremony) -> CeremonyResult | 
 
 
 def words_to_approve(mailbox: Mailbox) -> dict[str, str]:
-    """Return, by HSM, the words of this machine's newest blob for each run that waits at a gate."""
+    """Return, by target HSM, the code words of the newest restore blob created on this machine.
+
+    Only the blobs of runs that wait at a gate count. The combiner reads the words to the approver;
+    they are derived from the blob's SHA-256.
+    """
     runs = {call.run for call in open_calls(mailbox.kit) if call.gates}
     words: dict[str, str] = {}
     for result, request in _read_results(mailbox.folder.glob("sessions/*/*")):
@@ -177,7 +194,15 @@ class Collector:
     _failed_at: str = ""  # the transcript's head after a failed combine; retried when it changes
 
     def poll(self) -> None:
-        """Publish the request, add the new shares, and combine them if there are enough."""
+        """Publish the request, add the new shares, and combine them if there are enough.
+
+        If the ceremony that is needed now has another run or exchange certificate, the session is
+        cancelled instead, and `is_outdated` is set. A bad share or a failure to combine is only
+        reported.
+
+        Raises:
+            CeremonyError: the run no longer needs a ceremony for this HSM.
+        """
         mailbox = self.box
         session = self.session
         request = session.request
@@ -208,18 +233,24 @@ class Collector:
 
         This is no error, because anyone who can write to the kit can add a request.
         """
-        own = self.session.request
+        own_request = self.session.request
         for message in self.box.receive(ReplyKind.CEREMONY_REQUEST):
             with suppress(DrError):
                 other = parse_request(message.data)
-                is_same_call = other.exchange_x5t_256 == own.exchange_x5t_256
-                if is_same_call and other.combiner != own.combiner:
+                is_same_ceremony = other.exchange_x5t_256 == own_request.exchange_x5t_256
+                if is_same_ceremony and other.combiner != own_request.combiner:
                     self.box.kit.reporter.notice(
                         f"⚠ A request says that {other.combiner} has opened this ceremony, too."
                         " Agree on one combiner: all custodians must type that person's words."
                     )
 
     def _add_share(self, message: CeremonyMessage) -> None:
+        """Check a custodian's share, add it to the session, and report it unless it is a repeat.
+
+        Raises:
+            DrError: the share is invalid, or its custodian isn't enrolled and the combiner hasn't
+                confirmed it. Only a share from an offline transfer can be confirmed.
+        """
         # Checked here first: the session records each refusal, so junk could fill its transcript.
         share = parse_contribution(message.data)
         request = self.session.request

@@ -23,14 +23,18 @@ from drengine.kit.people import share_holders
 
 
 def enrolment_of(mailbox: Mailbox, name: str) -> Enrolment | None:
-    """Return a person's register entry, if they hold a share of the estate's security domain."""
+    """Return a custodian's register entry; None if they hold no share of the security domain."""
     content = mailbox.kit.content
     holders = share_holders(content.people, content.domain)
     return next((holder for holder in holders if comparable(holder.name) == comparable(name)), None)
 
 
 def is_custodian(mailbox: Mailbox, name: str) -> bool:
-    """Return whether a person takes part in the ceremony as a custodian."""
+    """Return whether a person takes part in the ceremony as a custodian.
+
+    They do if the kit lists them as holding a share. If the kit can't be read or doesn't know them,
+    it is enough that this machine has the path of a custodian key or token module.
+    """
     files = own_files(mailbox.kit.home)
     if enrolment_of(mailbox, name):
         return True
@@ -53,10 +57,14 @@ class Requests:
     _received: list[tuple[CeremonyRequest, bool]] = field(default_factory=list)
 
     def current(self) -> list[CeremonyRequest]:
-        """Read new requests, and return all that are still candidates.
+        """Read new ceremony requests, and return all received so far that may be the combiner's.
 
-        A request from an offline transfer always is. A request from the kit must be for the run's
-        current HSM and exchange certificate.
+        A request that is invalid or for another security domain is reported and skipped. One from
+        the kit must also be for the run's current HSM and exchange certificate; one from an offline
+        transfer need not be.
+
+        Raises:
+            CeremonyError: the run no longer needs this ceremony.
         """
         mailbox = self.box
         need = mailbox.refresh()
@@ -87,11 +95,14 @@ def send_share(
     *,
     accept_plain_key: bool,
 ) -> dict[str, Any]:
-    """Open a custodian's share in a separate process, and seal it for the combiner.
+    """Decrypt a custodian's share in a separate process, and encrypt it for the combiner.
 
-    The caller has checked the request's code. The sealed share is always saved as a file, and is
-    also sent through the kit in a connected ceremony. The result has the file's path, whether the
-    share was sent, and how well the process could protect it.
+    The caller has checked the request's code. The encrypted share is always saved as a file, and is
+    also sent through the kit in a connected ceremony.
+
+    Returns:
+        The path of the `file`, whether the share was `sent`, and how well the process protected it:
+        `memory_locked`, `swap_active`, and `gaps`, the protections that were missing or unknown.
     """
     tool = tool_facts()
     outcome = contribute(

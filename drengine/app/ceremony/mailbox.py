@@ -38,7 +38,17 @@ _POLLS_PER_RETRY: Final = 10
 
 
 class NeededCeremony(NamedTuple):
-    """A ceremony that a run waits for: a `CeremonyCall`, with facts about its root run."""
+    """A ceremony that a run waits for: a `CeremonyCall`, with facts about its root run.
+
+    Attributes:
+        root: the root run.
+        run: the run of the step, which can be a child run.
+        target: the name of the HSM that gets the restore blob.
+        domain: the SHA-256 of the security domain.
+        certificate: the exchange certificate as PEM; empty while Azure creates the HSM.
+        rejected: the SHA-256 of a blob that an approver rejected.
+        at_ms: when the operator signed the request for it.
+    """
 
     root: str
     run_class: str
@@ -59,7 +69,7 @@ class NeededCeremony(NamedTuple):
 
 
 class CeremonyMessage(NamedTuple):
-    """An unverified request or share."""
+    """An unverified request or share; `is_carried` means that it came by offline transfer."""
 
     name: str
     data: bytes
@@ -111,6 +121,7 @@ class Mailbox:
         """Return the ceremonies that runs wait for, the newest first.
 
         Once a run is chosen, by `refresh` or a transferred file, only its ceremonies are returned.
+        If none is chosen and the kit can't be read, requests older than a day are left out.
         """
         kit = self.kit
         own_domain = kit.content.domain["sha256"]
@@ -145,6 +156,8 @@ class Mailbox:
 
     def refresh(self) -> NeededCeremony | None:
         """Read the new files in the inbox, and return the ceremony that is needed now, if any.
+
+        The result is also stored in `need`.
 
         Raises:
             CeremonyError: the run no longer needs the ceremony that this mailbox was following.
@@ -181,7 +194,8 @@ class Mailbox:
     def read_transferred_file(self, path: Path) -> None:
         """Read a transferred file: an operator's request, a ceremony request or a share.
 
-        Any other file is reported and skipped.
+        A ceremony request or share is queued for `receive`. An operator's request for a ceremony
+        selects the run that this mailbox follows. Any other file is reported and skipped.
         """
         try:
             data = utf8_bytes(read_file(path, "the file", max_bytes=MAX_CALL_FILE_BYTES)).strip()
@@ -205,7 +219,7 @@ class Mailbox:
             self.skip(str(path), error.message.replace(str(path), "it"))
 
     def receive(self, kind: ReplyKind, *, from_kit: bool = True) -> Iterator[CeremonyMessage]:
-        """Yield each new message of a kind, once."""
+        """Yield each new message of a kind once: transferred files first, then the kit's."""
         yield from self._carried.pop(kind, ())
         if from_kit and self.need:
             for name, data in new_replies(self.kit, self.need.root, kind, self._seen):
@@ -224,7 +238,10 @@ class Mailbox:
         return path
 
     def skip(self, name: str, why: str) -> None:
-        """Report a bad message. Unlike with `Kit.skip`, many of them don't disable the kit."""
+        """Warn that a bad message is ignored.
+
+        Unlike `Kit.skip`, this does not count toward the number of bad files that disables the kit.
+        """
         self.kit.reporter.notice(f"⚠ Skipped {name}: {why}.")
 
     def _new_files(self) -> list[Path]:

@@ -50,7 +50,7 @@ def own_files(home: Home) -> OwnFiles:
 
 
 def remember_own_files(home: Home, **changed: Path | str | None) -> None:
-    """Change some of the remembered values."""
+    """Store new values for the named fields of `OwnFiles`; None clears a field."""
     texts = {}
     for name, setting in changed.items():
         if isinstance(setting, Path):
@@ -62,7 +62,9 @@ def remember_own_files(home: Home, **changed: Path | str | None) -> None:
 
 
 def read_expected_domain(path: Path, sha256: str) -> bytes:
-    """Return the security domain in a file.
+    """Return the content of a security domain file that must have a certain SHA-256.
+
+    If only its encoding or line ends were changed, the original bytes are restored.
 
     Raises:
         DomainError: the file doesn't have the digest `sha256`.

@@ -120,13 +120,14 @@ def check_estate(
         # 4. Compare the resources with those of earlier checks, and store the inventory.
         with job.home.open() as store:
             journal = b"".join(store.lines(RunId(check.run))) if check.run else b""
+            # `protected` is the SHA-256 of the stored list of resources that the check found.
             if check.protected:
-                document = parse_strict(store.get_object(check.protected).decode())
-                protected = Protected.from_json(document)
-                history.follow(check, protected)
+                protected_json = parse_strict(store.get_object(check.protected).decode())
+                found_resources = Protected.from_json(protected_json)
+                history.follow(check, found_resources)
                 estate_findings += findings.standby_findings(kit, history)
                 check = findings.with_fleet_database(
-                    job, kit.config.fleet_database, check, protected
+                    job, kit.config.fleet_database, check, found_resources
                 )
             remarks = _administrator_remarks(store, check)
             if signer and check.inventory:
@@ -173,7 +174,8 @@ def _in_tenant_of(job: CheckJob, hsm: str) -> CheckJob:
 def _back_up_without_kit(job: CheckJob, file: ConfigFile, kit_error: DrError) -> HsmReadiness:
     """Take only the backup, with the settings in `drengine.yaml`, and notify people.
 
-    The secrets that the file names aren't used, because only the kit shows that it is signed.
+    The secrets that the file names aren't used, because only the kit shows that an owner has signed
+    the file. The result has a finding that reports `kit_error`.
     """
     config = without_secrets(file.config)
     inputs = {
@@ -200,7 +202,8 @@ def _back_up_without_kit(job: CheckJob, file: ConfigFile, kit_error: DrError) ->
 def _back_up_and_check(job: CheckJob, kit: Kit, production: ProductionHsm) -> ReadinessCheck:
     """Run the check's runbook, and check that the kit would survive the loss of the HSM.
 
-    Nothing is run while a recovery of the HSM that began in the last day is open.
+    Nothing is run while a recovery of the HSM that began in the last day is open; the result's only
+    finding then says so.
     """
     # A backup would delay the restore of a recovery on another machine. That machine may be gone,
     # so it pauses the backups only for a day.
@@ -212,6 +215,7 @@ def _back_up_and_check(job: CheckJob, kit: Kit, production: ProductionHsm) -> Re
     check = job.check(kit, production)
     todo = [findings.with_kit_remedy(kit, finding) for finding in check.todo]
     remarks = list(check.known)
+    # Only if the runbook got as far as recording the resources, and the kit is in blob storage.
     if check.protected and is_container(kit.address):
         for finding in run_in_loop(findings.survival_findings(kit, production, job.sign_in)):
             if finding.severity is Severity.INFO:
@@ -222,7 +226,10 @@ def _back_up_and_check(job: CheckJob, kit: Kit, production: ProductionHsm) -> Re
 
 
 def _point_to_open_tasks(kit: Kit, check: ReadinessCheck) -> ReadinessCheck:
-    """Return a check in which each consumer that a run couldn't switch points to its task."""
+    """Return the check with advice that refers each consumer without a key to its open manual task.
+
+    The check is returned unchanged if the index of incidents can't be read.
+    """
     if any(todo.rule == CONSUMER_KEY for todo in check.todo):
         with suppress(DrError, OSError), open_index(kit.home, kit) as index:
             return findings.point_to_tasks(check, all_tasks(index))
@@ -231,6 +238,7 @@ def _point_to_open_tasks(kit: Kit, check: ReadinessCheck) -> ReadinessCheck:
 
 def _other_kit_findings(kit: Kit, options: KitOptions) -> list[Todo]:
     """Return a finding if `drengine.yaml` names another kit than the one this machine uses."""
+    # `kit.file` is set if the local file belongs to this kit.
     if kit.file or options.config_path is None:
         return []
     text = f"{options.config_path.name} names another kit; this machine still uses {kit.address}"
@@ -251,7 +259,11 @@ def _administrator_remarks(store: JournalStore, check: ReadinessCheck) -> list[s
 
 
 def _notify_monitor(job: CheckJob, heartbeat: str, readiness: HsmReadiness) -> None:
-    """Send the heartbeat, if one is configured and no finding would block a recovery."""
+    """Send the heartbeat to a monitor, unless a finding would block a recovery.
+
+    `heartbeat` is the reference to the monitor's URL; if it is empty, nothing is sent. A failure is
+    only a warning.
+    """
     if not heartbeat:
         return
     # Warnings don't withhold it: they can last for weeks, and a monitor that is already down
@@ -286,7 +298,10 @@ class AdvancePlanning:
     plan: RecoveryPlan | None = None
 
     def plan_losses(self, history: HsmHistory, sign_in: SignIn, signer: Signer) -> None:
-        """Plan each loss, and compare the signed recovery plan with today's."""
+        """Plan a recovery for each way to lose the HSM, and check the signed recovery plan.
+
+        The results are stored in this object's fields. An error in either part becomes a finding.
+        """
         self.kit.flush()  # the inventory is safe even if the job is killed from here on
         self.kit.reporter.notice("Planning each loss in advance; this only reads.")
         with self._errors_as_findings(
@@ -303,7 +318,10 @@ class AdvancePlanning:
                 self.remarks.append(f"the recovery plan has no valid signature of an owner: {SIGN}")
 
     def publish(self, readiness: HsmReadiness) -> None:
-        """Queue the recovery plan for the kit, with all of today's findings."""
+        """Queue the recovery plan for the kit, with all of today's findings.
+
+        Nothing is queued if `plan_losses` hasn't read the plan, or if the kit has this edition.
+        """
         with self._plan_errors_as_findings():
             if self.plan:
                 keep_current(self.kit, self.plan.with_readiness(readiness))

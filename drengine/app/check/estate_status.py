@@ -73,6 +73,7 @@ def estate_status(home: Home, options: KitOptions, *, only_queues: bool = False)
 
 
 def _status_of_kit(home: Home, options: KitOptions, *, only_queues: bool) -> EstateStatus:
+    """Return the status of one estate. If its kit can't be read, the status says so."""
     with read_kit(home, replace(options, ask_words=None), use=KitUse.UNATTENDED) as reading:
         error = reading.error
         try:
@@ -90,6 +91,10 @@ def _describe_unknown_check(problem: DrError | None) -> list[str]:
 
 
 def _read_status(reading: KitReading, kit: Kit, *, only_queues: bool) -> EstateStatus:
+    """Read the status from an open kit, and notify people once if the daily check is overdue.
+
+    With `only_queues`, the notification is queued but not sent, and journal copies aren't read.
+    """
     # On a slow link, the incidents matter more than the daily check.
     copies = KitCopies() if only_queues else read_copies(kit)
     hsm = serving_hsm(kit)
@@ -110,6 +115,7 @@ def _read_status(reading: KitReading, kit: Kit, *, only_queues: bool) -> EstateS
 
 
 def _describe_result(readiness: HsmReadiness) -> list[str]:
+    """Return a check's headline, and the first finding that would block a recovery, if any."""
     blocking = [
         f"{finding.message}. {finding.advice}" for finding in readiness.todo if finding.stops
     ]
@@ -117,7 +123,11 @@ def _describe_result(readiness: HsmReadiness) -> list[str]:
 
 
 def _describe_overdue(kit: Kit, last: ReadinessCheck | None) -> list[str]:
-    """Return a sentence if the daily check is overdue; before the first, count from version 1."""
+    """Return a sentence if the daily check is overdue; an empty list if it isn't.
+
+    Without a `last` check, the time counts from the kit's first version. If the kit can't be read,
+    the sentence only says that it is unknown whether the check runs.
+    """
     if kit.home.clock().now_ms() - (last or kit.chain[0]).at_ms <= CHECK_EVERY_MS:
         return []
     if kit.problem:

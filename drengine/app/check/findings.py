@@ -67,6 +67,8 @@ def with_kit_remedy(kit: Kit, todo: Todo) -> Todo:
     """Return a finding of the runbook with a remedy for an estate that has a kit.
 
     The runbook knows only its inputs, so its own remedies don't mention the kit.
+
+    If the kit has no custodians at all, a finding about custodians also becomes a blocking one.
     """
     if todo.rule != _CUSTODIANS:
         advice = todo.advice.replace("the input expires", "drengine.yaml, under check.expires")
@@ -89,6 +91,7 @@ def point_to_tasks(check: ReadinessCheck, tasks: Sequence[Task]) -> ReadinessChe
     """
 
     def with_task(todo: Todo) -> Todo:
+        # For a finding about a consumer without its key, this is the consumer's kind and name.
         consumer = check.subjects.get(todo.message)
         for task in reversed(tasks):
             if consumer and not task.is_done and is_about_missing_key(task.text, consumer):
@@ -115,9 +118,10 @@ def administrator_remarks(inventory: Inventory, principal: str) -> Iterator[str]
 
 
 def people_findings(kit: Kit) -> Iterator[Todo]:
-    """Yield a finding for each unfilled role, and one if the domain file wasn't shown lately.
+    """Yield a finding for each role that too few people have, and one about the domain file.
 
-    A custodian must prove at least once a year that they still have the security domain file.
+    The latter is yielded if no custodian has proved within the last year that they still have the
+    security domain file.
     """
     for role, text, blocks in unfilled_roles(kit, gates_of(kit)):
         give_role = command("drengine people --role NAME={}", role)
@@ -155,7 +159,10 @@ def restore_domain_file(kit: Kit) -> list[Todo]:
 
 
 def kit_findings(kit: Kit) -> Iterator[Todo]:
-    """Yield what went wrong with the kit so far, and how the local file differs from it."""
+    """Yield a finding for each problem that this command has had with the kit so far.
+
+    The findings also say how `drengine.yaml` and `drengine.lock` differ from the kit.
+    """
     if kit.problem:
         yield Todo("kit", f"nothing is stored in the kit: {kit.problem.message}", kit.problem.hint)
     if kit.skipped:
@@ -180,7 +187,7 @@ def kit_findings(kit: Kit) -> Iterator[Todo]:
 
 
 def _config_file_findings(kit: Kit) -> Iterator[Todo]:
-    """Yield how `drengine.yaml` and its lock file differ from the kit."""
+    """Yield a finding for each way that `drengine.yaml` or its lock file differs from the kit."""
     if kit.file is None or kit.is_held_back:  # the file may be newer than this machine's version
         return
     name = kit.file.path.name
@@ -210,22 +217,28 @@ def _config_file_findings(kit: Kit) -> Iterator[Todo]:
 
 
 def _secrets_without_lock(kit: Kit) -> list[str]:
-    """Return the settings whose secrets an empty machine couldn't verify without the kit."""
+    """Return the settings whose secrets a new machine couldn't use during an outage of the kit.
+
+    Such a machine verifies `drengine.yaml` with `drengine.lock`. So the result is empty if that
+    file has the version of the kit that the fingerprint in `drengine.yaml` names.
+    """
     if kit.file is None or kit.lock is None:
         return []
     config = kit.file.config
-    locked = (version for version in kit.chain if version in kit.lock.versions.values())
-    if find_by_words(locked, config.fingerprint):
+    versions_in_lock = (version for version in kit.chain if version in kit.lock.versions.values())
+    if find_by_words(versions_in_lock, config.fingerprint):
         return []
     # The heartbeat isn't among them: a job without its kit sends none.
     return [key for key in ("notify", "storage_sas") if names_secret(getattr(config, key))]
 
 
 def _why_checkout_outdated(kit: Kit, fingerprint: str) -> str:
-    """Return why the files in git must be updated; empty if they needn't be.
+    """Return why `drengine.yaml` and `drengine.lock` must be updated; empty if they needn't be.
 
-    A version that only admits a person or changes a setting is no reason.
+    They must be if a newer version of the kit takes something away, such as a key or a role. A
+    version that only admits a person or changes a setting is no reason.
     """
+    # There are newer versions whose fingerprint no one has confirmed on this machine.
     if kit.unconfirmed:
         return f"in version {kit.version.number + 1}, the owners or their keys changed"
     if why := why_words_outdated(kit.chain, fingerprint):
@@ -238,19 +251,19 @@ def _why_checkout_outdated(kit: Kit, fingerprint: str) -> str:
 def standby_findings(kit: Kit, history: HsmHistory) -> Iterator[Todo]:
     """Yield a finding if a complete check didn't find the configured standby.
 
-    A standby that was seen before and is now missing already has the finding of a lost resource,
-    unless an operator has accepted that loss.
+    A standby that earlier checks found and that is now missing gets no finding here, because it is
+    already reported as a missing resource. That ends when an operator accepts the loss.
     """
     name = kit.config.standby.lower()
     if name in ("", history.hsm):  # after a takeover, `standing_findings` asks for a new one
         return
-    followed = history.followed
-    lost = [
+    tracker = history.followed
+    reported_missing = [
         resource
-        for resource, loss in followed.missing.items()
+        for resource, loss in tracker.missing.items()
         if loss.key not in history.work.accepted
     ]
-    resources = (*followed.present, *lost)
+    resources = (*tracker.present, *reported_missing)
     if not any((resource.kind, resource.name) == (STANDBY, name) for resource in resources):
         advice = (
             "Build one: drengine explain mhsm-standby-build. An owner changes or removes 'standby'"
@@ -260,7 +273,10 @@ def standby_findings(kit: Kit, history: HsmHistory) -> Iterator[Todo]:
 
 
 async def survival_findings(kit: Kit, production: ProductionHsm, sign_in: SignIn) -> list[Finding]:
-    """Return the reasons why the kit would be lost together with the production HSM."""
+    """Return the reasons why the kit would be lost together with the production HSM.
+
+    The list is also empty if the HSM isn't found. An error while reading Azure becomes a warning.
+    """
     container = production.storage.get("container_url", kit.config.container_url)
     try:
         async with signed_in(kit.home, sign_in, only_reads=True, hsms=[production.hsm]) as session:
@@ -274,7 +290,11 @@ async def survival_findings(kit: Kit, production: ProductionHsm, sign_in: SignIn
 
 
 def runbook_findings(kit: Kit) -> Iterator[Todo]:
-    """Yield each runbook that doesn't load, lacks a program or a value, or is left out."""
+    """Yield the problems of the company's own runbooks that are signed in the kit.
+
+    A runbook may have unsigned changes, fail to load, lack an input's value or a program, or be
+    unable to run as the child of a shipped runbook.
+    """
     runbooks = Runbooks(kit)
     for name, file in runbooks.signed.items():
         if has_unsigned_changes(kit, name):
@@ -306,8 +326,8 @@ def unchanged_gate_remarks(kit: Kit) -> Iterator[str]:
             yield f"{change}, but not in these runbooks unless you extend them too: {listed}"
 
     for name, file in runbooks.signed.items():
-        own = runbooks.usable(name).runbook
-        if not (own.roles or own.approvals):
+        own_runbook = runbooks.usable(name).runbook
+        if not (own_runbook.roles or own_runbook.approvals):
             continue
         gates = [
             (other, step.id, step.gate)
@@ -315,10 +335,10 @@ def unchanged_gate_remarks(kit: Kit) -> Iterator[str]:
             for step in runbooks.usable(other).steps()
             if step.gate
         ]
-        for old_role, new_role in own.roles.items():
+        for old_role, new_role in own_runbook.roles.items():
             names = [other for other, _, gate in gates if old_role in gate.roles]
             yield from remark(f"{file} renames the role {old_role} to {new_role}", names)
-        for raised_step, approvals in own.approvals.items():
+        for raised_step, approvals in own_runbook.approvals.items():
             names = [
                 other
                 for other, step_id, gate in gates
@@ -347,7 +367,10 @@ def _missing_inputs_and_programs(runbook: RunbookInUse, file: str, kit: Kit) -> 
 def with_fleet_database(
     job: CheckJob, configured: str, check: ReadinessCheck, protected: Protected
 ) -> ReadinessCheck:
-    """Add a finding if the fleet's database uses the HSM's keys, and a remark about its region.
+    """Return the check with findings and remarks about the database of the fleet's workers.
+
+    It is a finding if the database uses the HSM's keys. It is a remark if the database is in the
+    HSM's region, or couldn't be checked.
 
     Parameters:
         configured: `fleet_database` of `drengine.yaml`, a host name or resource id. If it is

@@ -11,7 +11,10 @@ from drengine.app.status.unreached import Unreached, unreached_notifications
 
 
 def send_pending(home: Home, options: KitOptions, reporter: Reporter) -> int:
-    """Send all messages without waiting for their backoff; return how many were delivered."""
+    """Send the queued notifications now, ignoring their backoff; return how many were delivered.
+
+    If the daily check is overdue, a notification about that is queued first.
+    """
     for line in estate_status(home, options, only_queues=True).overdue_checks:
         reporter.notice(f"⚠ {line}")
     if not home.has_runs():

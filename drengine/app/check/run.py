@@ -62,7 +62,11 @@ class CheckJob:
     reporter: Reporter
 
     def check(self, kit: Kit, production: ProductionHsm) -> ReadinessCheck:
-        """Run the whole check; if its runbook or inputs are invalid, at least take the backup."""
+        """Plan and run the readiness runbook for the production HSM, and return its findings.
+
+        If the runbook or its inputs are invalid, only the backup is taken. Any other `DrError`
+        becomes the result's only finding.
+        """
         request = PlanRequest(
             _RUNBOOK, RunClass.ROUTINE, {"source_hsm": production.hsm, **production.storage}
         )
@@ -87,9 +91,10 @@ class CheckJob:
             check = self._plan_and_drive(PlanRequest(runbook, RunClass.ROUTINE, set_inputs))
         except DrError as error:
             check = self.not_run(str(inputs["source_hsm"]), error.message, error.hint)
-        taken = "" if check.todo else "; only the backup was taken"
-        todo = stopped_check(f"{why.message.rstrip('.')}{taken}", why.hint or _CHECK_AGAIN)
-        return replace(check, todo=tuple(dict.fromkeys((todo, *check.todo))), gaps=None)
+        backup_note = "" if check.todo else "; only the backup was taken"
+        finding = stopped_check(f"{why.message.rstrip('.')}{backup_note}", why.hint or _CHECK_AGAIN)
+        # `gaps=None` means that the check didn't get as far as finding the unchecked scopes.
+        return replace(check, todo=tuple(dict.fromkeys((finding, *check.todo))), gaps=None)
 
     def not_run(self, hsm: str, why: str, advice: str) -> ReadinessCheck:
         """Return the result of a check that didn't run, with the reason as its only finding."""
@@ -108,16 +113,18 @@ class CheckJob:
             self._cancel_stopped(store, plan.run_id)
         if result.view.root.status is RunStatus.FINISHED:
             return check
-        *todo, stopped = check.todo  # the last finding says why the run stopped
-        advice = _CHECK_AGAIN if needs_same_home(stopped.advice, check.run) else stopped.advice
+        *todo, last_todo = check.todo  # the last finding says why the run stopped
+        # Advice that needs this run or this state directory is replaced with general advice.
+        advice = _CHECK_AGAIN if needs_same_home(last_todo.advice, check.run) else last_todo.advice
         if result.reasons:
-            stopped = stopped_check("; ".join(result.reasons), advice)
-        return replace(check, todo=(*todo, replace(stopped, advice=advice)))
+            last_todo = stopped_check("; ".join(result.reasons), advice)
+        return replace(check, todo=(*todo, replace(last_todo, advice=advice)))
 
     def _cancel_stopped(self, store: JournalStore, own_run: RunId) -> None:
         """Cancel this check's run if it is still open, and those of earlier, killed checks.
 
-        No one resumes the run of a check.
+        No one resumes the run of a check. A run that a process has locked is left alone, and so is
+        another check's run that is less than a minute old.
         """
         before_ms = self.home.clock().now_ms() - MINUTE_MS
         for row in store.roots(routine=True, only_open=True):

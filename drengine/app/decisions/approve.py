@@ -70,6 +70,10 @@ def decide(
         question: the request as the person saw it.
         signer: None for an unsigned decision.
 
+    Returns:
+        The result of `submit`. If its `ignored` is set, the answer would change nothing, and was
+        not submitted.
+
     Raises:
         InputError: the step is not waiting for a decision.
         GuardError: the person may not decide this, the request has changed, or the signature
@@ -94,7 +98,8 @@ def check_answer(
     """Check an answer before the approver confirms it or types a passphrase.
 
     Returns:
-        None if it can be submitted; the final result if it would change nothing.
+        None if the answer can be submitted. If it would change nothing, a `Sent` whose `ignored`
+        says why. Nothing is submitted in either case.
 
     Raises:
         InputError: the step is not waiting for a decision.
@@ -112,6 +117,9 @@ def check_answer(
 
 def decision_signal(home: Home, question: StepQuestion, answer: GateAnswer) -> Signal:
     """Return the unsigned signal for an answer.
+
+    It names the gate's current request by record number and digest. If the step has no such
+    request, these are -1 and empty, and the run will ignore the signal.
 
     Raises:
         InputError: the run has no such step.
@@ -141,7 +149,10 @@ def sign_decision(signal: Signal, asked: Asked, signer: Signer, valid_ms: int) -
 
 
 def build_statement(signal: Signal, asked: Asked, valid_ms: int) -> ApprovalStatement:
-    """Return the statement that is signed for a decision."""
+    """Return the statement to sign for a decision, with a new nonce.
+
+    It is bound to the request `asked`, and expires `valid_ms` after the signal's time.
+    """
     body = signal.body
     return ApprovalStatement(
         asked=asked,
@@ -160,7 +171,7 @@ def require_signer(state: RunState, *, has_signer: bool) -> None:
     """Refuse an unsigned decision if the run accepts only signed ones.
 
     Raises:
-        GuardError: there is no signer.
+        GuardError: the run has a register of approvers, and `has_signer` is false.
     """
     if state.first_record.get("approvers") and not has_signer:
         raise GuardError(
@@ -178,7 +189,7 @@ def withdraw(
     reason: str,
     open_signer: Callable[[], Signer | None],
 ) -> Sent:
-    """Withdraw a person's approval, if the run has not used it yet.
+    """Submit the withdrawal of a person's approval, if the run has not used that approval yet.
 
     Parameters:
         open_signer: may ask for a passphrase, so it is called only after the other checks.

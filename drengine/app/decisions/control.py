@@ -25,21 +25,39 @@ from drengine.shell import command
 
 
 def pause_run(home: Home, store: JournalStore, run: RunId, by: ActingPerson, reason: str) -> Sent:
-    """Pause a run: it sends no new requests."""
+    """Submit a signal that pauses a run, so that it sends no new requests to Azure.
+
+    If that would change nothing, the result's `ignored` says why, and nothing is submitted.
+
+    Raises:
+        DrError: the run would ignore the signal for another reason, or was handed over.
+    """
     return _submit_as_operator(home, store, run, "pause", by, reason)
 
 
 def continue_run(
     home: Home, store: JournalStore, run: RunId, by: ActingPerson, reason: str
 ) -> Sent:
-    """End the pause of a run."""
+    """Submit a signal that ends the pause of a run.
+
+    If that would change nothing, the result's `ignored` says why, and nothing is submitted.
+
+    Raises:
+        DrError: the run would ignore the signal for another reason, or was handed over.
+    """
     return _submit_as_operator(home, store, run, "continue", by, reason)
 
 
 def roll_back(
     home: Home, store: JournalStore, run: RunId, by: ActingPerson, reason: str
 ) -> tuple[Sent, list[RemainingChange]]:
-    """Ask a run to undo its changes; return the result, and the changes in the order of undoing."""
+    """Ask a run to undo its changes; return the result, and the changes in the order of undoing.
+
+    This only submits a signal. The process that drives the run does the undoing.
+
+    Raises:
+        DrError: the run would not accept a rollback now.
+    """
     changes = remaining_changes(read_run(store, run, home.clock()), run)
     return _submit_as_operator(home, store, run, "rollback", by, reason), changes[::-1]
 
@@ -51,7 +69,8 @@ class Cancellation:
     Attributes:
         view: the run before it was cancelled.
         left: the changes that stay in Azure.
-        sent: the signal for the process that will end the run; None if the run has ended already.
+        sent: the signal for the process that will end the run; None if `cancel_run` has ended the
+            run itself.
         unread: the signals that were still in the inbox when it ended.
     """
 
@@ -92,14 +111,14 @@ def cancel_run(
     actor = by.actor("operator")
     approvers = judge_at_cancel(store, run)
     with sending_telemetry(home, store, view, reporter) as export:
-        unread = cancel(
+        unread_signals = cancel(
             store, run, home.process_name(), actor, reason, home.clock(), approvers=approvers
         )
         update_copy(store, run, view.root.copies_to, reporter)
         if export is not None:  # no process will drive it again, and its span has only now ended
             export()
     notify_of_end(home, store, run, None, reporter)
-    return Cancellation(view, changes, unread=unread)
+    return Cancellation(view, changes, unread=unread_signals)
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,8 +146,12 @@ def take_over(
 ) -> TakeOver:
     """End the process that has locked a run, or take back a run that was handed over.
 
+    The journal records who did it and why. The run isn't resumed.
+
     Raises:
         InputError: the run is over, and no process has locked it.
+        Locked: the process can't be ended from this host.
+        JournalError: the journal copy has more records than this state directory.
     """
     view = read_run(store, run, home.clock())
     root = root_of(run)
@@ -139,9 +162,9 @@ def take_over(
             f"run {run} is {view.root.status}, and no process has locked it; nothing was done",
             hint=command("drengine status {}", view.root_run),
         )
-    ended = store.end_owner(root)
-    if ended:
-        reporter.notice(f"Ended: {ended}")
+    ended_process = store.end_owner(root)
+    if ended_process:
+        reporter.notice(f"Ended: {ended_process}")
     with locked_run(home, store, root, reporter) as (lease, state):
         refuse_if_copy_is_ahead(store, root, state.copies_to, reporter)
         if state.handed_to:
@@ -151,14 +174,15 @@ def take_over(
             )
             take_back(store, lease, state, reason, actor, home.clock())
         else:
-            previous = ended or "no process had locked it"
+            previous = ended_process or "no process had locked it"
             body = {"take_over": previous, "reason": reason, "token": lease.token}
             append_note(home, store, lease, actor, body)
-    return TakeOver(read_run(store, run, home.clock()), ended, view.root.handed_to)
+    return TakeOver(read_run(store, run, home.clock()), ended_process, view.root.handed_to)
 
 
 def _submit_as_operator(
     home: Home, store: JournalStore, run: RunId, kind: str, by: ActingPerson, reason: str
 ) -> Sent:
+    """Submit an operator's signal for a whole run; `submit` raises if the run would refuse it."""
     signal = new_signal(home, run, kind, by.actor("operator"), {"reason": reason})
     return submit(home, store, signal)

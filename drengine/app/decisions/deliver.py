@@ -43,6 +43,9 @@ def submit_delivery(
 ) -> dict[str, Any]:
     """Check a file, store it, and send a signal to the run; return a summary for `-o json`.
 
+    Of a ceremony's result, the restore blob is delivered and the transcript is attached. In the
+    summary, `replaces` is the SHA-256 of the step's previous delivery, or None.
+
     Parameters:
         source: the file, its content, or the text of a note.
         ceremony: for the evidence, how a restore blob was created.
@@ -76,8 +79,10 @@ def submit_delivery(
     kind = view.requests[run, step]["kind"]
     sha256 = sha256_hex(data)
     step_state = view.states[run].steps[step]
-    earlier = [str(signal.body.get("sha256")) for signal in view.handed_in(run, step, "deliver")]
-    replaced = earlier[-1] if earlier else step_state.outputs.get("sha256")
+    unread_digests = [
+        str(signal.body.get("sha256")) for signal in view.handed_in(run, step, "deliver")
+    ]
+    replaced_digest = unread_digests[-1] if unread_digests else step_state.outputs.get("sha256")
     store.put_object(data)
     body = {"step": step, "kind": kind, "sha256": sha256, "size": len(data)}
     if not ceremony and kind == RESTORE_BLOB:
@@ -103,7 +108,7 @@ def submit_delivery(
         "signal": sent.signal.id,
         "findings": [finding.message for finding in findings],
         "warnings": warnings,
-        "replaces": replaced,
+        "replaces": replaced_digest,
         "next": after_signal(view),
     }
 
@@ -125,16 +130,20 @@ def submit_ceremony_result(
 
     This never replaces a blob. For the same blob again, nothing is sent and `signal` is empty.
 
+    The result is the delivery's summary for `-o json`, with the combiner and the custodians who
+    signed.
+
     Raises:
         DrError: no quorum of enrolled custodians created it for this step.
+        CeremonyError: there is no custodian register, or the run already has a different blob.
     """
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - loads cryptography
     from drengine.ceremony.session import verify  # noqa: PLC0415 - as above
 
-    manually = command("If it is the combiner's: drengine deliver {} {} FILE", run, step)
+    manual_hint = command("If it is the combiner's: drengine deliver {} {} FILE", run, step)
     if register_folder is None:
         text = "the ceremony's result can't be verified, because the kit has no custodians"
-        raise CeremonyError(text, hint=manually)
+        raise CeremonyError(text, hint=manual_hint)
     result = parse_result(data)
     register = read_register(register_folder)
     proven = verify.prove(result.transcript, blob=result.blob, register=register)
@@ -150,20 +159,27 @@ def submit_ceremony_result(
     facts = {"combiner": combiner, "custodians": list(proven.signed), "sha256": proven.blob_sha256}
     view = read_run(store, run, home.clock())
     step_state = view.states[run].steps[step]
-    delivered = [signal.body.get("sha256") for signal in view.handed_in(run, step, "deliver")]
+    delivered_digests = [
+        signal.body.get("sha256") for signal in view.handed_in(run, step, "deliver")
+    ]
     if step_state.status.is_done:
-        delivered.append(step_state.outputs.get("sha256"))
-    if proven.blob_sha256 in delivered:
+        delivered_digests.append(step_state.outputs.get("sha256"))
+    if proven.blob_sha256 in delivered_digests:
         return {"run": str(run), "step": step, "signal": "", "warnings": [], **facts}
-    if delivered:
-        raise CeremonyError("the run already has a different restore blob", hint=manually)
+    if delivered_digests:
+        raise CeremonyError("the run already has a different restore blob", hint=manual_hint)
     return {**submit_delivery(home, store, run, step, data, ActingPerson(combiner)), **facts}
 
 
 def unpack_result(
     home: Home, store: JournalStore, view: RunView, run: RunId, step: str, data: bytes, actor: str
 ) -> bytes:
-    """Verify a ceremony's result, attach its transcript if that is new, and return its blob."""
+    """Verify a ceremony's result, attach its transcript if that is new, and return its blob.
+
+    Raises:
+        VerificationError: the transcript doesn't verify, or isn't that of the blob.
+        CeremonyError: the blob or the transcript doesn't belong to the step.
+    """
     from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - loads cryptography
 
     blob, transcript = parse_result(data)
@@ -191,8 +207,11 @@ def attach(
 ) -> dict[str, str]:
     """Check a transcript or an attestation, store it, and attach it to a delivery.
 
+    The result is a summary for `-o json`, in which `says` has the messages of the checks.
+
     Raises:
         CeremonyError: the document doesn't belong to the step; nothing was stored.
+        InputError: the step doesn't accept an attachment now.
     """
     from drengine.actions.registry import REGISTRY  # noqa: PLC0415 - only to check a document
 
@@ -278,6 +297,11 @@ def _planned_domains(store: JournalStore, run: RunId) -> list[Mapping[str, Any]]
 
 
 def _read_delivery(source: Path | str | bytes) -> bytes:
+    """Return the bytes of a delivery: a path is read, and a string is the text of a note.
+
+    Raises:
+        InputFileError: the path is a folder, can't be read, or is too large.
+    """
     from drengine.actions.deliveries import MAX_FILE_BYTES  # noqa: PLC0415 - only to check a file
 
     if isinstance(source, str):
@@ -294,7 +318,12 @@ def _read_delivery(source: Path | str | bytes) -> bytes:
 def _wrong_file_error(
     run: RunId, step: str, file: Path, actual_kind: str, failed: Sequence[Finding]
 ) -> CeremonyError:
-    """Return the error that says why a file is refused, and how to create the right one."""
+    """Return the error that says why a file is refused, and how to create the right one.
+
+    Parameters:
+        actual_kind: what the file is instead, such as "a certificate"; empty if that is unknown.
+            The message then lists the `failed` checks.
+    """
     hint = command("drengine request {} {} --out FOLDER", run, step)
     if actual_kind:
         return CeremonyError(

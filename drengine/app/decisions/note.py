@@ -58,9 +58,13 @@ def add_note(
 def record_note(
     home: Home, store: JournalStore, view: RunView, signal: Signal, reporter: Reporter
 ) -> Sent:
-    """Record a note or an incident time; if a process has locked the run, submit it instead.
+    """Append a note or an incident time to a run's journal.
 
-    The id of the result's signal is empty if the note is already in the journal.
+    If a process has locked the run, the note is put into the inbox, and this waits a few seconds
+    for it to be recorded.
+
+    The result's signal has an empty id if the note has reached the journal. It keeps its id if the
+    note is still in the inbox.
     """
     try:
         append_notes(home, store, signal.run, signal, reporter=reporter)
@@ -99,7 +103,7 @@ def new_note(
 
 
 def refuse_if_sealed(store: JournalStore, run: RunId) -> None:
-    """Raise an InputError if a run is sealed, and so accepts no more notes."""
+    """Raise `InputError` if a run's evidence was sealed; after that, it accepts no more notes."""
     if SEALED in store.documents(run):
         raise _note_error(run, "it is sealed")
 
@@ -112,10 +116,10 @@ def _note_error(run: RunId, why: str, hint: str = "") -> InputError:
 
 
 def wait_until_recorded(home: Home, store: JournalStore, note: Signal, reporter: Reporter) -> bool:
-    """Wait a moment until a note has left the inbox; return whether it has.
+    """Wait about five seconds for a note to leave the run's inbox; return whether it has.
 
-    The holder of the lock may never read the inbox: it may be writing another note, or be about to
-    end. So the note is appended here as soon as the run is unlocked.
+    The process that has locked the run may never read the inbox: it may be writing another note, or
+    be about to end. So the note is appended here as soon as the run is unlocked.
     """
     for _ in range(_TRIES):
         if all(signal.id != note.id for signal in store.peek_signals(note.run)):
@@ -164,14 +168,14 @@ def describe_times(times: Mapping[str, str]) -> str:
 
 
 def _recorded_times(store: JournalStore, view: RunView) -> dict[str, str]:
-    """Return the times of the incident from a run's plan, journal and inbox."""
+    """Return the times of the incident from a run's plan, journal and inbox, by name."""
     run = view.root_run
-    planned = view.root.first_record["inputs"].get("incident_at")
+    planned_start = view.root.first_record["inputs"].get("incident_at")
     created_at = store.get_document(run, "plan")["created_at"]
     times: dict[str, str] = {}
     # If no one gave the start of the incident, the plan has its creation time instead.
-    if planned and instant_ms(planned) != instant_ms(created_at):
-        times["incident_at"] = planned
+    if planned_start and instant_ms(planned_start) != instant_ms(created_at):
+        times["incident_at"] = planned_start
     bodies = [record.body for record in store.read(run) if record.type is RecordType.NOTE]
     bodies += [signal.body for signal in view.inbox if signal.kind == "incident"]
     for body in bodies:  # a later time replaces an earlier one
@@ -193,21 +197,24 @@ def _check_order(run: RunId, times: Mapping[str, str]) -> None:
 
 
 def _check_start(store: JournalStore, view: RunView, start: str) -> None:
-    """Refuse a start of the incident that contradicts the plan.
+    """Refuse to record `start` as the start of the incident if that contradicts the plan.
 
     Raises:
         InputError: the runbook has no input for the start, the plan was already given one, or the
             plan was made before `start`.
     """
     run = view.root_run
-    planned = view.root.first_record["inputs"].get("incident_at")
+    planned_start = view.root.first_record["inputs"].get("incident_at")
     created_at = store.get_document(run, "plan")["created_at"]
-    if planned is None:
+    if planned_start is None:
         raise _incident_time_error(run, "its runbook asks for no such time")
-    if instant_ms(planned) != instant_ms(created_at):
-        raise _incident_time_error(run, f"its plan names {planned}")
-    if (instant_ms(start) or 0) > (instant_ms(planned) or 0):
-        raise _incident_time_error(run, f"the recovery was planned before {start}, at {planned}")
+    # If no one gave the start of the incident, the plan has its creation time instead.
+    if instant_ms(planned_start) != instant_ms(created_at):
+        raise _incident_time_error(run, f"its plan names {planned_start}")
+    if (instant_ms(start) or 0) > (instant_ms(planned_start) or 0):
+        raise _incident_time_error(
+            run, f"the recovery was planned before {start}, at {planned_start}"
+        )
 
 
 def _incident_time_error(run: RunId, why: str) -> InputError:

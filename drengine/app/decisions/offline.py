@@ -77,7 +77,7 @@ class RequestFile:
 
     @property
     def prose(self) -> Prose:
-        """The request in words."""
+        """The request as sentences for an approver, with whole lists if the file has them all."""
         # A list is found by its digest, which the signed excerpt has: a changed one is not used.
         lists = {sha256_hex(text.encode()): text.encode() for text in self.lists}
         facts = self.asked.facts
@@ -89,7 +89,7 @@ class RequestFile:
 def export_request(
     home: Home, store: JournalStore, question: StepQuestion, out: Path
 ) -> RequestFile:
-    """Write the request of a gate to a new file.
+    """Write the request of a gate to a new file, for an approver on another machine.
 
     Raises:
         InputError: the step is not waiting for a decision.
@@ -99,8 +99,10 @@ def export_request(
     gate = question.gate
     anyone = ActingPerson("", gate.roles[0] if gate and gate.roles else "")
     probe = decision_signal(home, question, GateAnswer("reject", anyone))
-    what = f"{question.run} does not ask for {question.step} now"
-    require_accepted(home, store, question.view, probe, what, program="drengine approval request")
+    error_prefix = f"{question.run} does not ask for {question.step} now"
+    require_accepted(
+        home, store, question.view, probe, error_prefix, program="drengine approval request"
+    )
     text = json.dumps(
         request_document(question, store), indent=2, sort_keys=True, ensure_ascii=False
     )
@@ -109,7 +111,11 @@ def export_request(
 
 
 def request_document(question: StepQuestion, store: JournalStore) -> dict[str, Any]:
-    """Return the request of a gate as the document that is sent in a file or through the kit."""
+    """Return the request of a gate as the document that is sent in a file or through the kit.
+
+    `shown` is what the approver reads, `asked` is what their signature is bound to, and `lists` has
+    the long lists of which the facts have only excerpts.
+    """
     document: dict[str, Any] = {
         "schema": REQUEST_SCHEMA,
         "shown": plain(question.digested),
@@ -145,12 +151,23 @@ def read_request(path: Path) -> RequestFile:
 
 
 def is_request_file(path: Path) -> bool:
-    """Return whether a file claims to be one gate's request, and not an operator's `Call`."""
+    """Return whether a file claims to be one gate's request, and not an operator's `KitCall`.
+
+    This only searches the text for the name of the schema; nothing is verified.
+    """
     return REQUEST_SCHEMA in read_text(path, "the request", max_bytes=MAX_CALL_FILE_BYTES)
 
 
 def parse_request(doc: Any, path: Path | str) -> RequestFile:
-    """Check a request document as `read_request` does; `path` names it in errors."""
+    """Return the request in a JSON document, if what it shows is what will be signed.
+
+    Parameters:
+        path: names the document in errors.
+
+    Raises:
+        InputFileError: it is malformed, or what it shows doesn't match the digest, step or facts
+            that would be signed.
+    """
     try:
         asked = Asked.from_json(doc["asked"])
         shown = doc["shown"]
@@ -179,11 +196,11 @@ def check_offline_answer(request: RequestFile, answer: GateAnswer) -> None:
     allows_break_glass = request.shown.get("break_glass") is True
     if answer.kind == "approve" and request.shown.get(SECOND_PERSON):
         roles = ()  # the second person may approve in any role
-    unfit = check_role_and_reason(
+    refusal = check_role_and_reason(
         request.asked.step, roles, _answer_body(answer), glass=allows_break_glass
     )
-    if unfit:
-        raise GuardError(f"{unfit.why}; nothing was signed", hint=unfit.hint)
+    if refusal:
+        raise GuardError(f"{refusal.why}; nothing was signed", hint=refusal.hint)
 
 
 def sign_request(
@@ -261,7 +278,7 @@ def _read_json(path: Path, schema: str) -> dict[str, Any]:
 
 
 def _wrong_file_hint(path: Path, schema: object) -> str:
-    """Name the command that writes the expected file."""
+    """Return the hint for a file that has `schema` instead of the expected one."""
     if schema == REQUEST_SCHEMA:
         return command(
             "Sign it first: drengine approval sign {} --as NAME --key FILE --out FILE", path
@@ -333,6 +350,13 @@ def read_decision(path: Path) -> ShownDecision | tuple[Envelope, Standing]:
 
 
 def _parse_decision(doc: Any) -> ShownDecision:
+    """Return the decision in a signed file, or in a file with a statement that isn't signed yet.
+
+    A signature isn't verified here.
+
+    Raises:
+        ValueError: the document is neither, or what it shows doesn't match its statement.
+    """
     if isinstance(doc, dict) and doc.get("schema") == REQUEST_SCHEMA:
         raise ValueError("is a request: no one has decided yet. 'drengine approval sign' does")
     if not isinstance(doc, dict) or doc.get("schema") != TO_SIGN:
@@ -359,7 +383,9 @@ def _parse_decision(doc: Any) -> ShownDecision:
 def describe_signer(
     envelope: Envelope | None, asked: Asked | None, by: str, trust: Path | None
 ) -> str:
-    """Check the signature of a decision against a trust folder, and say who signed it.
+    """Return text that says who signed a decision, according to the trust folder `trust`.
+
+    Without an envelope or a trust folder, nothing is checked, and the text says so.
 
     Raises:
         GuardError: the signature is not valid, or is not that of `by`.

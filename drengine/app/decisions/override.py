@@ -49,7 +49,11 @@ class SkipImpact:
 def skip(
     home: Home, store: JournalStore, run: RunId, step: str, by: ActingPerson, reason: str
 ) -> tuple[Sent, SkipImpact | None]:
-    """Skip a step. The impact is None if this version can't read the run's runbook.
+    """Submit a signal that skips a step; return the result, and what that means for later steps.
+
+    The impact is None if this version can't read the run's runbook. An attempt to skip a gate or a
+    delivery is submitted too, so that the journal records it; the result's `ignored` then says why
+    it won't count.
 
     Raises:
         InputError: there is no such step, or it can't be skipped in its current state.
@@ -109,7 +113,10 @@ def mark_done(
     by: ActingPerson,
     reason: str,
 ) -> Sent:
-    """Report that a step was done manually, and store the evidence with the journal.
+    """Submit a signal that a step was done manually, and store the evidence with the journal.
+
+    An attempt to mark a gate or a delivery is submitted too, so that the journal records it; the
+    result's `ignored` then says why it won't count.
 
     Raises:
         InputError: there is no such step, or it can't be marked in its current state.
@@ -125,6 +132,9 @@ def _check_evidence(
     store: JournalStore, view: RunView, step_state: StepState, run: RunId, evidence: EvidenceFile
 ) -> None:
     """Refuse evidence that does not show that a step was done, if that can be checked.
+
+    Nothing is checked in a tabletop exercise, if the runbook can't be read, or if the step's action
+    has no check for evidence.
 
     Raises:
         GuardError: says what is missing; nothing was stored.
@@ -164,7 +174,10 @@ class Resolution:
 def resolve(
     home: Home, store: JournalStore, run: RunId, step: str, resolution: Resolution, by: ActingPerson
 ) -> tuple[Sent, StepState]:
-    """Report whether the last request of a step took effect; return the result and the step.
+    """Submit a person's finding on whether a step's request with an unknown outcome took effect.
+
+    Returns:
+        The result of `submit`, and the step's state before it.
 
     Raises:
         InputError: there is no such step, or its outcome is not unknown.

@@ -102,7 +102,11 @@ def passkey_holders(store: JournalStore, root: RunId) -> list[Approver]:
 
 
 def who_can_answer(store: JournalStore, question: StepQuestion) -> list[Approver]:
-    """Return the people who have a passkey, and a role in which they may answer."""
+    """Return the people who have a passkey, and a role in which they may answer.
+
+    Any role will do if the request names none, allows break-glass, or can take the approval of a
+    second person without a role.
+    """
     request = question.request
     is_open_to_all = request.get("break_glass") is True or takes_any_role(question)
     required_roles = set() if is_open_to_all else set(request.get("roles", ()))
@@ -129,9 +133,10 @@ def subject_of(store: JournalStore, question: StepQuestion, file: bytes = b"") -
 
 
 def blob_to_confirm(store: JournalStore, question: StepQuestion) -> str:
-    """Return the SHA-256 of the blob whose words an approver must type; empty if there is none.
+    """Return the SHA-256 of the restore blob whose code words an approver must type.
 
-    Only a blob that custodians signed can have come through a kit.
+    The result is empty unless the run has a kit, and the gate shows a blob that custodians signed.
+    Only such a blob can have come through a kit.
     """
     fact = question.request.get("facts", {}).get(BLOB)
     is_signed = isinstance(fact, Mapping) and fact.get("made", {}).get("signed")
@@ -145,8 +150,12 @@ def prepare_decision(
 ) -> Pending:
     """Prepare an approval or rejection for signing. The person's role comes from the register.
 
+    Parameters:
+        words: the code words of the restore blob that the approver typed, if the gate needs them.
+
     Raises:
-        InputError: the person has no passkey or lacks the role, or the answer is incomplete.
+        InputError: the person has no passkey or lacks the role, the answer is incomplete, the words
+            don't match, or the step is not waiting for a decision.
         GuardError: the person may not decide this.
     """
     register = current_approvers(store, question.view.root_run)
@@ -169,6 +178,7 @@ def prepare_decision(
 
 
 def _require_blob_words(typed: str, blob: str) -> None:
+    """Raise `InputError` unless `typed` has the code words of `blob`, a restore blob's SHA-256."""
     comparison = compare_words(typed, [blob])
     if not comparison.matches:
         advice = "Ask the combiner to read them again. If they still differ, reject the upload."
@@ -189,8 +199,11 @@ def prepare_delivery(
 ) -> Pending:
     """Check a file, and prepare its delivery for signing.
 
+    Parameters:
+        unsigned: details that are recorded with the delivery, but not signed.
+
     Raises:
-        InputError: the person has no passkey.
+        InputError: the person has no passkey, or the step is not waiting for a delivery.
         CeremonyError: it is not the expected file.
     """
     register = current_approvers(store, question.view.root_run)
@@ -239,6 +252,13 @@ def submit_assertion(
 ) -> tuple[ImportedDecision, Envelope]:
     """Submit a statement with the signature of a passkey; also return the signed envelope.
 
+    A file that belongs to the statement is stored only if the signature is valid. Without a file,
+    even an invalid signature is submitted, so that the journal records the attempt; the result's
+    `why` then gives the reason.
+
+    Parameters:
+        credential: the WebAuthn credential id of the passkey that signed.
+
     Raises:
         InputError: the run is over, or there is a file and the signature is not valid.
     """
@@ -264,7 +284,7 @@ def submit_assertion(
 def _prepare_statement(
     home: Home, store: JournalStore, question: StepQuestion, signal: Signal, file: bytes = b""
 ) -> ShownDecision:
-    """Return the statement for a signal, after checking that the run would accept the signal."""
+    """Return the statement to sign for a signal; raise `DrError` if the run would ignore it."""
     require_accepted(home, store, question.view, signal)
     approval = build_statement(signal, subject_of(store, question, file), VALID_MS)
     return ShownDecision(approval, question.digested)
@@ -289,7 +309,9 @@ def _passkeys_of(register: ApproverRegister, name: str) -> dict[str, str]:
 def _find_passkey_holder(
     register: ApproverRegister, name: str, roles: Sequence[str], *, is_role_optional: bool = False
 ) -> ActingPerson:
-    """Return who decides, in the role that the gate asks for.
+    """Return the named person, acting in the first of `roles` that they have.
+
+    Their role is empty if `roles` is, or if they have none of them and `is_role_optional` is set.
 
     Raises:
         InputError: the register has no passkey of this person, or they lack the role.

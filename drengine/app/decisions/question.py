@@ -99,7 +99,7 @@ def request_lines(
 
 
 def _fact_lines(fact: Any) -> Iterator[str]:
-    """Yield a fact's lists of sentences as lists, and the rest of it as JSON."""
+    """Yield the lines of a fact: its lists of sentences as bullet lists, and the rest as JSON."""
     members = fact if isinstance(fact, Mapping) else {}
     lists = {name: member for name, member in members.items() if _are_sentences(member)}
     if not lists:
@@ -108,8 +108,8 @@ def _fact_lines(fact: Any) -> Iterator[str]:
     for name, sentences in lists.items():
         yield f"{one_line(name).replace('_', ' ')}:"
         yield from (f"  - {one_line(sentence)}" for sentence in sentences)
-    if rest := {name: member for name, member in members.items() if name not in lists}:
-        yield from format_json(rest).splitlines()
+    if other_members := {name: member for name, member in members.items() if name not in lists}:
+        yield from format_json(other_members).splitlines()
 
 
 def _are_sentences(member: Any) -> bool:

@@ -31,16 +31,24 @@ _CUSTODIANS_FILE: Final = "CUSTODIANS_SECURITY_DOMAIN_FILE"
 def write_request(
     home: Home, store: JournalStore, run: RunId, step: str, out: Path
 ) -> dict[str, Any]:
-    """Write the folder for a delivery; return the request, the files and the next commands.
+    """Write the files that people need to prepare a delivery to the folder `out`.
+
+    For a restore blob, these are the exchange certificate and, if drengine has to provide it, the
+    security domain. Any other kind of delivery gets `request.txt`.
+
+    Returns:
+        A summary for `-o json`: the request, the paths of the `files`, and the command lines `open`
+        (a ceremony), `command` (`ceremony combine`) and `deliver`. One that doesn't apply is empty.
 
     Raises:
         InputError: the step is not waiting for a delivery.
         InputFileError: the folder cannot be written.
     """
     view = read_run(store, run, home.clock())
+    # This signal is never submitted. It only tests whether the step accepts a delivery now.
     probe = new_signal(home, run, "deliver", "", {"step": step})
-    what = f"{run} does not ask for {step} now"
-    require_accepted(home, store, view, probe, what, program="drengine request")
+    error_prefix = f"{run} does not ask for {step} now"
+    require_accepted(home, store, view, probe, error_prefix, program="drengine request")
     request = view.requests[run, step]
     try:
         out.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -54,20 +62,20 @@ def write_request(
         path = out / "exchange.cer"
         replace_file(path, certificate.encode(), "the exchange certificate")
         files.append(str(path))
-        if stored := _downloaded_domain(store, state, request) or _terraform_domain(store, state):
-            domain = str(out / "security-domain.json")
-            replace_file(Path(domain), stored, "the security domain")
-            files.append(domain)
+        if domain := _downloaded_domain(store, state, request) or _terraform_domain(store, state):
+            domain_path = str(out / "security-domain.json")
+            replace_file(Path(domain_path), domain, "the security domain")
+            files.append(domain_path)
         elif _has_only_description(state, request):
-            domain = _CUSTODIANS_FILE
+            domain_path = _CUSTODIANS_FILE
         else:
-            domain = _domain_path(state)
-        public = ["--sd-file", domain, "--exchange-cert", path]
+            domain_path = _domain_path(state)
+        public_file_options = ["--sd-file", domain_path, "--exchange-cert", path]
         target = str(state.first_record["inputs"].get("target_hsm", "NEW_HSM"))
         open_command = command(
             "drengine ceremony open --session SESSION {} --target {} --combiner NAME --witness NAME"
             " --purpose {} --register REGISTER",
-            public,
+            public_file_options,
             target,
             [run, *_class_option(view)],
         )
@@ -75,7 +83,7 @@ def write_request(
         deliver_command = command("drengine deliver {} {} {} --ceremony combine", run, step, blob)
         combine_command = command(
             "drengine ceremony combine {} {} {} --out {}",
-            public,
+            public_file_options,
             _key_options(state),
             _combine_options(view),
             blob,
@@ -101,7 +109,11 @@ def write_request(
 
 
 def _key_options(state: RunState) -> list[str]:
-    """Return the options that name the custodians' keys: in a lab they are next to the domain."""
+    """Return the `--key` options of `ceremony combine`.
+
+    In a lab, they name the custodians' key files next to the security domain file. Otherwise, or if
+    there are none, they have placeholders.
+    """
     inputs = state.first_record["inputs"]
     domain_input = inputs.get("sd_file") or inputs.get("custodians") or {}
     folder = Path(str(domain_input.get("path", ""))).parent
@@ -111,24 +123,28 @@ def _key_options(state: RunState) -> list[str]:
 
 
 def _combine_options(view: RunView) -> list[str]:
-    """Return the options that describe the run to the ceremony, which has no access to it."""
+    """Return the class options of `ceremony combine`; any run but a drill is an incident."""
     is_drill = view.root.run_class is RunClass.DRILL
     return ["--class", "drill"] if is_drill else ["--class", "incident", "--keys-on-one-machine"]
 
 
 def _class_option(view: RunView) -> list[str]:
-    """Return the `--class` of the ceremony, which can be a drill or incident, but no tabletop."""
+    """Return the `--class` option of `ceremony open`; none for a tabletop exercise."""
     run_class = view.root.run_class
     return [] if run_class is RunClass.TABLETOP else ["--class", run_class]
 
 
 def _has_only_description(state: RunState, request: Mapping[str, Any]) -> bool:
-    """Return whether the run's `sd_file` is only a description of the expected domain."""
+    """Return whether the run's input `sd_file` only describes the security domain.
+
+    That is so if the file's digest is not the domain's digest in the delivery's request.
+    """
     input_sha256 = (state.first_record["inputs"].get("sd_file") or {}).get("sha256")
     return bool(input_sha256 and request["expects"].get("domain", input_sha256) != input_sha256)
 
 
 def _domain_path(state: RunState) -> str:
+    """Return the path of the run's input `sd_file`, or a placeholder if it has none."""
     domain = state.first_record["inputs"].get("sd_file") or {}
     return str(domain.get("path", "SD_FILE"))
 
@@ -140,6 +156,7 @@ def _terraform_domain(store: JournalStore, state: RunState) -> bytes | None:
     """
     domain_input = state.first_record["inputs"].get("sd_file") or {}
     path, sha256 = Path(_domain_path(state)), str(domain_input.get("sha256"))
+    # A domain inside a Terraform state is named as FILE#NAME.
     is_embedded = "#" in path.name and not path.exists()
     return store.get_object(sha256) if is_embedded and store.has_object(sha256) else None
 
@@ -173,7 +190,7 @@ class Scripts:
 
 
 def waiting_scripts(view: RunView, run: RunId, step: str) -> list[Scripts]:
-    """Return the scripts that a step, or the child runs that it started, are waiting for."""
+    """Return the scripts that a step or the steps of its child runs wait for people to run."""
     scripts = []
     for step_run, state in view.states.items():
         is_child = step_run.startswith(f"{run}/{step}/")

@@ -26,7 +26,7 @@ class ImportedDecision:
     """The result of submitting a signed decision.
 
     Attributes:
-        why: why the run will not accept it; empty if it will.
+        why: why the run will not accept it; empty if it will, or if it is a repeat.
         is_repeated: it was submitted before, and changes nothing.
     """
 
@@ -45,11 +45,13 @@ def submit_signed(
 ) -> ImportedDecision:
     """Submit a signed decision, even one that will not count: the journal records every attempt.
 
+    The result's `why` says whether the run will accept it.
+
     Parameters:
         unsigned: what is recorded but not signed, such as the machine that served the page.
 
     Raises:
-        InputError: the run does not exist or is over; for a note: the run is sealed.
+        InputError: the run does not exist or is over; for a note: the run's evidence is sealed.
     """
     run = find_run(store, signed.asked.run)
     body: dict[str, Any] = {
@@ -103,5 +105,5 @@ def _signer_actor(store: JournalStore, run: RunId, keyid: str, signed: ApprovalS
         register = current_approvers(store, run)
     except JournalError:
         return f"approver:{signed.by}"
-    owner = register.owner_of(keyid)
-    return owner[0].actor if owner else f"approver:{signed.by}"
+    person_and_key = register.owner_of(keyid)
+    return person_and_key[0].actor if person_and_key else f"approver:{signed.by}"

@@ -50,7 +50,13 @@ class StandingRequest:
 def write_standing(
     home: Home, request: StandingRequest, out: Path, open_signer: Callable[[], Signer | None]
 ) -> tuple[Standing, str]:
-    """Sign a standing approval and write it to a new file; return it and the id of the key."""
+    """Sign a standing approval and write it to a new file; return it and the id of the key.
+
+    A standing approval approves the gate of every refresh of one standby until a date.
+
+    Raises:
+        InputError: the request is invalid, there is no signer, or the file can't be created.
+    """
     standing, data, keyid = sign_standing(home, request, open_signer)
     write_new(out, data, "the standing approval", make_folder=True)
     return standing, keyid
@@ -130,7 +136,11 @@ def gate_of_refresh(runbook: Runbook) -> Step:
 
 
 def _expiry_ms(until: str, now_ms: int) -> int:
-    """Parse `--until`; a date means the end of that day in UTC. It must be within a year."""
+    """Return the time of `--until` in milliseconds; a date means the end of that day in UTC.
+
+    Raises:
+        InputError: it is malformed, not in the future, or more than 366 days away.
+    """
     try:
         expires_ms = typed_ms(f"{until}T23:59:59Z" if _DAY.fullmatch(until) else until)
     except ValueError as error:

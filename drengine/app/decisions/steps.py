@@ -14,6 +14,8 @@ from drengine.shell import command
 def locate_step(store: JournalStore, run: RunId, step: str, program: str) -> tuple[RunId, str]:
     """Return the run and the id of a step. A step of a child run can be named `STEP/…/STEP`.
 
+    A step that no run has raises no error here: `run` and `step` are returned unchanged.
+
     Parameters:
         program: the command that the hint repeats, such as `drengine approve`.
 
@@ -30,7 +32,7 @@ def locate_step(store: JournalStore, run: RunId, step: str, program: str) -> tup
 
 
 def _refuse_step_of_child(store: JournalStore, run: RunId, step: str, program: str) -> None:
-    """Refuse a step that is in open child runs, with the command that names the child."""
+    """Raise `InputError` if an open child run has this step; the hint names that child."""
     states = read_run(store, run).states
     statuses = {
         child: state.steps[step].status
@@ -40,12 +42,12 @@ def _refuse_step_of_child(store: JournalStore, run: RunId, step: str, program: s
     if not statuses:
         return
     waiting = [child for child, status in statuses.items() if status.is_waiting or status.is_stuck]
-    first, *others = waiting or statuses
+    first_child, *other_children = waiting or statuses
     verb = "waits there" if waiting else "has it"
-    also = f" (and so do {', '.join(others)})" if others else ""
+    also = f" (and so do {', '.join(other_children)})" if other_children else ""
     raise InputError(
-        f"run {run} has no step '{step}'; its child run {first} {verb}{also}",
-        hint=f"{program} {first} {step}   # with the same options",
+        f"run {run} has no step '{step}'; its child run {first_child} {verb}{also}",
+        hint=f"{program} {first_child} {step}   # with the same options",
     )
 
 

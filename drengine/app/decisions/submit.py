@@ -65,7 +65,7 @@ class ActingPerson:
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """The result of submitting a signal.
+    """The result of `submit`, also if the signal was not put into the inbox.
 
     Attributes:
         view: the run before the signal.
@@ -88,6 +88,10 @@ def new_signal(
 
 def submit(home: Home, store: JournalStore, signal: Signal) -> Sent:
     """Put a signal into the inbox of its run, unless the run would ignore it.
+
+    Two kinds of ignored signal raise no error, and have the reason in the result's `ignored`. One
+    that would change nothing is not submitted. An attempt to skip or mark a gate or a delivery is
+    submitted, so that the journal records it.
 
     Raises:
         HandedOver: the run was handed over to another host, so no process here would read it.
@@ -121,6 +125,7 @@ def require_accepted(
     Raises:
         InputError: the signal does not apply in the current state of the run or step.
         GuardError: it is not allowed, for this person or for anyone.
+        HandedOver: the run was handed over to another host.
     """
     if ignored := why_ignored(home, store, view, signal, program):
         raise ignored_signal_error(signal, ignored, what)
@@ -130,6 +135,8 @@ def why_ignored(
     home: Home, store: JournalStore, view: RunView, signal: Signal, program: str = ""
 ) -> IgnoredSignal | None:
     """Return why the run would ignore a signal, None if it would accept it.
+
+    The signals that the run will read before this one are taken into account. Nothing is submitted.
 
     Parameters:
         program: the command that a hint repeats; by default the one that sends such a signal.
@@ -185,7 +192,11 @@ def ignored_signal_error(signal: Signal, ignored: IgnoredSignal, what: str = "")
 
 
 def _waiting_child_hint(view: RunView, signal: Signal, program: str) -> str:
-    """Return the command for a child run that waits at a step of the same name; empty if none."""
+    """Return a hint with the command for a child run that waits at a step of the signal's name.
+
+    It is empty if there is no such child. `program` is the command; by default, the one that sends
+    this kind of signal.
+    """
     step = str(signal.body.get("step", ""))
     program = program or f"drengine {_COMMANDS.get(signal.kind, signal.kind)}"
     for run, state in view.states.items():
@@ -198,7 +209,11 @@ def _waiting_child_hint(view: RunView, signal: Signal, program: str) -> str:
 def _explain_blocking_signal(
     view: RunView, signal: Signal, blocking: Signal, ignored: IgnoredSignal
 ) -> IgnoredSignal:
-    """Explain that a signal is ignored because of an earlier one that is still in the inbox."""
+    """Return `ignored`, reworded to blame `blocking`, an earlier signal that is still in the inbox.
+
+    For a signal to a whole run, the reason `NO_CHANGE` is kept. Otherwise it is `NOT_ALLOWED` if
+    `blocking` is an answer of which a step takes only one, or else `WRONG_STATE`.
+    """
     why = (
         f"{_describe_signal(blocking)} by {shorten(blocking.actor, 80)} was already submitted and"
         " is not read yet"

@@ -1,4 +1,8 @@
-"""Find the gates that wait for a person, in the kit or a transferred file, and send the answer."""
+"""Find the gates that wait for a person, in the kit or a transferred file, and send the answer.
+
+Calls (`KitCall`) are the signed messages in which a run lists the decisions and ceremonies that it
+needs from people. The sender is an operator, or an unverified person without an operator's key.
+"""
 
 from __future__ import annotations
 
@@ -88,7 +92,10 @@ class OpenGate:
 
     @property
     def sender(self) -> str:
-        """Who signed its call; empty if it has none."""
+        """Who signed the message with this request: an operator's name, or an unverified key.
+
+        It is empty for a file of `approval request`.
+        """
         return self.call.sender if self.call else ""
 
     @property
@@ -99,11 +106,19 @@ class OpenGate:
 
     @property
     def needs_code(self) -> bool:
-        """Whether the approver must first hear the code of the unverified person who asks."""
+        """Whether the request is from someone without an operator's key, whom no one has confirmed.
+
+        That person must read a code to the approver before the approver answers.
+        """
         return self.call is not None and self.call.needs_code
 
     def is_for(self, approver: Approver, answer: GateAnswer) -> bool:
-        """Return whether a person may give this kind of answer."""
+        """Return whether a person may give this kind of answer.
+
+        A break-glass answer is open to anyone if the gate allows it. An approval needs a person in
+        `people`. A rejection is also open to anyone with one of the gate's roles; if the gate needs
+        a second person, only people with such a role may reject.
+        """
         if answer.break_glass:
             return self.request.shown.get("break_glass") is True
         if answer.kind != "reject":
@@ -115,6 +130,9 @@ class OpenGate:
 
     def role_of(self, approver: Approver, answer: GateAnswer) -> str:
         """Return the role in which a person answers; empty if they need none.
+
+        If they name no role, this is the first of the gate's roles that they have or, if the kit
+        gives them none of these, the gate's first role.
 
         Raises:
             GuardError: they named a role that they don't have.
@@ -154,7 +172,7 @@ class OpenGate:
 
 
 def approver_in(kit: Kit, name: str) -> Approver:
-    """Return a person as the kit knows them.
+    """Return the person with this name in the kit, if they have a valid key.
 
     Raises:
         GuardError: no owner has admitted them, or they were removed.
@@ -170,11 +188,15 @@ def approver_in(kit: Kit, name: str) -> Approver:
 
 
 def open_gates(kit: Kit, file: Path | None) -> tuple[list[OpenGate], list[KitCall]]:
-    """Return every gate that waits, those of incidents first, and the calls that were read.
+    """Return the gates that wait for a decision, and the runs' signed messages that were read.
+
+    The requests come from `file`, a transferred file, or else from the kit. Those of trusted
+    senders come first, and within each group those of incidents.
 
     Raises:
         InputFileError: the file is not a request, or was changed.
         KitUnavailable: there is no file, and the kit can't say what waits now.
+        KitRefused: the file's sender doesn't know that someone has lost a key or a role.
     """
     if file and is_request_file(file):
         request = read_request(file)
@@ -183,9 +205,9 @@ def open_gates(kit: Kit, file: Path | None) -> tuple[list[OpenGate], list[KitCal
             people = tuple(person for person in people if _has_role(person, request))
         return [OpenGate(request, tuple(person.name for person in people))], []
     if file:
-        carried = read_call_file(kit, file)
-        calls = [_current_call(kit, carried) or carried]
-        if calls[0].at_ms <= carried.at_ms:  # otherwise the file is merely an earlier one
+        call_in_file = read_call_file(kit, file)
+        calls = [_current_call(kit, call_in_file) or call_in_file]
+        if calls[0].at_ms <= call_in_file.at_ms:  # otherwise the file is merely an earlier one
             require_known_removals(kit, file)
     else:
         calls = open_calls(kit, with_ended_runs=False)
@@ -206,33 +228,41 @@ def _urgency(gate: OpenGate) -> tuple[bool, bool]:
 
 
 def _without_copied_requests(gates: list[OpenGate]) -> list[OpenGate]:
-    """Leave out the requests that an unverified person has merely copied from a trusted call."""
+    """Leave out each request of an unverified sender that a trusted sender has also sent."""
     trusted = {gate.id for gate in gates if not gate.needs_code}
     return [gate for gate in gates if not (gate.needs_code and gate.id in trusted)]
 
 
 def _unconfirmed_calls(kit: Kit) -> Iterator[KitCall]:
-    """Yield the recent open calls of unverified people, unless a trusted call has followed."""
+    """Yield the open requests that unverified, unconfirmed people have sent in the last seven days.
+
+    One is left out if a trusted sender's message for the same run is at least as new.
+    """
     since_ms = kit.home.clock().now_ms() - _UNCONFIRMED_MS
     for call in unverified_calls(kit):
         if call.needs_code and call.is_open and call.at_ms > since_ms:
-            trusted = newest_call(kit, call.run)
-            if trusted is None or trusted.at_ms < call.at_ms:
+            trusted_call = newest_call(kit, call.run)
+            if trusted_call is None or trusted_call.at_ms < call.at_ms:
                 yield call
 
 
 def _current_call(kit: Kit, earlier: KitCall) -> KitCall | None:
-    """Return the newest call for a run by the same unverified key, or else by an operator."""
+    """Return the newest signed message of the run that `earlier` is for; None if there is none.
+
+    If an unverified person sent `earlier`, only the messages signed with the same key count.
+    """
     if earlier.unverified:
         return newest_call_by(kit, earlier.run, earlier.unverified.keyid)
     return newest_call(kit, earlier.run)
 
 
 def check_nothing_is_hidden(kit: Kit, gates: list[OpenGate], calls: list[KitCall]) -> None:
-    """Check the result of `open_gates` before a person is told that nothing waits.
+    """Refuse to tell a person that nothing waits if a damaged file may hide a request.
+
+    `gates` and `calls` are the result of `open_gates`.
 
     Raises:
-        KitUnavailable: the newest call of an open run, or a request in it, is damaged.
+        KitUnavailable: the newest signed message of an open run, or a request in it, is damaged.
     """
     calls = [call for call in calls if not call.needs_code]  # anyone can write a damaged one
     damaged_runs = set()
@@ -255,7 +285,10 @@ def check_nothing_is_hidden(kit: Kit, gates: list[OpenGate], calls: list[KitCall
 
 
 def _verified_gates(kit: Kit, call: KitCall) -> Iterator[OpenGate]:
-    """Yield the requests in a call that verify. A damaged one of a trusted call is reported."""
+    """Yield the gates in a run's signed message whose requests match their digests.
+
+    A damaged request is skipped. It is reported only if the sender is trusted.
+    """
     for gate in call.gates:
         try:
             yield OpenGate(parse_request(gate.request, "it"), gate.people, call)
@@ -313,7 +346,10 @@ def write_answer(name: str, data: bytes, folder: Path) -> Path:
 
 
 def await_outcome(kit: Kit, gate: OpenGate, name: str) -> AnswerOutcome:
-    """Wait a few seconds for the run's next call, and return what it shows about a sent answer."""
+    """Poll the kit for about six seconds, and return how the run has reacted to `name`'s answer.
+
+    The result is `SENT` if the run shows no reaction in that time.
+    """
     for _ in range(_POLLS):
         if change := read_change(kit, gate, name):
             return change
@@ -322,9 +358,11 @@ def await_outcome(kit: Kit, gate: OpenGate, name: str) -> AnswerOutcome:
 
 
 def read_change(kit: Kit, gate: OpenGate, name: str) -> AnswerOutcome | None:
-    """Read the run's newest call, and return how it has changed a request to the named person.
+    """Read the run's newest message in the kit, and return what has become of a gate's request.
 
-    The result is None if nothing has changed, or if the kit can't be read.
+    The result is `CLOSED` if the gate no longer waits, `CHANGED` if its request or sender is
+    another, and `TAKEN` if it no longer asks the person `name`. It is None if nothing has changed,
+    if the kit can't be read, or if the request is from a file of `approval request`.
     """
     if gate.call is None or not kit.is_reachable():
         return None

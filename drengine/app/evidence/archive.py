@@ -57,7 +57,10 @@ class ArchiveRequest:
 
 
 def archive(home: Home, request: ArchiveRequest, sign_in: SignIn) -> dict[str, Any]:
-    """Upload a bundle to a container, and return how Azure Storage protects it.
+    """Verify a sealed bundle, upload it to immutable blob storage, and return a summary.
+
+    In the summary, `until` is the end of the retention. `verified` is `trust` if the sealing key
+    was checked against a trust folder, or else `seal`.
 
     Raises:
         InputError: the address or duration is invalid, or the folder is not a sealed bundle.
@@ -95,6 +98,7 @@ def archive(home: Home, request: ArchiveRequest, sign_in: SignIn) -> dict[str, A
 
 
 def _parse_retention(home: Home, request: ArchiveRequest) -> Retention:
+    """Return the retention, counted from now; raise `InputError` for a bad or zero duration."""
     now_ms = home.clock().now_ms()
     try:
         retain_ms = parse_duration(request.retain)
@@ -106,7 +110,7 @@ def _parse_retention(home: Home, request: ArchiveRequest) -> Retention:
 
 
 def _verify(bundle: Path, trust: Path | None) -> None:
-    """Refuse a bundle that an auditor would have to refuse.
+    """Refuse a bundle that doesn't verify. Without `trust`, whose key sealed it isn't checked.
 
     Raises:
         VerificationError: names the first problem and counts the others.
@@ -118,9 +122,10 @@ def _verify(bundle: Path, trust: Path | None) -> None:
         problems = verify_bundle(bundle, read_trust(trust)).problems
         verify_command = command("drengine verify {} --trust {}", bundle, trust)
     if problems:
-        more = f" and {len(problems) - 1} more" if len(problems) > 1 else ""
+        others_note = f" and {len(problems) - 1} more" if len(problems) > 1 else ""
         raise VerificationError(
-            f"{bundle} does not verify: {problems[0]}{more}; nothing was sent", hint=verify_command
+            f"{bundle} does not verify: {problems[0]}{others_note}; nothing was sent",
+            hint=verify_command,
         )
 
 
@@ -164,6 +169,10 @@ async def _upload(
     retention: Retention,
     sign_in: SignIn,
 ) -> ArchiveSummary:
+    """Upload files below `prefix` in a container, and protect them as `retention` says.
+
+    After an error, its hint says how many blobs are already stored, and what to do.
+    """
     session = await open_azure_session(home, sign_in)
     try:
         where = await session.whoami()

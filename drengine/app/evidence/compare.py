@@ -41,7 +41,7 @@ class ControlCoverage:
 def coverage(
     home: Home, every_ms: int, *, count_lab: bool = False, reporter: Reporter = SILENT
 ) -> ControlCoverage:
-    """Return which controls and scenarios the runs support.
+    """Return which compliance controls and scenarios this state directory's runs have tested.
 
     Parameters:
         every_ms: how often a control must be tested.

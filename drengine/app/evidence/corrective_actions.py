@@ -73,7 +73,11 @@ def is_task_name(name: str) -> bool:
 
 
 def get_action(home: Home, tasks: Sequence[Task], name: str) -> dict[str, Any]:
-    """Return one corrective action or manual task with its history."""
+    """Return one corrective action or manual task with its history.
+
+    Raises:
+        InputError: there is none with the id `name`.
+    """
     if is_task_name(name):
         return find_action([_task_row(task) for task in tasks], name, "manual task")
     return find_action(read_actions(home.folder), name)
@@ -81,10 +85,11 @@ def get_action(home: Home, tasks: Sequence[Task], name: str) -> dict[str, Any]:
 
 def _task_row(task: Task) -> dict[str, Any]:
     """Return a manual task in the form of a corrective action."""
-    words, task_command = split_task(task.text)
-    owner, _, title = words.partition(": ")
+    description, task_command = split_task(task.text)
+    # A task begins with who does it and a colon. Without such a prefix, it is the operator's.
+    owner, _, title = description.partition(": ")
     if not title or len(owner) > _LONGEST_ROLE:
-        owner, title = "operator", words
+        owner, title = "operator", description
     return {
         "id": task.id,
         "title": without_lead_in(title),
@@ -120,7 +125,11 @@ def set_statuses(
     tasks: Sequence[Task],
     change_task: ChangeTask,
 ) -> list[str]:
-    """Change the status of actions or tasks, and return their ids; `note` gives the reason.
+    """Change the status of corrective actions or manual tasks, and return their ids.
+
+    Parameters:
+        note: the reason for the change.
+        change_task: stores the change of a manual task.
 
     Raises:
         InputError: the note is blank, or a name is unknown or already has that status. Nothing
@@ -164,6 +173,7 @@ def record_no_action(home: Home, run: RunId, by: str, note: str) -> dict[str, An
 
 
 def _is_date(text: str) -> bool:
+    """Return whether a text is a valid date in exactly the form YYYY-MM-DD."""
     try:
         return date.fromisoformat(text).isoformat() == text
     except ValueError:

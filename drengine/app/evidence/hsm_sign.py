@@ -25,23 +25,32 @@ def sign_by_hsm(
 ) -> str:
     """Sign a bundle's manifest with a key of the recovered HSM, and return that key's name.
 
+    The signature is written to the bundle's folder.
+
     Raises:
         NotAuthorized: this principal may not sign; the bundle is unchanged.
         InputError: no such key, or the signature doesn't match the recorded public key.
         InputFileError: the bundle cannot be read or written.
+        GuardError: the session's cloud, subscription or account differs from the plan's.
     """
-    question = prepare_hsm_signature(bundle, key)
-    signature = run_in_loop(_sign(home, question, sign_in, reporter))
+    sign_request = prepare_hsm_signature(bundle, key)
+    signature = run_in_loop(_sign(home, sign_request, sign_in, reporter))
     try:
-        write_whole(bundle / HSM_SIGNATURE, signature_document(bundle, question, signature))
+        write_whole(bundle / HSM_SIGNATURE, signature_document(bundle, sign_request, signature))
     except OSError as error:
         raise InputFileError(
             f"writing {bundle / HSM_SIGNATURE}: {error.strerror}; nothing was left there"
         ) from None
-    return f"{question.target}/{question.path.removeprefix('keys/')}"
+    return f"{sign_request.target}/{sign_request.path.removeprefix('keys/')}"
 
 
 async def _sign(home: Home, question: HsmSignRequest, sign_in: SignIn, reporter: Reporter) -> bytes:
+    """Sign in, and return the HSM's signature of the manifest's digest.
+
+    Raises:
+        GuardError: the session's cloud, subscription or account differs from the plan's.
+        NotAuthorized: this principal may not sign with the key.
+    """
     async with signed_in(home, sign_in, reporter) as session:
         check_identity(question.plan.cloud, session.identity, reporter)
         uri = NamedHsm(question.target, session.identity.hsm_suffix).uri

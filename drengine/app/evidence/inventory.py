@@ -92,7 +92,10 @@ class TakenInventory:
 
     @property
     def keys_without_canary(self) -> list[str]:
-        """The names of the keys with a version that is in use, but has no canary to prove it."""
+        """The names of the keys with a version that is in use, but has no canary to prove it.
+
+        A canary is recorded test data with which a recovery checks that a restored key works.
+        """
         doc = self.document
         with_canary = {(canary["name"], canary["version"]) for canary in doc["canaries"]}
         versions_on_hsm = {(key["name"], key["version"]) for key in doc["keys"]}
@@ -129,8 +132,10 @@ def write_inventory(
     doc, notes = run_in_loop(
         _read_from_azure(home, hsm, domain, container_url, previous, sign_in, reporter)
     )
+    # Warn of the scopes that weren't checked, and of entries copied from the previous inventory.
     notes += [*doc["gaps"], *describe_kept(doc)]
     if container_url and not doc[BACKUP_CONTAINER]["listed"]:
+        # The container couldn't be listed, so record the backups that this machine's runs know of.
         doc = with_reported(doc, container_url, _backups_recorded_by_runs(home, hsm, container_url))
     content = inventory_bytes(doc)
     replace_file(request.out, content, "the inventory")
@@ -138,7 +143,11 @@ def write_inventory(
 
 
 def _find_previous(home: Home, hsm: str, out: Path) -> Inventory:
-    """Return the newer of the file `out` and the last check's inventory; empty without either."""
+    """Return the newer of the file `out` and the last check's inventory; empty without either.
+
+    Only inventories of `hsm` count. Resources that `drengine ready --accept` has declared gone are
+    removed from the result.
+    """
     paths = [out] if out.is_file() else []
     with suppress(DrError):  # an inventory needs no journals
         if home.has_runs():
@@ -168,7 +177,14 @@ async def _read_from_azure(
     sign_in: SignIn,
     reporter: Reporter,
 ) -> tuple[Inventory, list[str]]:
-    unread: Notes = {}
+    """Sign in and take the inventory; return it with warnings.
+
+    The warnings say what could not be read, and what is wrong with the backups' storage account.
+
+    Raises:
+        InputError: there is no container at `container_url`.
+    """
+    read_problems: Notes = {}
     async with (
         signed_in(home, sign_in, reporter, hsms=[hsm], outage_seconds=120) as session,
         reporter.reading(f"reading {hsm} and its databases"),
@@ -183,10 +199,10 @@ async def _read_from_azure(
             taken_at=utc_text(home.clock().now_ms()),
             entropy=secrets.token_bytes,
             container_url=container_url,
-            notes=unread,
+            notes=read_problems,
             previous=previous,
         )
-        notes = list(unread)
+        notes = list(read_problems)
         if container_url:
             account, _ = await try_read(
                 session.cloud.subscription.storage_account(account_of(container_url))
@@ -229,6 +245,7 @@ async def _require_container(session: SignedIn, hsm: str, url: str) -> None:
 
     Raises:
         InputError: the container doesn't exist.
+        AzureError: it can't be listed, unless only the account's network rules block this machine.
     """
     if not url:
         return
@@ -246,7 +263,10 @@ async def _require_container(session: SignedIn, hsm: str, url: str) -> None:
 
 @asynccontextmanager
 async def _cancel_other_tasks_on_error() -> AsyncIterator[None]:
-    """Cancel the other reads after an error: they would open connections that are never closed."""
+    """If the block fails, cancel the asyncio tasks that were started during it, and wait for them.
+
+    Otherwise they would open connections that are never closed.
+    """
     tasks_before = asyncio.all_tasks()
     try:
         yield

@@ -105,10 +105,12 @@ class ReadinessRequest:
 def assess_readiness(
     home: Home, request: ReadinessRequest, reporter: Reporter = SILENT
 ) -> list[HsmReadiness]:
-    """Return the findings of each HSM, and write the requested files. Only kits are contacted.
+    """Return the readiness of each HSM from its recorded checks, and write the requested files.
+
+    No check is run. This reads only the local journals and the kits.
 
     Raises:
-        InputError: no run has checked the HSM, or there is not exactly one inventory to write.
+        InputError: no check of the HSM is known, or there is not exactly one inventory to write.
     """
     now_ms = home.clock().now_ms()
     results = []
@@ -149,9 +151,13 @@ def accept_findings(
     signer: Callable[[], Signer],
     kit: KitOptions = _ONLY_KNOWN_KITS,
 ) -> list[dict[str, Any]]:
-    """Accept findings, and return the closed corrective action that records each.
+    """Record that the named findings are accepted; return a closed corrective action for each.
 
     If the HSM has a kit, an operator signs the acceptance there, and only that signature counts.
+
+    Parameters:
+        names: the ids of the findings, as given to `--accept`.
+        by: who accepts them; with a kit, the signer's name is recorded instead.
 
     Raises:
         InputError: a name doesn't match exactly one finding, or the signer is no operator.
@@ -160,12 +166,12 @@ def accept_findings(
         readings = _read_kits(home, kit, stack)
         store = stack.enter_context(home.open(only_reads=True))
         histories = _LocalRuns.read(home, store, SILENT).histories(hsm, readings)
-        chosen = choose_findings(names, histories)
+        unrecorded = choose_findings(names, histories)
         acceptable = [history.acceptable_findings() for history in histories]
     rows = []
     for history, findings in zip(histories, acceptable, strict=True):
-        hsm_findings = [finding for finding in findings if finding in chosen]
-        chosen = [finding for finding in chosen if finding not in hsm_findings]
+        hsm_findings = [finding for finding in findings if finding in unrecorded]
+        unrecorded = [finding for finding in unrecorded if finding not in hsm_findings]
         owner = by
         if history.kit and hsm_findings:
             with open_kit(
@@ -181,7 +187,11 @@ def accept_findings(
 
 
 def _read_kits(home: Home, options: KitOptions, stack: ExitStack) -> list[KitReading]:
-    """Read the kits that the options name, and every other current kit of this machine."""
+    """Read the kits that the options name, and every other current kit of this machine.
+
+    If one of those other kits can't be opened, its local copy is used, with the error in its
+    `problem`. The kits stay open until `stack` is closed.
+    """
     readings = [
         stack.enter_context(read_kit(home, kit_options, use=KitUse.UNATTENDED))
         for kit_options in candidate_kits(home, replace(options, ask_words=None)).values()
@@ -207,6 +217,7 @@ def _read_kits(home: Home, options: KitOptions, stack: ExitStack) -> list[KitRea
 
 
 def _options_for_address(address: str) -> KitOptions:
+    """Return the options that open a kit this machine has used; refuse an empty address."""
     if not address:  # an earlier release didn't record it
         hint = "Run 'drengine check' once on this machine."
         raise InputError("this machine doesn't know the address of its kit", hint=hint)
@@ -214,9 +225,10 @@ def _options_for_address(address: str) -> KitOptions:
 
 
 def _describe_unknown(readings: Sequence[KitReading], kit: Kit | None) -> tuple[str, ...]:
-    """Return sentences on what couldn't be read of a kit.
+    """Return sentences that say that later checks may be missing, because a kit couldn't be read.
 
-    If `kit` is None, they cover all kits, because any of them may be the HSM's.
+    If `kit` is None, they cover all kits, because any of them may be the HSM's. The result is empty
+    if the kits were read.
     """
     concerned = (reading for reading in readings if kit is None or reading.kit is kit)
     return tuple(
@@ -246,6 +258,12 @@ class _LocalRuns:
 
     @classmethod
     def read(cls, home: Home, store: JournalStore, reporter: Reporter) -> _LocalRuns:
+        """Read the checks, recoveries and outcomes of runs from this machine's journals.
+
+        A recovery to a new HSM adds a placeholder check for that HSM. The old HSM then counts as
+        replaced, unless its newest check since the recovery found consumers.
+        """
+
         @cache
         def load(sha256: str) -> Protected | None:
             with suppress(DrError):
@@ -277,9 +295,9 @@ class _LocalRuns:
                 if check.hsm.lower() == recovery.replaces and check.at_ms > ended_ms
                 if check.protected
             ]
-            protected = load(later_digests[-1]) if later_digests else None
+            found_resources = load(later_digests[-1]) if later_digests else None
             # An HSM that exists and has consumers needs its check, whatever a run has done.
-            if protected and protected.has_consumers:
+            if found_resources and found_resources.has_consumers:
                 replaced.pop(recovery.replaces, None)
             elif successor := successor_of(recoveries, recovery.source, is_lab=recovery.is_lab):
                 replaced[recovery.replaces] = successor.lower()
@@ -309,20 +327,26 @@ class _LocalRuns:
         return [history for hsm, history in sorted(histories.items()) if name in ("", hsm)]
 
     def _local_histories(self) -> dict[str, HsmHistory]:
-        """Return the history of each HSM according to this machine's runs alone."""
+        """Return the history of each HSM according to this machine's runs alone.
+
+        After a recovery, the new HSM's history continues to track the consumers of the old one.
+        """
         accepted = read_acceptances(self.home.folder)
         now_ms = self.home.clock().now_ms()
         histories = dict[str, HsmHistory]()
         for check in self.checks:
             hsm = check.hsm.lower()
-            work = OpenWork(self.outcomes[check.is_lab], (), accepted)
-            history = histories.get(hsm, HsmHistory(hsm, (), ResourceTracker(), work, now_ms))
-            followed = history.followed
+            open_work = OpenWork(self.outcomes[check.is_lab], (), accepted)
+            history = histories.get(hsm, HsmHistory(hsm, (), ResourceTracker(), open_work, now_ms))
+            tracker = history.followed
             if check.is_recovery:
                 predecessor = histories.get(self.predecessors[check.run], history)
-                followed = predecessor.followed.handed_to(hsm)
+                tracker = predecessor.followed.handed_to(hsm)
                 histories[predecessor.hsm] = replace(predecessor, followed=ResourceTracker())
-            histories[hsm] = self._with_check(replace(history, followed=followed, work=work), check)
+            histories[hsm] = self._with_check(
+                replace(history, followed=tracker, work=open_work), check
+            )
+        # A resource doesn't count as missing if the check of another HSM has found it since.
         for history, other in permutations(histories.values(), 2):
             history.followed.excuse(other.followed)
         return histories
@@ -332,15 +356,15 @@ class _LocalRuns:
     ) -> HsmHistory:
         """Return a kit's history with the checks and runs that only this machine has."""
         history = HsmHistory.read(kit, hsm)
-        kit_ms = history.last.at_ms if history.last else -1
+        last_kit_check_ms = history.last.at_ms if history.last else -1
         # Earlier checks only fill the page's earlier days. The kit's check has been compared with
         # the kit's own.
-        earlier = [check for check in local_checks if check.at_ms < kit_ms]
+        earlier = [check for check in local_checks if check.at_ms < last_kit_check_ms]
         history = replace(history, checks=(*earlier, *history.checks))
         for check in self.checks:
-            # After a check in the kit, `History.assess` adds its own stand-in for a recovery.
+            # After a check in the kit, `HsmHistory.assess` adds its own placeholder for a recovery.
             is_needed = not (check.is_recovery and history.last)
-            if check.hsm.lower() == hsm and check.at_ms > kit_ms and is_needed:
+            if check.hsm.lower() == hsm and check.at_ms > last_kit_check_ms and is_needed:
                 history = self._with_check(history, check)
         in_kit = {outcome.run for outcome in history.work.outcomes}
         only_here = [
@@ -350,6 +374,10 @@ class _LocalRuns:
         return replace(history, work=work)
 
     def _with_check(self, history: HsmHistory, check: ReadinessCheck) -> HsmHistory:
+        """Return the history with a newer check, and track the resources that this check found.
+
+        The resource tracker of `history` is changed in place.
+        """
         protected = self.load(check.protected) if check.protected else None
         if protected:
             history.follow(check, protected)
@@ -374,7 +402,7 @@ class _LocalRuns:
 
 
 def _stand_in_check(store: JournalStore, recovery: KnownRun) -> ReadinessCheck:
-    """Return the entry that stands for a recovery's new HSM until that HSM is first checked."""
+    """Return a placeholder check that says that a recovery's new HSM is not yet checked."""
     target = recovery.inputs["target_hsm"]
     at_ms = finished_ms(store, recovery.run)
     advice = rename_advice(target)
@@ -383,9 +411,10 @@ def _stand_in_check(store: JournalStore, recovery: KnownRun) -> ReadinessCheck:
 
 
 def _read_outcomes(store: JournalStore, reporter: Reporter) -> dict[bool, list[RunOutcome]]:
-    """Return the outcomes that a kit would have of this machine's runs, the newest first.
+    """Return a summary of each root run on this machine, the newest first.
 
-    The key says whether the runs were in a lab. A damaged run is reported and left out.
+    The key says whether the runs were in a lab. Routine runs and tabletop exercises are left out. A
+    damaged run is reported and left out.
     """
     outcomes: dict[bool, list[RunOutcome]] = {False: [], True: []}
     for row in store.roots(routine=False):
@@ -403,11 +432,14 @@ def _read_outcomes(store: JournalStore, reporter: Reporter) -> dict[bool, list[R
 
 
 def _read_checks(store: JournalStore) -> list[ReadinessCheck]:
-    """Return all checks, except those of an HSM whose checks were all cancelled (a typo)."""
+    """Return the readiness checks in this machine's journals.
+
+    An HSM whose checks were all cancelled is left out, because its name was probably mistyped.
+    """
     checks = []
     real_hsms = set()
     for row in store.runs():
-        with suppress(DrError):  # `_outcomes` reports a damaged run
+        with suppress(DrError):  # `_read_outcomes` reports a damaged run
             if root_of(row.run) == row.run and is_check(store.read(row.run)):
                 checks.append(read_check(store.read(row.run)))
                 if row.status != RunStatus.CANCELLED:
@@ -419,20 +451,27 @@ def _read_refresh_times(store: JournalStore) -> dict[str, int]:
     """Return when the last successful refresh of each standby began, by the standby's name."""
     began_ms: dict[str, int] = {}
     for row in store.runs():
-        with suppress(DrError):  # `_outcomes` reports a damaged run
+        with suppress(DrError):  # `_read_outcomes` reports a damaged run
             record = next(iter(store.read(row.run)))
             first_record = as_first_record(record)
             if purpose_of(first_record) is not Purpose.REFRESH:
                 continue
             steps = fold(store.read(row.run)).steps
-            marks = steps_that(first_record, MARKS_STANDBY)
-            if any(steps[step].status is StepStatus.SUCCEEDED for step in marks):
+            # The steps that write the standby's tags; a refresh counts once one of them has
+            # succeeded.
+            tagging_steps = steps_that(first_record, MARKS_STANDBY)
+            if any(steps[step].status is StepStatus.SUCCEEDED for step in tagging_steps):
                 name = str(first_record["inputs"]["target_hsm"]).lower()
                 began_ms[name] = max(record.at_ms, began_ms.get(name, 0))
     return began_ms
 
 
 def _write_inventory(runs: _LocalRuns, results: list[HsmReadiness], path: Path) -> None:
+    """Write the newest inventory that a local check took of the one HSM in `results`.
+
+    Raises:
+        InputError: there are several HSMs, or no local check has taken an inventory.
+    """
     if len(results) > 1:
         names = ", ".join(readiness.hsm for readiness in results)
         raise InputError(
@@ -456,13 +495,13 @@ def first_check_command(store: JournalStore, hsm: str) -> str:
         hsm: only a recovery of this HSM counts; empty for any.
     """
     name = hsm_name(hsm).lower()
-    for known in reversed(list_runs(store)):
-        has_recovered = known.is_recovery and known.is_finished and known.target
-        if has_recovered and name in ("", known.source, known.target):
-            inputs = _inputs_of_check(store, known.inputs)
-            words = [word for assignment in inputs for word in ("--input", assignment)]
-            note = "   # FILE is its security-domain file" if "sd_file=FILE" in words else ""
-            return command(_PLAN_COMMAND + " {} --out check.json", words) + note
+    for run in reversed(list_runs(store)):
+        has_recovered = run.is_recovery and run.is_finished and run.target
+        if has_recovered and name in ("", run.source, run.target):
+            inputs = _inputs_of_check(store, run.inputs)
+            options = [word for assignment in inputs for word in ("--input", assignment)]
+            note = "   # FILE is its security-domain file" if "sd_file=FILE" in options else ""
+            return command(_PLAN_COMMAND + " {} --out check.json", options) + note
     return f"{_PLAN_COMMAND} --inputs FILE"
 
 

@@ -22,6 +22,10 @@ def write_report(home: Home, run: RunId, out: Path, test_every_ms: int | None = 
 
     Parameters:
         test_every_ms: how often the scenario is tested; the report then shows the next due date.
+
+    Raises:
+        InputError: `out` exists and is not an empty folder.
+        JournalDamaged: a journal of the run doesn't verify.
     """
     with home.open(only_reads=True) as store:
         actions = actions_document(home, store, run, test_every_ms)
@@ -49,18 +53,23 @@ def actions_document(
 
 
 def _protection_since_end(store: JournalStore, run: RunId) -> dict[str, Any]:
-    """Return the current protection of a finished recovery; an empty mapping for other runs."""
+    """Return `{"protection": ...}`, which says how well the estate is protected after a recovery.
+
+    The mapping is empty for other runs, before the run has ended, and if its evidence can't be
+    read.
+    """
     view = read_run(store, run)
     if view.protection is None:
         return {}
-    ended = verdict_of(store, view)
-    if ended is None:
+    run_result = verdict_of(store, view)
+    if run_result is None:
         return {}
     closed = [{"task": task, "why": why} for task, why in closed_tasks(view).items()]
-    lines = [line for line in ended.results if line not in ended.first_lines]
-    protection = {"state": ended.protection, "lines": lines, "closed": closed}
-    if ended.key_count:
-        protection["key_count"] = str(ended.key_count)
-    if ended.listeners:
-        protection["listeners"] = list(ended.listeners)
-    return {"protection": protection | {"reservation": ended.reservation}}
+    # The first lines are the key count and the listeners, which get members of their own below.
+    lines = [line for line in run_result.results if line not in run_result.first_lines]
+    protection = {"state": run_result.protection, "lines": lines, "closed": closed}
+    if run_result.key_count:
+        protection["key_count"] = str(run_result.key_count)
+    if run_result.listeners:
+        protection["listeners"] = list(run_result.listeners)
+    return {"protection": protection | {"reservation": run_result.reservation}}

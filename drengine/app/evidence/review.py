@@ -45,13 +45,14 @@ class AddedReview:
 def add_review(
     home: Home, bundle: Path, request: ReviewRequest, open_signer: Callable[[], Signer | None]
 ) -> AddedReview:
-    """Sign a statement and write it next to the seal, which stays valid.
+    """Sign a finding or an attachment, and add it to a sealed bundle; the seal stays valid.
 
     Parameters:
         open_signer: called after the request was checked, because it may ask for a passphrase.
 
     Raises:
-        InputError: the request is invalid, or there is no signer.
+        InputError: the request is invalid, the folder is not a sealed bundle, or there is no
+            signer.
     """
     unsigned = Review(
         manifest_sha256="",

@@ -50,8 +50,13 @@ def seal(
 ) -> Path:
     """Write the signed bundle of a run to a new folder, and return the folder.
 
+    The notes in the run's inbox are recorded first. Afterwards the run is marked as sealed, if the
+    store can be written, and accepts no more notes or incident times.
+
     Raises:
-        InputError: `options.previous` is not a sealed bundle.
+        InputError: `options.previous` is not a sealed bundle, `out` can't be used, a document of
+            the run is lost, or the bundle would not verify.
+        JournalDamaged: a journal of the run doesn't verify.
     """
     operator = f"operator:{home.user}"
     with home.open(only_reads=True) as store:
@@ -67,7 +72,7 @@ def seal(
             without=LostDocuments(options.without, operator, options.reason),
         )
         folder = write_bundle(store, request)
-    # The mark freezes the incident's time. In a read-only home, that time can't change anyway.
+    # A failure is ignored: in a read-only state directory, the incident's times can't change.
     with suppress(DrError), home.open() as store:
         if SEALED not in store.documents(run):
             store.put_document(run, SEALED, {"by": operator})
@@ -77,7 +82,10 @@ def seal(
 def _record_notes_before_seal(
     home: Home, store: JournalStore, run: RunId, reporter: Reporter
 ) -> None:
-    """Record the notes that no process has read yet, because a sealed run accepts no more."""
+    """Record the notes that no process has read yet, because a sealed run accepts no more.
+
+    A failure is only a warning.
+    """
     if SEALED in store.documents(run) or not store.peek_signals(run):
         return
     try:
@@ -88,6 +96,11 @@ def _record_notes_before_seal(
 
 
 def _link_to_previous(previous: Path) -> JsonObject:
+    """Return the run and the manifest's digest of the previous bundle.
+
+    Raises:
+        InputError: the folder is not a sealed bundle.
+    """
     try:
         bundle = read_earlier(previous, None)
         return {"run": str(bundle.manifest["run"]), "manifest_sha256": bundle.manifest_sha256}

@@ -32,7 +32,8 @@ class StandbyKeys:
 
     Attributes:
         unread: possible consumers that could not be read.
-        keys_unread: why the standby's keys could not be read; `lacks` then follows from its tag.
+        keys_unread: why the standby's keys could not be read; empty if they could. `lacks` then has
+            the versions that are newer than the refresh time in the standby's tag.
     """
 
     name: str
@@ -45,7 +46,12 @@ class StandbyKeys:
 def check_standby(
     home: Home, hsm: str, sign_in: SignIn, reporter: Reporter = SILENT
 ) -> StandbyKeys:
-    """Read from Azure which key versions the standby of an HSM lacks; nothing is changed."""
+    """Sign in, and return which needed key versions an HSM's standby lacks; nothing is changed.
+
+    Raises:
+        InputError: the HSM is no longer the production HSM, or has no standby that is ready.
+        AzureError: a read failed, so that the result is unknown.
+    """
     name = hsm_name(hsm)
     successor = ""
     # The journals only improve the message: this check also runs where there are none.
@@ -64,9 +70,10 @@ def check_standby(
 async def read_standby(
     cloud: Cloud, where: CloudIdentity, source_name: str, successor: str = ""
 ) -> StandbyKeys:
-    """Compare the key versions that consumers use with those on the HSM's standby.
+    """Return which of the key versions that an HSM's consumers need are unusable on its standby.
 
-    A new version counts before anything uses it: SQL and storage switch to it by themselves.
+    The newest version of a key counts before anything uses it: SQL and storage switch to it by
+    themselves. Of several standbys, the most recently refreshed one that is ready is checked.
 
     Parameters:
         successor: the HSM that has replaced this one, according to this machine's runs.
@@ -87,11 +94,13 @@ async def read_standby(
         why = "it is in no subscription that you can read"
         raise _not_production_error(source.name, why, standby.name, successor)
 
-    users = await find_users(cloud, where, source.name)
-    raise_if_transient(users)
-    uris = [user.protector.uri for user in users.instances]
-    uris += [stopped.protector_uri for stopped in users.stopped]
-    uris += [uri for consumer in users.consumers for uri in (consumer.key_uri, consumer.used_uri)]
+    key_users = await find_users(cloud, where, source.name)
+    raise_if_transient(key_users)
+    uris = [user.protector.uri for user in key_users.instances]
+    uris += [stopped.protector_uri for stopped in key_users.stopped]
+    uris += [
+        uri for consumer in key_users.consumers for uri in (consumer.key_uri, consumer.used_uri)
+    ]
     used = used_keys(source, uris)
     if successor and not used:
         raise _not_production_error(source.name, "nothing uses its keys", standby.name, successor)
@@ -110,7 +119,7 @@ async def read_standby(
             status=error.status,
         )
     keys_unread = error.message if error else ""
-    return StandbyKeys(standby.name, refreshed_at, comparison.lacks, users.unread, keys_unread)
+    return StandbyKeys(standby.name, refreshed_at, comparison.lacks, key_users.unread, keys_unread)
 
 
 def _ready_standbys(standbys: Sequence[HsmResource]) -> Iterator[tuple[HsmResource, str, int]]:
@@ -140,6 +149,7 @@ def _no_standby_error(source: str, standbys: Sequence[HsmResource], successor: s
 
 
 def _not_production_error(source: str, why: str, standby: str, successor: str) -> InputError:
+    """Return the error for an HSM that is no longer in production; `why` says how that shows."""
     text = f"{source}: {why}, so its standby {standby} is no longer refreshed"
     if not successor:
         return InputError(text, hint=command("If it is lost: drengine recover --hsm {}", source))

@@ -95,18 +95,22 @@ class IncidentCheck:
         return [report.facts.run for report in reports if report.facts]
 
     def outcome(self) -> IncidentOutcome | None:
-        """Compute the incident's result from the evidence alone; None if there are problems."""
+        """Compute the incident's result from the evidence alone; None if there are problems.
+
+        The counts are those of the recovery, unless the newest follow-up run has finished and has
+        its own.
+        """
         runs = [report.facts for report in self.runs.values() if report.facts]
         if self.problems:
             return None
         recovery = runs[0]
         follow_ups = [facts for facts in runs if facts.protection]
-        newest = max(follow_ups, key=lambda facts: facts.created.at_ms, default=None)
+        newest_follow_up = max(follow_ups, key=lambda facts: facts.created.at_ms, default=None)
         key_count = key_count_of(recovery)
         databases = count_databases(recovery)
         comparison = None
-        if newest and newest.status == "finished":
-            comparison = newest.protection
+        if newest_follow_up and newest_follow_up.status == "finished":
+            comparison = newest_follow_up.protection
         if comparison and comparison.key_count:
             key_count = comparison.key_count
         if comparison and comparison.databases:
@@ -123,7 +127,8 @@ class IncidentOutcome:
     """The result of an incident, according to the verified runs of its folder.
 
     Attributes:
-        comparison: that of the newest follow-up; None unless it has finished.
+        comparison: what the newest follow-up run found when it compared the estate with its
+            inventory; None unless that run has finished.
     """
 
     recovery: EvidenceFacts
@@ -141,10 +146,17 @@ def verify_incident(
     accept_unsigned: bool = False,
     accept_unsealed: bool = False,
 ) -> IncidentCheck:
-    """Verify each run of an incident as `verify` does, and compare it with the list of contents.
+    """Verify each run in an incident's folder, and compare it with the list of contents.
+
+    Problems are returned, not raised.
 
     Parameters:
         accept_unsealed: although there is a trust folder, accept a run that is listed as unsealed.
+        history: earlier bundles, to check the chain that leads to the recovery's bundle.
+        accept_unsigned: accept a run without signed decisions, although `trust` lists approvers.
+
+    Raises:
+        UsageError: a run is sealed, and no trust folder was given.
     """
     try:
         contents = read_contents(folder)
@@ -186,7 +198,11 @@ def _missing_trust_error(folder: Path, why: str) -> UsageError:
 
 
 def verify_redacted(folder: Path, trust: Path) -> dict[str, Any]:
-    """Verify that each record of a redacted folder was in the sealed bundle, and list them."""
+    """Verify that each record of a redacted folder was in the sealed bundle, and list them.
+
+    Raises:
+        VerificationError: a check failed.
+    """
     return check_disclosure(folder, _read_given_trust(trust))
 
 

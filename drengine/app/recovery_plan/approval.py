@@ -31,7 +31,9 @@ class PlanApproval:
     Attributes:
         review_by: the last day on which it is valid, as YYYY-MM-DD.
         html: the SHA-256 of the page that was signed, an object of the kit.
-        card_outdated: why the words on its card no longer suffice; empty if they do.
+        card_outdated: why the kit's fingerprint on the plan's emergency card is outdated; empty if
+            it isn't.
+        substance: by section, the parts of the plan that the signature covers.
     """
 
     by: str
@@ -42,7 +44,11 @@ class PlanApproval:
     card_outdated: str = ""
 
     def findings(self, substance: Mapping[str, Any], now_ms: int) -> list[Todo]:
-        """Return a finding for each way in which the signed plan or its card is out of date."""
+        """Return a finding for each way in which the signed plan or its card is out of date.
+
+        It is out of date if a section of today's `substance` differs from the signed one, if its
+        review date has passed, or if the kit's fingerprint on the card no longer suffices.
+        """
         changed = [name for name, value in substance.items() if self.substance.get(name) != value]
         findings = []
         advice = f"An owner reviews the plan, and runs: {SIGN}"
@@ -71,7 +77,10 @@ def require_owner(kit: Kit, keyid: str) -> str:
 
 
 def put_approval(kit: Kit, approval: PlanApproval, html: bytes, signer: Signer) -> None:
-    """Queue a signed approval for `Kit.flush`, with the plan's substance and its page."""
+    """Sign an owner's approval of the recovery plan, and queue it for `Kit.flush`.
+
+    The signed sections and the page `html` are queued with it.
+    """
     manifest = canonical({"kit": kit.id, "substance": approval.substance})
     review = Review(
         manifest_sha256=kit.put_object(manifest),
@@ -92,6 +101,11 @@ def last_approval(kit: Kit) -> PlanApproval | None:
 
 
 def _read_approvals(kit: Kit) -> Iterator[PlanApproval]:
+    """Yield the valid approvals of the recovery plan, and save each in the kit's local copy.
+
+    A file that isn't such an approval is reported and skipped. One with an untrusted signature is
+    skipped silently.
+    """
     for name in kit.names(_FOLDER):
         try:
             with untrusted():
@@ -105,7 +119,10 @@ def _read_approvals(kit: Kit) -> Iterator[PlanApproval]:
 
 
 def _verify_approval(kit: Kit, data: bytes) -> PlanApproval | None:
-    """Return the approval in a file; None if its signature isn't trusted or its manifest is lost.
+    """Return the approval in a file of the kit, after checking that an owner signed it.
+
+    The signer must have been an owner at the time. The result is None if the signature isn't
+    trusted, or if the kit lacks the sections that were signed.
 
     Raises:
         ValueError: the file isn't an owner's approval of this kit's recovery plan.

@@ -62,6 +62,8 @@ class RecoveryPlan:
         drills: when each rehearsal or recovery ended, and its run; the newest first.
         combiners: who may combine the shares in a ceremony, the most suitable first.
         has_domain_file: the kit stores the security domain file, so nobody has to bring it.
+        ways: the runbooks of the recovery options, the failover and the follow-up run.
+        findings: those of the last daily check; None if there has been none.
     """
 
     hsm: str
@@ -86,14 +88,14 @@ class RecoveryPlan:
 
     def html(self) -> str:
         """Return the plan as one page that loads nothing else."""
-        words = self.substance["card"]["words"]
+        fingerprint = self.substance["card"]["words"]
         used_first = sorted(self.keys, key=lambda key: not key.is_used)
         forecast = self.forecast and with_findings(self.forecast, self.findings or ())
         return render_page(
             "recovery-plan.html.j2",
             plan=replace(self, forecast=forecast),
             version=__version__,
-            join=join_command(self.address, words),
+            join=join_command(self.address, fingerprint),
             recover="drengine recover",
             ways=[describe_runbook(way.runbook, way.children.__getitem__) for way in self.ways],
             annex=used_first[:_ANNEX_ROWS],
@@ -112,7 +114,7 @@ class RecoveryPlan:
 
 
 def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
-    """Return the plan as of the last daily check.
+    """Build an HSM's recovery plan from the kit, as of the last daily check.
 
     Raises:
         DrError: the kit has no inventory, or a signed runbook doesn't load.
@@ -124,7 +126,7 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
     runbooks = Runbooks(kit)
     takeover = [TAKE_OVER] if inventory.get("standbys") else []
     names = (UNDELETE, *takeover, REBUILD, FAIL_OVER, PROTECT)
-    ways = {name: runbooks.find(name) for name in names}
+    runbooks_by_name = {name: runbooks.find(name) for name in names}
     drills = [
         (outcome.practised_ms, outcome.run)
         for outcome in history.work.outcomes
@@ -135,10 +137,10 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
         at_ms=kit.home.clock().now_ms(),
         is_lab=kit.content.is_lab,
         address=kit.address,
-        substance=_collect_substance(kit, hsm, inventory, ways),
+        substance=_collect_substance(kit, hsm, inventory, runbooks_by_name),
         inventory=inventory,
         forecast=last_forecast(kit, hsm),
-        ways=list(ways.values()),
+        ways=list(runbooks_by_name.values()),
         drills=sorted(drills, reverse=True),
         findings=None,
         keys=key_register(inventory, kit.config.consumers),
@@ -204,9 +206,10 @@ def _people_rows(kit: Kit) -> list[list[Any]]:
 
 
 def keep_current(kit: Kit, plan: RecoveryPlan) -> None:
-    """Queue a new edition of the plan if more than its dates changed, and at least once a month.
+    """Queue the plan's files for the kit as a new edition, unless the newest edition is the same.
 
-    Files of the kit are never replaced, so an edition each day would only pile up.
+    A change of dates alone doesn't count, but each month gets a new edition. Files of the kit are
+    never replaced, so an edition each day would only pile up.
     """
     now = utc_seconds(plan.at_ms)
     month = now[:7]
@@ -229,7 +232,13 @@ def keep_current(kit: Kit, plan: RecoveryPlan) -> None:
 
 
 def with_approval(kit: Kit, plan: RecoveryPlan, keyid: str, review_by: str) -> RecoveryPlan:
-    """Return the plan as it will read once it is signed; by default it is reviewed in a year.
+    """Return the plan as it will read once an owner has signed it; nothing is signed here.
+
+    The findings that the signature will settle are removed.
+
+    Parameters:
+        keyid: the id of the key that will sign.
+        review_by: the date of the next review, as YYYY-MM-DD; empty for a year from now.
 
     Raises:
         InputError: the key is no owner's, the date is past, or the configuration isn't signed.
@@ -301,6 +310,9 @@ def join_command(address: str, words: str) -> str:
     """Return the shell lines that join a kit, each short enough to be printed without wrapping.
 
     They are for a POSIX shell whichever system writes the plan, because a recovery runs on Linux.
+
+    Parameters:
+        words: the kit's fingerprint, as words separated by spaces.
     """
     assignments = []
     argument = shlex.quote(address)
@@ -309,37 +321,40 @@ def join_command(address: str, words: str) -> str:
         first, *others = map(shlex.quote, _split_address(address))
         assignments = [f"KIT={first}", *(f"KIT=${{KIT}}{part}" for part in others)]
         argument = '"$KIT"'
-    spoken = words.split()
+    word_list = words.split()
     return "\n".join(
         [
             *assignments,
             "drengine join --key person.key \\",
             f"  {argument} \\",
-            f"  --words '{' '.join(spoken[:_WORDS_ON_FIRST_LINE])}",
-            f"  {' '.join(spoken[_WORDS_ON_FIRST_LINE:])}'",
+            f"  --words '{' '.join(word_list[:_WORDS_ON_FIRST_LINE])}",
+            f"  {' '.join(word_list[_WORDS_ON_FIRST_LINE:])}'",
         ]
     )
 
 
 def _split_address(address: str) -> Iterator[str]:
-    """Yield parts that each fit on a line when quoted. They end after a slash where possible."""
-    rest = address
-    while len(shlex.quote(rest)) > _MAX_ARGUMENT:
+    """Split a kit's address into parts that each fit on a printed line when quoted for a shell.
+
+    A part ends after a slash where possible.
+    """
+    remaining = address
+    while len(shlex.quote(remaining)) > _MAX_ARGUMENT:
         end = _MAX_ARGUMENT
-        while len(shlex.quote(rest[:end])) > _MAX_ARGUMENT:
+        while len(shlex.quote(remaining[:end])) > _MAX_ARGUMENT:
             end -= 1
-        end = rest.rfind("/", 1, end) + 1 or end
-        yield rest[:end]
-        rest = rest[end:]
-    if rest:
-        yield rest
+        end = remaining.rfind("/", 1, end) + 1 or end
+        yield remaining[:end]
+        remaining = remaining[end:]
+    if remaining:
+        yield remaining
 
 
 def possible_combiners(people: Iterable[KitMember]) -> list[str]:
     """Return who may combine the custodians' shares, the most suitable first.
 
-    The combiner checks the operator's words, and an approver checks the combiner's. So someone
-    without a role comes first, and an operator last.
+    Custodians may not. The combiner checks the code that the operator reads out, and an approver
+    checks the combiner's. So someone without a role comes first, and an operator last.
     """
     candidates = [person for person in people if not person.custodian]
     candidates.sort(key=lambda person: (OPERATOR in person.roles, bool(person.roles)))

@@ -51,6 +51,7 @@ def _sort_key(listed: ListedRunbook) -> tuple[str, str]:
 
 
 def _list_runbooks(files: list[Path], *, shipped: bool) -> Iterator[ListedRunbook]:
+    """Yield an entry for each file that is a runbook; an invalid one has its error in the entry."""
     library = Library(catalogue())
     for file in files:
         if not file.is_file():

@@ -96,6 +96,7 @@ def _heading_lines(description: Description, prefix: str) -> Lines:
 
 def _summary_lines(description: Description) -> Lines:
     """Yield the added steps, the approvals, the points of no return and the commands."""
+    # Each path is a step, preceded by the steps that run it as a child runbook.
     paths = list(description.paths())
     if added := [path for path in paths if path[-1].added]:
         yield 0, "Added steps"
@@ -129,6 +130,7 @@ def _summary_lines(description: Description) -> Lines:
 
 
 def _added_step_lines(path: tuple[DescribedStep, ...]) -> Lines:
+    """Yield the lines for a step that an extension has added: the last step of `path`."""
     step = path[-1]
     yield from _step_lines(path, step.description)
     start = f"after {', '.join(step.after)}" if step.after else "with the run"
@@ -146,7 +148,11 @@ def _step_lines(path: tuple[DescribedStep, ...], fact: str) -> Lines:
 
 
 def _describe_no_return(path: tuple[DescribedStep, ...]) -> str:
-    """Return why the last step of a path can't be undone, and its approval; empty if it can."""
+    """Return why the last step of `path` can't be undone, and which gate approves it.
+
+    The other steps of `path` are those that run it as a child runbook. The text is empty if the
+    step is no point of no return.
+    """
     point = path[-1].irreversible
     if point is None:
         return ""
@@ -162,6 +168,10 @@ def _describe_no_return(path: tuple[DescribedStep, ...]) -> str:
 
 
 def _phase_lines(description: Description, prefix: str) -> Lines:
+    """Yield the outline of each phase and its steps; `prefix` precedes each heading.
+
+    When a step starts is stated only if it doesn't simply follow the previous step.
+    """
     previous: tuple[str, ...] = ()
     for number, phase in enumerate(description.phases, 1):
         yield 0, prefix + (f"Phase {number}: {phase.title} [{phase.id}]" if phase.id else "Steps")
@@ -196,7 +206,10 @@ def _escape_markdown(text: str) -> str:
 
 
 def markdown(description: Description) -> Iterator[str]:
-    """Yield the lines of a page with the outline and the diagram."""
+    """Yield the lines of a page with the outline and the diagram.
+
+    The page is in Markdown, and the diagram in Mermaid.
+    """
     for index, (depth, text) in enumerate(outline(description)):
         if depth:
             yield f"{'  ' * (depth - 1)}- {_escape_markdown(text)}"
@@ -213,6 +226,7 @@ def _actors_and_irreversibility(step: DescribedStep) -> tuple[str, str]:
     The first text is empty if no person acts, the second if the step can always be undone.
     """
     child_steps = [path[-1] for path in step.child.paths()] if step.child else []
+    # A step of the kind `work` only lists manual tasks.
     people = [step.who, *(child.who for child in child_steps if child.kind != "work")]
     who = ", ".join(dict.fromkeys(filter(None, people))).replace(" (1 approval)", "")
     if step.irreversible and step.irreversible.when:
@@ -250,6 +264,7 @@ def step_table(description: Description) -> Iterator[str]:
 
 
 def _mermaid_label(*lines: str) -> str:
+    """Return the non-empty lines as one quoted Mermaid label, with special characters escaped."""
     # Mermaid reads "direction TB" as a statement even inside quotes.
     special = r"[^\w ,.'()/?-]|_|(?<=direction) |^-|(?<=\d)[.)]"
     escaped_lines = (

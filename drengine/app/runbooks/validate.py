@@ -21,12 +21,15 @@ from drengine.shell import command
 def validate(
     home: Home, name_or_path: str, approvers: Path | None = None, *, drill: bool = False
 ) -> tuple[str, list[RunbookError]]:
-    """Return the file of a runbook, and its errors.
+    """Return the path of a runbook's file, and its errors; the list is empty if it is valid.
 
     Parameters:
         name_or_path: a path, or the name of a shipped runbook.
         approvers: a trust folder whose people must be able to pass each gate.
         drill: also check that a drill would clean up.
+
+    Raises:
+        InputFileError: the runbook doesn't exist, or can't be read.
     """
     document = find_document(name_or_path)
     errors = check(document.text, document.file, catalogue(), Library(catalogue()).load_shipped)
@@ -36,7 +39,11 @@ def validate(
 def _planning_errors(
     home: Home, document: Document, approvers: Path | None, *, drill: bool
 ) -> list[RunbookError]:
-    """Return what would fail when a valid runbook is planned or run."""
+    """Return the errors of a runbook that loads, but that could not be planned or run as meant.
+
+    They concern its children, ambiguous YAML values, empty `before` and `after` keys, the cleanup
+    of a `drill`, and gates that the people in the trust folder `approvers` can't approve.
+    """
     library = Library(catalogue(), Path(document.file).parent)
     runbook = library.load(document)
     errors = [*check_children(runbook, library.by_name)]
@@ -51,7 +58,7 @@ def _planning_errors(
 
 
 def _with_own_children(document: Document, library: Library) -> list[Document]:
-    """Return a runbook and the company's files that it runs, at every depth."""
+    """Return a runbook and the child runbooks that it runs, at every depth, except shipped ones."""
     documents = [document]
     folder = Path(document.file).parent
     for parent in documents:  # the list grows while it is read

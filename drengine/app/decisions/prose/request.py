@@ -55,22 +55,26 @@ class Prose:
 
 
 def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
-    """Describe a request. The caller has checked that `asked` has the digest of `shown`.
+    """Return a gate's request as sentences for an approver: facts, warnings and failed checks.
+
+    The caller has checked that `asked` has the digest of `shown`.
 
     Parameters:
-        shown: empty if only the signed statement is at hand, which has the facts.
+        shown: the whole request; empty if only the signed statement is at hand.
+        asked: what the signature is bound to, which includes the facts.
     """
     context = shown.get("context", {})
     findings = shown.get("findings", ())
     # A sentence of the context is left out if one of the facts says the same in more detail.
-    planned = [
+    context_sentences = [
         sentence
         for sentence in describe("context", context, CONTEXT)
         if not asked.facts.get(SAID_BY_FACT.get(sentence, ""))
     ]
     names = names_in([context, asked.facts])
     lines = list(describe_hsms(context))
-    warnings = [line for line in planned if line.startswith((OTHER_WAY, *MARK_PREFIXES))]
+    # Another recovery option that would be in time, and values that no owner has signed.
+    warnings = [line for line in context_sentences if line.startswith((OTHER_WAY, *MARK_PREFIXES))]
 
     known_facts = [name for name in FACTS if name in asked.facts]
     other_facts = sorted(set(asked.facts) - set(FACTS))
@@ -78,7 +82,8 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
         excerpts: list[Any] = []
         lines += describe(name, first_rows(asked.facts[name], excerpts), FACTS.get(name))
         warnings += [_describe_excerpt(name, excerpt, asked) for excerpt in excerpts]
-    lines += [sentence for sentence in planned if sentence not in warnings]
+    lines += [sentence for sentence in context_sentences if sentence not in warnings]
+    # A member that this version doesn't know is shown as JSON, so that nothing is hidden.
     for name in sorted(shown.keys() - _MEMBERS):
         lines += in_full(name, shown[name])
 
@@ -123,6 +128,7 @@ def _is_news(finding: Mapping[str, Any]) -> bool:
 
 
 def _unverified_warnings(shown: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a warning if an unverified person drove the run, or a second approver is needed."""
     if operator := unverified_operator(shown):
         yield (
             f"An unverified person, who gave the name {operator.name}, drove this run without"
@@ -133,7 +139,11 @@ def _unverified_warnings(shown: Mapping[str, Any]) -> Iterator[str]:
 
 
 def describe_finding(finding: Mapping[str, Any], names: set[str]) -> str:
-    """Return a finding as sentences. A name keeps its case, and a command gets no full stop."""
+    """Return a finding's message and advice as sentences.
+
+    The first word is capitalized unless it is in `names`. Advice with a command or path gets no
+    full stop. Of a policy assignment's id, only the name remains.
+    """
     text = _POLICY_PATH.sub("", finding["message"]).removesuffix(".")
     advice = finding.get("advice", "")
     first_word = text.partition(" ")[0]
@@ -145,7 +155,7 @@ def describe_finding(finding: Mapping[str, Any], names: set[str]) -> str:
 
 
 def names_in(document: Any) -> set[str]:
-    """Return the words that keep their case at the start of a sentence about a document."""
+    """Return "drengine" and every string in a document: the words that must not be capitalized."""
     return {"drengine", *_strings_in(document)}
 
 

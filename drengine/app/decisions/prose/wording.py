@@ -39,30 +39,36 @@ class Wording:
 
 
 def describe(name: str, fact: Any, wording: Wording | None) -> list[str]:
-    """Return a fact's sentences, followed by each part that the wording doesn't know."""
+    """Return a fact's sentences, followed by a line of JSON for each part that they don't cover.
+
+    Without a wording, or if the fact doesn't have the form that it expects, the whole fact is shown
+    as JSON.
+    """
     if wording is None:
         return [*in_full(name, fact)]
     try:
         sentences = [*wording.sentences(fact)]
     except (LookupError, TypeError, ValueError, AttributeError):  # another version's form
         return [*in_full(name, fact)]
-    known = _parse_keys(wording.known)
-    unusual = _parse_keys(wording.unusual)
-    parents = {keys[:length] for keys in known | unusual for length in range(len(keys))}
+    covered_keys = _parse_keys(wording.known)
+    unusual_keys = _parse_keys(wording.unusual)
+    parent_keys = {
+        keys[:length] for keys in covered_keys | unusual_keys for length in range(len(keys))
+    }
 
     def show_unknown_parts(label: str, keys: _Keys, part: Any) -> Iterator[str]:
-        if isinstance(part, Mapping) and keys in parents:
+        if isinstance(part, Mapping) and keys in parent_keys:
             for key, member in part.items():
                 yield from show_unknown_parts(f"{label}.{key}", (*keys, key), member)
             return
-        if isinstance(part, (list, tuple)) and keys in parents | known:
+        if isinstance(part, (list, tuple)) and keys in parent_keys | covered_keys:
             for index, row in enumerate(part):
                 row_name = row.get("name", index) if isinstance(row, Mapping) else index
                 yield from show_unknown_parts(f"{label}[{row_name}]", keys, row)
             return
-        if keys in known and not isinstance(part, Mapping):
+        if keys in covered_keys and not isinstance(part, Mapping):
             return  # the sentences cover it
-        if not part and keys in unusual | parents:
+        if not part and keys in unusual_keys | parent_keys:
             return  # it is expected to be empty
         yield from in_full(label, part)
 
@@ -79,7 +85,7 @@ def in_full(label: str, value: Any) -> Iterator[str]:
 
 
 def first_rows(fact: Any, excerpts: list[Any]) -> Any:
-    """Return a fact with each excerpt replaced by its first rows; add the excerpts to the list."""
+    """Return a fact with each excerpt of a list replaced by its rows; collect the `excerpts`."""
     if is_excerpt(fact):
         excerpts.append(fact)
         return fact["first"]
@@ -170,9 +176,11 @@ def _describe_timing(option: ComparedOption) -> str:
 
 
 def _describe_context(context: Any) -> Iterator[str]:
-    """Yield the gate's effects, the plan's marks, and how the recovery options compare."""
+    """Yield what an approval allows, the plan's unsigned values, and each option's timing."""
     yield from dict.fromkeys(_describe_effects(context))
     yield from (mark.sentence for mark in marks_in(context))
+    # `in_time` says whether the keys would be online before the auto-heal deadline; None if
+    # unknown.
     options: Sequence[ComparedOption] = context.get("ways", ())
     for option in options:
         if option["chosen"]:
@@ -217,6 +225,7 @@ BLOB: Final = "restore-blob"
 
 
 def _format_time(text: str) -> str:
+    """Return a timestamp as `YYYY-MM-DD HH:MM UTC`; text that isn't one is returned as it is."""
     ms = instant_ms(text)
     if not ms:
         return text or "an unknown time"
@@ -228,6 +237,11 @@ def _resource_name(resource_id: str) -> str:
 
 
 def _describe_planned_copy(fact: Any) -> Iterator[str]:
+    """Yield which HSM gets the keys from which backup, and the identity that accesses the backups.
+
+    Raises:
+        ValueError: the plan lacks a source or target. `describe` then shows the fact as JSON.
+    """
     if not (fact["source"] and fact["target"]):
         raise ValueError("it doesn't copy one HSM to another")
     place = ", ".join(filter(None, (fact["location"], fact["resource_group"])))
@@ -244,6 +258,7 @@ def _describe_planned_copy(fact: Any) -> Iterator[str]:
 
 
 def _describe_hsm(fact: Any) -> Iterator[str]:
+    """Yield whether an HSM is soft-deleted, missing or present, and a present one's state."""
     if deleted := fact.get("soft_deleted"):
         by = f" by {fact['deleted_by']}" if fact.get("deleted_by") else ""
         yield (
@@ -265,6 +280,7 @@ def _describe_hsm(fact: Any) -> Iterator[str]:
 
 
 def _describe_standby(fact: Any) -> Iterator[str]:
+    """Yield whose keys a standby has, as of when, and the key versions it lacks or may lose."""
     yield (
         f"The standby {fact.get('name') or fact['standby']} ({fact['state'] or 'no state'}) has the"
         f" keys of {fact['standby_of'] or 'an unknown HSM'} as of"
@@ -272,11 +288,12 @@ def _describe_standby(fact: Any) -> Iterator[str]:
     )
     if missing := fact.get("younger_keys"):
         yield f"It lacks the newer key versions {join_names(map('/'.join, missing))}."
-    if lost := [*fact.get("younger", ()), *fact.get("deleted", ())]:
-        yield f"The restore can destroy its key versions {join_names(lost)}."
+    if at_risk := [*fact.get("younger", ()), *fact.get("deleted", ())]:
+        yield f"The restore can destroy its key versions {join_names(at_risk)}."
 
 
 def _describe_blob(fact: Any) -> Iterator[str]:
+    """Yield from how many shares a restore blob was created, and which custodians signed."""
     provenance = fact["made"]
     if shares := provenance.get("custodians"):
         signed = join_names(provenance.get("signed") or ["no one"])
@@ -299,19 +316,25 @@ def _describe_backup(fact: Any) -> Iterator[str]:
 
 
 def _describe_assignments(rows: Any) -> Iterator[str]:
-    holders: dict[tuple[str, str], list[str]] = {}
+    """Yield a list item for each role and scope, with the principals that have it."""
+    principals_by_role: dict[tuple[str, str], list[str]] = {}
     for assignment in rows:
+        # `of` names the resources that use this principal as their identity.
         consumers = f" ({', '.join(assignment['of'])})" if assignment["of"] else ""
-        holders.setdefault((assignment["role"], assignment["scope"]), []).append(
+        principals_by_role.setdefault((assignment["role"], assignment["scope"]), []).append(
             assignment["principal"] + consumers
         )
-    for (role, scope), principals in holders.items():
+    for (role, scope), principals in principals_by_role.items():
         built_in = BUILT_IN.get(role.lower())
         name = built_in[0].removeprefix("Managed HSM ") if built_in else f"Role {role}"
         yield f"- {name} on {scope}: {join_names(principals)}"
 
 
 def _describe_restored_roles(fact: Any, hsm: str = "The target") -> Iterator[str]:
+    """Yield the role assignments that a restore gives an HSM, as far as an inventory shows them.
+
+    `hsm` is the subject of the first sentence.
+    """
     if not fact["roles"]:
         yield f"{hsm} gets the backup's role assignments. They are unknown: no inventory has them."
         return
@@ -329,12 +352,14 @@ def _describe_standby_roles(fact: Any) -> Iterator[str]:
 
 
 def _describe_grants(fact: Any) -> Iterator[str]:
+    """Yield the role assignments that the run may create for managed identities."""
     if fact:
         yield "If a managed identity can't use its keys, it gets at most:"
         yield from _describe_assignments(fact)
 
 
 def _describe_sql_groups(fact: Any) -> Iterator[str]:
+    """Yield the SQL instances that will use the target HSM, and remarks on TDE protectors."""
     instances = [instance for group in fact["groups"] for instance in group["instances"]]
     if not instances:
         yield "The plan has no SQL managed instances."
@@ -352,6 +377,7 @@ def _describe_sql_groups(fact: Any) -> Iterator[str]:
 
 
 def _describe_consumers(fact: Any) -> Iterator[str]:
+    """Yield the resources that the run switches to the target HSM, then the manual ones."""
     if names := [f"{consumer['name']} ({consumer['kind']})" for consumer in fact["switched"]]:
         yield f"Resources that will use {fact['target']}: {', '.join(names)}."
     for consumer in fact["people"]:
@@ -360,6 +386,7 @@ def _describe_consumers(fact: Any) -> Iterator[str]:
 
 
 def _describe_reseed(fact: Any) -> Iterator[str]:
+    """Yield, for each failover group to reseed, the databases that are dropped and the downtime."""
     for reseed in fact:
         group, primary, secondary = (
             _resource_name(reseed[key]) for key in ("failover_group", "primary", "secondary")
@@ -375,6 +402,7 @@ def _describe_reseed(fact: Any) -> Iterator[str]:
 
 
 def _describe_changes(fact: Any) -> Iterator[str]:
+    """Yield the changes that a follow-up run makes, those it can't, and how to omit one."""
     yield f"Changes to {fact['hsm']} and its users:"
     yield from (f"- {change}" for change in fact["changes"])
     if fact.get("new"):
@@ -387,10 +415,12 @@ def _describe_changes(fact: Any) -> Iterator[str]:
 
 
 def _describe_accepted_missing(fact: Any) -> Iterator[str]:
+    """Yield a sentence for each item that the operator has chosen not to restore."""
     return (f"Stays missing: {missing['item']} ({missing['resource']})." for missing in fact)
 
 
 def _describe_abandoned_hsm(fact: Any) -> Iterator[str]:
+    """Yield which run left an HSM, its administrators, and whether it has a security domain."""
     yield f"{fact['name']} was left by run {fact['run']} ({fact['ended']})."
     yield f"Its administrators are {join_names(fact['administrators'])}."
     yield f"It has {'its' if fact['domain'] else 'no'} security domain."
