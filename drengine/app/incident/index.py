@@ -187,7 +187,11 @@ class Index:
         return root_of(run) in self.copies.files
 
     def view(self, run: RunId, clock: Clock | None = None) -> RunView:
-        """Return the view of a run. A run on another machine counts as driven until it stops."""
+        """Return the view of a run, with what the kit adds.
+
+        A run on another machine counts as being driven until it stops. The protection after a
+        recovery is shown as unknown if a newer run can't be read.
+        """
         view = read_run(self.store, run, clock)
         if view.protection:
             unreadable_run = self.newer_unreadable_run(run)
@@ -203,7 +207,10 @@ class Index:
         return list({task.id: task for view in views for task in view.checklist}.values())
 
     def is_overtaken(self, incident: Incident) -> bool:
-        """Return whether a later recovery has finished, so that an open run is needless."""
+        """Return whether the recovery that supersedes an incident has ended.
+
+        A run of the incident that is still open is then no longer needed.
+        """
         return any(known.run == incident.superseded_by and known.is_over for known in self.runs)
 
     def result(self, incident: Incident) -> IncidentResult:
@@ -225,10 +232,11 @@ class Index:
         return IncidentResult(IncidentState.UNKNOWN)
 
     def newer_unreadable_run(self, of_incident: str) -> str:
-        """Return a run that can't be read and may have changed the result of an incident.
+        """Return a later run that can't be read, and may have changed an incident's result.
 
-        Accepting that its journal is lost doesn't make that result known. Only a later run does.
-        Returns an empty string if there is no such run.
+        Returns an empty string if there is no such run, and for a drill. Accepting that the run's
+        journal is lost doesn't make the result known; only a later run does. A run that is accepted
+        as abandoned doesn't count.
 
         Parameters:
             of_incident: any run of the incident.
@@ -250,6 +258,12 @@ class Index:
     def _finished_result(
         self, incident: Incident, view: RunView, ended: RunResult
     ) -> IncidentResult:
+        # What the follow-up run found when it compared the estate with its inventory.
+        """Return the result of an incident whose recovery has finished.
+
+        A recovery with the verdict "not recovered" counts as recovered once a follow-up run has
+        found that every consumer has its key.
+        """
         comparison = view.protection.found if view.protection else None
         if comparison and comparison.databases:
             databases = DatabaseCount(comparison.databases_online, comparison.databases, 0, ())
@@ -273,7 +287,10 @@ class Index:
 
 @contextmanager
 def open_index(home: Home, kit: Kit | KitCopies | None = None) -> Iterator[Index]:
-    """Open the index. Pass `read_copies(kit, run_class)` to include the kit's drills."""
+    """Open the list of the incidents and runs of this machine and, if given, of a kit.
+
+    A `Kit` adds only its real incidents. Pass `read_copies(kit, run_class)` to add its drills.
+    """
     copies = read_copies(kit) if isinstance(kit, Kit) else (kit or KitCopies())
     with ExitStack() as stack:
         store = stack.enter_context(home.open(only_reads=True)) if home.has_runs() else None
@@ -288,7 +305,10 @@ def open_index(home: Home, kit: Kit | KitCopies | None = None) -> Iterator[Index
 
 
 def find_lost_runs(kit: Kit) -> list[RunId]:
-    """Return the runs of which neither this machine nor the kit has a usable journal."""
+    """Return the incident runs of which neither this machine nor the kit has a usable journal.
+
+    The list is empty if the kit can't be read in full.
+    """
     with open_index(kit.home, kit) as index:
         # The copies may be intact if the kit can't be read in full.
         return [] if kit.problem else list(index.copies.unreadable)
@@ -306,7 +326,9 @@ def read_copies(
 ) -> KitCopies:
     """Download and verify the kit's journal copies of one run class.
 
-    This machine keeps them for an outage. A run whose local journal is current isn't downloaded.
+    This machine stores them for an outage. A run whose local journal is current isn't downloaded. A
+    copy that can't be used raises no error, and is listed in `unreadable`. Local runs are also
+    marked with what the kit says about them.
 
     Parameters:
         besides: the runs to leave out.
@@ -359,6 +381,7 @@ def _how_to_accept_loss(run: RunId) -> str:
 
 
 def _note_kit_state(store: JournalStore, copies: KitCopies) -> None:
+    """Mark in a store which recoveries the daily check follows, and which runs are abandoned."""
     note_daily_check(store, copies.followed)
     note_given_up(store, copies.accepted)
 
@@ -400,6 +423,11 @@ def _add_copies(store: CopyStore, copies: KitCopies) -> None:
 
 
 def _group_into_incidents(runs: Sequence[KnownRun]) -> list[Incident]:
+    """Group runs, which must be the oldest first, into incidents.
+
+    Follow-up runs and switches of late instances join their recovery. A standby's catch-up or an
+    abandoned attempt joins the later run for the same loss, as one of its `earlier_runs`.
+    """
     incidents: list[Incident] = []
     for known in runs:
         if known.kind in (IncidentRunKind.LATE_SWITCH, IncidentRunKind.PROTECTION):
@@ -415,14 +443,18 @@ def _group_into_incidents(runs: Sequence[KnownRun]) -> list[Incident]:
 
 
 def _leads_to(earlier: KnownRun, later: KnownRun) -> bool:
-    """Return whether a run has prepared a later one, or was an abandoned attempt at its job."""
+    """Return whether a run has prepared a later one, or was an abandoned attempt at its job.
+
+    `earlier` has prepared it if it is a standby's catch-up that has ended. An abandoned attempt
+    counts if both name the same time of loss, or if `later` began within a day of it.
+    """
     if (earlier.source, earlier.run_class) != (later.source, later.run_class):
         return False
     if earlier.kind is IncidentRunKind.CATCH_UP:
         return earlier.is_over
     if not earlier.is_abandoned:
         return False
-    lost_at = earlier.inputs.get("incident_at")
-    if lost_at is not None and lost_at == later.inputs.get("incident_at"):
+    incident_at = earlier.inputs.get("incident_at")
+    if incident_at is not None and incident_at == later.inputs.get("incident_at"):
         return True
     return not earlier.is_old(later.created_ms)

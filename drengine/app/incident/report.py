@@ -110,6 +110,8 @@ def report_incident(
 
     Raises:
         UsageError: the run belongs to no incident.
+        InputError: the name matches no run or several, the kit's copy of the run can't be read, or
+            the folder can't be written.
     """
     with open_task_list(home, access, reporter) as task_list:
         for line in task_list.index.copies.describe_unreadable():
@@ -120,7 +122,12 @@ def report_incident(
 
 
 def _find_incident(index: Index, run_name: str, reporter: Reporter) -> Incident:
-    """Return the incident of the run that `run_name` selects: an id, its beginning, or `LATEST`."""
+    """Return the incident of the run that `run_name` selects: an id, its beginning, or `LATEST`.
+
+    Raises:
+        InputError: the name matches no run or several, or a run whose copy can't be read.
+        UsageError: the run belongs to no incident.
+    """
     if run_name == LATEST and index.incidents:
         return _choose_latest(index.incidents, reporter)
     if any(run_name == LATEST or run.startswith(run_name) for run in index.copies.unreadable):
@@ -210,8 +217,10 @@ def _earlier_open_tasks(index: Index, incident: Incident) -> list[Task]:
         if earlier.recovery.run_class == incident.recovery.run_class
         for known in earlier.runs
     }
-    others = (task for task in all_tasks(index) if task.id not in own_task_ids and not task.is_done)
-    return [task for task in others if task.runs[0] in earlier_runs]
+    other_open_tasks = (
+        task for task in all_tasks(index) if task.id not in own_task_ids and not task.is_done
+    )
+    return [task for task in other_open_tasks if task.runs[0] in earlier_runs]
 
 
 def _read_page(
@@ -223,6 +232,12 @@ def _read_page(
     unknown: Sequence[str],
     now_ms: int,
 ) -> IncidentPage:
+    """Collect what an incident's report page shows, from its runs and the evidence in `folder`.
+
+    Parameters:
+        files: the names of the files of instructions in the folder.
+        unknown: sentences about what couldn't be read.
+    """
     run_ids = dict.fromkeys(RunId(run_evidence.run) for run_evidence in evidence)
     runs = [read_sources(index.store, run).facts() for run in run_ids]
     bundles = [run_evidence.folder for run_evidence in evidence if run_evidence.is_sealed]
@@ -282,8 +297,9 @@ def add_evidence(
 ) -> list[RunEvidence]:
     """Put each run's sealed bundles, or else its unsealed evidence, into an incident's folder.
 
-    People keep their own files there, too. So a sealed bundle is never replaced or deleted, and
-    unsealed evidence is deleted only as far as it is unchanged. The caller holds the lock.
+    Returns a description of each. People keep their own files there, too. So a sealed bundle is
+    never replaced or deleted, and earlier unsealed evidence is deleted only as far as it is
+    unchanged. The caller must hold the file lock `incidents.lock`.
     """
     drafts = folder / _DRAFTS
     shutil.rmtree(drafts, ignore_errors=True)  # left by a process that was killed
@@ -326,6 +342,7 @@ def _find_bundles(run: RunId, folder: Path) -> list[Path]:
 
 
 def _is_bundle_of_run(run: RunId, bundle: Path) -> bool:
+    """Return whether a bundle's manifest names a run; if it is damaged, go by the folder name."""
     try:
         return bool(json.loads(read_bounded(bundle / MANIFEST, MAX_DOCUMENT_BYTES))["run"] == run)
     except (
@@ -363,17 +380,21 @@ def _complete_copy(copy: FolderCheck, source: FolderCheck, drafts: Path) -> None
 
 
 def _remove_unsealed(run_folder: Path) -> None:
-    """Delete a run's unsealed evidence: its unchanged files, its checksums and empty folders."""
+    """Delete a run's unsealed evidence: its unchanged files, its checksums and empty folders.
+
+    Files that people have added or changed stay. Nothing is deleted from a sealed bundle, through a
+    symbolic link, or without drengine's own list of checksums.
+    """
     if run_folder.is_symlink() or is_bundle(run_folder):
         return
-    present = _list_files(run_folder)
+    listing = _list_files(run_folder)
     try:
         checksums = read_sums(read_bounded(run_folder / SUMS, MAX_DOCUMENT_BYTES))
     except (OSError, ValueError):
         return
     if FOLDER.facts not in checksums:  # someone else's checksums
         return
-    unchanged = [run_folder / name for name in checksums if present.digest(name) == checksums[name]]
+    unchanged = [run_folder / name for name in checksums if listing.digest(name) == checksums[name]]
     for file in (*unchanged, run_folder / SUMS):  # the checksums last, so that this can be repeated
         file.unlink()
     parents = {parent for name in checksums for parent in Path(name).parents}

@@ -1,7 +1,8 @@
 """Carry a recovery through all its runbooks, from wherever it is now.
 
-`Session.carry_out` repeats one decision: it reads the runs, asks `next_action` what follows, and
-does that. The methods that may start or drive a run return whether the session continues.
+`RecoverySession.carry_out` repeats one decision: it reads the runs, asks `next_action` what
+follows, and does that. The methods that may start or drive a run return whether the session
+continues.
 """
 
 from __future__ import annotations
@@ -77,7 +78,11 @@ class Operator(Protocol):
         """The questions that ask for the inputs that a plan lacks."""
 
     def choose_plan(self, request: RecoverRequest, *, is_agreed: bool) -> Plan | None:
-        """Compare the recovery options, and return the plan to start; None to start nothing."""
+        """Compare the recovery options, and return the plan to start; None to start nothing.
+
+        Parameters:
+            is_agreed: the operator has already agreed, so don't ask before starting.
+        """
 
     def show_follow_up(self, planned: Planned) -> None:
         """Show the plan that starts next."""
@@ -86,7 +91,12 @@ class Operator(Protocol):
         """Ask a yes-or-no question. A script answers with `unattended`."""
 
     def keeps_run(self, run: RunId, doubt: str, *, may_retry: bool) -> bool:
-        """Return True to continue a run despite `doubt`, False to cancel it; raise for neither."""
+        """Ask whether to continue an open run (True) or cancel it (False); raise for neither.
+
+        Parameters:
+            doubt: the reason for asking, which completes "Run ID …".
+            may_retry: a script may continue the run without being asked.
+        """
 
     def confirm_take_over(self, head: CopyHead) -> None:
         """Raise unless the operator confirms continuing another machine's open run here."""
@@ -125,7 +135,14 @@ class RecoverySession:
     _skips_wrap_up: bool = False
 
     def carry_out(self, *, is_new: bool = False) -> None:
-        """Continue until the estate is protected, a run stops, or only manual tasks are left."""
+        """Start or continue the recovery and its follow-up runs, and then seal their evidence.
+
+        This continues until the estate is protected, a run stops, or only manual tasks are left. If
+        a run stops, its result is in `stopped`, and the final sealing is skipped.
+
+        Parameters:
+            is_new: begin by choosing a recovery option, whatever runs already exist.
+        """
         self._reload_runs()
         continues = self._start_recovery_option() if is_new else True
         while continues:
@@ -134,7 +151,10 @@ class RecoverySession:
             self._seal_ended_runs()
 
     def late_verdicts(self) -> dict[str, str]:
-        """Return the verdict of each finished run that switches late instances, by run."""
+        """Return run -> verdict, for this machine's ended runs that switch late instances.
+
+        These are the managed instances that were found only while the recovery was running.
+        """
         verdicts: dict[str, str] = {}
         with self.home.open(only_reads=True) as store:
             for known in self.runs:
@@ -145,6 +165,7 @@ class RecoverySession:
         return verdicts
 
     def _reload_runs(self) -> None:
+        """Read all runs again, and set `runs` to the HSM's newest recovery and its later runs."""
         self._all_runs = known_runs(self.home, self.request.kit, self.request.run_class)
         self.runs = current_runs(self._all_runs, self.hsm)
 
@@ -175,7 +196,11 @@ class RecoverySession:
         return self._start_follow_up(action)
 
     def _read_health(self, recovery: KnownRun) -> Health:
-        """Read whether the HSM that a recovery put into service has failed again."""
+        """Read whether the HSM that a recovery put into service has failed again.
+
+        It is `LOST` if the HSM is gone, unresponsive or being deleted. It is `NEW_OUTAGE` if a
+        database or consumer has lost its key again, and the session then turns to that HSM.
+        """
         request = replace(self.request, hsm=recovery.target)
         azure = read_hsm(self.home, request, self.sign_in, self.reporter)
         hsm = lost_hsm(azure, recovery.target)
@@ -202,49 +227,62 @@ class RecoverySession:
         return Health.SERVES
 
     def _warn_of_other_target(self, recovery: KnownRun, production: HsmResource) -> None:
-        """Warn that another `target_hsm` starts no second rebuild; show how to move the keys."""
-        requested = str(self.request.inputs.get("target_hsm") or "")
-        if requested.lower() in ("", recovery.target):
+        """Warn if the input `target_hsm` names another HSM than the one that was recovered.
+
+        That starts no second rebuild, so the warning shows the command that moves the keys there.
+        """
+        requested_hsm = str(self.request.inputs.get("target_hsm") or "")
+        if requested_hsm.lower() in ("", recovery.target):
             return
         failback = failback_command(
             production.name,
-            requested,
+            requested_hsm,
             resource_group=production.resource_group,
             location=region_key(production.location),
             run_class=self.request.run_class,
         )
         self.reporter.warning(
-            f"⚠ target_hsm={requested} isn't used: run {recovery.run} has already recovered the"
-            f" keys into {production.name}. To move them to {requested}: {failback}"
+            f"⚠ target_hsm={requested_hsm} isn't used: run {recovery.run} has already recovered the"
+            f" keys into {production.name}. To move them to {requested_hsm}: {failback}"
         )
 
     def _databases_in_new_outage(
         self, recovery: KnownRun, inaccessible: Sequence[InaccessibleDatabase]
     ) -> list[str]:
-        """Return the inaccessible databases, except the secondaries that await reseeding."""
+        """Return the names of the inaccessible databases that indicate a new outage.
+
+        Until the estate is protected again, two kinds don't: secondaries that the recovery left for
+        reseeding, and databases whose instance is yet to be switched. To tell them apart, the
+        recovery is imported from the kit if necessary. If it can't be read, all names are returned.
+        """
         names = [database.name for database in inaccessible]
         if not names or self.runs[-1].is_protected:
             return names
         try:
             if not recovery.is_here:
                 self._import(recovery.run)
-            lost_copies, recovered_ms = read_lost_copies(self.home, self.runs)
+            secondaries_left_down, recovered_ms = read_lost_copies(self.home, self.runs)
         except DrError as error:  # it must not hide an outage
             self.reporter.warning(f"⚠ Run {recovery.run} can't be read: {error.message}")
             return names
         late_instances = instances_to_switch(self.runs)
-        outage = []
+        names_in_outage = []
         for database in inaccessible:
             if database.instance.lower() in late_instances:
                 continue  # it still waits for this recovery
-            if not awaits_reseeding(database, lost_copies, recovered_ms):
-                outage.append(database.name)
-        return outage
+            if not awaits_reseeding(database, secondaries_left_down, recovered_ms):
+                names_in_outage.append(database.name)
+        return names_in_outage
 
     def _consumers_in_new_outage(
         self, recovery: KnownRun, without_key: Sequence[Consumer]
     ) -> list[str]:
-        """Return the consumers that lack their key, except those that the recovery left without."""
+        """Return the kind and name of each consumer in `without_key` that has lost its key again.
+
+        Until the estate is protected again, those that the recovery left without a key don't count,
+        and none counts if the recovery didn't check its consumers. The recovery is imported from
+        the kit if necessary. If it can't be read, all count.
+        """
         never_recovered: set[str] | None = set()
         if without_key and not self.runs[-1].is_protected:
             try:
@@ -291,32 +329,40 @@ class RecoverySession:
             self.reporter.notice(f"This comes before restoring the protection: {protect}")
 
     def _accepted_ids(self) -> set[str]:
+        """Return the ids of the missing items that the user asks a follow-up run to leave out."""
         return accepted_ids(self.request.inputs.get(ACCEPT_MISSING))
 
     def _ids_not_left_out(self, known: KnownRun) -> list[str]:
-        """Return the ids that the user now wants left out, but that a follow-up run includes."""
+        """Return the ids that the user now wants left out, but that a follow-up run includes.
+
+        The list is empty for any other kind of run.
+        """
         if known.kind is not IncidentRunKind.PROTECTION:
             return []
         return sorted(self._accepted_ids() - known.accepted)
 
     def _wants_other_option(self) -> bool:
-        """Return whether the user asks for another recovery option than the recovery's own."""
-        requested = self.request.way
-        used = self.runs[0].origin
+        """Return whether the user asks for another recovery option than the recovery's own.
+
+        This is False once this session has driven a run.
+        """
+        requested_runbook = self.request.way
+        used_runbook = self.runs[0].origin
         kit = self.request.kit
         if self._driven_runs:
             return False
-        if kit and requested in kit.config.runbooks and used not in OPTION_RUNBOOKS:
+        if kit and requested_runbook in kit.config.runbooks and used_runbook not in OPTION_RUNBOOKS:
             return False  # a signed runbook that was written from scratch may have any name
-        if requested in ("", used):
+        if requested_runbook in ("", used_runbook):
             return False
         # The takeover is the second half of a catch-up.
-        return (requested, used) != (CATCH_UP, TAKE_OVER)
+        return (requested_runbook, used_runbook) != (CATCH_UP, TAKE_OVER)
 
     def _start_recovery_option(self) -> bool:
-        """Let the operator choose a recovery option, and start it.
+        """Let the operator choose a recovery option and drive it; return whether to continue.
 
-        Once this session has driven a run, it starts only the takeover that follows a catch-up.
+        Returns False if nothing was started, or the run didn't finish. Once this session has driven
+        a run, it starts only the takeover that follows a standby's catch-up.
         """
         request = self.request
         previous = self.runs[0] if self.runs else None
@@ -335,19 +381,26 @@ class RecoverySession:
         return self._start(plan)
 
     def _start(self, plan: Plan) -> bool:
-        """Drive a new plan; raise `Locked` if someone started a run since the runs were read."""
+        """Drive a new plan, and return whether it finished, so that another run can follow.
+
+        Raises:
+            Locked: someone has started a run for this HSM since the runs were last read.
+        """
         runs_before = {known.run for known in self._all_runs}
         self._reload_runs()
-        other = next((known.run for known in self.runs if known.run not in runs_before), None)
-        if other:
+        new_run = next((known.run for known in self.runs if known.run not in runs_before), None)
+        if new_run:
             raise Locked(
-                f"someone has started run {other} meanwhile, so no second one was started",
+                f"someone has started run {new_run} meanwhile, so no second one was started",
                 hint="Run this command again to see where that run is.",
             )
         return self._drive(plan)
 
     def _drive(self, run: Plan | RunId) -> bool:
-        """Drive a run; return whether it finished, so that another run can follow."""
+        """Drive a run; return whether it finished, so that another run can follow.
+
+        Otherwise, and after a tabletop exercise, its result is stored in `stopped`.
+        """
         result = self.operator.drive(run)
         state = result.view.root
         self._driven_runs.append(state.run)
@@ -361,12 +414,18 @@ class RecoverySession:
         return False
 
     def _resume(self, known: KnownRun) -> bool:
-        """Continue an open run, or let it end if it is being cancelled or rolled back."""
+        """Continue an open run, or end it if it is abandoned; return whether the session continues.
+
+        If there is a reason to doubt the run, the operator is first asked whether to cancel it.
+
+        Raises:
+            Locked: another process is driving the run.
+            GuardError: the operator wants neither to continue nor to cancel it, or can't be asked.
+        """
         run = RunId(known.run)
         if self._ids_not_left_out(known):
-            self._plan_follow_up(
-                NextAction.PROTECT
-            )  # refuses a mistyped id before a run is cancelled
+            # Planning refuses a mistyped id, before a run is cancelled because of it.
+            self._plan_follow_up(NextAction.PROTECT)
         with self.home.open() as store:
             view = read_run(store, run, self.home.clock())
             if owner := view.owner or ("a fleet" if view.has_workers else ""):
@@ -404,7 +463,10 @@ class RecoverySession:
         return ""
 
     def _finish_abandoned_run(self, view: RunView) -> bool:
-        """Drive an abandoned run to its end, so that another recovery option can start."""
+        """Drive an abandoned run to its end, so that another recovery option can start.
+
+        Returns whether it has ended. If it hasn't, its result is stored in `stopped`.
+        """
         run = view.root_run
         if not view.root.status.is_over:
             self.reporter.notice(
@@ -446,7 +508,11 @@ class RecoverySession:
         return "", True
 
     def _import(self, run: str) -> None:
-        """Import a run from the kit. If it is still open, the operator must confirm that."""
+        """Import a run's journal from the kit to this machine, and read the runs again.
+
+        If the run is still open, the operator must confirm continuing it here, or this raises. A
+        copy that is signed with a retired key is not imported.
+        """
         if kit := self.request.kit:
             for listed_head in kit_runs(kit, run):
                 if listed_head.is_retired:
@@ -465,6 +531,7 @@ class RecoverySession:
     def _should_start_follow_up(self, action: NextAction, now_ms: int) -> bool:
         """Return whether to start a follow-up run, after asking the operator if that is unclear."""
         recovery = self.runs[0]
+        # `REPORT` means that a follow-up run has already ended.
         if action is NextAction.REPORT:
             return self._should_repeat_follow_up()
         if self._driven_runs:
@@ -478,7 +545,11 @@ class RecoverySession:
         )
 
     def _should_repeat_follow_up(self) -> bool:
-        """Return whether to start another follow-up run, although one has ended."""
+        """Return whether to start another follow-up run, although one has ended.
+
+        This is considered only if the estate isn't known to be protected, and this session has
+        driven no run. The operator is asked, unless their input leaves out further items.
+        """
         target = self.runs[0].target
         last = self.runs[-1]
         if last.is_protected and not last.unreadable_run:
@@ -500,6 +571,7 @@ class RecoverySession:
         return is_wanted
 
     def _start_follow_up(self, action: NextAction) -> bool:
+        """Plan, show and drive the next run after a recovery; return whether it finished."""
         planned = self._plan_follow_up(action)
         if action is NextAction.PROTECT:
             self._offer_to_cancel_interrupted()
@@ -507,7 +579,7 @@ class RecoverySession:
         return self._start(planned.plan)
 
     def _interrupted_follow_ups(self) -> list[KnownRun]:
-        """Return the open follow-up runs of earlier recoveries, which gave way to this one."""
+        """Return the open follow-up runs of earlier recoveries that this one has interrupted."""
         recovery = self.runs[0]
         return [
             known
@@ -519,7 +591,7 @@ class RecoverySession:
         ]
 
     def _offer_to_cancel_interrupted(self) -> None:
-        """Offer to cancel the follow-up runs that gave way to this recovery.
+        """Offer to cancel this machine's open follow-up runs of earlier recoveries.
 
         While they are open, approvers are asked about changes that the next run replaces.
         """
@@ -545,6 +617,10 @@ class RecoverySession:
             self.reporter.warning(f"⚠ Not undone: {change}")
 
     def _plan_follow_up(self, action: NextAction) -> Planned:
+        """Plan the run that switches late instances, or else the one that restores protection.
+
+        For the latter, the runs that have ended are sealed and copied to the kit first.
+        """
         request = (
             self._late_switch_request()
             if action is NextAction.SWITCH_LATE
@@ -572,7 +648,7 @@ class RecoverySession:
         return replace(request, runbook=chosen.source, inputs={**request.inputs, **own_inputs})
 
     def _late_switch_request(self) -> PlanRequest:
-        """Return the request that switches the next instances found during the recovery."""
+        """Return the plan request that switches the next instances found during the recovery."""
         inputs: dict[str, Json] = {**pending_late_switches(self.runs)[0]}
         with self.home.open() as store:
             recovery_inputs = read_run(store, RunId(self.runs[0].run)).root.first_record["inputs"]
@@ -583,27 +659,35 @@ class RecoverySession:
         return PlanRequest(REPOINT, self.request.run_class, inputs)
 
     def _protect_request(self) -> PlanRequest:
-        """Return the request that protects the estate again, after sealing the runs so far."""
-        self._seal_ended_runs()  # the keys are back, and what follows can take days
+        """Return the plan request that protects the estate again after the recovery.
+
+        First, this seals the runs that have ended, and imports from the kit the earlier recoveries
+        after which the estate was never protected again.
+        """
+        self._seal_ended_runs()  # consumers have their keys again, and what follows can take days
         recovery = self.runs[0]
         kit = self.request.kit
-        elsewhere = {known.run for known in self._all_runs if not known.is_here}
+        runs_elsewhere = {known.run for known in self._all_runs if not known.is_here}
         unprotected = OpenWork.read(kit).unprotected_recoveries(recovery.source) if kit else ()
         for earlier in unprotected:
-            if earlier.recovery in elsewhere:  # its inventory has what that loss took away
+            if earlier.recovery in runs_elsewhere:  # its inventory has what that loss took away
                 self._import(earlier.recovery)
         inputs: dict[str, Json] = {"recovery": recovery.run}
         # What was left out once must not come back unnoticed. A gate asks about it again.
-        accepted = self._accepted_ids() | self.runs[-1].accepted
+        ids_to_leave_out = self._accepted_ids() | self.runs[-1].accepted
         for interrupted in self._interrupted_follow_ups():
             if interrupted.target == recovery.target:  # an id holds only for one HSM
-                accepted |= interrupted.accepted
-        if accepted:
-            inputs[ACCEPT_MISSING] = [*sorted(accepted)]
+                ids_to_leave_out |= interrupted.accepted
+        if ids_to_leave_out:
+            inputs[ACCEPT_MISSING] = [*sorted(ids_to_leave_out)]
         return PlanRequest(PROTECT, self.request.run_class, inputs)
 
     def _seal_ended_runs(self) -> None:
-        """Copy the incident's ended runs and recent attempts to the kit, and seal each once."""
+        """Copy the incident's ended runs and recent attempts to the kit, and seal each once.
+
+        Only this machine's runs are handled, and only with a kit. The results are stored in
+        `bundles`.
+        """
         if not self.runs:
             return
         recovery = self.runs[0]
@@ -622,6 +706,7 @@ class RecoverySession:
                 self.bundles[run] = seal_and_verify(kit, self.access, run) if kit else None
 
     def _update_kit(self, run: RunId) -> None:
+        """Record the end of a run in the kit, unless there is no kit or copying is turned off."""
         if self.request.kit and self.copies:
             update_kit(self.request.kit, self.access, run)
 
@@ -645,6 +730,9 @@ def known_runs(home: Home, kit: Kit | None, run_class: str) -> list[KnownRun]:
     """Return the incidents' runs of one class, with their state, from this machine and the kit.
 
     Open runs that an operator has accepted as abandoned are left out.
+
+    So are unreadable runs, runs without a target HSM and, while the kit is down, other machines'
+    runs.
     """
     runs = []
     with open_index(home, read_copies(kit, run_class) if kit else None) as index:
@@ -667,8 +755,13 @@ def known_runs(home: Home, kit: Kit | None, run_class: str) -> list[KnownRun]:
 
 
 def _with_current_state(index: Index, known: KnownRun) -> KnownRun:
+    """Return a run with the fields that `recover` needs, filled in from its journal.
+
+    If another machine has continued a local run, it stays open here, and `has_moved` says whether
+    it has ended there.
+    """
     view = read_run(index.store, known.run)
-    if known.is_here and index.is_elsewhere(known.run):  # the journal here stays open
+    if known.is_here and index.is_elsewhere(known.run):  # `known` was read from the kit's copy
         return replace(known, is_over=False, is_abandoned=False, has_moved=known.is_over)
     protection = view.protection
     return replace(

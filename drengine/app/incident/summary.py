@@ -162,11 +162,12 @@ def current_incidents(summaries: Sequence[IncidentSummary], now_ms: int) -> list
 def all_tasks(index: Index) -> list[Task]:
     """Return the manual tasks of all incidents; a task that a later one inherited appears once.
 
-    They are those of `RunView.checklist`, read through the index. So every machine that can read
-    the kit has the same runs and the same closures, and computes the same list.
+    Closed tasks are included, and runs with a damaged journal are skipped. The tasks are read
+    through the index, so every machine that can read the kit computes the same list.
     """
     tasks: dict[str, Task] = {}
     for known in index.runs:
+        # A follow-up run whose recovery isn't in the index must supply its tasks itself.
         lacks_recovery = bool(known.follows) and index.incident_of(known.follows) is None
         if known.is_recovery or lacks_recovery:
             with suppress(JournalDamaged):  # `status` reports it; it must not hide other tasks

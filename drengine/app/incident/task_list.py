@@ -59,22 +59,29 @@ class TaskList:
         return [self._with_local_instructions(task) for task in all_tasks(self.index)]
 
     def _with_local_instructions(self, task: Task) -> Task:
-        """Replace a path that only another machine has with the command that writes that file."""
-        stored = STORED_INSTRUCTIONS.search(task.text)
+        """Return the task, with a command in place of a path that this machine doesn't have.
+
+        The path is that of the task's file of instructions, and the command writes that file.
+        """
+        path_match = STORED_INSTRUCTIONS.search(task.text)
         run = RunId(task.runs[-1])
-        if stored is None:
+        if path_match is None:
             return task
-        if not self.index.is_elsewhere(run) and Path(stored[0].strip("'")).exists():
+        if not self.index.is_elsewhere(run) and Path(path_match[0].strip("'")).exists():
             return task
-        words = task.text[: stored.start()].removesuffix("cat ")
+        text_before_path = task.text[: path_match.start()].removesuffix("cat ")
         report = command("drengine report {}   # writes {}", run, instructions_file(task.text))
-        return replace(task, text=words + report)
+        return replace(task, text=text_before_path + report)
 
     def change(self, task: Task, title: str, status: str, note: str) -> None:
         """Set a task's status. With a kit, an operator signs when it is closed or reopened.
 
+        The change is stored on this machine. If reopening a task can't be signed, that is only a
+        warning.
+
         Raises:
-            DrError: the closure needs a signature, and this machine has no operator's key.
+            DrError: the run was planned with a kit, and closing the task can't be signed, as when
+                this machine has no operator's key. Nothing is changed then.
         """
         # The newest change counts, so it must follow those of a machine whose clock is ahead.
         earlier_times = [task.checked_at, *(change.at for change in task.history)]
@@ -106,9 +113,12 @@ class TaskList:
         return KitLink(link.address or planned.address, kit_id)
 
     def _sign(self, link: KitLink, body: JsonObject, after_ms: int) -> str:
-        """Sign a change into the kit, and return the record's name.
+        """Sign a task's new status, upload it to the linked kit, and return the record's name.
 
         If the kit is unavailable, the record is uploaded later.
+
+        Raises:
+            DrError: that kit can't be opened, or this machine's user isn't one of its operators.
         """
         with ExitStack() as stack:
             kit = self.kit
@@ -142,6 +152,7 @@ def open_task_list(home: Home, access: KitAccess, reporter: Reporter) -> Iterato
 
 
 def _upload_closures(kit: Kit) -> None:
+    """Upload the kit's queued files if a signed task change is among them; warn if that fails."""
     if any(kit.local.outbox.names(CLOSURES)) and not kit.flush():
         again = command("drengine actions list --kit {}", kit.address)
         kit.reporter.warning(

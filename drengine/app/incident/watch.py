@@ -30,7 +30,10 @@ _CLOCK: Final = SystemClock()
 
 
 def find_open_run(kit: Kit) -> str:
-    """Return a run that may ask for approvals, preferably of an incident; empty if none is open."""
+    """Return a run that may ask for approvals, preferably of an incident; empty if none is open.
+
+    A recovery doesn't count if it is accepted as abandoned, or a later one has finished.
+    """
     heads = (head for head in kit_runs(kit) if head.run_class == RunClass.INCIDENT)
     runs = [str(head.run) for head in heads if not (head.is_over or head.is_retired)]
     runs += [call.run for call in open_calls(kit)]
@@ -64,7 +67,11 @@ class IncidentWatch:
     _last_heads: Sequence[CopyHead] = ()
 
     def read_ending(self) -> str:
-        """Return a sentence on how the incident ended; empty if it hasn't, or that is unknown."""
+        """Return a sentence on how the incident ended; empty if it hasn't, or that is unknown.
+
+        The result is also empty if the kit's runs haven't changed since their journals were last
+        read.
+        """
         heads = [head for head in kit_runs(self.kit) if not head.is_retired]
         own_head = next((head for head in heads if head.run == self.run), None)
         if own_head is None:  # the kit has no journal of an unverified person
@@ -96,7 +103,11 @@ class IncidentWatch:
 
 @contextmanager
 def _open_incident(kit: Kit, own_head: CopyHead, heads: Sequence[CopyHead]) -> Iterator[Index]:
-    """Open an index that goes back only as far as the recovery to which a run belongs."""
+    """Open an index that has a run's incident, downloading as few older runs as possible.
+
+    The runs that ended before `own_head` are left out at first. They are added one at a time, in
+    the order of `heads`, until the run's incident is found.
+    """
     ended_heads = (head for head in heads if head.is_over and head.run_class == own_head.run_class)
     skipped_runs = [head.run for head in ended_heads if head.at_ms < own_head.at_ms]
     while True:
@@ -122,7 +133,10 @@ def _describe_ending(index: Index, incident: Incident) -> str:
 
 
 def elapsed_ms() -> int:
-    """Return the machine's time, also in a lab. It counts sleep, and can't be set back."""
+    """Return the machine's current time in milliseconds, never a lab's simulated time.
+
+    It includes the time that the machine was asleep, and can't be set back.
+    """
     _CLOCK.catch_up()
     return _CLOCK.now_ms()
 
@@ -175,5 +189,6 @@ class UnlockedKey:
             self._drop("you have made no decision for an hour")
 
     def _drop(self, why: str) -> None:
+        """Forget the unlocked key, so that the passphrase is needed again, and say why."""
         self._signer = self._unlocked_for = None
         self.report(f"Your key is locked again, because {why}.")

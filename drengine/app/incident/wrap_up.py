@@ -34,7 +34,7 @@ from drengine.shell import command
 
 
 def _waits_for_admission(kit: Kit, run: RunId) -> bool:
-    """Return whether a run waits for a signature that this person, no operator yet, can't give.
+    """Return whether a run needs an operator's signature, and this person isn't an operator yet.
 
     The run's result already says so, so the callers don't warn again.
     """
@@ -91,7 +91,11 @@ def write_final_report(
 
 
 def update_kit(kit: Kit, access: KitAccess, run: RunId) -> None:
-    """Record the end of a run in the kit, so that the daily check follows it to the new HSM."""
+    """Record the end of a run in the kit, so that the daily check follows it to the new HSM.
+
+    An operator's key signs the journal copy and the result, if the kit lacks them. In an outage,
+    only the result is queued. A failure is only a warning.
+    """
     try:
         if _waits_for_admission(kit, run):
             return
@@ -102,6 +106,7 @@ def update_kit(kit: Kit, access: KitAccess, run: RunId) -> None:
                 copy_to_kit(kit.home, store, run, access, SILENT)
                 return
             outcomes = [outcome for outcome in OpenWork.read(kit).outcomes if outcome.run == run]
+            # True if the kit has no outcome of the run, or only those from while it was open.
             lacks_result = all(outcome.open_ms for outcome in outcomes)
             if lacks_result:
                 signer = operator_signer(kit, access)

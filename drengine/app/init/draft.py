@@ -93,16 +93,23 @@ def with_folders(setup: Setup, people: People, kit: Kit | None) -> People:
 def with_inventory(
     setup: Setup, draft: KitDraft, hsm: HsmResource | None, previous: Inventory | None = None
 ) -> KitDraft:
-    """Return the draft with an inventory, which becomes the state that gates compare with."""
+    """Take an inventory from Azure, and return the draft with it and with `hsm`.
+
+    `Content.known` is replaced with the inventory's principals, networks and settings, which the
+    owner then signs, so that gates can mark anything new. It stays if no inventory could be taken.
+    """
     inventory = find.take_inventory(setup, draft.content, previous)
-    known = draft.content.known
-    if inventory and set(entries_to_sign(inventory)) != set(known):
-        known = entries_to_sign(inventory)  # what was removed must be new if it comes back
-    return KitDraft(replace(draft.content, known=known), draft.domain_file, hsm, inventory)
+    signed_entries = draft.content.known
+    if inventory and set(entries_to_sign(inventory)) != set(signed_entries):
+        signed_entries = entries_to_sign(inventory)  # what was removed must be new if it comes back
+    return KitDraft(replace(draft.content, known=signed_entries), draft.domain_file, hsm, inventory)
 
 
 def require_same_hsm(setup: Setup, kit: Kit) -> None:
-    """Refuse `--hsm` for another estate's HSM."""
+    """Raise `InputError` if `--hsm` names an HSM that this kit doesn't protect.
+
+    The signed HSM, its successor after a recovery, and one edited into `drengine.yaml` all pass.
+    """
     name = hsm_name(setup.request.hsm.strip())
     signed_hsm = kit.content.config.hsm_name
     edited_hsm = hsm_name(kit.edits.get("hsm", ""))
@@ -119,6 +126,10 @@ def with_azure(setup: Setup, draft: KitDraft, kit: Kit) -> KitDraft:
 
     An owner must be able to sign while the HSM is lost. So a failed read is only a warning, unless
     `drengine.yaml` names another HSM.
+
+    Raises:
+        InputError: the backup container was changed to one that doesn't exist.
+        AzureError, InputError: `hsm` was edited in `drengine.yaml`, and that HSM can't be read.
     """
     config = draft.content.config
     if config.container_url != kit.content.config.container_url:
@@ -178,7 +189,11 @@ def notify_addresses(request: InitRequest, text: str) -> list[dict[str, Any]]:
 
 
 def with_options(config: Config, request: InitRequest) -> Config:
-    """Return the configuration with the settings from the command's options."""
+    """Return the configuration with the settings from the command's options.
+
+    Raises:
+        InputError, UsageError: an option's value is malformed.
+    """
     if url := request.container_url:
         config = replace(config, container_url=parse_option("--container-url", InputType.URL, url))
     if request.storage_identity:
@@ -262,13 +277,18 @@ def _walk_runbooks(
 
 
 def read_own_runbooks(setup: Setup, config: Config, kit: Kit | None) -> Mapping[str, str]:
-    """Return the company's runbooks and their children, validated, as file name -> text."""
+    """Return the company's runbooks and their children, validated, as file name -> text.
+
+    Raises:
+        InputError: a runbook is invalid, extends another runbook than the one it replaces, or has
+            the name of a different runbook.
+    """
     own_files: dict[str, str] = {}
     text_by_name: dict[str, str] = {}
-    for replaced, written in config.runbooks.items():
+    for replaced, own_path in config.runbooks.items():
         find_shipped(replaced)  # raises if no shipped runbook has this name
-        path = (setup.request.path.parent / typed_path(written)).absolute()
-        if kit and kit.content.config.runbooks.get(replaced) == written and not path.exists():
+        path = (setup.request.path.parent / typed_path(own_path)).absolute()
+        if kit and kit.content.config.runbooks.get(replaced) == own_path and not path.exists():
             path = signed_runbooks(kit) / f"{replaced}.yaml"  # a machine needs no checkout
         if errors := validate(setup.home, str(path))[1]:
             raise errors[0]
@@ -276,8 +296,10 @@ def read_own_runbooks(setup: Setup, config: Config, kit: Kit | None) -> Mapping[
         library = Library(catalogue())
         base = library.load(root).extends or replaced
         if base != replaced:
-            hint = f"Under 'runbooks' in drengine.yaml, write: {base}: {written}"
-            raise InputError(f"{written} extends {base}, so it can't replace {replaced}", hint=hint)
+            hint = f"Under 'runbooks' in drengine.yaml, write: {base}: {own_path}"
+            raise InputError(
+                f"{own_path} extends {base}, so it can't replace {replaced}", hint=hint
+            )
 
         for name, document in _walk_runbooks(replaced, root, library):
             if document is not root and document.is_shipped and name in config.runbooks:
@@ -285,7 +307,7 @@ def read_own_runbooks(setup: Setup, config: Config, kit: Kit | None) -> Mapping[
             text = utf8_bytes(document.text).decode().replace("\r\n", "\n")
             if text_by_name.setdefault(name, text) != text:  # the kit has them all in one folder
                 raise InputError(
-                    f"{written} uses {document.file} as '{name}', but another runbook has that"
+                    f"{own_path} uses {document.file} as '{name}', but another runbook has that"
                     " name",
                     hint="Keep your runbooks in one folder, each in a file NAME.yaml.",
                 )
@@ -297,7 +319,8 @@ def read_own_runbooks(setup: Setup, config: Config, kit: Kit | None) -> Mapping[
 def with_trust(people: People, folder: Path, warn: Warn) -> People:
     """Return the people with a trust folder's approvers, sealers, addresses and TSA roots.
 
-    A removed person or an ended key stays so, and no new key can sign as an owner or operator.
+    Removed people stay removed, retired and revoked keys stay so, and no new key can sign as an
+    owner or operator. What is left out is reported to `warn`.
     """
     trust = read_trust(folder)
     approvers = {person.name.lower(): person for person in people.register.people}
@@ -323,6 +346,7 @@ def with_trust(people: People, folder: Path, warn: Warn) -> People:
 
 
 def _is_removed(person: Approver | None) -> bool:
+    """Return whether a person was removed: they have no role, and every key has an end date."""
     return person is not None and not person.roles and all(map(has_end, person.keys))
 
 

@@ -48,6 +48,7 @@ def active_hsms(setup: Setup) -> HsmSurvey:
 
     async def list_active(session: SignedIn) -> HsmSurvey:
         survey = await session.cloud.hsms.survey()
+        # `gaps` has the error of each scope that couldn't be searched.
         for error in survey.gaps.values():
             setup.warn(f"Not searched for HSMs: {gap_text(error)}")
         active = [hsm for hsm in survey.live if hsm.activation_status == "Active"]
@@ -111,7 +112,10 @@ class BackupSearch:
 
 
 def find_backups(setup: Setup, hsm: HsmResource) -> BackupSearch:
-    """Search for the backups of an HSM, unless the request names their container."""
+    """Find the container with an HSM's newest backup, and the HSM's identity for writing to it.
+
+    If the request already names a container, no other one is searched for.
+    """
 
     async def search(session: SignedIn) -> BackupSearch:
         await session.cloud.hsms.locate([], [hsm.id])
@@ -125,6 +129,7 @@ def find_backups(setup: Setup, hsm: HsmResource) -> BackupSearch:
             needs_identity=len(hsm.identities) > 1,
         )
         # An HSM backs up only with an identity that is attached to it.
+        # The identity that the search has chosen sorts first.
         attached = sorted(hsm.identities, key=lambda identity: identity != options.storage_identity)
         unread = list(dict.fromkeys(options.unread))
         return BackupSearch(primary_url(options.container_url), next(iter(attached), ""), unread)
@@ -133,7 +138,11 @@ def find_backups(setup: Setup, hsm: HsmResource) -> BackupSearch:
 
 
 def take_inventory(setup: Setup, content: Content, previous: Inventory | None) -> Inventory | None:
-    """Return a new inventory; None with a warning if Azure refuses, as for a missing role."""
+    """Return a new inventory; None with a warning if an Azure request fails, as without a role.
+
+    Parameters:
+        previous: the inventory that supplies the values which can't be read now.
+    """
     config = content.config
     with tempfile.TemporaryDirectory() as folder:
         request = InventoryRequest(config.hsm, Path(folder, "new"), None, config.container_url)

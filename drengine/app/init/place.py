@@ -26,7 +26,12 @@ from drengine.shell import command
 
 
 def versions_at(setup: Setup, address: str) -> list[Version]:
-    """Return the unverified versions at an address; none if a folder is yet to be created."""
+    """Return the unverified versions at an address; none if a folder is yet to be created.
+
+    Raises:
+        InputError: the address is a file.
+        KitUnavailable: the container or the parent folder is missing, or can't be read.
+    """
     if not is_container(address):
         with suppress(OSError):  # the storage reports it
             if Path(address).is_file():
@@ -77,7 +82,7 @@ def _create_command(url: str) -> str:
 
 
 def require_backup_container(setup: Setup, url: str) -> None:
-    """Refuse a container that doesn't exist. A container that can't be read is reported later."""
+    """Raise `InputError` if a container doesn't exist. Other Azure errors are ignored here."""
     target = StorageTarget(url)
     try:
         read_azure(
@@ -125,6 +130,10 @@ def check_survival(
 
 
 def _refuse_or_warn(setup: Setup, findings: Iterable[Finding], *, refuses: bool) -> None:
+    """Add each finding to the warnings or, with `refuses`, raise `GuardError` for a serious one.
+
+    Notes and findings about lifecycle rules never raise.
+    """
     for finding in findings:
         # A lifecycle rule takes days to act, and is corrected without moving the kit.
         if refuses and finding.severity is Severity.WARN and finding.rule != LIFECYCLE:

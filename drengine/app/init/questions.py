@@ -58,6 +58,10 @@ def _accept_name(setup: Setup, text: str) -> None:
 
 
 def _accept_address(setup: Setup, text: str) -> None:
+    """Check a typed kit address and store it in the request; raise if it is malformed.
+
+    At a terminal, and while there is no `drengine.yaml`, the location must also be readable.
+    """
     address = kit_address(text)
     if setup.user.can_answer and not setup.request.path.exists():
         place.versions_at(setup, address)  # raises if the container or the share isn't there
@@ -66,6 +70,7 @@ def _accept_address(setup: Setup, text: str) -> None:
 
 def _accept_domain_path(setup: Setup, text: str) -> None:
     # Which domain of a Terraform state is meant can only be decided when the HSM is known.
+    """Store the security domain file's path in the request; raise if there is no such file."""
     path = typed_path(text)
     require_file(split_reference(path)[0], "the security domain file")
     setup.request.sd_file = path
@@ -76,6 +81,7 @@ def _accept_key(setup: Setup, text: str) -> None:
 
 
 def _accept_notify(setup: Setup, text: str) -> None:
+    """Store a value of `--notify` in the request; raise `InputError` if it is invalid."""
     notify_addresses(setup.request, text.strip())
     setup.request.notify = text or None
 
@@ -147,6 +153,7 @@ class Interview:
             user.answer([question, *self._open_questions()])
 
     def _open_questions(self) -> Iterator[InitQuestion]:
+        """Yield a question for each setting that the request still lacks."""
         request = self.setup.request
         if self.hsm and not request.container_url:
             why = "no backup was found where you have permission to read"
@@ -154,6 +161,7 @@ class Interview:
                 why = "the search for backups is incomplete"
             text = f"The backup container's URL ({why})"
             yield InitQuestion("--container-url URL", text, self._accept_container)
+        # Until the HSM is chosen, a domain file in the folder may still answer this.
         if not request.sd_file and (self.hsm or not find_domain(request.path.parent, "")):
             yield InitQuestion("--sd-file FILE", _DOMAIN_QUESTION, self._accept_domain)
         if not request.kit.address:
@@ -167,7 +175,11 @@ class Interview:
             yield InitQuestion("--notify", _NOTIFY_QUESTION, accept, is_optional=True)
 
     def _accept_hsm(self, text: str) -> None:
-        """Choose the HSM, and look for its backups and its security domain file."""
+        """Choose the HSM, and search for its backups and its security domain file.
+
+        Raises:
+            InputError: no activated HSM has this name, or it is a standby.
+        """
         setup = self.setup
         request = setup.request
         self.hsm = hsm = find.named_hsm(self.survey, text)
@@ -190,6 +202,7 @@ class Interview:
             )
 
     def _search_backups(self, hsm: HsmResource) -> None:
+        """Search for the HSM's backups, and store the container and identity that were found."""
         search = find.find_backups(self.setup, hsm)
         self.setup.request.container_url = search.container_url
         self.identity = search.identity
@@ -201,16 +214,27 @@ class Interview:
             )
 
     def _accept_container(self, text: str) -> None:
+        """Store the backup container's URL, and find the HSM's identity for it.
+
+        Raises:
+            InputError: the URL is malformed, or the container doesn't exist.
+        """
         url = parse_option("--container-url", InputType.URL, text)
         place.require_backup_container(self.setup, url)
         self.setup.request.container_url = url
         self.identity = find.find_backups(self.setup, self.hsm).identity if self.hsm else ""
 
     def _accept_domain(self, text: str) -> None:
+        """Store the security domain file's path; raise if it has no valid domain or description."""
         describe_domain(read_domain_file(typed_path(text), hsm=self.setup.request.hsm))
         self.setup.request.sd_file = typed_path(text)
 
     def _accept_kit(self, text: str) -> None:
+        """Check the kit's address, and store it in the request.
+
+        Unless a kit is already there, this refuses a location that would be lost with the HSM or
+        this machine, and a folder that can't be written.
+        """
         request = self.setup.request
         address = kit_address(text)
         if not place.versions_at(self.setup, address):

@@ -121,7 +121,7 @@ def job_role(kit: Kit, inventory: Inventory) -> dict[str, Any]:
         actions = {action for action in actions if not action.startswith("restore/")}
     if not needs_signing(inventory):
         actions.discard("keys/sign/action")
-    actions.add("roleDefinitions/read/action")  # without it, every custom role is a gap
+    actions.add("roleDefinitions/read/action")  # without it, the check can't read any custom role
     return {
         "name": _JOB_ROLE_ID,
         "roleName": "drengine-daily-job",
@@ -176,11 +176,18 @@ class PermissionCheck:
         return missing
 
     async def _check_azure_roles(self, session: SignedIn) -> _MissingPermissions:
+        """Yield the commands that give the caller the Azure permissions in `needs` that they lack.
+
+        They come as one item, with a description. A scope that lacks only reads gets the Reader
+        role.
+        """
         scopes = sorted(self.needs, key=str.lower)
         me = session.identity.principal
-        allowed = await each(session.cloud.subscription.permissions, scopes, at_once=16)
+        permissions_per_scope = await each(
+            session.cloud.subscription.permissions, scopes, at_once=16
+        )
         role_by_scope: dict[str, str] = {}
-        for scope, permissions in zip(scopes, allowed, strict=True):
+        for scope, permissions in zip(scopes, permissions_per_scope, strict=True):
             missing_actions = find_missing_actions(permissions, self.needs[scope])
             if not missing_actions:
                 continue
@@ -199,6 +206,11 @@ class PermissionCheck:
             yield f"You lack permissions for a recovery on {places}", commands
 
     async def _check_hsm_roles(self, session: SignedIn) -> _MissingPermissions:
+        """Yield the commands that make the caller the HSM's Administrator and Crypto User.
+
+        Nothing is yielded if they have both roles, directly or through a group. If the assignments
+        can't be read, both count as missing.
+        """
         me = session.identity.principal
         groups = await session.cloud.identity.groups()
         description = f"You lack roles inside {self.hsm.name}"
@@ -226,6 +238,10 @@ class PermissionCheck:
             yield description, commands
 
     async def _check_backup_access(self, session: SignedIn) -> _MissingPermissions:
+        """Yield the command for the blob reader role, if the caller may not list the backups.
+
+        Nothing is yielded if the account's firewall is the cause, because no role would help.
+        """
         url = self.config.container_url
         try:
             await session.cloud.storage.list_folders(StorageTarget(url), FOLDER_START)
@@ -235,6 +251,10 @@ class PermissionCheck:
                 yield "You can't list the backups", [grant]
 
     async def _check_storage_identity(self, session: SignedIn) -> _MissingPermissions:
+        """Yield what the backup identity lacks, with the commands that correct it.
+
+        It must exist, be attached to the HSM, and be allowed to write to the backup container.
+        """
         identity = self.config.storage_identity
         if not identity:
             return

@@ -205,7 +205,15 @@ def _with_only_owner(setup: Setup, people: People, me: Identity) -> People:
 def _create_with_job_key(
     setup: Setup, address: str, content: Content, me: Identity, signer: Signer
 ) -> Iterator[Kit]:
-    """Save the person's identity, create the daily job's key, and create and open the kit."""
+    """Save the person's identity, create the daily job's key, and create and open the kit.
+
+    The kit's first version is `content` with that job key.
+
+    Raises:
+        InputFileError: the kit's folder can't be created.
+        KitRefused: there is a kit at the address already.
+        KitUnavailable: the address can't be written.
+    """
     home = setup.home
     try:
         if not is_container(address):
@@ -238,6 +246,9 @@ def _update_kit(setup: Setup) -> None:
 
     Raises:
         GuardError: there are changes, and this person isn't an owner.
+        InputError: `--hsm` names an HSM that the kit doesn't protect.
+        KitRefused, KitUnavailable: the kit itself can't be used, or has a version that waits for a
+            second signature.
     """
     home = setup.home
     request = setup.request
@@ -281,7 +292,14 @@ def _with_contact(content: Content, name: str, contact: str) -> Content:
 
 
 def _sign_changes(setup: Setup, kit: Kit, draft: KitDraft, me: Identity) -> None:
-    """Show the draft's changes and, once confirmed, sign them or propose them to a second owner."""
+    """Show the draft's changes and, once confirmed, sign them or propose them to a second owner.
+
+    Sets `setup.outcome.result` to "signed" or "proposed", unless nothing has changed.
+
+    Raises:
+        GuardError: the backup container was changed, and the kit's container would be lost with the
+            HSM. Otherwise that is only a warning.
+    """
     before = kit.content
     after = draft.content
     changed_settings = after.config.changes_from(before.config)
@@ -310,8 +328,8 @@ def _sign_changes(setup: Setup, kit: Kit, draft: KitDraft, me: Identity) -> None
     outcome = setup.outcome
     outcome.changes = changes_to_sign(before, after)
     outcome.result = "proposed"
-    planned = proposed_content(kit, require_owner(before, me.key.keyid))
-    if change(planned) == planned and requires_two_owners(before, after):
+    already_proposed = proposed_content(kit, require_owner(before, me.key.keyid))
+    if change(already_proposed) == already_proposed and requires_two_owners(before, after):
         return  # this owner has already proposed these changes
     setup.user.confirm(outcome.changes)
     proposal = publish(kit, change, setup.user.signer(me))
@@ -320,7 +338,16 @@ def _sign_changes(setup: Setup, kit: Kit, draft: KitDraft, me: Identity) -> None
 
 
 def _start_new_kit(setup: Setup) -> None:
-    """Create a new kit from the old kit's configuration, people and history: `--new-kit`."""
+    """Create a new kit from the old kit's configuration, people and history: `--new-kit`.
+
+    This person becomes its only owner, after confirming the changes. If an interrupted `init` on
+    this machine has already created the new kit, its work is completed.
+
+    Raises:
+        UsageError: `--kit` or the old kit's `drengine.yaml` is missing.
+        KitRefused: another kit is at the new address.
+        GuardError: a kit at the new address would be lost with the HSM or this machine.
+    """
     request = setup.request
     if not (request.kit.address and request.path.exists()):
         raise UsageError(
@@ -331,16 +358,16 @@ def _start_new_kit(setup: Setup) -> None:
     # Name the old kit by its address: after an interrupted `init`, this machine has already moved.
     old_address = load_config(request.path).address
     old_options = replace(request.kit, address=old_address, found_by=FoundBy.FILE)
-    versions = place.versions_at(setup, address)
+    versions_at_new_address = place.versions_at(setup, address)
 
     with open_kit(setup.home, old_options, setup.sign_in, KitUse.READ, setup.reporter) as old_kit:
         production_hsm = serving_hsm(old_kit)
         history = HsmHistory.read(old_kit, production_hsm)
         hsm_names = {production_hsm.lower(), old_kit.content.config.hsm_name.lower()}
-        if versions:
+        if versions_at_new_address:
             is_interrupted = (
-                place.is_started_here(setup, address, versions)
-                and versions[0].content.config.hsm_name.lower() in hsm_names
+                place.is_started_here(setup, address, versions_at_new_address)
+                and versions_at_new_address[0].content.config.hsm_name.lower() in hsm_names
             )
             if not is_interrupted:
                 text = f"there is already a kit at {address}; nothing in it was changed"
@@ -357,8 +384,8 @@ def _start_new_kit(setup: Setup) -> None:
         if not draft.inventory:
             draft = _with_stored_inventory(draft, old_kit, production_hsm)
 
-    if versions:  # an interrupted `init` has already created the new kit
-        new_options = replace(request.kit, words=versions[0].words, has_file=False)
+    if versions_at_new_address:  # an interrupted `init` has already created the new kit
+        new_options = replace(request.kit, words=versions_at_new_address[0].words, has_file=False)
         with open_kit(setup.home, new_options, setup.sign_in, KitUse.CHANGE) as new_kit:
             new_kit.file = old_kit.file if old_kit.id == new_kit.id else None
             me = _own_identity(setup)
@@ -397,7 +424,7 @@ def _with_stored_inventory(draft: KitDraft, kit: Kit, production_hsm: str) -> Ki
 
 
 def write_config(setup: Setup, kit: Kit) -> None:
-    """Write `drengine.yaml` and its lock, and describe the kit in `setup.outcome`."""
+    """Write `drengine.yaml` and `drengine.lock`, and describe the kit in `setup.outcome`."""
     outcome = setup.outcome
     path = setup.request.path
     if kit.file is None:
@@ -452,6 +479,7 @@ def _upload_files(setup: Setup, kit: Kit, draft: KitDraft, me: Identity) -> None
 
 
 def _warn_of_unused_roles(setup: Setup, kit: Kit, people: People) -> None:
+    """Warn of each role that a person has and no gate requires, which may be a typo."""
     used_roles = known_roles(gates_of(kit))
     for person in people.register.people:
         for role in sorted(set(person.roles) - set(used_roles)):

@@ -32,13 +32,19 @@ from drengine.model.times import utc_seconds
 
 
 def verify_kit(kit: Kit, options: KitOptions, *, is_unattended: bool) -> None:
-    """Verify the kit's versions, and set `kit.chain` and `kit.anchor`.
+    """Verify the versions in the kit and `drengine.lock`, and set `kit.chain` and `kit.anchor`.
 
-    On entry, `kit.chain` has the versions that this machine remembers, if any.
+    On entry, `kit.chain` has the versions that this machine remembers, if any. Otherwise trust
+    starts at the version that typed words (its fingerprint) or `drengine.yaml` name.
+
+    Parameters:
+        is_unattended: if the words are outdated, use the versions up to the next change of owners
+            instead of asking for newer words.
 
     Raises:
-        KitRefused, KitUnavailable: the kit itself can't be used. If `kit.chain` isn't empty then,
-            it is verified, and a command can continue with it.
+        KitRefused, KitUnavailable: the kit itself can't be used: it is down, foreign or forked, or
+            the words are missing, wrong or outdated. If `kit.chain` isn't empty then, it is
+            verified, and a command can continue with it.
     """
     remembered = kit.chain
     lock = read_lock(lock_path(kit.file.path if kit.file else None))
@@ -48,6 +54,7 @@ def verify_kit(kit: Kit, options: KitOptions, *, is_unattended: bool) -> None:
         options = replace(options, words=options.offer_correction(options.words, versions.values()))
     try:
         verified = _find_anchor(kit, versions, options, outage)
+        # `outdated`: a later version has, for example, removed a key, so the words don't suffice.
         if verified.outdated and kit.anchor is not Anchor.SEEN:
             if is_unattended:
                 verified = _cut_before_owners_change(kit, verified)
@@ -91,14 +98,18 @@ def report_anchor(kit: Kit) -> None:
 
 
 def remember_chain(kit: Kit) -> None:
-    """Store the verified versions on this machine, including the lock's while the kit is down."""
+    """Store the kit's verified versions on this machine, and which kit is at its address.
+
+    No version is stored while newer ones are ignored (`kit.unconfirmed`). The address is recorded
+    only if the kit itself could be used, or if it is down on this machine's first use.
+    """
     # If this machine remembered the version of outdated words, the next command would follow the
     # versions after it.
     chain = () if kit.unconfirmed else kit.chain
     is_first_use = kit.anchor is not Anchor.SEEN
     is_down = isinstance(kit.problem, KitUnavailable)
-    keeps_address = kit.problem is None or (is_first_use and is_down)
-    kit.local.remember(chain, kit.address if keeps_address else "")
+    records_address = kit.problem is None or (is_first_use and is_down)
+    kit.local.remember(chain, kit.address if records_address else "")
 
 
 def _read_stored_versions(kit: Kit) -> tuple[dict[str, Version], KitUnavailable | None]:
@@ -112,7 +123,13 @@ def _read_stored_versions(kit: Kit) -> tuple[dict[str, Version], KitUnavailable 
 def _find_anchor(
     kit: Kit, versions: Mapping[str, Version], options: KitOptions, outage: KitUnavailable | None
 ) -> VerifiedChain:
-    """Return the chain from the best available anchor; ask for words if there is no anchor.
+    """Return the chain, verified from the best available starting point of trust (the anchor).
+
+    The order is: the words in `options`, the versions that this machine remembers, the fingerprint
+    in `drengine.yaml`, and words that the person is asked for.
+
+    Parameters:
+        outage: why the kit itself couldn't be read; None if it was read.
 
     Raises:
         KitUnavailable: there is no anchor, and the kit is down, archived or empty.
@@ -155,10 +172,13 @@ def _find_anchor(
 def _ask_for_newer_words(
     kit: Kit, versions: Mapping[str, Version], options: KitOptions, verified: VerifiedChain
 ) -> VerifiedChain:
-    """Return the chain from words that aren't outdated.
+    """Ask for the words (fingerprint) of a newer version, and return the chain verified from them.
+
+    The words behind `verified` no longer suffice, for example because a later version removed a
+    key.
 
     Raises:
-        KitRefused: there is no one to ask, or the answer is outdated too.
+        KitRefused: there is no one to ask, or the answer is wrong or outdated too.
     """
     if options.ask_words:
         kit.reporter.warning(f"⚠ Newer words are needed: {verified.outdated}.")
@@ -174,9 +194,16 @@ def _ask_for_newer_words(
 def _verify_from_words(
     kit: Kit, versions: Mapping[str, Version], words: str, anchor: Anchor
 ) -> VerifiedChain:
-    """Return the chain that the words name, and set `kit.anchor`.
+    """Return the chain through the version that `words` name, and set `kit.anchor`.
 
-    If this machine has verified versions of the same kit before, those take precedence.
+    If this machine has verified versions of the same kit before, the chain continues those instead,
+    unless typed words may skip versions that are missing in between.
+
+    Parameters:
+        anchor: whether the words were typed, or are the fingerprint in `drengine.yaml`.
+
+    Raises:
+        KitRefused: no valid version has these words.
     """
     verified = verify_chain(versions, words=words)
     is_typed = anchor is Anchor.WORDS
@@ -199,9 +226,10 @@ def _verify_from_words(
 def _with_fingerprint(
     typed: VerifiedChain, versions: Mapping[str, Version], fingerprint: str
 ) -> VerifiedChain:
-    """Judge outdated typed words by the fingerprint, if it names a later version of their chain.
+    """Return `typed`, with `outdated` judged from the fingerprint in `drengine.yaml` instead.
 
-    An up-to-date checkout then replaces a newer emergency card.
+    This applies only if the fingerprint names the typed words' version or a later one of the same
+    chain. So an old emergency card still works together with an up-to-date checkout.
     """
     if find_by_words(versions_since(typed.chain, typed.anchor), fingerprint) is None:
         return typed
@@ -212,13 +240,17 @@ def _may_skip_gap(kit: Kit, seen_chain: Chain, named_chain: Chain) -> bool:
     """Return whether typed words may move this machine past versions that no longer exist.
 
     Anyone can sign a version that claims a kit's id, so this needs the kit's known address too.
+
+    Parameters:
+        seen_chain: the versions that this machine can verify from what it remembers.
+        named_chain: the versions that the typed words verify.
     """
     last_seen = seen_chain[-1]
     newest = named_chain[-1]
     if not kit.chain or kit.id != last_seen.kit_id:
         return False  # this machine doesn't know the kit at this address
     if named_chain[0].number <= last_seen.number + 1:
-        return False  # there is no gap
+        return False  # no version is missing between the two chains
     if newest.kit_id != kit.id:
         return False
     return not revives_a_key(last_seen.content.people, newest.content.people)
@@ -237,6 +269,7 @@ def _cut_before_owners_change(kit: Kit, verified: VerifiedChain) -> VerifiedChai
             break
     kit.unconfirmed = verified.chain[-1].number - last.number
     chain = tuple(version for version in verified.chain if version.number <= last.number)
+    # If no version outdates the words, a fork is the only reason for `outdated`, and it stays.
     is_only_forked = not why_outdated(versions_since(verified.chain, verified.anchor))
     return replace(verified, chain=chain, outdated=verified.outdated if is_only_forked else "")
 
@@ -282,14 +315,17 @@ def _find_id_in_records(kit: Kit, newest: Version) -> str:
 
 
 def _names_half_signed(half_signed: HalfSigned | None, words: str) -> bool:
-    """Return whether words name a half-signed version, or a later version that it blocks."""
+    """Return whether words name the version that lacks its second signature, or a later one."""
     return half_signed is not None and find_by_words(half_signed.versions, words) is not None
 
 
 def _note_unused_versions(
     lock: LockFile, verified: VerifiedChain, half_signed: HalfSigned | None
 ) -> None:
-    """Report the lock's first unused version in `lock.problem`, unless that is already set."""
+    """Set `lock.problem` if `drengine.lock` has a version that isn't in the verified chain.
+
+    An existing problem stays. Versions that only wait for a second signature aren't a problem.
+    """
     for name, version in lock.versions.items():
         if half_signed and version in half_signed.versions:
             continue
@@ -299,7 +335,7 @@ def _note_unused_versions(
 
 
 def _report_lock(kit: Kit, lock: LockFile) -> None:
-    """Store the lock in `kit.lock`, and warn if the file has a problem."""
+    """Store the content of `drengine.lock` in `kit.lock`, and warn if that file has a problem."""
     if kit.file is None:
         return  # a lock in the current folder may then be that of another estate
     kit.lock = lock
@@ -310,9 +346,10 @@ def _report_lock(kit: Kit, lock: LockFile) -> None:
 
 
 def _require_version(kit: Kit, words: str, named_by: str) -> None:
-    """Check that the kit has the version with these words.
+    """Check that the kit has the version that these words (a fingerprint) name.
 
     If the kit's first versions were deleted, the version may be one of them, so this only warns.
+    Nothing is checked without words, or while newer versions are ignored (`kit.unconfirmed`).
 
     Raises:
         KitUnavailable: the version is missing, and the kit has archived versions.

@@ -56,7 +56,8 @@ def open_with_files(
 
     Raises:
         UsageError: the machine knows no kit, and none of the files is an operator's request.
-        KitRefused, KitUnavailable: as `open_kit`, or the words don't match the request.
+        KitRefused, KitUnavailable: neither the kit nor a copy of it can be used, or the typed words
+            (the kit's fingerprint) don't match the versions in the request.
     """
     request = _read_first_request(files)
     kit_options = _find_kit_options(home, options, reporter, request)
@@ -77,7 +78,8 @@ def open_with_files(
                 reporter.warning(f"⚠ The kit isn't used: {outage.message.rstrip('.')}.")
                 kit = _copy_without_address(home, reporter, request)
             if kit and offline:
-                open_calls(kit)  # keeps them in this machine's copy
+                open_calls(kit)  # reading the open requests stores them in this machine's copy
+                # From now on, only that copy is read.
                 kit.problem = KitRefused(_OFFLINE)
         if kit is None:
             if request is None:
@@ -116,6 +118,7 @@ def _find_kit_options(
 
 
 def _kits_in_use(home: Home) -> list[KnownKit]:
+    """Return the kits that this machine has opened, except those that another kit has replaced."""
     return [kit for kit in known_kits(home) if not kit.is_replaced]
 
 
@@ -133,6 +136,9 @@ def _copy_without_address(home: Home, reporter: Reporter, request: CallFile | No
     """Return this machine's copy of the request's kit or, without a request, of its only kit.
 
     Returns None unless exactly one copy fits.
+
+    Raises:
+        LabMismatch: the kit is a lab's and this session isn't, or the reverse.
     """
     chains: list[Chain] = [
         kit.copy.chain
@@ -153,7 +159,13 @@ def _copy_without_address(home: Home, reporter: Reporter, request: CallFile | No
 def _open_from_request(
     home: Home, options: KitOptions, reporter: Reporter, request: CallFile
 ) -> Kit:
-    """Return a kit from the versions in a request, after verifying and remembering them."""
+    """Return a kit from the versions in a request, after verifying and remembering them.
+
+    Raises:
+        KitRefused, KitUnavailable: the versions can't be verified against the kit's words or
+            fingerprint, or this machine uses another kit and the words weren't typed.
+        LabMismatch: the kit is a lab's and this session isn't, or the reverse.
+    """
     used_kits = known_kits(home)
     reporter.notice("Using the copy of the kit that the request brings")
     if used_kits:
@@ -186,6 +198,11 @@ def _files_only_error() -> KitRefused:
 
 
 def _no_kit_error(files: Sequence[Path], *, is_joined: bool) -> KitRefused | UsageError:
+    """Return the error for a machine that has no copy of the kit, when no file brings one.
+
+    Parameters:
+        is_joined: this machine knows the kit's address.
+    """
     hint = _ASK_FOR_REQUEST
     if files:
         hint = f"{files[0]} doesn't bring a copy of the kit, or is damaged. {hint}"

@@ -10,17 +10,19 @@ from drengine.errors import KitUnavailable
 
 
 def copy_closures(kit: Kit) -> list[str]:
-    """Copy the kit's closures of manual tasks to this machine, and return their file names.
+    """Store the kit's signed closures of manual tasks on this machine; return all their file names.
 
-    Lists of tasks read the closures from this machine's copy.
+    A closure is a record that closes or reopens a task. Reading a record stores it in this
+    machine's copy of the kit, from which lists of tasks read it.
     """
     return [record.name for record in kit.records(CLOSURES, with_revoked=True)]
 
 
 def queue_missing_closures(kit: Kit) -> None:
-    """Queue for `Kit.flush` the closures that someone has deleted from the kit.
+    """Queue for upload the closures of manual tasks that this machine has and the kit lacks.
 
-    Other machines would otherwise miss them. Does nothing while the kit can't be used.
+    Other machines would otherwise miss those that someone has deleted from the kit. Does nothing
+    while the kit can't be used.
     """
     if kit.problem:
         return

@@ -58,6 +58,9 @@ def _expand_notify(tree: YamlTree, folder: Path) -> tuple[YamlTree, list[InputEr
     """Replace each short form under `notify`, as `init --notify` takes it, with its addresses.
 
     Also returns the ambiguous values in those addresses, and the address files that can't be read.
+
+    Raises:
+        InputError: a short form is invalid.
     """
     if not isinstance(tree.value, dict):
         return tree, []
@@ -100,7 +103,11 @@ def warn_of_misreading(file: ConfigFile | None, address: str, reporter: Reporter
 
 
 def save_config(path: Path, config: Config) -> bool:
-    """Write the file, keeping an existing one's comments; return whether it has changed."""
+    """Write the file, keeping an existing one's comments; return whether it has changed.
+
+    Raises:
+        InputError: the existing file is invalid, or the file can't be written.
+    """
     existing = load_config(path) if path.exists() else None
     if existing and existing.config == config:
         return False

@@ -16,6 +16,13 @@ from drengine.shell import command
 
 
 class _JoinedKit(NamedTuple):
+    """A kit that this machine has joined.
+
+    Attributes:
+        estate: the lower-case names of its HSM, and of that HSM's successor and standby.
+        is_of_this_cloud: the kit and this session are both a lab's, or both Azure's.
+    """
+
     address: str
     hsm: str = "an unknown HSM"
     estate: frozenset[str] = frozenset()
@@ -50,7 +57,11 @@ def find_kit(
 
 
 def candidate_kits(home: Home, options: KitOptions, hsm: str = "") -> dict[str, KitOptions]:
-    """Return the kits among which `find_kit` chooses, by their descriptions."""
+    """Return the kits among which `find_kit` chooses, by their descriptions.
+
+    A flag or a `drengine.yaml` names the only candidate. Otherwise the candidates are the kits that
+    this machine has joined, limited to those that protect `hsm` if that is given.
+    """
     if options.address or options.config_path:
         return {"": options}
     if not (options.uses_joined and options.has_file):

@@ -75,8 +75,8 @@ class HsmHistory:
     Attributes:
         hsm: the HSM's name, in lower case.
         checks: what each check found, whether it is accepted or not; the oldest first.
-        followed: the resources that earlier checks have recorded, and those that are missing.
-        work: the outcomes of runs, and the acceptances that count.
+        followed: tracks the resources that earlier checks have found, and those now missing.
+        work: the outcomes of runs, and the findings that current operators have accepted.
         kit: the estate's kit; None if the HSM has none.
         lost_runs: the kit's runs without a usable journal. Only `--accept` reads them.
     """
@@ -91,7 +91,11 @@ class HsmHistory:
 
     @classmethod
     def read(cls, kit: Kit, hsm: str) -> HsmHistory:
-        """Read the production HSM's history from a kit. It inherits its predecessor's consumers."""
+        """Read the production HSM's history from a kit, which supplies only the newest check.
+
+        If that check is of an HSM that a recovery has replaced, `hsm` inherits the tracked
+        consumers, but not the unchecked scopes.
+        """
         hsm = hsm.lower()
         last, followed = next(_read_results(kit), (None, ResourceTracker()))
         if last and last.hsm.lower() != hsm:
@@ -110,19 +114,30 @@ class HsmHistory:
         return replace(self, checks=(*self.checks, compare_with_previous(check, self.last)))
 
     def follow(self, check: ReadinessCheck, resources: Protected) -> None:
-        """Note which resources a newer check has found, and which it has missed."""
+        """Update `followed` with the resources that a newer check has found.
+
+        A resource that is no longer found counts as missing, unless an operator has accepted that
+        it is gone.
+        """
         self.followed.forget(declared_gone(self._unreadable_resources(), self.work.accepted))
         self.followed.compare(check, resources)
 
     def assess(self, drill_every_ms: int = YEAR_MS) -> HsmReadiness:
-        """Return the findings with their remedies and acceptances. There must be a check."""
+        """Return the HSM's readiness: its open findings, its accepted findings, and remarks.
+
+        The findings are those of the last check, those that persist across checks, and an overdue
+        rehearsal. Those that would stop a recovery come first. `checks` must not be empty.
+
+        Parameters:
+            drill_every_ms: how long a rehearsal counts before the next one is due.
+        """
         checks = (*self.checks, *self._unchecked_recovery())
         last = checks[-1]
         observed = [self._as_acceptable(todo, last) for todo in last.todo]
 
         # A new unknown principal is both a finding and a remark of the runbook.
-        repeated = tuple(f"{todo.message}. " for todo in observed if todo.is_gap)
-        remarks = [remark for remark in last.known if not remark.startswith(repeated)]
+        gap_prefixes = tuple(f"{todo.message}. " for todo in observed if todo.is_gap)
+        remarks = [remark for remark in last.known if not remark.startswith(gap_prefixes)]
         if any(map(self._is_unchecked, self.work.incidents(self.hsm))):
             remarks = []  # they describe, for example, a purge that may have happened by now
 
@@ -146,11 +161,11 @@ class HsmHistory:
                     f"rehearse a recovery by {utc(rehearsal.since_ms)[:10]}: {_REHEARSE}"
                 )
 
-        replaces: tuple[str, ...] = ()
+        replaced_hsms: tuple[str, ...] = ()
         if self.kit:
             configured_hsm = self.kit.config.hsm_name.lower()
             if configured_hsm != self.hsm:
-                replaces = (configured_hsm,)
+                replaced_hsms = (configured_hsm,)
                 update = "an owner updates drengine.yaml with: drengine init"
                 remarks.append(f"{last.hsm} has replaced {configured_hsm}; {update}")
 
@@ -160,7 +175,12 @@ class HsmHistory:
         last = replace(last, todo=tuple(findings), has_unknowns=has_unknowns)
         unique_remarks = tuple(dict.fromkeys(remarks))
         return HsmReadiness(
-            last.hsm, (*checks[:-1], last), last.todo, replaces, unique_remarks, tuple(accepted)
+            last.hsm,
+            (*checks[:-1], last),
+            last.todo,
+            replaced_hsms,
+            unique_remarks,
+            tuple(accepted),
         )
 
     def acceptable_findings(self) -> list[Acceptable]:
@@ -186,7 +206,11 @@ class HsmHistory:
         return next((check.kept for check in reversed(self.checks) if check.protected), {})
 
     def _unchecked_recovery(self) -> Iterator[ReadinessCheck]:
-        """Yield a placeholder for the next check if the last one began before a recovery ended."""
+        """Yield a placeholder check that says "not checked since its recovery", if that is so.
+
+        That is so if a recovery ended after the last check began, or if the last check is that of a
+        replaced HSM.
+        """
         last = self.checks[-1]
         later_recoveries = [
             outcome
@@ -214,6 +238,7 @@ class HsmHistory:
         return todo
 
     def _risk_finding(self, todo: Todo) -> Acceptable:
+        """Return a finding about a recovery option in the form that an operator can accept."""
         return Acceptable(
             **asdict(todo),
             id=todo.rule,
@@ -222,17 +247,24 @@ class HsmHistory:
         )
 
     def _gap_finding(self, gap: Gap, advice: str) -> Acceptable:
+        """Return the finding for a scope that a check couldn't read, in its acceptable form."""
         until = "it is readable or hides a recorded resource"
+        # `hidden` has the recorded resources that may be in that scope.
         if gap.hidden:
             advice = f"It may hide changes to {gap.hidden_names}. {advice}".strip()
             until = f"it is readable or hides more than {gap.hidden_names}"
+        # Reuse the key of an acceptance that still covers the scope, so that it stays accepted.
         key = gap.accepting_key(self.work.accepted) or gap.key
         return Acceptable(
             gap.rule, gap.message, advice, since_ms=gap.since_ms, id=gap.id, key=key, until=until
         )
 
     def _lasting_findings(self) -> list[Acceptable]:
-        """Return the findings that no single check shows, whether they are accepted or not."""
+        """Return the findings that persist across checks, including the accepted ones.
+
+        These are missing protection after a recovery, recoveries that the daily check doesn't
+        follow, missing resources, leftover HSMs, and open or unsigned incidents.
+        """
         work = replace(self.work, accepted={})
         return [
             *self._missing_protection(work),
@@ -268,19 +300,22 @@ class HsmHistory:
                 )
 
     def _refused_recoveries(self) -> Iterator[Acceptable]:
-        """Yield a finding for each recovery from this HSM whose succession the kit has refused."""
+        """Yield a finding for each recovery from this HSM that the daily check doesn't follow.
+
+        The kit hasn't accepted the recovered HSM as the successor, so that HSM isn't checked.
+        """
         is_followed = daily_check_follows(self.kit) if self.kit else {}
         for outcome in self.work.outcomes:
             if not is_followed.get(RunId(outcome.run), True) and outcome.hsms[0] == self.hsm:
-                missing = not_followed_task(outcome.hsms[-1])
+                task = not_followed_task(outcome.hsms[-1])
                 yield Acceptable(
                     PROTECTION,
-                    f"not protected since the recovery {outcome.run}: {missing.what}",
-                    missing.command,
+                    f"not protected since the recovery {outcome.run}: {task.what}",
+                    task.command,
                     stops=True,
                     since_ms=outcome.began_ms,
                     id=outcome.run,
-                    key=f"{missing.kind} {outcome.run}",
+                    key=f"{task.kind} {outcome.run}",
                     until="an owner changes the HSM",
                     offer="If the recovered HSM isn't used:",
                 )
@@ -302,6 +337,10 @@ class HsmHistory:
                 )
 
     def _open_incidents(self, work: OpenWork) -> Iterator[Acceptable]:
+        """Yield a finding for each recovery of this HSM that hasn't ended and is still needed.
+
+        It counts as stopping a recovery until a complete check has run since the incident began.
+        """
         for outcome in work.incidents(self.hsm):
             yield Acceptable(
                 INCIDENT,
@@ -333,9 +372,10 @@ class HsmHistory:
             yield replace(todo, advice=todo.remedy(accept_command))
 
     def _next_rehearsal(self, hsm: str, every_ms: int) -> Todo | None:
-        """Return the finding that a rehearsal is due; None if the last one is recent enough.
+        """Return the finding that asks for a rehearsal; None if the last one is recent enough.
 
-        For a new kit, the finding's `since_ms` is in the future.
+        Its `since_ms` is the due date. That is in the future if nothing has been rehearsed and the
+        kit is less than 90 days old.
         """
         advice = f"Rehearse one next to the running HSM: {_REHEARSE}"
         outcomes = (outcome for outcome in self.work.outcomes if self.hsm in outcome.hsms)
@@ -358,7 +398,11 @@ class HsmHistory:
             self.put_result(kit, b"", signer)
 
     def put_result(self, kit: Kit, journal: bytes, signer: Signer) -> None:
-        """Queue the last check, with the state for the next one, for `Kit.flush`."""
+        """Sign the last check and its tracked resources, and queue them for upload to the kit.
+
+        Parameters:
+            journal: the check's journal, to store with the result; empty to store none.
+        """
         last = asdict(self.checks[-1])
         # Earlier releases show the member `todo` as it is, so it has the findings that count.
         assessed = [_to_plain_json(todo) for todo in replace(self, kit=kit).assess().todo]
@@ -387,7 +431,11 @@ def _short_name(finding_id: str) -> str:
 
 
 def _read_results(kit: Kit) -> Iterator[tuple[ReadinessCheck, ResourceTracker]]:
-    """Yield the kit's check results with their state, newest first; skip malformed records."""
+    """Yield the kit's checks, newest first, each with the resources that were tracked until then.
+
+    Malformed records are skipped. So are checks that ran without the kit, unless the kit can't be
+    used now either.
+    """
     for record in kit.records(CHECKS, by_job=True):
         try:
             with untrusted():
@@ -404,10 +452,11 @@ def _read_results(kit: Kit) -> Iterator[tuple[ReadinessCheck, ResourceTracker]]:
 
 def _parse_check(doc: Any) -> ReadinessCheck:
     # An earlier release has stored the findings that `assess` adds among those of the check.
+    """Return the check in a stored result, with only the findings that the check itself made."""
     added_rules = ("lost-", "copy", "incident", "drill", "unsigned-journal", PROTECTION)
     own_findings = [todo for todo in doc["todo"] if not todo["rule"].startswith(added_rules)]
-    gaps = doc["gaps"]
-    open_gaps = doc.get("open_gaps")
+    gap_docs = doc["gaps"]
+    open_gap_docs = doc.get("open_gaps")
     return ReadinessCheck(
         run=str(doc["run"]),
         hsm=str(doc["hsm"]),
@@ -418,9 +467,9 @@ def _parse_check(doc: Any) -> ReadinessCheck:
         fine=tuple(doc["fine"]),
         known=tuple(doc["known"]),
         ended_ms=int(doc["ended_ms"]),
-        gaps=_parse_optional_list(gaps, lambda gap: Todo(**gap)),
+        gaps=_parse_optional_list(gap_docs, lambda gap: Todo(**gap)),
         has_unknowns=bool(doc.get("has_unknowns")),
-        open_gaps=_parse_optional_list(open_gaps, Gap.from_json),
+        open_gaps=_parse_optional_list(open_gap_docs, Gap.from_json),
         subjects=dict(doc.get("subjects", {})),
         exceptions=str(doc.get("exceptions", "")),
     )
@@ -470,7 +519,10 @@ def accept(
     signer: Signer,
     lost_runs: Sequence[str] = (),
 ) -> list[Acceptable]:
-    """Accept the kit's findings with these names, and return them.
+    """Sign an acceptance of the findings with these names, store it in the kit, and return them.
+
+    Parameters:
+        lost_runs: the runs without a usable journal, whose loss can be accepted too.
 
     Raises:
         InputError: a name doesn't match exactly one finding, or the signer is no operator.

@@ -84,7 +84,7 @@ def save_identity(home: Home, identity: Identity) -> None:
 
 
 def default_key_file(home: Home) -> Path:
-    """Return where a new key is written."""
+    """Return the path of the person's private key in the state directory; it need not exist."""
     return own_folder(home) / "person.key"
 
 

@@ -29,7 +29,11 @@ def inventory_files(kit: Kit, hsm: str) -> Iterator[Path]:
 
 
 def is_signed_inventory(kit: Kit, inventory: Inventory, sha256: str) -> bool:
-    """Return whether an operator or the daily job has signed the file with this content."""
+    """Return whether the kit has an operator's or the daily job's signature for an inventory.
+
+    Parameters:
+        sha256: the digest of the file from which `inventory` was parsed.
+    """
     hsm = str(inventory["hsm"].get("name"))
     taken_ms = instant_ms(inventory.get("taken_at")) or 0
     if not hsm.replace("-", "").isalnum():  # it becomes part of a path

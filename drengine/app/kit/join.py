@@ -60,9 +60,14 @@ def read_custodian_domain(kit: Kit | None, path: Path) -> SecurityDomain:
 def prove_custody(
     home: Home, kit: Kit | None, request: JoinRequest, custodian: Custodian, passphrase: Secret
 ) -> Custody:
-    """Prove that a custodian has their key, and sign their entry for the register.
+    """Prove that a custodian has their key; return the proof and their signed register entry.
 
-    The key decrypts a challenge, never a share.
+    The key decrypts a challenge, never a share. The state directory's signing key is created if it
+    is needed and missing.
+
+    Raises:
+        ShareError: the key's certificate has no share of the security domain. This is checked only
+            if the kit or the custodian's domain file is given.
     """
     secret = passphrase.reveal().encode()
     domain = custodian.domain
@@ -77,12 +82,12 @@ def prove_custody(
         at_ms=request.at_ms,
     )
     if kit:
-        holders = kit.content.domain["custodians"]
+        share_thumbprints = kit.content.domain["custodians"]
     elif domain:
-        holders = domain.custodians
+        share_thumbprints = domain.custodians
     else:
-        holders = None
-    if holders is not None and not enrolment.is_among(holders):
+        share_thumbprints = None
+    if share_thumbprints is not None and not enrolment.is_among(share_thumbprints):
         raise ShareError(
             f"your certificate {enrolment.x5t_256} has no share of this estate's security domain",
             hint="Give the key whose certificate was used when the security domain was downloaded.",
@@ -118,6 +123,7 @@ def submit(kit: Kit, data: bytes, what: str = "the request") -> JoinRequest:
     Raises:
         InputError: the data isn't such a request, or its key is retired or another person's.
         KitRefused: the kit has a file with the request's name and other content.
+        KitUnavailable: the kit can't be written.
     """
     try:
         request = read_request(data)

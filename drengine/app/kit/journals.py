@@ -52,14 +52,15 @@ _SECRET_MARKS: Final = (b"EncData", b"PRIVATE KEY-----")
 
 @dataclass(frozen=True, slots=True)
 class CopyHead:
-    """What an operator has signed about the journal copy of a run.
+    """A signed summary of a run's journal copy in the kit, which names the copy's newest part.
 
     Attributes:
-        holder: as in `RunState`; it changes whenever another machine continues the run.
+        holder: identifies the machine's turn at driving the run, as `MOVES.HASH`. It changes
+            whenever another machine continues the run.
         part: the digest of the newest part.
         chains: run or child run -> number and digest of its last record.
         documents: the file names of the documents in the copy.
-        by, is_retired: as in `KitRecord`.
+        by, is_retired: the operator who signed, and whether that key is no longer an operator's.
     """
 
     run: RunId
@@ -76,11 +77,15 @@ class CopyHead:
 
 
 def holder_rank(holder: str) -> tuple[int, str]:
-    """Return the sort key for the holders of a run. The latest holder is the greatest."""
+    """Return a sort key that is greatest for the machine that took over a run last.
+
+    `holder` is `MOVES.HASH`, where MOVES counts how often the run has moved between machines.
+    """
     return int(holder.partition(".")[0]), holder
 
 
 def _read_head(record: KitRecord) -> CopyHead:
+    """Return the head in a verified record. A malformed one raises, so that it is skipped."""
     body = {**record.body, "by": record.by, "is_retired": record.is_retired}
     head = CopyHead(**{field.name: body[field.name] for field in fields(CopyHead)})
     holder_rank(head.holder)  # a malformed head must be skipped here, and not fail a run later
@@ -88,7 +93,11 @@ def _read_head(record: KitRecord) -> CopyHead:
 
 
 def kit_runs(kit: Kit, run: str = "") -> list[CopyHead]:
-    """Return the head that names the current holder of each run, or of `run`; the newest first."""
+    """Return one signed head for each run in the kit, or only for `run`; the newest first.
+
+    It is a head of the machine that drove the run last, and shows whether the run has ended. It may
+    not cover the latest records: `newest_head` finds the head that does.
+    """
     heads = kit.parse_records(f"{_RUNS}/{run}" if run else _RUNS, _read_head)
     # A former operator can backdate a head, so it never outranks that of a current key.
     ranked = sorted(
@@ -99,9 +108,10 @@ def kit_runs(kit: Kit, run: str = "") -> list[CopyHead]:
 
 
 def newest_head(kit: Kit, listed: CopyHead) -> CopyHead:
-    """Return the newest head that the holder in `listed`, a result of `kit_runs`, has signed.
+    """Return the newest signed head of a run's copy, from the same machine's turn as `listed`.
 
-    A head of a retired key counts only if `listed` is also from a retired key.
+    `listed` is a result of `kit_runs`, and is returned if there is no newer head. A head of a
+    retired key counts only if `listed` is also from a retired key.
     """
     heads = kit.parse_records(f"journals/{listed.run}/{listed.holder}", _read_head)
     eligible = (head for head in heads if listed.is_retired or not head.is_retired)
@@ -136,7 +146,10 @@ def part_name(run: RunId, sha256: str) -> str:
 
 
 def read_copy(kit: Kit, head: CopyHead) -> dict[str, bytes]:
-    """Return the files that a signed head covers, in the layout of `--copy-to`.
+    """Return the files of a run's journal copy, by name, in the layout of `--copy-to`.
+
+    The copy is a chain of zip files (parts). A journal's pieces are joined, and any other file
+    comes from the newest part that has it.
 
     Raises:
         KitRefused: a part is missing or was changed.
@@ -154,13 +167,16 @@ def read_copy(kit: Kit, head: CopyHead) -> dict[str, bytes]:
     files: dict[str, bytes] = {}
     for part in reversed(parts):
         for name in part.namelist():
-            earlier = files.get(name, b"") if name.startswith("journals/") else b""
-            files[name] = earlier + part.read(name)
+            earlier_lines = files.get(name, b"") if name.startswith("journals/") else b""
+            files[name] = earlier_lines + part.read(name)
     return files
 
 
 def _download_parts(kit: Kit, run: RunId) -> None:
-    """Download a run's parts in parallel, because following their chain reads one at a time."""
+    """Store a run's parts on this machine in parallel, which only speeds up `read_copy`.
+
+    Following their chain would read one at a time. A bad or oversized part is ignored here.
+    """
 
     def download(name: str) -> None:
         kit.read_by_digest(name, PurePosixPath(name).stem, _MAX_LISTED_PART_BYTES)
@@ -185,17 +201,17 @@ class KitCopy:
         self._store = store
         self._run = run
         self._signer = signer
-        self._holder = ""
-        self._last: CopyHead | None = None
-        self._listed: CopyHead | None = None
-        self._is_compared = False
-        self._digests: set[str] = set()
+        self._holder = ""  # this machine's `RunState.holder`; empty until it has the run
+        self._last: CopyHead | None = None  # the head that the next part continues
+        self._listed: CopyHead | None = None  # the run's head in the kit's list of runs
+        self._is_compared = False  # this machine is known to have every record of the copy
+        self._digests: set[str] = set()  # the objects that needn't be copied again
 
     def check(self) -> None:
         """Check that no other machine has continued the run, as far as the kit can be read.
 
         Raises:
-            HandedOver: the kit names a later holder of the run.
+            HandedOver: according to the kit, another machine has taken over the run.
             JournalError: the kit's copy has records that this machine lacks.
         """
         if not self._holder and self._store.exists(self._run):
@@ -227,6 +243,7 @@ class KitCopy:
         self._is_compared = self._kit.problem is None
 
     def _has_record(self, run: RunId, seq: int, sha256: str) -> bool:
+        """Return whether this machine's journal of a run has record `seq`, with this digest."""
         if not self._store.exists(run) or self._store.head(run).seq < seq:
             return False
         return next(iter(self._store.read(run, seq - 1))).sha256 == sha256
@@ -237,6 +254,8 @@ class KitCopy:
         Raises:
             StoreFailed: the kit can't be used now.
             HandedOver, JournalError: as for `check`.
+            HandedOver: according to the kit, another machine has taken over the run.
+            JournalError: the kit's copy has records that this machine lacks.
         """
         try:
             if self._kit.problem is not None:
@@ -252,8 +271,12 @@ class KitCopy:
             raise StoreFailed(problem.message, hint=problem.hint)
 
     def _write(self, base: CopyHead | None, signer: Signer) -> None:
+        """Upload what is newer than the head `base` as one part, and sign the new head.
+
+        Without `base`, everything is uploaded. The head is also added to the kit's list of runs if
+        the run is new there, has moved to this machine, or has ended.
+        """
         # One query gives every head, so each child record that a parent names is in the copy.
-        """Write a part with everything that is newer than `base`, and sign its head."""
         rows = {row.run: row for row in self._store.runs() if root_of(row.run) == self._run}
         files = {name: data for row in rows.values() for name, data in self._new_files(row, base)}
         head = base
@@ -278,6 +301,7 @@ class KitCopy:
         if row.head.seq > seq:
             lines = islice(self._store.lines(row.run, seq), row.head.seq - seq)
             yield f"journals/{run_file_name(row.run)}", b"".join(lines)
+        # A child run's documents are copied only together with new records.
         elif row.run != self._run:
             return
         for name in self._store.documents(row.run):
@@ -307,6 +331,7 @@ class KitCopy:
     def _make_head(
         self, rows: dict[RunId, RunRow], files: dict[str, bytes], part: str, base: CopyHead | None
     ) -> CopyHead:
+        """Return the unsigned head for a new part, which has `files` and the digest `part`."""
         lines = files.get(f"journals/{run_file_name(self._run)}", b"").splitlines(keepends=True)
         has_ended = any(b'"run.' in line and kind_of(line) in ENDINGS for line in lines)
         documents = [name for name in files if name.startswith("documents/")]
@@ -329,11 +354,13 @@ class KitCopy:
         self._create(*sign_record(self._kit.id, folder, asdict(head), head.at_ms, signer))
 
     def _create(self, name: str, data: bytes) -> None:
+        """Write a file to the kit now; raise `KitUnavailable` if it exists with other content."""
         if not self._kit.storage.create(name, data):
             raise KitUnavailable(f"{name} in the kit was changed", hint="Remove that file.")
 
 
 def _is_secret(data: bytes) -> bool:
+    """Return whether data looks like a security domain, a restore blob or a private key."""
     text = data.replace(b"\0", b"")  # PowerShell writes UTF-16
     return any(mark in text for mark in _SECRET_MARKS)
 

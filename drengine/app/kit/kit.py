@@ -72,7 +72,7 @@ class Anchor(Enum):
 
 @dataclass(slots=True)
 class Kit:
-    """The result of `open_kit`.
+    """An opened kit: the shared store of signed configuration and records, and its local copy.
 
     Attributes:
         file: the local `drengine.yaml`; None if there is none.
@@ -84,6 +84,8 @@ class Kit:
         lock: the unverified content of the `drengine.lock` beside `file`.
         deleted: the verified versions that the kit itself lacked. `flush` puts them back.
         half_signed: the version that waits for a second signature, if there is one.
+        chain: the verified versions, the newest last.
+        anchor: why this machine trusts `chain`.
     """
 
     home: Home
@@ -106,7 +108,7 @@ class Kit:
 
     @property
     def id(self) -> str:
-        """The digest of the first version, which need not exist any more."""
+        """The kit's id: the digest of its first version, which need not exist any more."""
         return self.version.kit_id
 
     @property
@@ -137,7 +139,10 @@ class Kit:
 
     @property
     def edits(self) -> dict[str, Any]:
-        """The unsigned changes in the local file. A file that is merely outdated has none."""
+        """The settings that were changed in the local `drengine.yaml` and aren't signed yet.
+
+        A file that is merely outdated has none.
+        """
         if self.file is None:
             return {}
         edited = self.file.config.changes_from((self.file_version or self.version).content.config)
@@ -156,7 +161,11 @@ class Kit:
         return replace(signed, **self.effective_edits)
 
     def skip(self, name: str, why: str) -> None:
-        """Report that a file of the kit isn't used, and record a bad file in `skipped` once."""
+        """Tell the user that a file of the kit isn't used, and why.
+
+        A bad file is reported once, and recorded in `skipped`. A file in the archive tier isn't
+        bad, so it is only reported.
+        """
         if name in self.storage.archived_names():
             self.reporter.notice(f"⚠ {name} in the kit is archived. {REHYDRATE}")
         elif name not in self.skipped:
@@ -180,7 +189,14 @@ class Kit:
     def records(
         self, folder: str, *, by_job: bool = False, with_revoked: bool = False
     ) -> Iterator[KitRecord]:
-        """Yield a folder's records that `verify_record` accepts, lazily and the newest first."""
+        """Yield a folder's records that an operator has validly signed, lazily and newest first.
+
+        Each is also stored in this machine's copy. Other files are reported and skipped.
+
+        Parameters:
+            by_job: also accept what the daily job has signed.
+            with_revoked: also accept what a revoked key signed before it was revoked.
+        """
         now_ms = self.home.clock().now_ms()
         for name in self.names(folder):
             data = self.read_unverified(name)
@@ -221,7 +237,10 @@ class Kit:
                 yield content
 
     def get_object(self, sha256: str) -> bytes | None:
-        """Return the content with a digest; None if it is missing or damaged."""
+        """Return the stored content that has a digest; None if it is missing or damaged.
+
+        The result is also None in an outage, if this machine's copy lacks the content.
+        """
         if not re.fullmatch("[0-9a-f]{64}", sha256):
             return None
         name = f"{_OBJECTS}/{sha256}"
@@ -263,14 +282,21 @@ class Kit:
     def put_record(
         self, folder: str, body: JsonObject, signer: Signer, *, after_ms: int = 0
     ) -> bytes:
-        """Sign a record that is dated later than `after_ms`, queue it, and return its file."""
+        """Sign a record, queue it for `flush`, and return the content of its file.
+
+        The record is dated now, but always later than `after_ms`.
+        """
         at_ms = max(self.home.clock().now_ms(), after_ms + 1)
         name, data = sign_record(self.id, folder, body, at_ms, signer)
         self.put_file(name, data)
         return data
 
     def follow(self, versions: Mapping[str, Version]) -> VerifiedChain:
-        """Verify versions from any source, and add those that fit to the chain and to the copy."""
+        """Extend `chain` with those of the unverified `versions` that validly continue it.
+
+        They are also stored on this machine, unless `unconfirmed` is set. Invalid and forked
+        versions raise no error: the result lists them.
+        """
         verified = verify_chain(versions, seen=self.chain)
         if verified.chain != self.chain and not self.unconfirmed:
             self.local.remember(verified.chain, "")
@@ -278,7 +304,10 @@ class Kit:
         return verified
 
     def refresh(self) -> None:
-        """Follow the versions that owners have signed since the kit was opened."""
+        """Extend `chain` with the versions that owners have signed since the kit was opened.
+
+        If the kit is down or refused, this warns and continues with this machine's copy.
+        """
         known_names = {version_name(version) for version in self.chain} | self._names_of_copies
         if not self.unconfirmed and set(self._remote_names(VERSIONS)) - known_names:
             try:
@@ -290,7 +319,8 @@ class Kit:
         """Read the kit's versions again, and remember the new ones.
 
         Raises:
-            KitRefused, KitUnavailable: as `check_stored`.
+            KitRefused, KitUnavailable: the kit is down or gone, another kit is at its address, or a
+                fork may hide the removal of a key or role.
         """
         stored = stored_versions(self.storage, VERSIONS, self.skip)
         verified = self.follow(stored)
@@ -298,7 +328,7 @@ class Kit:
         self.check_stored(stored, verified)
 
     def note_half_signed(self, versions: Mapping[str, Version]) -> None:
-        """Set `half_signed`, and warn of it once."""
+        """Set `half_signed` to the version that lacks a second signature, if any, and warn once."""
         # The versions that were found earlier may exist only in the lock.
         earlier_versions = self.half_signed.versions if self.half_signed else ()
         self.half_signed = find_half_signed(self.chain, [*versions.values(), *earlier_versions])
@@ -316,9 +346,11 @@ class Kit:
     def check_stored(self, stored: Mapping[str, Version], verified: VerifiedChain) -> None:
         """Compare the versions in the kit itself with the verified chain, and report differences.
 
+        This also notes the versions and signatures that the kit lacks, which `flush` writes back.
+
         Raises:
             KitUnavailable: nothing of the kit is there, as when a share isn't mounted.
-            KitRefused: another kit is there, or a fork may hide a removal.
+            KitRefused: another kit is there, or a fork may hide the removal of a key or role.
         """
         stored_digests = {version.digest for version in stored.values()}
         deleted = tuple(version for version in self.chain if version.digest not in stored_digests)
@@ -366,7 +398,10 @@ class Kit:
     def _report_unused(
         self, stored: Mapping[str, Version], verified: VerifiedChain, valid_digests: set[str]
     ) -> None:
-        """Report each stored version that doesn't count, unless it waits or has a valid copy."""
+        """Report each version file in the kit that isn't part of the verified chain.
+
+        A version is left out if it only waits for a second signature, or has another, valid file.
+        """
         expected_digests = set(valid_digests)
         if self.half_signed:
             expected_digests.update(version.digest for version in self.half_signed.versions)
@@ -381,7 +416,10 @@ class Kit:
             self.skip(name, why)
 
     def lacks_uploaded_file(self, name: str) -> bool:
-        """Return whether a file that this machine has uploaded was since removed or changed."""
+        """Return whether a file that this machine has uploaded was since removed or changed.
+
+        Returns False while the file is still queued, and while the kit can't be used.
+        """
         if self.local.outbox.read(name) is not None:
             return False
         stored = self._read_remote(name, MAX_ENVELOPE_BYTES)
@@ -427,7 +465,13 @@ class Kit:
         return is_complete
 
     def put_versions_back(self) -> None:
-        """Write deleted versions and signatures again, so that other machines can't miss them."""
+        """Upload the verified versions that were deleted from the kit, or lost a signature there.
+
+        Other machines could otherwise miss them.
+
+        Raises:
+            KitUnavailable: the kit can't be written.
+        """
         for version in (*self.deleted, *self._stripped):
             if version.digest in self._put_back:
                 continue
@@ -443,7 +487,10 @@ class Kit:
         self.local.keep(name, data)
 
     def _has_own_record(self) -> bool:
-        """Return whether the storage has a record of this kit, even if its versions are gone."""
+        """Return whether the storage has an inventory or check result that is signed for this kit.
+
+        This identifies the kit even if its versions are gone. Only the first files are tried.
+        """
         now_ms = self.home.clock().now_ms()
         for folder in ("inventories", CHECKS):
             for name in islice(self.storage.names(folder), _MAX_SKIPPED):
@@ -454,7 +501,10 @@ class Kit:
         return False
 
     def _remote_names(self, folder: str) -> Iterator[str]:
-        """Yield the names below a folder of the kit itself; stop when it can't be used."""
+        """Yield the names below a folder of the kit itself; stop when it can't be used.
+
+        In an outage, or after too many bad files, this warns and sets `problem` instead of raising.
+        """
         if self.problem:
             return
         try:
@@ -479,7 +529,10 @@ class Kit:
             return None
 
     def fall_back(self, problem: KitRefused | KitUnavailable) -> None:
-        """Continue with this machine's copy. Warn once of an outage, and of every refusal."""
+        """Stop using the kit itself because of `problem`, and continue with this machine's copy.
+
+        An outage causes one warning, and a refusal causes one each time.
+        """
         self.problem = problem
         is_outage = isinstance(problem, KitUnavailable)
         if is_outage and not self.reporter.is_news(f"outage of {self.address}"):

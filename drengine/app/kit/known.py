@@ -35,7 +35,8 @@ class KnownKit:
         copy: this machine's copy of the kit.
         address: empty if an earlier release opened the kit, and nobody joined it here.
         is_joined: someone has joined or created the kit on this machine, or has typed its words.
-        hsms: the HSMs for which this machine has accepted the kit; empty after a move to another.
+        hsms: the HSMs for which this machine has accepted the kit; empty once another kit has
+            replaced it.
     """
 
     copy: Kit
@@ -80,8 +81,10 @@ def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
     another HSM, and the owner of a kit decides what runs here and where secrets are sent.
 
     Raises:
-        MoveRefused: the kit would replace another kit, and its words were neither given nor typed.
-        KitRefused: the same for an additional kit. No other kit can be used in its place.
+        MoveRefused: the kit would replace one that this machine uses for the same HSM or address,
+            and its words (its fingerprint, from an owner) were neither given nor typed.
+        KitRefused: the kit is new to a machine that already uses another one, and its words were
+            neither given nor typed.
     """
     is_confirmed = kit.anchor is Anchor.WORDS or find_by_words(kit.chain, options.words) is not None
     rival = find_rival(known, kit)
@@ -131,6 +134,7 @@ def _move_identity(kit: Kit, old_kit: KnownKit) -> None:
 
 
 def _describe_move(kit: Kit, rival: KnownKit) -> str:
+    """Return the message that `kit` isn't the kit that this machine uses for its HSM."""
     hsm = min(rival.hsms & estate_hsms(kit), default=rival.copy.content.config.hsm_name)
     where = f", at {rival.address}" if rival.address not in ("", kit.address) else ""
     return f"{kit.address} is not the expected kit: this machine uses another kit for {hsm}{where}"
@@ -146,6 +150,7 @@ def estate_hsms(kit: Kit) -> frozenset[str]:
 
 
 def _production_hsms(kit: Kit) -> frozenset[str]:
+    """Return the lower-case names of a kit's configured HSM, and of its successor if it has one."""
     names = {kit.content.config.hsm_name}
     with suppress(DrError):  # a command that uses this kit reports the damage
         names.add(serving_hsm(offline_view(kit)))
@@ -181,7 +186,7 @@ def last_joined_address(home: Home) -> str:
 
 
 def _with_last_join(home: Home, known: list[KnownKit]) -> list[KnownKit]:
-    """Mark the kit at the address in the person's identity as joined, and return the list."""
+    """Return `known`, in which the kit that the person joined last is now marked as joined."""
     address = last_joined_address(home)
     chain = remembered_chain(home, address, "") if address else ()
     for index, kit in enumerate(known):
@@ -230,7 +235,8 @@ def accept_kit(known: list[KnownKit], kit: Kit, *, is_confirmed: bool) -> None:
 
     Parameters:
         known: the known kits from before this kit was opened.
-        is_confirmed: a person has typed the kit's words, or has created the kit.
+        is_confirmed: a person has typed the kit's words, or has created the kit. It then counts as
+            joined, and each other kit for the same HSM or address is marked as replaced.
     """
     remembered = find_known_kit(known, kit) or KnownKit(kit, "", False, frozenset())
     address = _address_to_keep(remembered, kit)

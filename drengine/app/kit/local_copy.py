@@ -29,7 +29,7 @@ VERSIONS: Final = "versions"
 
 
 def version_name(version: Version) -> str:
-    """Return a version's file name.
+    """Return a version's file name in the kit.
 
     The name has only the number, so if two owners write the same number, only one succeeds.
     """
@@ -37,9 +37,11 @@ def version_name(version: Version) -> str:
 
 
 def signed_copy_name(version: Version) -> str:
-    """Return the name for a version whose own file lacks a signature, and can't be overwritten.
+    """Return the file name for a second, fully signed copy of a version.
 
-    It sorts after that file, because an earlier release keeps the last copy that it reads.
+    It is needed if the version's own file lacks a signature, because no file of a kit is
+    overwritten. It sorts after that file, because an earlier release keeps the last copy that it
+    reads.
     """
     short_digest = sha256_hex(file_bytes(version.envelope))[:12]
     return f"{VERSIONS}/{version.number:06}.signed-{short_digest}.json"
@@ -85,14 +87,19 @@ class LocalCopy:
             replace_file(_address_file(self._home, address), self.folder.name.encode())
 
     def keep(self, name: str, data: bytes) -> None:
-        """Store a verified file, also in place of a damaged one."""
+        """Store a verified file in this machine's copy, replacing one that has other content."""
         if not self.files.create(name, data):
             replace_file(self.files.root / name, data)
 
     def unpack(self, prefix: str, files: Mapping[str, bytes]) -> Path:
-        """Write files to a folder of their own, unless they are already there, and return it.
+        """Write files (name -> content) to a subfolder of this copy, and return that folder.
 
-        The folder's name includes a digest of the files, so other content gets another folder.
+        The folder's name is `prefix` and a digest of the files, so other content gets another
+        folder. An existing folder is reused if it is unchanged, and is otherwise deleted and
+        written again.
+
+        Raises:
+            InputFileError: the folder can't be written.
         """
         short_digest = digest({name: sha256_hex(data) for name, data in files.items()})[:12]
         folder = self.folder / f"{prefix}-{short_digest}"
@@ -160,6 +167,7 @@ def related_chain(home: Home, chain: Chain) -> Chain:
 
 
 def _address_file(home: Home, address: str) -> Path:
+    """Return the path of the file that records which kit was last seen at an address."""
     return home.folder / "kits" / f"address-{sha256_hex(address.encode())[:24]}"
 
 

@@ -37,7 +37,7 @@ _DESCRIPTION: Final = "the kit's versions"
 
 @dataclass(slots=True)
 class LockFile:
-    """The unverified content of a lock file.
+    """The unverified content of `drengine.lock`, the copy of a kit's versions that is kept in git.
 
     Attributes:
         versions: `PATH:LINE` -> the version in that line.
@@ -56,12 +56,15 @@ def lock_path(config_path: Path | None) -> Path:
 
 
 def is_lock(data: bytes) -> bool:
-    """Return whether a file's content starts with the header of a lock."""
+    """Return whether a file's content starts with the header of `drengine.lock`."""
     return _FORMAT.encode() in utf8_bytes(data)[: 2 * len(_HEADER)]
 
 
 def read_lock(path: Path) -> LockFile:
-    """Return the readable versions of a lock file. A missing file has none, and no problem."""
+    """Return the unverified versions in `drengine.lock`; a missing file has none.
+
+    Nothing is raised: an unreadable file, or the first bad line, is described in `problem`.
+    """
     lock = LockFile(path)
     try:
         data = read_file(path, _DESCRIPTION, max_bytes=_MAX_BYTES) if path.exists() else b""
@@ -84,7 +87,10 @@ def read_lock(path: Path) -> LockFile:
 
 
 def write_lock(path: Path, chain: Chain) -> bool:
-    """Write a chain to a lock file; return whether that changed more than its line endings."""
+    """Write a kit's versions to `drengine.lock`, and return whether the file has changed.
+
+    A file that differs only in whitespace, such as line endings, is left as it is.
+    """
     parts = [f"{_HEADER}kit {chain[-1].kit_id}\n".encode()]
     for version in chain:
         parts.append(f"\n# Version {version.number}, {utc_seconds(version.at_ms)}\n".encode())

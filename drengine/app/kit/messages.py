@@ -64,10 +64,10 @@ def call_file(kit: Kit, record: bytes) -> bytes:
 
 
 def newest_call(kit: Kit, run: str) -> KitCall | None:
-    """Return a root run's current request; None if it has none.
+    """Return a root run's current request for approvals and ceremonies; None if it has none.
 
-    This is the operator's newest request, unless approvers have since confirmed an unverified
-    person who drives the run.
+    This is an operator's newest request. The request of someone who drives the run without an
+    operator's key takes its place if there is none, or if approvers confirmed that person later.
     """
     operator_call = next(filter(None, kit.parse_records(f"{_CALLS}/{run}", _parse_call)), None)
     for call in confirmed_calls(kit, run):
@@ -86,12 +86,15 @@ def is_call_damaged(kit: Kit, run: str) -> bool:
 
 
 def has_ended(kit: Kit, run: str) -> bool:
-    """Return whether a run has ended. A retired key doesn't count: it could hide requests."""
+    """Return whether the kit has a signed journal copy which shows that a run has ended.
+
+    A copy signed with a retired key doesn't count, because it could hide requests.
+    """
     return any(head.is_over and not head.is_retired for head in kit_runs(kit, run))
 
 
 def open_calls(kit: Kit, *, with_ended_runs: bool = True) -> list[KitCall]:
-    """Return the current request of each run that needs someone, the newest first."""
+    """Return the current request of each run that waits for a gate or ceremony, newest first."""
     runs = {name.split("/")[1] for name in kit.names(_CALLS)}
     runs |= {call.run for call in confirmed_calls(kit)}
     if not with_ended_runs:  # an end is final, so this machine's copy is enough to know it
@@ -117,10 +120,11 @@ def unpack_call_file(path: Path) -> CallFile:
 
 
 def read_call_file(kit: Kit, path: Path) -> KitCall:
-    """Verify a request file, and store the request and any newer versions on this machine.
+    """Verify a request file and return the request; store it and newer kit versions locally.
 
     Raises:
-        InputFileError: neither a current operator nor an unverified person has signed it.
+        InputFileError: it isn't a request that is validly signed, either by a current operator or
+            by a person who drives the run without an operator's key.
         KitRefused: its versions are a fork of those that this machine has seen.
     """
     request_file = unpack_call_file(path)
@@ -142,9 +146,10 @@ def read_call_file(kit: Kit, path: Path) -> KitCall:
 
 
 def send_reply(kit: Kit, run: str, kind: ReplyKind, data: bytes) -> bool:
-    """Write a response for a root run to the kit; return False if it needs offline transfer.
+    """Write a response for a root run to the kit, and return whether that succeeded.
 
-    A response is never queued, so that a decision can't arrive later without its signer knowing.
+    After False, the person must transfer it offline. A response is never queued, so that a decision
+    can't arrive later without its signer knowing.
     """
     try:
         name = f"{_REPLIES}/{run}/{kind}/{sha256_hex(data)[:32]}.json"
@@ -220,7 +225,10 @@ def require_known_removals(kit: Kit, path: Path) -> None:
 
 
 def _missing_removal(chain: Chain, request: CallFile) -> str:
-    """Describe the first loss of a key or role after the request's versions; empty if none."""
+    """Describe the first loss of a key or role in a kit version that a request file lacks.
+
+    Returns an empty string if there is none. A replaced key of the daily job doesn't count.
+    """
     shared = (version.number for version in chain if version.digest in request.versions)
     newest_shared = max(shared, default=0)
     for before, after in pairwise(chain):
@@ -233,7 +241,7 @@ def _missing_removal(chain: Chain, request: CallFile) -> str:
 
 
 def follow_carried_versions(kit: Kit, path: Path) -> None:
-    """Continue the kit's chain with the versions in a lock file from an offline transfer.
+    """Extend the kit's verified versions with those in a `.lock` file from an offline transfer.
 
     Raises:
         KitRefused: the file's versions don't continue this machine's.

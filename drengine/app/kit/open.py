@@ -63,7 +63,7 @@ def open_kit(
     *,
     is_for_display: bool = False,
 ) -> Iterator[Kit]:
-    """Open the kit that `find_kit` finds, and name it in the command's first line.
+    """Find, open and verify the kit that a command uses, and tell the user which one it is.
 
     If `drengine.yaml` names a kit that would replace this machine's, the machine keeps its own.
     Commands that only show something call `read_kit`, which sets `is_for_display`.
@@ -114,7 +114,7 @@ class KitReading:
         return ""
 
     def cannot_tell(self, question: str) -> list[str]:
-        """Return a sentence that says why `question` can't be answered; empty if it can.
+        """Return a list with one sentence on why `question` can't be answered; empty if it can.
 
         Call this after the last read, because the kit may fail during any read.
         """
@@ -159,10 +159,19 @@ def _open_named_kit(
     *,
     is_for_display: bool,
 ) -> Iterator[Kit]:
-    """Open, verify and admit the kit that the options name."""
+    """Open and verify the kit that the options name, and record that this machine uses it.
+
+    If the kit is down or refused, this continues with the verified versions that this machine has,
+    except for `KitUse.CHANGE`.
+
+    Raises:
+        KitRefused, KitUnavailable: the kit can't be used, and there is no such fallback. Or this
+            machine uses another kit, and the words (fingerprint) of this one weren't typed.
+        LabMismatch: the kit is a lab's and this session isn't, or the reverse.
+    """
     file, endpoint, remembered = _locate(home, options)
     address = primary_address(endpoint)
-    known = known_kits(home)
+    kits_known_before = known_kits(home)
     expected_anchor = _expected_anchor(remembered, options, file)
     reporter.notice_once(address, _format_first_line(endpoint, options, file, expected_anchor))
     warn_of_misreading(file, address, reporter)
@@ -190,7 +199,7 @@ def _open_named_kit(
         require_lab_match(kit)
         kit.local.remember((), "")  # creates only the folders: the kit isn't admitted yet
         stack.enter_context(prefetch_for_recovery(kit))
-        admit_kit(kit, known, options)
+        admit_kit(kit, kits_known_before, options)
         if kit.anchor is not expected_anchor:
             reporter.notice(f"The kit was checked against {kit.anchor.value} instead.")
         report_anchor(kit)
@@ -229,7 +238,10 @@ def _locate(home: Home, options: KitOptions) -> tuple[ConfigFile | None, str, Ch
 
 
 def _expected_anchor(remembered: Chain, options: KitOptions, file: ConfigFile | None) -> Anchor:
-    """Predict the anchor, because reading the kit can take long or lead to a question."""
+    """Predict what the kit will be verified against, for the line shown before it is read.
+
+    That line comes first because reading the kit can take long, or lead to a question.
+    """
     if remembered:
         return Anchor.SEEN
     return Anchor.FINGERPRINT if file and not options.words else Anchor.WORDS

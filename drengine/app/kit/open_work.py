@@ -65,7 +65,11 @@ class OpenWork:
         return cls(list(valid.values()), void, _read_acceptances(kit))
 
     def incidents(self, hsm: str) -> list[RunOutcome]:
-        """Return an HSM's open recoveries, unless a later one has finished or they are accepted."""
+        """Return the outcomes of an HSM's recoveries that haven't ended and are still needed.
+
+        One isn't needed if a later recovery has finished, or an operator has accepted it as
+        abandoned.
+        """
         return [
             outcome
             for outcome in self.outcomes
@@ -74,7 +78,11 @@ class OpenWork:
         ]
 
     def is_pending(self, run: str, hsms: Sequence[str], began_ms: int) -> bool:
-        """Return whether an open recovery is neither accepted nor overtaken by a finished one."""
+        """Return whether a recovery that hasn't ended is still needed.
+
+        It isn't if an operator has accepted it as abandoned, or if a recovery of one of `hsms` (its
+        source and target) began after `began_ms` and has finished.
+        """
         finished = (outcome for outcome in self.outcomes if outcome.is_recovery)
         is_overtaken = any(
             later.began_ms > began_ms and overtakes(later.hsms[0], hsms) for later in finished
@@ -132,7 +140,10 @@ def put_acceptance(kit: Kit, key: str, finding: str, note: str, signer: Signer) 
 
 
 def _read_acceptances(kit: Kit) -> dict[str, Acceptance]:
-    """Return the acceptances of current operators, by key. A former one could backdate any."""
+    """Return the findings that current operators have accepted, by the finding's key.
+
+    A former operator could backdate an acceptance, so theirs don't count, and a notice says so.
+    """
     accepted: dict[str, Acceptance] = {}
     former_signers: dict[str, str] = {}
     operators = {person.name for person in kit.content.people.with_role(OPERATOR)}
@@ -154,7 +165,11 @@ def _read_acceptances(kit: Kit) -> dict[str, Acceptance]:
 
 
 def _parse_outcome(record: KitRecord) -> tuple[bool, RunOutcome | None]:
-    """Return whether a record's key is revoked, and as much of its outcome as can be used."""
+    """Return whether a record's key is revoked, and as much of its outcome as can be used.
+
+    Of a revoked key's record, only a finished recovery's id and HSMs are used; otherwise the
+    outcome is None.
+    """
     outcome = RunOutcome.read(record)
     if not record.is_revoked:
         return False, outcome
@@ -173,12 +188,12 @@ def protection_key(run: str) -> str:
 
 
 def lost_journal_id(run: str) -> str:
-    """Return the id with which an operator accepts that no machine has a run."""
+    """Return the id with which an operator accepts that a run's journal is lost on all machines."""
     return f"journal-{run}"
 
 
 def protection_findings(outcome: RunOutcome) -> tuple[Todo, ...]:
-    """Return the findings for an outcome from `OpenWork.unprotected`.
+    """Return the findings for a recovery that `OpenWork.unprotected_recoveries` has returned.
 
     If the outcome doesn't show what is missing, that itself is the finding.
     """
@@ -191,9 +206,9 @@ def protection_findings(outcome: RunOutcome) -> tuple[Todo, ...]:
 
 
 def previous_inventory(kit: Kit, hsm: str) -> Inventory:
-    """Return the inventory from which the next one keeps values; empty if the kit has none.
+    """Return an HSM's newest inventory, without the resources that are accepted as gone.
 
-    This is the newest inventory, without the resources that operators have accepted as gone.
+    The next inventory takes from it the values that it can't read. It is empty if the kit has none.
     """
     return without_gone(newest_inventory(kit, hsm), OpenWork.read(kit).accepted)
 

@@ -31,7 +31,7 @@ class KitOptions:
     Attributes:
         config: the configuration file; by default the one in the current folder, if any.
         address: the kit's address, in place of the file's.
-        words: the words of a version of the kit.
+        words: the fingerprint of a version of the kit, as the words that a person types.
         ask_words: asks a person for those words; None if there is no one to ask.
         has_file: False if no file belongs to this kit, as before `init` has written it.
         ask_which: has a person choose one of several kits; None if there is no one to ask.
@@ -58,7 +58,10 @@ class KitOptions:
 
     @property
     def config_path(self) -> Path | None:
-        """The file to use. Parent folders are never searched: they may be another estate's."""
+        """The `drengine.yaml` to use: the given one, or else the current folder's; None if none.
+
+        Parent folders are never searched: they may be another estate's.
+        """
         if not self.has_file:
             return None
         if self.config is not None:

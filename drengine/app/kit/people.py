@@ -98,7 +98,10 @@ def _withdraws(admitted: JoinRequest, earlier: JoinRequest) -> bool:
 
 
 def incident_started_with(kit: Kit, keyid: str) -> str:
-    """Return the newest incident that a key has started and no operator has signed, or ""."""
+    """Return the id of the newest incident that a key has started without being an operator's.
+
+    Runs whose journal an operator has copied to the kit don't count. Empty if there is none.
+    """
     for call in unverified_calls(kit):
         is_own = call.unverified is not None and call.unverified.keyid == keyid
         if is_own and call.run_class == RunClass.INCIDENT and not kit_runs(kit, call.run):
@@ -107,7 +110,11 @@ def incident_started_with(kit: Kit, keyid: str) -> str:
 
 
 def starters_without_role(kit: Kit) -> list[str]:
-    """Return the admitted people who need the role operator to sign an incident of theirs."""
+    """Return the names of people who drove an incident, but lack the operator role to sign it.
+
+    Only admitted people with a current key count, and only recent incidents that no operator has
+    signed or accepted.
+    """
     unsigned_runs = {run for run, _, _ in unsigned_incidents(kit)}
     if not unsigned_runs:
         return []
@@ -126,6 +133,9 @@ def find_request_by_code(
     requests: Iterable[JoinRequest], code: str, attempt: int = 1
 ) -> JoinRequest:
     """Return the request to join whose code a person has read aloud.
+
+    Parameters:
+        attempt: how often a code has been tried, including this time; it only affects the hint.
 
     Raises:
         GuardError: no request has the code.
@@ -148,9 +158,9 @@ def require_known_name(people: People, requests: Iterable[JoinRequest], name: st
     Raises:
         InputError: nobody has the name.
     """
-    others = [custodian.name for custodian in changes.custodians(people).values()]
-    others += [request.name for request in requests]
-    if people.find_person(name) or comparable(name) in map(comparable, others):
+    other_names = [custodian.name for custodian in changes.custodians(people).values()]
+    other_names += [request.name for request in requests]
+    if people.find_person(name) or comparable(name) in map(comparable, other_names):
         return name
     raise changes.unknown_person(people, name)
 
@@ -212,12 +222,12 @@ def safety_advice(content: Content) -> Iterator[str]:
     if owner_count < _ADVISED_OWNERS:
         description = "one owner" if owner_count == 1 else "two owners, who must both sign"
         yield f"the kit has {description}; appoint three, so that two can replace a lost one"
-    holders = content.domain["custodians"]
+    shares = content.domain["custodians"]
     enrolled_count = len(changes.share_holders(content.people, content.domain))
-    if enrolled_count < len(holders):
+    if enrolled_count < len(shares):
         needed = content.domain["required"]
         text = (
-            f"{enrolled_count} of {len(holders)} custodians are enrolled; a rebuild needs {needed}"
+            f"{enrolled_count} of {len(shares)} custodians are enrolled; a rebuild needs {needed}"
         )
         if enrolled_count < needed:
             text += ", so too few are enrolled"
@@ -237,7 +247,11 @@ def safety_advice(content: Content) -> Iterator[str]:
 
 
 def export_folders(kit: Kit, folder: Path) -> list[Path]:
-    """Copy the trust folder and the custodians' register into a new folder; return their paths."""
+    """Copy the trust folder and the custodians' register into a new folder; return their paths.
+
+    Raises:
+        InputFileError: `folder` already exists, or can't be written.
+    """
     require_new(folder, "the people", option="--export")
     sources = {"trust": trust_folder(kit), "register": register_folder(kit)}
     try:

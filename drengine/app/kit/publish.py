@@ -61,6 +61,7 @@ def create_kit(
 
     Raises:
         KitRefused: there is a kit already; nothing in it was changed.
+        GuardError, InputError: the content is invalid, or the signer isn't one of its owners.
     """
     first = _sign(home, None, content, signer)
     with closing(remote_storage(home, address, sign_in)) as storage:
@@ -81,14 +82,16 @@ def create_kit(
 def publish(
     kit: Kit, change: Callable[[Content], Content], signer: Signer
 ) -> VersionProposal | None:
-    """Apply a change to the newest version, and sign it.
+    """Apply a change to the kit's newest content, and sign it as a new version or a proposal.
 
-    Returns a proposal if a second owner must sign, and otherwise None. If another owner was faster,
-    the change is applied again to their version. A change of people or runbooks is added to the
-    signer's open proposal.
+    Returns a proposal if a second owner must sign. Returns None if the version was written, or if
+    nothing has changed. If another owner was faster, the change is applied again to their version.
+    A change of people or runbooks is added to the signer's open proposal.
 
     Raises:
         GuardError: the signer isn't an owner, or the change isn't allowed.
+        KitRefused: an earlier version still waits for its second signature, or an invalid file has
+            the new version's name.
     """
     while True:
         base = proposed_content(kit, require_owner(kit.content, signer.keyid))
@@ -117,7 +120,14 @@ def proposed_content(kit: Kit, owner: str) -> Content:
 
 
 def propose(kit: Kit, content: Content, signer: Signer) -> VersionProposal:
-    """Write a proposal, which replaces the signer's earlier one."""
+    """Sign content as the next version, and store it as a proposal for a second owner to sign.
+
+    It replaces the signer's earlier proposal.
+
+    Raises:
+        GuardError, InputError: the signer isn't an owner, or the content is invalid.
+        KitRefused: an earlier version still waits for its second signature.
+    """
     require_newest(kit)
     version = _sign(kit.home, kit.version, content, signer)
     proposal = VersionProposal(require_owner(kit.content, signer.keyid), version)
@@ -127,7 +137,10 @@ def propose(kit: Kit, content: Content, signer: Signer) -> VersionProposal:
 
 
 def proposals(kit: Kit, base: Version | None = None) -> list[VersionProposal]:
-    """Return each owner's newest proposal for the version after `base`, by default the newest."""
+    """Return each owner's newest proposal for the version after `base`, by default the newest.
+
+    A proposal that changes nothing is left out, so an owner can withdraw one that way.
+    """
     base = base or kit.version
     stored = stored_versions(kit.storage, f"{_PROPOSALS}/{base.number + 1:06}", kit.skip)
     newest_by_owner = {}
@@ -146,7 +159,10 @@ def proposals(kit: Kit, base: Version | None = None) -> list[VersionProposal]:
 
 
 def half_signed_proposals(kit: Kit) -> list[VersionProposal]:
-    """Return the half-signed version, if there is one, as a proposal of the owner who signed it."""
+    """Return the version that lacks its second signature as a proposal, in a list of one or none.
+
+    An earlier release let one owner sign a change of runbooks, which now needs two.
+    """
     half_signed = kit.half_signed
     if half_signed is None:
         return []
@@ -155,7 +171,7 @@ def half_signed_proposals(kit: Kit) -> list[VersionProposal]:
 
 
 def content_before(kit: Kit, proposal: VersionProposal) -> Content:
-    """Return the content that a proposal changes."""
+    """Return the content of the version that a proposal is based on."""
     versions = (*kit.chain, *(kit.half_signed.before if kit.half_signed else ()))
     return next(
         version.content for version in versions if version.digest == proposal.version.previous
@@ -201,7 +217,10 @@ def require_owner(content: Content, keyid: str) -> str:
 
 
 def update_file(kit: Kit) -> bool:
-    """Update `drengine.yaml` to the newest version, with its edits; return whether it changed."""
+    """Rewrite `drengine.yaml` from the newest version, and return whether the file has changed.
+
+    Unsigned edits in the file are preserved. Without a file, nothing is written.
+    """
     if kit.file is None:
         return False
     config = replace(kit.config, kit=kit.file.config.kit, **kit.edits)
@@ -222,7 +241,13 @@ def _sign(home: Home, previous: Version | None, content: Content, signer: Signer
 
 
 def _complete_half_signed(kit: Kit, half_signed: HalfSigned, signer: Signer) -> None:
-    """Store a half-signed version with a second signature, and follow the versions behind it."""
+    """Add the second signature to a version that is already in the kit, and upload that copy.
+
+    The later versions that it has blocked are then verified and used too.
+
+    Raises:
+        GuardError: the version still isn't valid, as when the signer isn't another owner.
+    """
     version = half_signed.version.countersign(signer)
     if why := why_not_after(half_signed.before, version):
         hint = f"Ask another owner of version {half_signed.before[-1].number} to sign."
@@ -233,13 +258,22 @@ def _complete_half_signed(kit: Kit, half_signed: HalfSigned, signer: Signer) -> 
 
 
 def require_newest(kit: Kit) -> None:
-    """Refuse a change that would fork the kit, because a half-signed version has its number."""
+    """Raise `KitRefused` if the kit has newer versions that wait for a second signature.
+
+    A new version would get a number that is already taken, and so fork the kit.
+    """
     if kit.half_signed and kit.is_held_back:
         raise KitRefused(f"nothing was changed: {kit.half_signed.describe()}", hint=SIGN_IT)
 
 
 def _append(kit: Kit, version: Version) -> bool:
-    """Write a version and read the chain again; return False if another version has its number."""
+    """Write a version and read the chain again; return False if another version has its number.
+
+    Raises:
+        KitRefused: an earlier version waits for its second signature, or an invalid file has this
+            version's name.
+        KitUnavailable: the kit is down, or that file may be archived.
+    """
     require_newest(kit)
     name = version_name(version)
     is_ours = kit.storage.create(name, file_bytes(version.envelope))

@@ -73,11 +73,17 @@ class _Wait(Protocol):
 
 
 def _wait_for_size(address: str, future: Future[T], size: int) -> T:
+    """Return a request's result, allowing 20 seconds plus one for each MiB of `size`.
+
+    Raises:
+        KitUnavailable: the request took longer.
+    """
     seconds = _SECONDS + size / _BYTES_A_SECOND
     return _wait(future, address, seconds, f"didn't respond within {seconds:.0f} seconds")
 
 
 def _wait(future: Future[T], address: str, seconds: float, complaint: str) -> T:
+    """Return a request's result; after `seconds`, cancel it and raise `KitUnavailable`."""
     try:
         return future.result(seconds)
     except TimeoutError:
@@ -102,6 +108,10 @@ class _DisplayLimit:
         self._has_responded = False
 
     def wait(self, future: Future[T], size: int) -> T:  # noqa: ARG002 - as `_Wait`
+        """Return a request's result; raise `KitUnavailable` if the command's time is used up.
+
+        Until the kit has responded once, the shorter limit for connecting applies instead.
+        """
         if self._has_responded:
             seconds = max(self._seconds_left, 0)
             complaint = f"wasn't read in full within {_SECONDS:.0f} seconds; try again to continue"
@@ -132,8 +142,8 @@ def _replica_hint(address: str) -> str:
 
 
 def _error_hint(url: str, error: AzureError | GuardError, *, knows_hsm: bool) -> str:
-    # Storage refuses a token of another tenant with 401, or with 403 AuthenticationFailed.
     """Return what a person can do about a failed request to the kit's container."""
+    # Storage refuses a token of another tenant with 401, or with 403 AuthenticationFailed.
     is_token_refused = isinstance(error, NotAuthorized) and (
         error.status == _UNAUTHORIZED or error.service_code == "AuthenticationFailed"
     )
@@ -186,6 +196,7 @@ class _WithSecondary:
         return self._reader is not self._primary
 
     def names(self, folder: str) -> Iterator[str]:
+        """List a folder. If the first listing finds the primary down, switch to the replica."""
         if not self._is_first_read:
             return self._reader.names(folder)
         self._is_first_read = False
@@ -200,6 +211,7 @@ class _WithSecondary:
         return self._reader.read(name, max_bytes)
 
     def create(self, name: str, data: bytes) -> bool:
+        """Create a file in the primary. Once that has responded, reads go there again too."""
         has_data = self._primary.create(name, data)
         self._reader = self._primary
         return has_data
@@ -212,6 +224,10 @@ class _WithSecondary:
             storage.close()
 
     def _switch_to_secondary(self, folder: str, outage: KitUnavailable) -> list[str]:
+        """List a folder in the replica, use the replica for later reads, and warn of that.
+
+        If the replica can't be read either, the primary's `outage` is raised.
+        """
         self._secondary = self._open_at(self._url)
         try:
             names = list(self._secondary.names(folder))
@@ -254,6 +270,7 @@ class _Share:
         self._folder.close()
 
     def _call(self, work: Callable[[], T], size: int) -> T:
+        """Run `work` in a thread; raise `KitUnavailable` if it takes too long for `size` bytes."""
         return self._wait(DaemonThreads().submit(work), size)
 
 
@@ -275,7 +292,7 @@ class _Container:
         self._url = url
         self._wait = wait
         self._knows_hsm = knows_hsm
-        self._open: tuple[AzureSession, KitContainer] | None = None
+        self._open: tuple[AzureSession, KitContainer] | None = None  # None until the sign-in
         self._signing_in = asyncio.Lock()
         self._closed = asyncio.Event()
         self._loop: Future[asyncio.AbstractEventLoop] = Future()
@@ -296,6 +313,7 @@ class _Container:
         return self._call(lambda client: client.read(name, max_bytes), max_bytes)
 
     def create(self, name: str, data: bytes) -> bool:
+        """Create a blob unless it exists; return whether it now has this content."""
         has_same_bytes = self._call(lambda client: client.create(name, data), len(data))
         return has_same_bytes or has_content(self, name, data)
 
@@ -308,12 +326,20 @@ class _Container:
         self._thread.join(2)
 
     async def _serve(self) -> None:
+        """Keep the thread's event loop running until `close`, and then close the Azure session."""
         self._loop.set_result(asyncio.get_running_loop())
         await self._closed.wait()
         if self._open:
             await self._open[0].close()
 
     def _call(self, work: Callable[[KitContainer], Awaitable[T]], size: int) -> T:
+        """Run a request of `size` bytes in the container's event loop, signing in on first use.
+
+        Raises:
+            KitUnavailable: the sign-in or the request failed or took too long, or `close` was
+                called.
+        """
+
         async def sign_in_and_work() -> T:
             async with self._signing_in:
                 if self._open is None:

@@ -102,13 +102,19 @@ class RunOutcome:
 
 
 def summarize_run(store: JournalStore, state: RunState) -> RunOutcome:
-    """Summarize a run in its current state."""
+    """Return a run's outcome, as the kit records it for checks that don't have the journal.
+
+    Every outcome has the run's HSMs, and any HSM that it has left behind. An open incident adds
+    when it began. A finished run adds whether it counts as a rehearsal and, if it is a real
+    recovery or follows one up, what protection is still missing.
+    """
     inputs = state.first_record["inputs"]
     is_incident = state.run_class is RunClass.INCIDENT
     hsms = tuple(
         str(inputs[name]).lower() for name in ("source_hsm", "target_hsm") if inputs.get(name)
     )
     outcome = RunOutcome(state.run, hsms, copy=copy_left(state))
+    # The id of the finished recovery that this run is or follows up; empty if there is none.
     recovery = recovery_of(store, state)
 
     declares_loss = is_incident and "incident_at" in inputs
@@ -159,7 +165,10 @@ def _missing_protection_findings(protection: Protection, since_ms: int) -> Itera
 
 
 def _is_practice(facts: EvidenceFacts) -> bool:
-    """Return whether a run restored an HSM from a backup. Undeleting an HSM doesn't count."""
+    """Return whether a run successfully restored an HSM from a backup, even if too slowly.
+
+    Such a run counts as a rehearsal. Undeleting an HSM doesn't.
+    """
     restores = any(step.action in RESTORES_BACKUP for run in facts.runs for step in run.steps)
     return restores and facts.verdict in (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 
@@ -167,8 +176,12 @@ def _is_practice(facts: EvidenceFacts) -> bool:
 def record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> None:
     """Queue a run's outcome and its closing inventory for `Kit.flush`.
 
+    A finished recovery also adds the journal that proves which HSM is now in production. A finished
+    recovery or rehearsal adds the durations of its actions.
+
     Call this whenever a run starts, stops or ends: an unfinished run may be an open incident, or
-    have left a copy of the keys. Nothing is queued twice, or without an operator's key.
+    have left a copy of the keys. Nothing is queued if the outcome is unchanged, the signer isn't an
+    operator, or the run is routine or a tabletop exercise.
     """
     state = fold(store.read(run))
     operator = kit.content.people.signer_in_role(signer.keyid, OPERATOR)
@@ -178,10 +191,10 @@ def record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> 
     recorded_outcomes = (
         recorded for recorded in kit.parse_records(OUTCOMES, RunOutcome.read) if recorded.run == run
     )
-    before = next(recorded_outcomes, RunOutcome(run, outcome.hsms))
+    last_recorded = next(recorded_outcomes, RunOutcome(run, outcome.hsms))
     if outcome.unprotected is None:  # a later loss doesn't change what was found
-        outcome = replace(outcome, unprotected=before.unprotected)
-    if outcome == before:
+        outcome = replace(outcome, unprotected=last_recorded.unprotected)
+    if outcome == last_recorded:
         return
 
     if outcome.is_recovery:
@@ -189,7 +202,7 @@ def record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> 
         if journal:
             kit.put_record(_SUCCESSIONS, {"journal": kit.put_object(journal)}, signer)
     has_durations = outcome.practised_ms or outcome.is_recovery
-    had_durations = before.practised_ms or before.is_recovery
+    had_durations = last_recorded.practised_ms or last_recorded.is_recovery
     if has_durations and not had_durations:
         record_durations(kit, store, run, outcome.hsms, signer)
     if outcome.inventory:
@@ -199,9 +212,10 @@ def record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> 
 
 
 def _find_approved_journal(kit: Kit, store: JournalStore, run: RunId, operator: str) -> bytes:
-    """Return the journal that proves a succession; warn and return no bytes if none does.
+    """Return the journal whose signed approvals prove which HSM a recovery put into service.
 
-    In a region's failover, it may be the journal of a child run.
+    In a region's failover, it may be the journal of a child run. If no journal proves that, this
+    warns and returns empty bytes.
     """
     errors = []
     for row in store.runs(run):
@@ -220,10 +234,10 @@ def _find_approved_journal(kit: Kit, store: JournalStore, run: RunId, operator: 
 
 
 def daily_check_follows(kit: Kit) -> dict[RunId, bool]:
-    """Return for each finished recovery in the kit whether the daily check follows it.
+    """Return for each finished recovery in the kit whether the daily check has moved to its HSM.
 
-    The check doesn't follow a recovery whose succession the kit has refused, until an owner changes
-    `hsm`.
+    The check moves only if the kit has accepted the recovery's approvals as proof. Otherwise the
+    recovery counts as not followed until an owner changes `hsm` in the configuration.
     """
     outcomes = [
         outcome for outcome in kit.parse_records(OUTCOMES, RunOutcome.read) if outcome.is_recovery
@@ -249,22 +263,28 @@ def daily_check_follows(kit: Kit) -> dict[RunId, bool]:
 
 
 def serving_hsm(kit: Kit) -> str:
-    """Return the name of the configured HSM, or of its successor after approved recoveries."""
+    """Return the name of the production HSM: the configured one, or its recovered successor.
+
+    Only recoveries that were approved, and that an operator has signed into the kit, count.
+    """
     return serving(kit).hsm
 
 
 def successions(kit: Kit) -> list[HsmSuccession]:
-    """Return the approved recoveries that operators have signed."""
+    """Return the source and target HSM of each approved recovery that an operator has signed."""
     # An approver has signed these too, so one stolen key doesn't void them.
     recorded = kit.parse_records(_SUCCESSIONS, partial(_parse_succession, kit), with_revoked=True)
     return [succession for succession in recorded if succession]
 
 
 def serving(kit: Kit, unsigned: Iterable[HsmSuccession] = ()) -> ProductionHsm:
-    """Return the production HSM, and the inputs for its backups that recoveries have changed.
+    """Return the production HSM, and the backup storage settings that recoveries have changed.
 
-    An input is left out if an edit of `drengine.yaml` sets it. So is the identity, if a SAS is
-    configured.
+    A setting is left out if an edit of `drengine.yaml` overrides it. So is the storage identity, if
+    a SAS is configured.
+
+    Parameters:
+        unsigned: recoveries to count in addition to those that are signed in the kit.
     """
     production = serving_after(kit.chain, (*successions(kit), *unsigned))
     overridden = set(kit.effective_edits)
@@ -277,15 +297,24 @@ def serving(kit: Kit, unsigned: Iterable[HsmSuccession] = ()) -> ProductionHsm:
 
 
 def _parse_succession(kit: Kit, record: KitRecord) -> HsmSuccession | None:
+    """Return the recovery that a record's journal proves; None if that journal can't be read.
+
+    Raises:
+        ValueError: the journal proves no approved recovery.
+    """
     journal = kit.get_object(record.body["journal"])
     return verified_succession(kit, journal, record.by) if journal else None
 
 
 def verified_succession(kit: Kit, journal: bytes, operator: str) -> HsmSuccession:
-    """Return the succession from one HSM to another that the approvals in a journal prove.
+    """Return the source and target HSM of a recovery, as proven by the approvals in its journal.
+
+    Parameters:
+        operator: the name of whoever signed the journal into the kit; empty if no one has.
 
     Raises:
-        ValueError: the approvals prove no succession; the message says why.
+        ValueError: the journal shows no finished and validly approved recovery of this estate; the
+            message says why.
     """
     with untrusted():
         records = list(records_of(journal.splitlines(keepends=True)))
@@ -333,6 +362,6 @@ def read_durations(kit: Kit, hsm: str) -> ActionDurations:
     newest: ActionDurations = {}
     for durations in kit.parse_records(_DURATIONS, lambda record: Durations(**record.body)):
         if hsm.lower() in durations.hsms and durations.is_lab == kit.content.is_lab:
-            older = {action: (ms, durations.run) for action, ms in durations.actions.items()}
-            newest = older | newest
+            recorded = {action: (ms, durations.run) for action, ms in durations.actions.items()}
+            newest = recorded | newest
     return newest

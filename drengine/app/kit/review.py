@@ -25,7 +25,11 @@ def changes_to_sign(before: Content, after: Content) -> list[str]:
 
 
 def new_cards_advice(chain: Chain, before: Version) -> Iterator[str]:
-    """Yield the advice to print new cards, if the versions after `before` outdate its words."""
+    """Yield the advice to reprint the emergency cards, if those of version `before` are outdated.
+
+    A card has a version's fingerprint (its words). That no longer suffices on a new machine once a
+    later version has, for example, removed a key or changed the owners.
+    """
     if why := why_outdated(versions_since(chain, before)):
         yield (
             f"Earlier words no longer work on an empty machine: {why}. Commit drengine.yaml and"
@@ -34,7 +38,10 @@ def new_cards_advice(chain: Chain, before: Version) -> Iterator[str]:
 
 
 def _runbook_changes(name: str, signed: str | None, text: str) -> list[str]:
-    """Return a heading and a diff for a runbook. `signed` is None if the runbook is new."""
+    """Return a heading and a diff for a runbook. `signed` is None if the runbook is new.
+
+    A new runbook is compared with the shipped one of its name, if that gives a shorter diff.
+    """
     if signed is not None:
         return [f"{name}, compared with the signed one:", *_diff(signed, text)]
     as_new = [f"{name} is new:", *_diff("", text)]

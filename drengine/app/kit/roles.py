@@ -72,7 +72,8 @@ class UnfilledRole(NamedTuple):
     """A role that too few people have.
 
     Attributes:
-        blocks: none of its gates could be approved, even if the best placed operator starts.
+        blocks: no gate that needs this role could be approved, even if the operator who blocks the
+            fewest gates starts the run.
     """
 
     role: str
@@ -81,9 +82,11 @@ class UnfilledRole(NamedTuple):
 
 
 def unfilled_roles(kit: Kit, gates: Iterable[Gate]) -> Iterator[UnfilledRole]:
-    """Yield each role that too few people have for a gate, whichever operator starts the run.
+    """Yield each role that too few people have for a gate to be approved.
 
-    No one approves a run that they started, and any operator may be the one who is on call.
+    No one approves a run that they started, and any operator may be the one who is on call. So
+    shortages that arise only if a certain operator starts the run are yielded too, after the
+    others.
     """
     approvers = _possible_approvers(kit)
     easiest_first = sorted(gates, key=lambda gate: (gate.roles, gate.approvals))
@@ -96,28 +99,32 @@ def unfilled_roles(kit: Kit, gates: Iterable[Gate]) -> Iterator[UnfilledRole]:
     if not operators:
         yield UnfilledRole(OPERATOR, f"nobody has the role {OPERATOR}", blocks=False)
     best_placed = min(operators, key=lambda name: len(blocked_gates(name)), default="")
-    always_lacking = blocked_gates(best_placed)
-    for gate in _first_of_each_role(always_lacking):
+    always_blocked = blocked_gates(best_placed)
+    for gate in _first_of_each_role(always_blocked):
         text = _describe_shortage(gate, "nobody")
         if not describe_missing_approvers(gate, approvers):
             text += f", not counting {best_placed}, who starts the runs"
         is_easiest = gate in _first_of_each_role(easiest_first)
         yield UnfilledRole(next(iter(gate.roles), ""), text, blocks=is_easiest)
     for operator in operators:
-        also_lacking = [gate for gate in blocked_gates(operator) if gate not in always_lacking]
-        for gate in _first_of_each_role(also_lacking):
+        also_blocked = [gate for gate in blocked_gates(operator) if gate not in always_blocked]
+        for gate in _first_of_each_role(also_blocked):
             text = f"if {operator} starts a run, {_describe_shortage(gate, 'nobody else')}"
             yield UnfilledRole(next(iter(gate.roles), ""), text, blocks=False)
 
 
 def _possible_approvers(kit: Kit) -> list[Approver]:
-    """Return the real people who have a key with which they could approve now."""
+    """Return the people who have a key without an end date with which they could approve.
+
+    Passkeys count only if the register lists an address at which they can be used.
+    """
     register = kit.content.people.register
     people = register.people if register.addresses else map(without_passkeys, register.people)
     return who_may_approve(people, at_ms=END_OF_TIME_MS)
 
 
 def _first_of_each_role(gates: Iterable[Gate]) -> list[Gate]:
+    """Return the first gate for each set of roles. The gates must be sorted by their roles."""
     return [next(group) for _, group in groupby(gates, key=lambda gate: gate.roles)]
 
 

@@ -32,7 +32,10 @@ def extend_chain(kit: Kit, versions: Iterable[Version]) -> bool:
 
 
 def match_versions(kit: Kit, store: JournalStore, run: RunId) -> None:
-    """Bring a kit and one of its runs to the same version, which is the newer of the two.
+    """Bring the kit and a run's journal to the same kit version, the newer of the two.
+
+    The version decides who may approve. The run stays at its version, with a warning, if the next
+    one is missing or lacks its second signature. A run without kit versions is left alone.
 
     Raises:
         KitRefused: the kit stays older than the run, or is on another branch.

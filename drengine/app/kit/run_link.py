@@ -28,7 +28,10 @@ def kit_link(store: JournalStore, run: RunId) -> KitLink | None:
 
 
 def link_to_kit(store: JournalStore, run: RunId, link: KitLink) -> None:
-    """Store a run's kit. Another machine may have the same share at another path."""
+    """Record which kit a run belongs to, unless the same link is already its newest.
+
+    A run can get several links, because another machine may have the same share at another path.
+    """
     if kit_link(store, run) != link:
         number = sum(name.startswith(_PREFIX) for name in store.documents(run)) + 1
         store.put_document(run, f"{_PREFIX}{number:03}", link._asdict())

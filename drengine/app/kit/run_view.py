@@ -11,7 +11,11 @@ from drengine.journal.store import JournalStore
 
 
 def with_kit(store: JournalStore, view: RunView) -> RunView:
-    """Return the view, with its exchange folder if the run asks people through a kit."""
+    """Set `view.exchange_folder` if the run sends its requests through a kit; return the view.
+
+    That folder has the files for offline transfer. If the run's link to its kit can't be read, the
+    view is unchanged.
+    """
     with suppress(*UNREADABLE):
         if not sends_calls(store.home, view.root_run) or not view.approvers:
             return view

@@ -37,6 +37,7 @@ class RunbookInUse:
     Attributes:
         children: at every depth, by the names that steps use.
         left_out: a warning for each signed runbook that can't run as a child here.
+        original: the shipped runbook `name`.
     """
 
     name: str
@@ -65,7 +66,10 @@ class RunbookInUse:
 
     @property
     def defaults(self) -> dict[str, Json]:
-        """The extension's defaults, and a child's default for each input that is passed to it."""
+        """The input defaults that the company's runbook sets, and those of its children.
+
+        A child's default counts if a step passes the input of the same name to it unchanged.
+        """
         passed = {
             name: default
             for step in self.runbook.steps
@@ -129,7 +133,7 @@ class Runbooks:
                 children[child_name] = child
                 parents.append(child)
         loaded = {child_name: load(child) for child_name, child in children.items()}
-        with_children(load(root), loaded.__getitem__)  # refuses merged roles
+        with_children(load(root), loaded.__getitem__)  # raises if two roles get the same name
         root = replace(root, children=children)
         original = self.library.load_shipped(name)
         return RunbookInUse(name, root, load(root), original, loaded, tuple(left_out))
@@ -145,14 +149,21 @@ class Runbooks:
         return errors
 
     def usable(self, name: str) -> RunbookInUse:
-        """Like `find`, but fall back to the shipped runbook on an error. Never plan with this."""
+        """Return the runbook that is used for `name`, or the shipped one if that doesn't load.
+
+        Never plan with the result, because the company's runbook may have been ignored silently.
+        """
         try:
             return self.find(name)
         except DrError:
             return Runbooks(library=self.library).find(name)
 
     def choose(self, name: str, reporter: Reporter) -> RunbookInUse:
-        """Like `find`, and report which of the company's files are used."""
+        """Return the runbook that is used for `name`, and report which company files it has.
+
+        Raises:
+            DrError: the company's runbook or one of its children doesn't load.
+        """
         try:
             in_use = self.find(name)
         except DrError as error:
@@ -186,7 +197,11 @@ class Runbooks:
 
 
 def _why_unfit(parent: Runbook, step: Step, child: Runbook) -> str:
-    """Return why a signed runbook can't run as the child of a step; empty if it can."""
+    """Return why a company's signed runbook can't run as the child of a step; empty if it can.
+
+    It must extend or copy the runbook that the step names, rather than run it as its own child, and
+    must fit the step's inputs.
+    """
     runs_original = any(child_step.runbook == step.runbook for child_step in child.steps)
     if runs_original or step.runbook not in (child.name, child.origin):
         return f"it lacks 'extends: {step.runbook}'"

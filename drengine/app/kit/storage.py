@@ -194,7 +194,12 @@ class Folder:
         return None
 
     def create(self, name: str, data: bytes) -> bool:
-        """Create a file unless it exists; return whether it now has this content."""
+        """Create a file unless it exists; return whether it now has this content.
+
+        Raises:
+            KitUnavailable: the file can't be written, or its name leads outside the folder or
+                through a symbolic link.
+        """
         if not stays_below(name):
             raise self._unavailable_error(f"{name!r} can't be the name of a file in it")
         # Several users write to a share, so the root's permissions count, not each user's umask.
@@ -225,6 +230,7 @@ class Folder:
         """Do nothing: a folder has no connection."""
 
     def _root_mode(self) -> int:
+        """Return the root folder's permission bits; raise `KitUnavailable` if it is missing."""
         try:
             return self.root.stat().st_mode & 0o7777
         except OSError as error:

@@ -77,6 +77,10 @@ async def why_lost_with_hsm(
 async def _lifecycle_findings(
     cloud: Cloud, kit_address: str, account: StorageAccount
 ) -> list[Finding]:
+    """Return a finding for each lifecycle rule that archives or deletes files of the kit.
+
+    If the rules can't be read, the only finding is a note that says so.
+    """
     name = account_of(kit_address)
     container = kit_address.rpartition("/")[2]
     rules, why_unread = await try_read(cloud.subscription.lifecycle_rules(account.id))
@@ -93,8 +97,8 @@ async def _lifecycle_findings(
 
 
 def _affects_kit(rule: LifecycleRule, container: str) -> bool:
-    # Azure has no wildcards in a prefix, and no file of a kit has an asterisk in its name.
     """Return whether a lifecycle rule applies to files of the kit that are still needed."""
+    # Azure has no wildcards in a prefix, and no file of a kit has an asterisk in its name.
     return any(
         not folder.startswith(_DISPOSABLE) and "*" not in folder
         for folder in rule.folders_in(container)
@@ -102,6 +106,7 @@ def _affects_kit(rule: LifecycleRule, container: str) -> bool:
 
 
 def _describe_rule(rule: LifecycleRule, account: str, container: str) -> Finding:
+    """Return the warning about a lifecycle rule; only a note if it needs blob index tags."""
     verbs = {"archives": rule.archives, "deletes": rule.deletes}
     effect = " or ".join(verb for verb, applies in verbs.items() if applies)
     text = (
@@ -121,6 +126,7 @@ def _describe_rule(rule: LifecycleRule, account: str, container: str) -> Finding
 
 
 def _account_findings(name: str, account: StorageAccount, hsm: HsmResource) -> Iterator[Finding]:
+    """Yield a warning if the kit's storage account depends on the HSM's key, or on its region."""
     if is_on_host(account.key_vault, urlsplit(hsm.uri).netloc):
         text = f"the kit's storage account {name} is encrypted with a key of {hsm.name}"
         yield warn(RULE, text, key_remedy(account))
@@ -149,8 +155,15 @@ def _file_system(folder: Path, mounts: Path) -> str:
         rows = [line.split() for line in os.fsdecode(mounts.read_bytes()).splitlines()]
     except OSError:  # not Linux
         return ""
-    kinds = {Path(row[1].replace(r"\040", " ")): row[2] for row in rows}
-    return next((kinds[path] for path in (folder, *folder.parents) if path in kinds), "")
+    type_by_mount_point = {Path(row[1].replace(r"\040", " ")): row[2] for row in rows}
+    return next(
+        (
+            type_by_mount_point[path]
+            for path in (folder, *folder.parents)
+            if path in type_by_mount_point
+        ),
+        "",
+    )
 
 
 def _info_finding(text: str, advice: str, rule: str = RULE) -> Finding:

@@ -23,13 +23,16 @@ REQUESTS: Final = "requests"
 
 
 def trust_folder(kit: Kit) -> Path:
-    """Return the trust folder of the newest version."""
+    """Write the kit's approvers, sealing keys and time-stamp roots as a trust folder; return it."""
     people = kit.content.people
     return kit.local.unpack("trust", trust_files(people.register, people.sealers, people.tsa))
 
 
 def join_requests(kit: Kit) -> Iterator[JoinRequest]:
-    """Yield every request to join. Anyone who can write to the kit can add one."""
+    """Yield every request to join, admitted or not. Anyone who can write to the kit can add one.
+
+    Admitted requests are also stored on this machine. Invalid files are reported and skipped.
+    """
     for name in kit.names(REQUESTS):
         data = kit.read_unverified(name)
         if data is None:
@@ -45,7 +48,10 @@ def join_requests(kit: Kit) -> Iterator[JoinRequest]:
 
 
 def custody_proofs(kit: Kit) -> list[Custody]:
-    """Return the admitted custodians' proofs, the oldest first, without those dated ahead."""
+    """Return the admitted custodians' proofs that they have their key, the oldest first.
+
+    A proof that is dated in the future is left out.
+    """
     people = kit.content.people
     now_ms = kit.home.clock().now_ms()
     proofs = []
@@ -58,7 +64,7 @@ def custody_proofs(kit: Kit) -> list[Custody]:
 
 
 def register_folder(kit: Kit) -> Path | None:
-    """Return the custodians' register with their latest proofs; None if no one is enrolled."""
+    """Write the custodians' register and proofs to a local folder, and return it; None if empty."""
     files = {name: text.encode() for name, text in kit.content.people.custodians.items()}
     files |= {
         file_name_of(custody.proof): custody.proof.to_bytes() for custody in custody_proofs(kit)
@@ -67,7 +73,10 @@ def register_folder(kit: Kit) -> Path | None:
 
 
 def domain_file(kit: Kit) -> Path:
-    """Return the security domain file if the kit has it, and otherwise its public description."""
+    """Return a local file with the security domain, or else with its public description.
+
+    It has the description if the kit doesn't store the security domain, or that can't be read.
+    """
     domain = kit.content.domain
     data = kit.get_object(domain["sha256"]) if kit.content.has_domain_file else None
     name = "security-domain.json" if data else "security-domain-description.json"
@@ -83,19 +92,22 @@ def signed_runbooks(kit: Kit) -> Path:
 
 def runbook_for(kit: Kit, name: str) -> str:
     """Return the path of the company's signed runbook in place of a shipped one, or else `name`."""
-    written = kit.content.config.runbooks.get(name)
-    if written is None:
+    own_path = kit.content.config.runbooks.get(name)
+    if own_path is None:
         return name
     if has_unsigned_changes(kit, name):
         kit.reporter.warning(
-            f"⚠ {written} differs from the signed runbook, and is ignored. An owner signs it"
+            f"⚠ {own_path} differs from the signed runbook, and is ignored. An owner signs it"
             " with: drengine init"
         )
     return str(signed_runbooks(kit) / f"{name}.yaml")
 
 
 def has_unsigned_changes(kit: Kit, name: str) -> bool:
-    """Return whether the local file of the company's runbook differs from the signed copy."""
+    """Return whether the local file of the company's runbook differs from the signed copy.
+
+    Returns False if the local file is missing or unreadable.
+    """
     with suppress(InputFileError):  # a machine needs no checkout
         local = read_text(local_path(kit, kit.content.config.runbooks[name]), "the runbook")
         return local.splitlines() != kit.content.runbooks[f"{name}.yaml"].splitlines()

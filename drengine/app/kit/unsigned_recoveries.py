@@ -45,7 +45,9 @@ _UNSIGNED_MS: Final = 30 * DAY_MS
 
 
 def unverified_calls(kit: Kit, run: str = "") -> list[KitCall]:
-    """Return each unverified key's current request for a root run, or all runs; newest first.
+    """Return the current request of each person who drives a run without an operator's key.
+
+    The newest comes first. With `run`, only the requests of that root run are returned.
 
     Anyone who can write to the kit can add such requests. So only a limited number is read, and a
     bad one is ignored without counting as a damaged file of the kit.
@@ -68,17 +70,21 @@ def _group_by_caller(names: Iterable[str]) -> dict[str, list[str]]:
 
 
 def newest_call_by(kit: Kit, run: str, keyid: str) -> KitCall | None:
-    """Return the current request that an unverified key has signed for a root run, if any."""
+    """Return the newest valid request that a non-operator's key has signed for a run, if any."""
     return _first_valid_call(kit, kit.names(caller_folder(run, keyid)))
 
 
 def confirmed_calls(kit: Kit, run: str = "") -> list[KitCall]:
-    """Return the unverified requests from keys for which two admitted people approved a gate."""
+    """Return the current requests of the non-operators whom approvers have confirmed.
+
+    Someone who drives a run without an operator's key is confirmed once two admitted people have
+    approved a gate for that key.
+    """
     return [call for call in unverified_calls(kit, run) if not call.needs_code]
 
 
 def keep_carried_call(kit: Kit, data: bytes) -> KitCall:
-    """Read an unverified request from an offline transfer, and store it on this machine.
+    """Check a non-operator's request from an offline transfer, store it locally, and return it.
 
     Raises:
         ValueError: the request doesn't count; the message says why.
@@ -89,7 +95,10 @@ def keep_carried_call(kit: Kit, data: bytes) -> KitCall:
 
 
 def unsigned_calls(kit: Kit) -> list[KitCall]:
-    """Return the newest confirmed request of each incident whose journal no operator has signed."""
+    """Return the newest request of each incident that was driven without an operator's key.
+
+    Only drivers whom approvers have confirmed count, and only until an operator signs the journal.
+    """
     newest: dict[str, KitCall] = {}
     for call in confirmed_calls(kit):
         if call.run_class == RunClass.INCIDENT:
@@ -99,17 +108,22 @@ def unsigned_calls(kit: Kit) -> list[KitCall]:
 
 def _is_signed(kit: Kit, call: KitCall) -> bool:
     # If another machine continued the run, the kit still has the first operator's earlier copy.
+    """Return whether a request's run has a signed journal copy that has ended or isn't older."""
     heads = (newest_head(kit, listed) for listed in kit_runs(kit, call.run))
     return any(head.is_over or head.at_ms >= call.at_ms for head in heads)
 
 
 def _recent_unsigned_calls(kit: Kit) -> list[KitCall]:
+    """Return the newest request of each unsigned incident, if it is at most 30 days old."""
     since_ms = kit.home.clock().now_ms() - _UNSIGNED_MS
     return [call for call in unsigned_calls(kit) if call.at_ms >= since_ms]
 
 
 def reported_calls(kit: Kit) -> list[KitCall]:
-    """Return the requests of the recent unsigned incidents that no operator has accepted."""
+    """Return the newest request of each recent incident that lacks an operator's signature.
+
+    An incident is left out if an operator has accepted the finding about it.
+    """
     recent = _recent_unsigned_calls(kit)
     accepted = OpenWork.read(kit).accepted if recent else {}
     return [call for call in recent if acceptance_key(call) not in accepted]
@@ -168,7 +182,10 @@ def _unsigned_finding(call: KitCall) -> Acceptable:
 
 
 def unsigned_incidents(kit: Kit) -> Iterator[tuple[str, str, str]]:
-    """Yield the id, a description and the remedy of each incident that no operator has signed."""
+    """Yield the id, a description and the remedy of each incident that no operator has signed.
+
+    Incidents whose last request is over 30 days old, or whose finding is accepted, are left out.
+    """
     for finding in map(_unsigned_finding, reported_calls(kit)):
         yield finding.id, finding.message, finding.remedy(command(ACCEPT, finding.id))
 
@@ -208,9 +225,10 @@ def _first_valid_call(kit: Kit, names: Iterable[str]) -> KitCall | None:
 
 
 def own_successions(kit: Kit) -> dict[RunId, HsmSuccession]:
-    """Return the successions of this machine's finished recoveries that the kit doesn't have.
+    """Return the source and target HSM of this machine's finished recoveries that the kit lacks.
 
-    A recovery is left out if a signed recovery has replaced the same HSM since.
+    The keys are their runs. A recovery is left out if it belongs to another kit or can't be read,
+    or if a signed recovery has replaced the same HSM since.
     """
     if not kit.home.has_runs():
         return {}
@@ -233,7 +251,10 @@ def own_successions(kit: Kit) -> dict[RunId, HsmSuccession]:
 
 
 def _find_succession(kit: Kit, store: JournalStore, recovery: KnownRun) -> HsmSuccession | None:
-    """Return the succession of a finished recovery; None if it doesn't belong to this kit."""
+    """Return a finished recovery's source and target HSM; None if it doesn't belong to this kit.
+
+    It belongs to the kit if the kit's people have approved it, or if the run is linked to the kit.
+    """
     if recovery.is_lab != kit.content.is_lab:
         return None
     # An imported run may have no link. The approvals of the kit's people show where it belongs.
@@ -251,16 +272,22 @@ def serving_here(kit: Kit) -> ProductionHsm:
 
 
 def unsigned_successors(kit: Kit) -> dict[str, str]:
-    """Return the HSMs that only unsigned recoveries lead to, as lower-case name -> run."""
+    """Return the HSMs that may have replaced the production HSM in unsigned recoveries.
+
+    The result maps each lower-case name to the run that recovered it. An HSM that a later, signed
+    recovery has led to is included too, with one of the unsigned runs.
+    """
     hsm = serving(kit).hsm.lower()
-    steps = _unsigned_steps(kit)
-    run_by_target = {target: run for run, _, target in steps}
+    unsigned_moves = _unsigned_steps(kit)
+    run_by_target = {target: run for run, _, target in unsigned_moves}
     if not run_by_target:
         return {}
     # An operator may have signed a later recovery, which the kit can't connect to its own HSM.
-    signed = [("", later.source, later.target) for later in successions(kit) if later.source != hsm]
-    names = _reachable_hsms(hsm, [*steps, *signed])
-    return {name: run_by_target.get(name) or steps[-1][0] for name in names}
+    signed_moves = [
+        ("", later.source, later.target) for later in successions(kit) if later.source != hsm
+    ]
+    names = _reachable_hsms(hsm, [*unsigned_moves, *signed_moves])
+    return {name: run_by_target.get(name) or unsigned_moves[-1][0] for name in names}
 
 
 def newer_hsms(kit: Kit, hsm: str) -> set[str]:
@@ -278,7 +305,7 @@ def recoveries_elsewhere(kit: Kit) -> Iterator[KitCall]:
 
 
 def _unsigned_steps(kit: Kit) -> list[tuple[str, str, str]]:
-    """Return the run, source and target of each recovery that has, or may have, finished."""
+    """Return the run, source and target of each unsigned recovery that has or may have finished."""
     steps = [(str(run), own.source, own.target) for run, own in own_successions(kit).items()]
     for call in recoveries_elsewhere(kit):
         caller = call.unverified
@@ -289,7 +316,11 @@ def _unsigned_steps(kit: Kit) -> list[tuple[str, str, str]]:
 
 
 def _reachable_hsms(hsm: str, steps: Iterable[tuple[str, str, str]]) -> set[str]:
-    """Return the HSMs to which the recoveries lead from `hsm`, directly or one after another."""
+    """Return the HSMs to which recoveries lead from `hsm`, directly or one after another.
+
+    Parameters:
+        steps: the run, source HSM and target HSM of each recovery.
+    """
     moves = {(source, target) for _, source, target in steps}
     names = {hsm}
     while successors := {target for source, target in moves if source in names} - names:

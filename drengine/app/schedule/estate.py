@@ -62,7 +62,14 @@ class JobEstate:
 
 
 def read_estate(kit: Kit, names: Sequence[str], sign_in: SignIn) -> JobEstate:
-    """Read the estate of an HSM and its standby. Nothing is changed."""
+    """Read the estate of an HSM and its standby. Nothing is changed.
+
+    Parameters:
+        names: the name of the production HSM, and then that of its standby if it has one.
+
+    Raises:
+        InputError: an HSM or a storage account isn't found.
+    """
     inventory = previous_inventory(kit, names[0])
     recorded = [Endpoint.from_json(endpoint) for endpoint in inventory.get("endpoints") or ()]
 
@@ -90,7 +97,7 @@ def read_estate(kit: Kit, names: Sequence[str], sign_in: SignIn) -> JobEstate:
 
 
 def standby_group(kit: Kit, name: str, sign_in: SignIn) -> str:
-    """Return the resource group of the standby."""
+    """Read the standby HSM's resource group from Azure; raise `InputError` if it isn't found."""
 
     async def read() -> str:
         async with signed_in(kit.home, sign_in, only_reads=True, hsms=(name,)) as session:
@@ -108,10 +115,13 @@ def _raise_not_found(name: str) -> NoReturn:
 
 
 def hsm_roles(estate: JobEstate, *, refreshes: bool) -> list[tuple[str, str, str]]:
-    """Return the HSM, name and id of each built-in local role that a job needs.
+    """Return the HSM's name, role name and role id of each built-in local role that a job needs.
 
     Both HSMs get the same ones, because a refresh replaces the standby's with the source's. Azure
     doesn't say that it restores custom roles, so the check reads a standby with a built-in one.
+
+    Parameters:
+        refreshes: the job is the standby's refresh, not the daily check.
     """
     if refreshes:
         roles = REFRESH_ROLES
@@ -125,12 +135,18 @@ def hsm_roles(estate: JobEstate, *, refreshes: bool) -> list[tuple[str, str, str
 def _network_ids(endpoints: Sequence[Endpoint]) -> Iterator[str]:
     """Yield the ids of the network resources that the check reads, in whichever subscription."""
     for endpoint in endpoints:
-        if endpoint.unread != GONE:  # such as a service's managed endpoint, in another tenant
+        # An endpoint that doesn't exist for us, such as a service's managed one in another tenant,
+        # can't be read with any role.
+        if endpoint.unread != GONE:
             yield from (endpoint.id, endpoint.subnet, *endpoint.zones, *endpoint.records)
 
 
 def azure_roles(kit: Kit, estate: JobEstate, *, refreshes: bool) -> Iterator[tuple[str, str]]:
-    """Yield the name and scope of each Azure role that a job needs."""
+    """Yield the name and scope of each Azure role that a job needs.
+
+    Parameters:
+        refreshes: the job is the standby's refresh, not the daily check.
+    """
     config = config_for(kit, estate.hsms[0].name)
     instance_ids = [user.instance.id for user in estate.users.instances]
     ids = [hsm.id for hsm in estate.hsms]

@@ -23,7 +23,9 @@ from drengine.evidence.report.readiness import HsmReadiness, Todo
 
 
 def send_test(kit: Kit, heartbeat: str = "") -> list[tuple[str, str]]:
-    """Test each address and the heartbeat; return each with why it failed, or an empty string.
+    """Send a test message to each address, and a heartbeat if one is given or configured.
+
+    Returns the name of each recipient with why sending failed; that is empty after a success.
 
     Raises:
         InputError: there is no address, or an invalid one.
@@ -54,7 +56,10 @@ def notify_findings(kit: Kit, hsm: str, headline: str, todo: Sequence[Todo]) -> 
 def notify_without_kit(
     home: Home, file: ConfigFile, readiness: HsmReadiness, reporter: Reporter
 ) -> None:
-    """Send the findings as `notify_findings` does, on a machine that has only `drengine.yaml`."""
+    """Send one message with a check's findings to the addresses in `drengine.yaml`.
+
+    This is for a machine that can't open the kit. A failure is only a warning.
+    """
     message = job_message(
         readiness.hsm, readiness.headline, readiness.todo, lab=readiness.last.is_lab
     )
@@ -62,7 +67,10 @@ def notify_without_kit(
 
 
 def queue_overdue(kit: Kit, hsm: str, last_ms: int, lines: Sequence[str]) -> bool:
-    """Queue the message that no check followed the one at `last_ms`; return whether it is new."""
+    """Queue the message that no daily check has followed the one at `last_ms`.
+
+    Returns False if it was queued before, or if there is no address to notify.
+    """
     addresses = _read_addresses(kit)
     if not addresses:
         return False
@@ -88,11 +96,13 @@ def _queue_and_send(
                 if why:
                     reporter.warning(f"⚠ Not notified: {name}: {why}")
     else:
+        # Leaving the block sends the messages that are due.
         with send_in_background(home, reporter, addresses):
             pass
 
 
 def _read_addresses(source: Kit | ConfigFile) -> list[Address]:
+    """Return the configured addresses to notify; raise `InputFileError` if one is invalid."""
     configured = notify_addresses(source)
     return check_addresses(configured, Path(CONFIG_FILE)) if configured else []
 

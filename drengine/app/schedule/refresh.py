@@ -31,11 +31,14 @@ _INITIATOR: Final = "operator:drengine-refresh"
 
 
 def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> DriveResult | None:
-    """Refresh the standby, and send a notification if that fails.
+    """Restore a new backup of the production HSM into its standby, and return the run's result.
+
+    A failure is sent as a notification. An error is also raised again.
 
     Parameters:
-        if_due: return None if the standby has every key in use. Such a call repeats every few
-            minutes, so it leaves the notifications to the nightly one.
+        if_due: refresh only if the standby lacks a key version in use, and otherwise return None.
+            Such a call repeats every few minutes, so it leaves the notifications to the nightly
+            one.
     """
     kit = _without_edits(kit)
     hsm = serving_hsm(kit)
@@ -48,6 +51,7 @@ def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> D
     except DrError as error:
         notify([Todo("refresh", error.message, error.hint)])
         raise
+    # `code` is the exit code, so this is a run without evidence, or one that didn't succeed.
     if result.evidence is None or result.evidence.code:
         root = result.view.root
         with kit.home.open(only_reads=True) as store:
@@ -58,7 +62,10 @@ def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> D
 
 
 def _without_edits(kit: Kit) -> Kit:
-    """Return the kit with its signed settings: the approval's signer has seen no unsigned edit."""
+    """Return the kit without the unsigned edits of `drengine.yaml`, and warn if there are any.
+
+    Whoever signed the standing approval hasn't seen them.
+    """
     if kit.file is None or not kit.effective_edits:
         return kit
     kit.reporter.warning(
@@ -73,6 +80,11 @@ def _refresh(kit: Kit, hsm: str, sign_in: SignIn, stop: Stop) -> DriveResult:
     """End the interrupted refreshes, then plan and drive a new one.
 
     If an interrupted refresh doesn't end, or a stop is requested, its result is returned instead.
+
+    Raises:
+        KitRefused: `drengine.yaml` names an outdated version of the kit.
+        InputError: the kit names no standby, or that HSM isn't found.
+        GuardError: there is no valid standing approval.
     """
     if kit.unconfirmed:  # the newer version may have removed the approver or the standby
         raise KitRefused(

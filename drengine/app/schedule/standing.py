@@ -64,12 +64,14 @@ def signed_standby(kit: Kit, hsm: str) -> str:
 def approve_refreshes(
     kit: Kit, partial_request: StandingRequest, open_signer: Callable[[], Signer]
 ) -> tuple[Standing, str]:
-    """Sign a standing approval and store it in the kit; return it with the id of the key.
+    """Sign an approval of the standby's future refreshes (a standing approval) into the kit.
 
-    The kit supplies the values that `partial_request` lacks.
+    Returns the approval, and the id of the key that signed it. The kit supplies the values that
+    `partial_request` lacks, and the approval lasts a year by default.
 
     Raises:
-        DrError: the approval wouldn't count for this estate, or the kit can't be written.
+        DrError: the kit names no standby, the person lacks the role, the approval wouldn't count
+            for this estate, or the kit can't be written.
     """
     hsm = serving_hsm(kit)
     runbook = _load_refresh_runbook(kit)
@@ -111,7 +113,7 @@ def approve_refreshes(
 
 
 def current_standing(kit: Kit, hsm: str) -> StoredApproval:
-    """Return the valid approval that lasts longest.
+    """Return the valid standing approval for refreshing an HSM's standby that expires last.
 
     Raises:
         GuardError: there is none; the message says what is wrong with the newest one.

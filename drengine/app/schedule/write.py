@@ -63,6 +63,7 @@ def write_schedule(
 
     Raises:
         InputFileError: a file was edited, and `overwrite` is false; none was written.
+        UsageError: there is no `drengine.yaml`, or `job_key` isn't `file:PATH` or `env:NAME`.
     """
     if kit.file is None:
         hint = "Run it in the folder of that file, or add --config FILE."
@@ -161,13 +162,18 @@ def _template_values(kit: Kit, estate: JobEstate, config: Path, scheduler: str) 
 
 
 def _locate_secrets(kit: Kit, job_key: str, scheduler: str) -> dict[str, Any]:
-    """Return where the jobs' secrets are now; never their values."""
+    """Return the template values that say where the jobs' secrets are; never the secrets.
+
+    Raises:
+        UsageError: `job_key` isn't `file:PATH` or `env:NAME`.
+        InputError: it isn't the kit's current job key, or a variable's name is invalid.
+    """
     if job_key and not is_reference(job_key):
         raise UsageError(
             "--schedule can't hand over this job key", hint="Use file:PATH or env:NAME."
         )
     if job_key:
-        job_signer(kit.home, kit.content.people, job_key)
+        job_signer(kit.home, kit.content.people, job_key)  # raises unless it is the current key
     settings = [kit.config.storage_sas]
     settings += [str(setting) for address in kit.config.notify for setting in address.values()]
     settings.append(kit.config.heartbeat)
