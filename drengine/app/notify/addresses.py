@@ -124,6 +124,7 @@ def address_problem(address: object) -> str:
 
 
 def _value_problem(address: Address, kind: str) -> str:
+    """Return what is wrong with the values of an address of this kind; empty if nothing is."""
     for name in address.keys() - {"mail"}:
         if allowed := _NUMBERS.get(name):
             if type(address[name]) is not int or address[name] not in allowed:
@@ -138,6 +139,7 @@ def _value_problem(address: Address, kind: str) -> str:
 
 
 def _mail_problem(address: Address) -> str:
+    """Return what is wrong with a mail's recipients, sender, login or server; empty if nothing."""
     people, sender, server = address["mail"], address["from"], address["server"]
     if not isinstance(people, list) or not people:
         return "(mail) must list mail addresses: [ada@example.org]"
@@ -155,6 +157,10 @@ def _mail_problem(address: Address) -> str:
 
 
 def _webhook_problem(url: str) -> str:
+    """Return why a webhook's URL is invalid or seems to contain a secret; empty if it is fine.
+
+    A reference (`env:NAME`, `file:PATH`) passes here. Its URL is checked when it is resolved.
+    """
     if is_reference(url):
         return ""
     parts = _split_url(url)
@@ -164,6 +170,7 @@ def _webhook_problem(url: str) -> str:
 
 
 def _may_hold_secret(url: SplitResult) -> bool:
+    """Return whether a URL has a query, a fragment, a user name or a random-looking path part."""
     return bool(url.query or url.fragment or "@" in url.netloc or _TOKEN.search(url.path))
 
 
@@ -189,7 +196,7 @@ def _split_url(url: str) -> SplitResult | None:
 
 
 def is_reference(text: str) -> bool:
-    """Return whether a text is a reference to a secret that can be read again at each resume."""
+    """Return whether a text is `env:NAME` or `file:PATH`, which each resume can read again."""
     reference = SecretRef.parse(text)
     return reference is not None and reference.scheme in ("env", "file")
 
@@ -205,13 +212,16 @@ def address_name(address: Address) -> str:
 
 
 def recipient_keys(address: Address) -> list[str]:
-    """Return the keys under which sent messages are recorded: one for each person of a mail."""
+    """Return a short hash for each person of a mail, or one for a webhook or chat address.
+
+    Sent messages are recorded under these keys.
+    """
     targets = address.get("mail") or [address.get("webhook") or address["apprise"]]
     return [sha256_hex(target.encode())[:16] for target in targets]
 
 
 def reminder_settings(address: Address) -> tuple[int, int]:
-    """Return how often an unanswered request is repeated, and after how many milliseconds."""
+    """Return how many reminders an address gets at most, and the milliseconds between them."""
     return address.get("reminders", 4), address.get("reminder_minutes", 15) * 60_000
 
 
@@ -220,7 +230,7 @@ def with_secrets(address: Address, secret: SecretResolver) -> dict[str, Any]:
 
     Raises:
         Waiting: a secret is missing.
-        InputError: a secret is invalid.
+        InputError: a secret or the URL of a webhook is invalid, or apprise isn't installed.
     """
     resolved = {}
     for name, setting in address.items():
@@ -264,4 +274,5 @@ def stored_addresses(store: JournalStore, run: RunId) -> list[Address]:
 
 
 def _document_names(store: JournalStore, run: RunId) -> list[str]:
+    """Return the names of a run's stored lists of addresses, the oldest first."""
     return sorted(name for name in store.documents(run) if name.startswith(_DOCUMENT_PREFIX))

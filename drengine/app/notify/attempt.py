@@ -54,6 +54,7 @@ def send_now(
             resolved = with_secrets(address, secret or SecretResolver())
         except DrError as error:
             return f"{error.message}. To correct it: {error.hint}" if error.hint else error.message
+        # Without a message, only an apprise URL needs the child process to check it.
         if message is None and "apprise" not in address:
             return ""
         done = threading.Event()
@@ -95,6 +96,7 @@ class SendAttempt:
             self._process.kill()
 
     def _work(self, address: Address, resolved: Address, done: threading.Event) -> None:
+        """Send the message, store the result with its secrets masked, and set `done`."""
         try:
             result = self._run(resolved)
             why = result.why
@@ -108,6 +110,7 @@ class SendAttempt:
 
     def _run(self, address: Address) -> SendResult:
         # The secrets go through a pipe: a process's arguments and environment can be read.
+        """Run the child process until it ends, and return its result, or why it gave none."""
         with subprocess.Popen(
             [sys.executable, "-P", "-m", "drengine.app.notify.send"],
             stdin=subprocess.PIPE,
@@ -128,7 +131,10 @@ class SendAttempt:
 
 
 def _sender_environment(*, lab: bool) -> dict[str, str]:
-    """Return this process's variables, without those that redirect requests into a lab."""
+    """Return this process's environment; in a lab, without the proxy and certificate variables.
+
+    Those would redirect the notification into the lab.
+    """
     lab_suffixes = ("_PROXY", "_CA_BUNDLE", "SSL_CERT_FILE") if lab else ()
     return {
         name: text for name, text in os.environ.items() if not name.upper().endswith(lab_suffixes)

@@ -61,6 +61,7 @@ def _read_url(ref: str) -> str:
 
     Raises:
         InputError: the URL is malformed, has a user name, or isn't HTTPS and not on this machine.
+        DrError: the variable or file can't be read.
     """
     ref = ref.strip()
     url = strip_quotes(SecretResolver().read_untrimmed(ref).reveal() if is_reference(ref) else ref)
@@ -74,8 +75,8 @@ def _read_url(ref: str) -> str:
 
 
 def _send_request(url: str, *, direct: bool) -> str:
+    """Send the GET request, with no proxy if `direct`. Return why it failed; empty if it didn't."""
     # No handler for redirects: a redirect to a sign-in page would look like success.
-    """Send the GET request. Return why it failed; empty if it was accepted."""
     opener = urllib.request.OpenerDirector()
     opener.addheaders = [("User-Agent", "drengine")]
     try:

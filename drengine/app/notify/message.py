@@ -108,14 +108,18 @@ class News(NamedTuple):
 
 
 def news_of(store: JournalStore, view: RunView, *, has_kit: bool = False) -> News:
-    """Return what there is to report about a run now."""
+    """Return what there is to report about a run now.
+
+    For a run that is over, that is its result. Otherwise it is failed steps, requests that wait for
+    people, any other reason for a stop, and advance calls for custodians.
+    """
     if view.root.status.is_over:
         ending = ending_of(store, view)
         point = Point(f"{view.root_run}/ended", "ended", "", f"The run has ended: {ending.word}.")
         tasks = open_task_lines(view)
         heading = ["Left for people to do:"] if tasks else []
         return News(view, [point], [*ending.reasons, *heading, *tasks], ending)
-    if view.root.is_left:  # a fleet's run counts as driven between two turns of its workers
+    if view.root.is_left:  # a worker has left the run for the next one, so it counts as driven
         view = replace(view, owner="a worker")
     requests = [_request_point(wait, has_kit=has_kit) for wait in waits_of(view) if wait.is_request]
     points = [*_failed_step_points(view), *requests] or [*_other_stop_points(view)]
@@ -145,7 +149,11 @@ def _ceremony_call_points(view: RunView, *, has_kit: bool) -> Iterator[Point]:
 
 
 def _other_stop_points(view: RunView) -> Iterator[Point]:
-    """Yield a point if the run stopped for another reason, such as a missing secret."""
+    """Yield a point if the run waits or has stopped, for example for a missing secret.
+
+    There is none if the run was only interrupted, if a worker will continue it, or if a person's
+    answer is waiting to be processed.
+    """
     root = view.root
     has_stopped = root.status is RunStatus.WAITING or (
         root.status is RunStatus.STOPPED and view.stopped_why != StopReason.INTERRUPTED
@@ -159,6 +167,7 @@ def _other_stop_points(view: RunView) -> Iterator[Point]:
 
 
 def _failed_step_points(view: RunView) -> Iterator[Point]:
+    """Yield a point for each failed step that needs the operator, with a command to resolve it."""
     for state, step, error in stuck_steps(view):
         command = next(answer_commands(view, state.run, step), None)
         text = f"Failed: {view.title(state, step.id)}: {error.get('message', step.status)}"
@@ -168,6 +177,7 @@ def _failed_step_points(view: RunView) -> Iterator[Point]:
 
 
 def _request_point(wait: RunWait, *, has_kit: bool) -> Point:
+    """Return the point for a step that waits for an approval or a delivery."""
     return Point(
         f"{wait.run}/{wait.step}/{wait.request_seq}",
         "needed",
@@ -232,6 +242,7 @@ def _run_message(news: News, kind: str, points: Sequence[Point], reminder: int) 
 
 
 def _run_title(view: RunView, hsm: str, kind: str, points: Sequence[Point], reminder: int) -> str:
+    """Return a message's title: the run's class, id and HSM, and its one point or their number."""
     root = view.root
     run_class = f"LAB-{root.run_class}" if view.lab else str(root.run_class)
     hsm_suffix = f" ({hsm})" if hsm else ""
@@ -244,7 +255,11 @@ def _run_title(view: RunView, hsm: str, kind: str, points: Sequence[Point], remi
 def _commands_and_machine(
     view: RunView, kind: str, points: Sequence[Point]
 ) -> tuple[list[NextCommand], str]:
-    """Return the commands that a message suggests, and on which machine to run them."""
+    """Return the commands that a message suggests, and on which machine to run them.
+
+    If every point has a command that people run on their own machines, these are returned.
+    Otherwise the run's next commands are, except in an advance call for custodians.
+    """
     own_commands = [point.command for point in points if point.command and point.command.typed_by]
     if len(own_commands) == len(points):
         return own_commands, "your own machine"
@@ -266,9 +281,16 @@ def job_message(hsm: str, headline: str, todo: Sequence[Todo], *, lab: bool) -> 
         for finding in todo[:_MOST_ITEMS]
     ]
     lines = [title, "", *(f"- {finding['text']}\n  {finding['advice']}" for finding in shown)]
-    if more := len(todo) - len(shown):
-        lines.append(f"… and {more} more")
-    data = {"title": title, "lab": lab, "hsm": hsm, "ok": not todo, "findings": shown, "more": more}
+    if omitted_count := len(todo) - len(shown):
+        lines.append(f"… and {omitted_count} more")
+    data = {
+        "title": title,
+        "lab": lab,
+        "hsm": hsm,
+        "ok": not todo,
+        "findings": shown,
+        "more": omitted_count,
+    }
     event = _cloud_event(uuid4().hex, "check.findings" if todo else "check.test", hsm)
     return Notification((), title, "\n".join(lines) + "\n", {**event, "data": data})
 
@@ -279,6 +301,10 @@ def event_message(
     """Return the message about a failure that is in no journal.
 
     The message's id is derived from `kind` and `key`, so the same failure has the same id.
+
+    Parameters:
+        kind: the event's type, such as `check.overdue`.
+        about: the event's subject; if empty, the first part of `kind`.
     """
     kind = kind.removeprefix("drengine.")
     title = _sanitize(title, _TITLE_WIDTH)
@@ -310,6 +336,7 @@ def _point_lines(points: Sequence[Point]) -> Iterator[str]:
 
 
 def _command_line(command: NextCommand) -> str:
+    """Return a command as its reader must type it. Only the operator's has its reason appended."""
     return as_typed(command) if command.typed_by else add_prefix(str(command))
 
 

@@ -51,6 +51,12 @@ def notify_in_background(
 ) -> Iterator[Notifier | None]:
     """Notify the addresses in `file` while the block runs; without a file, the run's stored ones.
 
+    The addresses in `file` are stored with the run. The block gets None if there are no addresses
+    and no queued messages for this process to send.
+
+    Parameters:
+        ends_soon: called when the block ends; if true, unsent messages are awaited only briefly.
+
     Raises:
         InputFileError: the file is not a valid list of addresses.
     """
@@ -62,6 +68,7 @@ def notify_in_background(
         return
 
     def prepare(own_store: JournalStore) -> None:
+        """Mark the run as watched and, except in a fleet worker, retry its messages at once."""
         if addresses:
             watch(own_store, run, has_kit=has_kit)
         if not home.worker:
@@ -90,7 +97,12 @@ def notify_of_end(
 def send_in_background(
     home: Home, reporter: Reporter, own: Sequence[Address] = (), *, ends_soon: bool = False
 ) -> Iterator[None]:
-    """Send the due messages of a state directory while the block runs, and when it ends."""
+    """Send the due messages of a state directory while the block runs, and when it ends.
+
+    Parameters:
+        own: with a shared database, the only addresses to which a person's command sends.
+        ends_soon: wait only briefly for unsent messages when the block ends.
+    """
     notifier = Notifier(home.open, OutboxSender(home, reporter, own=own), reporter)
     try:
         yield
@@ -151,6 +163,7 @@ class Notifier:
 
     @contextmanager
     def _prepared_store(self) -> Iterator[JournalStore]:
+        """Open a new connection to the store, and call `prepare` unless that has succeeded."""
         with self._open_store() as store:
             if self._prepare:
                 self._prepare(store)
@@ -159,11 +172,15 @@ class Notifier:
 
     def _work(self) -> None:
         # Wait first: until the run is opened, its journal still shows the previous stop.
+        """Run the thread: send what is due after each wake-up or pause, until the notifier closes.
+
+        An error is reported once and then retried; it never reaches the command.
+        """
         pause_seconds: float | None = math.inf if self._sender.run else 0.0
         has_failed = False
         while pause_seconds is not None:
             self._changed.wait(None if pause_seconds == math.inf else pause_seconds)
-            if self._ends_at == math.inf:
+            if self._ends_at == math.inf:  # `close` hasn't been called
                 time.sleep(_BATCH_SECONDS)
             self._changed.clear()
             ends_at = self._ends_at
@@ -176,13 +193,15 @@ class Notifier:
                 if not has_failed:
                     self._warn(f"⚠ Notifications: {type(error).__name__} {error}")
                 has_failed = True
+                # `_prepare` is still set if it never succeeded, as without an outbox.
                 if self._prepare and self._try_directly():
                     pause_seconds = None if ends_at < math.inf else _DIRECT_SECONDS
 
     def _try_directly(self) -> bool:
-        """Send without the outbox, and return whether that was possible.
+        """Try the run's messages once without the outbox; return false if the run can't be read.
 
-        An upgraded database has no outbox until its owner connects.
+        True doesn't mean that they were delivered. An upgraded database has no outbox until its
+        owner connects.
         """
         with suppress(DrError), self._open_store() as store:
             if store.exists(RunId(self._sender.run)):
@@ -204,6 +223,8 @@ class Notifier:
                 callback(RunId(sender.run))
         if ends_at == math.inf:
             return min(pause_seconds, _POLL_SECONDS)
+        # The notifier is closing: wait for retries and open attempts while there is time, then
+        # stop and warn of the messages that are still due.
         sender.only_own = True
         seconds_left = ends_at - time.monotonic()
         if pause_seconds < seconds_left:

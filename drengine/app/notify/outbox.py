@@ -84,7 +84,10 @@ def queue(
 def drop_events(
     store: JournalStore, kinds: Collection[str], kept: Collection[tuple[str, str]]
 ) -> None:
-    """Remove failed events of some kinds, except those whose kind and subject are in `kept`."""
+    """Remove the queued events of some kinds whose delivery has failed.
+
+    Events that are being sent stay, and so do those whose (kind, subject) is in `kept`.
+    """
     for queued in store.outbox.entries():
         event = queued.content.get("event", {})
         kind = event.get("type", "").removeprefix("drengine.")
@@ -116,7 +119,8 @@ def send_due(
     """Send what is due, for at most 35 seconds; return how many messages were delivered.
 
     Parameters:
-        own: as for `OutboxSender`; None to send to every address in the store.
+        own: with a shared database, the only addresses to which a person's command sends; None to
+            send to every address in the store.
     """
     if home.worker:  # people's database roles may lack the permission
         store.outbox.prepare()
@@ -131,6 +135,7 @@ def send_due(
 
 
 def _read_receipts(store: JournalStore, run: RunId) -> list[JsonObject]:
+    """Return a run's receipts, which record to whom each message was or wasn't delivered."""
     return [
         store.get_document(run, name) for name in store.documents(run) if name.startswith(RECEIPTS)
     ]
@@ -146,7 +151,8 @@ class OutboxSender:
 
     Attributes:
         run: the run that this process drives, if any.
-        only_own: whether other messages are left to other processes.
+        only_own: whether only the messages of `run` are sent, and others left to other processes.
+        attempts: the deliveries in progress, by the key of their first recipient.
         changed: is set when an attempt has a result.
     """
 
@@ -172,6 +178,9 @@ class OutboxSender:
 
     def advance(self, store: JournalStore, *, may_start: bool = True) -> float:
         """Record the results of finished attempts, and start sending the messages that are due.
+
+        The messages of watched runs are first updated from their journals. With `may_start` false,
+        no new attempt begins.
 
         Returns:
             The seconds until the next retry for this process's own run; infinity if there is none.
@@ -199,9 +208,10 @@ class OutboxSender:
             may_be_outdated = message.content.get("points") and message.run in unchecked_runs
             wait_ms = max(message.due_ms, message.held_ms) - now_ms
             if message.state == "abandoned" and now_ms - message.since_ms > _KEEP_ABANDONED_MS:
+                # After a week only the key is retained, unless its run is still watched.
                 if all(message.run != mark.run for mark in watch_marks):
-                    unlisted = replace(message, state="sent", content={})
-                    store.outbox.change(message.run, (message, unlisted))
+                    emptied = replace(message, state="sent", content={})
+                    store.outbox.change(message.run, (message, emptied))
             elif message.state == "due" and wait_ms > 0:
                 if message.run == self.run and not message.is_claimed:
                     pause_seconds = min(pause_seconds, wait_ms / 1000)
@@ -212,7 +222,11 @@ class OutboxSender:
         return pause_seconds
 
     def send_directly(self, store: JournalStore) -> None:
-        """Try the own run's messages once, for a database role that can't create the outbox."""
+        """Try once to send the messages that are due for `run`, without the outbox.
+
+        This is for a database role that can't create the outbox. A delivery leaves a receipt, and a
+        failure is only reported.
+        """
         run = RunId(self.run)
         is_lab = self._home.lab is not None
         news = self._news(store, run, has_kit=False)
@@ -240,17 +254,22 @@ class OutboxSender:
     def _sync_with_journal(
         self, store: JournalStore, mark: OutboxEntry, runs_with_due_messages: set[str]
     ) -> bool:
-        """Update a watched run's messages if needed; return whether they now match its journal."""
+        """Update a watched run's messages if needed; return whether they were checked and match it.
+
+        `mark` is the outbox entry that marks the run as watched. Another process's run is checked
+        only if it has due messages, or if it has news and no process drives it.
+        """
         run = RunId(mark.run)
         record_count = sum(row.head.seq + 1 for row in store.runs(run))
         if not record_count:
             if _now_ms() - mark.since_ms > _GIVE_UP_AFTER_MS:  # the run was never created
                 store.outbox.change(run, (mark, None))
             return False
-        is_stale = record_count != mark.content.get("records") or 0 < mark.due_ms <= _now_ms()
+        # The journal has grown since the last update, or a reminder is due.
+        has_news = record_count != mark.content.get("records") or 0 < mark.due_ms <= _now_ms()
         if run != self.run and run not in runs_with_due_messages:
-            # Another run's messages are updated only if they are stale and no process drives it.
-            is_neglected = is_stale and not store.living_owner(run)
+            # A run that another process drives is left to that process.
+            is_neglected = has_news and not store.living_owner(run)
             if not is_neglected:
                 return False
         try:
@@ -275,13 +294,13 @@ class OutboxSender:
         news = self._news(store, run, has_kit=mark.content["has_kit"])
         owed = DueMessages(news, stored_addresses(store, run), receipts, now_ms)
         changes = owed.changes(queued)
-        is_open = bool(changes) or any(message.state == "due" for message in queued)
+        has_pending_messages = bool(changes) or any(message.state == "due" for message in queued)
         content = {**mark.content, "records": record_count}
         if changes:  # of two processes that queue at once, only one succeeds
             content["change"] = uuid4().hex
         # The time of a reminder is known only after the delivery, so check again until then.
-        due_ms = 1 if is_open else min(owed.reminders_ms, default=0)
-        if news.ending and not is_open:
+        due_ms = 1 if has_pending_messages else min(owed.reminders_ms, default=0)
+        if news.ending and not has_pending_messages:
             changes.append((mark, None))  # the run is over and nothing is due: stop watching it
         else:
             changes.append((mark, replace(mark, content=content, due_ms=due_ms)))
@@ -295,6 +314,7 @@ class OutboxSender:
         return store.outbox.change(run, *changes, receipts=failure_receipts)
 
     def _news(self, store: JournalStore, run: RunId, *, has_kit: bool) -> News:
+        """Return what there is to report about a run; nothing if another machine has it now."""
         if run in self._endings:  # a verdict is slow to compute, and final
             return self._endings[run]
         follower = RunFollower(store, run)
@@ -309,7 +329,8 @@ class OutboxSender:
         return self._endings.setdefault(run, news) if news.ending else news
 
     def _may_use(self, address: Address) -> bool:
-        # A retry of a mail has only some of its recipients.
+        """Return whether this process may send to an address: to any, unless `own` limits that."""
+        # Recipients aren't compared, because a retry of a mail has only some of them.
         return self._own is None or any(
             {**own, "mail": ()} == {**address, "mail": ()} for own in self._own
         )
@@ -360,6 +381,7 @@ class OutboxSender:
 def new_entry(address: Address, message: Notification, run: str, now_ms: int) -> OutboxEntry:
     """Return an outbox entry for a message and an address, which is due at once."""
     content = {**message._asdict(), "points": [*message.points], "to": address_name(address)}
+    # The same message for the same recipient has the same key, so it can't be queued twice.
     key = f"{message.event['id']}/{recipient_keys(address)[0]}"
     return OutboxEntry(key, run, "due", now_ms, content, {**address})
 
@@ -456,7 +478,10 @@ class DueMessages:
                     self.reminders_ms.append(due_ms)
 
     def changes(self, queued: Sequence[OutboxEntry]) -> list[Change]:
-        """Return the changes that remove outdated messages and add the missing ones."""
+        """Return the changes that remove outdated messages and add the missing ones.
+
+        Each is a pair (old entry, new entry), in which None means that there is no such entry.
+        """
         current = [message for message in queued if self._is_current(message)]
         outdated = {message.key: message for message in queued if message not in current}
         already_queued: set[tuple[str, str]] = set()

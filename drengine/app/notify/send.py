@@ -65,7 +65,11 @@ def main() -> int:
 
 
 def send(address: Address, message: Any) -> SendResult:
-    """Send a message to an address that has its secrets."""
+    """Send a message to an address whose secrets are resolved. An error is returned as the reason.
+
+    Only a status 410, a mail server's permanent refusal of recipients and an address that apprise
+    doesn't know are final. Any other failure can be retried.
+    """
     try:
         if "webhook" in address:
             return _post_webhook(address, message)
@@ -89,6 +93,7 @@ def _retry_after(header: str) -> int:
 
 
 def _describe_error(error: Exception) -> str:
+    """Return the reason for a failed delivery; only the error's type if its text may be secret."""
     if isinstance(error, smtplib.SMTPResponseException):
         return _smtp_response(error.smtp_code, error.smtp_error)
     if isinstance(error, urllib.error.URLError):
@@ -110,6 +115,11 @@ class _NoRedirect(urllib.request.HTTPRedirectHandler):
 
 
 def _post_webhook(address: Address, message: Any) -> SendResult:
+    """POST a message's CloudEvent, signed with each of the address's secrets.
+
+    Raises:
+        urllib.error.HTTPError: the response has an error status, or is a redirect.
+    """
     body = json.dumps(message["event"], ensure_ascii=False).encode()
     message_id = message["event"]["id"]
     timestamp = str(int(time.time()))
@@ -149,6 +159,11 @@ def signature(secret: str, message_id: str, timestamp: str, body: bytes) -> str:
 
 
 def _send_mail(address: Address, message: Any) -> SendResult:
+    """Send a message by SMTP, and return which recipients were accepted, and why others weren't.
+
+    TLS is required, except for a server on this machine. Other errors than refused recipients are
+    raised.
+    """
     mail = EmailMessage()
     mail["Subject"] = message["title"]
     mail["From"] = address["from"]
@@ -188,6 +203,7 @@ def _send_mail(address: Address, message: Any) -> SendResult:
 
 
 def _send_with_apprise(url: str, message: Any) -> SendResult:
+    """Send a message to a chat service through apprise. With None, only check the URL."""
     import apprise  # noqa: PLC0415 - an extra
 
     services = apprise.Apprise()

@@ -36,7 +36,7 @@ class ChosenInventory:
         domain: the security domain; empty if it was not recorded.
         containers: where the backups were, the newest last.
         folders: the backups that it records.
-        has_kept_values: some of its values are from an earlier inventory.
+        has_kept_values: some values could not be read, and were copied from an earlier inventory.
     """
 
     path: str
@@ -48,7 +48,7 @@ class ChosenInventory:
     has_kept_values: bool = False
 
     def read(self) -> Inventory:
-        """Return the whole document. It isn't kept, because there can be hundreds of them."""
+        """Read the whole document from its file. It isn't cached: there can be hundreds of them."""
         data = read_file(Path(self.path), "the inventory", max_bytes=MAX_INPUT_BYTES)
         return parse_inventory(data, self.path)
 
@@ -105,7 +105,8 @@ def read_back_to(
 ) -> Iterator[ChosenInventory]:
     """Yield an HSM's inventories, the newest first, up to the first from before all the times.
 
-    No older inventory fits better. For an unreadable file, `skip` is called with the reason.
+    No older inventory fits better. None among the times is ignored. For an unreadable file, `skip`
+    is called with the reason.
     """
     for path in newest_first:
         name = str(path.absolute())
@@ -144,9 +145,11 @@ def without_accepted(home: Home, inventory: Inventory) -> Inventory:
 def with_previous_inventory(
     home: Home, store: JournalStore, runbook: Runbook, inputs: JsonObject
 ) -> JsonObject:
-    """Return the inputs with the last check's inventory, unless the kit or a person gave one.
+    """Return the inputs with `previous_inventory` set to that of the last check, if it is unset.
 
-    A new inventory keeps from the previous one the values that can't be read.
+    A new inventory copies from the previous one the values that can't be read. What
+    `drengine ready --accept` has declared to be gone is removed from it first. The inputs are
+    unchanged if the runbook lacks that input, or the HSM was never checked here.
     """
     name = runbook.name_of("previous_inventory")
     hsm = inputs.get(runbook.name_of("source_hsm"))

@@ -52,29 +52,40 @@ def with_inputs_of_recovery(
     """Return the inputs, completed from the run in the input `recovery`.
 
     The given inputs take precedence, except that a given inventory only adds to the recovery's.
+    Without `recovery`, the newest one is used. For a runbook that follows no recovery, the inputs
+    are returned unchanged.
 
     Raises:
-        InputError: that run is no recovery, hasn't proved its keys, or has been superseded.
+        InputError: that run is no recovery, hasn't proved its keys, or has been superseded; or a
+            given inventory doesn't fit the recovery.
     """
-    name = runbook.name_of("recovery")
+    recovery_input = runbook.name_of("recovery")
     if not follows_recovery(runbook):
         return inputs
-    reference = str(inputs.get(name) or LATEST).strip()
+    reference = str(inputs.get(recovery_input) or LATEST).strip()
     run = _newest_recovery(store) if reference == LATEST else root_of(find_run(store, reference))
     if followed := _inputs_of(store, run).get("recovery"):  # a follow-up names its recovery
         run = RunId(str(followed))
     _check_recovery(store, run)
-    values = _inherited_inputs(store, run) | _inputs_from_earlier_recoveries(store, run)
+    from_recovery = _inherited_inputs(store, run) | _inputs_from_earlier_recoveries(store, run)
     inventory_name = runbook.name_of("inventory")
     if user_inventory := inputs.get(inventory_name):
-        inputs = {**inputs, inventory_name: _merge_inventories(store, run, values, user_inventory)}
-    inherited = {runbook.name_of(standard): value for standard, value in values.items() if value}
+        inputs = {
+            **inputs,
+            inventory_name: _merge_inventories(store, run, from_recovery, user_inventory),
+        }
+    inherited = {
+        runbook.name_of(standard): value for standard, value in from_recovery.items() if value
+    }
     inherited.pop("", None)  # the runbook doesn't declare these
-    return {**inherited, **inputs, name: run}
+    return {**inherited, **inputs, recovery_input: run}
 
 
 def inventories_of_recovery(store: JournalStore, run: RunId) -> list[str]:
-    """Return the stored inventories from which the follow-up of a recovery gets its own."""
+    """Return the paths of the stored inventories that the follow-up run of a recovery inherits.
+
+    They are the inputs of that recovery, and of earlier ones whose HSM was never protected again.
+    """
     runs = (run, *_unprotected_before(store, run))
     files = filter(None, (_inputs_of(store, recovery).get("inventory") for recovery in runs))
     digests = (file["sha256"] for file in files)
@@ -82,7 +93,7 @@ def inventories_of_recovery(store: JournalStore, run: RunId) -> list[str]:
 
 
 def _proved_recoveries(store: JournalStore) -> list[KnownRun]:
-    """Return the recoveries that have proved their keys, the newest first.
+    """Return the recoveries in which a proof of the keys or databases succeeded, the newest first.
 
     Drills and cancelled runs count, too: they may have switched consumers to their HSM.
     """
@@ -95,6 +106,7 @@ def _proved_recoveries(store: JournalStore) -> list[KnownRun]:
 
 
 def _newest_recovery(store: JournalStore) -> RunId:
+    """Return the newest recovery that has proved its keys. Raise `InputError` if there is none."""
     for recovery in _proved_recoveries(store):
         return recovery.run
     raise InputError(
@@ -104,7 +116,10 @@ def _newest_recovery(store: JournalStore) -> RunId:
 
 
 def loss_of(store: JournalStore, run: RunId) -> tuple[str, int]:
-    """Return the HSM that a recovery replaced or restored, and when it was lost."""
+    """Return the lower-case name of the HSM that a recovery lost, and the time of the loss in ms.
+
+    If the run has no incident time, the time of its creation is used.
+    """
     incident_ms = instant_ms(_inputs_of(store, run).get("incident_at"))
     return hsms_in(_inputs_of(store, run))[0], incident_ms or fold(store.read(run)).created_ms
 
@@ -118,13 +133,19 @@ def _was_protected(store: JournalStore, recovery: RunId) -> bool:
 
 
 def _unprotected_before(store: JournalStore, run: RunId) -> Iterator[RunId]:
-    """Yield the recoveries that led to a run's lost HSM, as long as none was followed up."""
-    own, *older = dropwhile(lambda recovery: recovery.run != run, _proved_recoveries(store))
-    lost_hsm = own.source
+    """Yield the chain of earlier recoveries that led to a run's lost HSM, the newest first.
+
+    The chain ends before a recovery whose HSM a follow-up run has protected again, or that is more
+    than 90 days older than `run`. `run` must be a recovery that has proved its keys.
+    """
+    this_recovery, *older = dropwhile(
+        lambda recovery: recovery.run != run, _proved_recoveries(store)
+    )
+    lost_hsm = this_recovery.source
     for earlier in older:
         if earlier.target != lost_hsm:
             continue
-        is_too_old = own.created_ms - earlier.created_ms > _LONGEST_UNPROTECTED_MS
+        is_too_old = this_recovery.created_ms - earlier.created_ms > _LONGEST_UNPROTECTED_MS
         if is_too_old or _was_protected(store, earlier.run):
             return
         lost_hsm = earlier.source
@@ -132,7 +153,11 @@ def _unprotected_before(store: JournalStore, run: RunId) -> Iterator[RunId]:
 
 
 def _inputs_from_earlier_recoveries(store: JournalStore, run: RunId) -> dict[str, Json]:
-    """Return the earlier unprotected recoveries, and an inventory that includes their losses."""
+    """Return the inputs `earlier_recoveries` and `inventory` for the follow-up run of a recovery.
+
+    The first lists the earlier recoveries whose HSM was never protected again. If there are any,
+    their inventories and the run's are merged and stored, so that it shows what each loss took.
+    """
     earlier = list(_unprotected_before(store, run))
     inventory_inputs = (
         _inputs_of(store, recovery).get("inventory") for recovery in (run, *earlier)
@@ -157,6 +182,10 @@ def _merge_inventories(
     store: JournalStore, run: RunId, values: Mapping[str, Json], file: Json
 ) -> str:
     """Store the recovery's inventory with what the user's inventory adds, and return its path.
+
+    Parameters:
+        values: the inputs that the follow-up run inherits from the recovery `run`.
+        file: the inventory that the user gave.
 
     Raises:
         InputError: the user's is of another HSM, or it is the only one and is from after the loss.
@@ -198,7 +227,9 @@ def _inputs_of(store: JournalStore, run: RunId) -> JsonObject:
 
 
 def _has_proved_keys(store: JournalStore, run: RunId) -> bool:
+    """Return whether a proof of the keys or databases has succeeded in a run or its children."""
     for state in read_run(store, run).states.values():
+        # Earlier releases record the steps' actions only in the plan, not in the first record.
         runbook = None if "actions" in state.first_record else runbook_of(store, state)
         proofs = (
             [step.id for step in runbook.steps if step.action in _PROOF_ACTIONS] if runbook else []
@@ -230,10 +261,12 @@ def _check_recovery(store: JournalStore, run: RunId) -> None:
 
 
 def refuse_if_superseded(store: JournalStore, plan: Plan) -> None:
-    """Check again, on run and resume, that the HSM of a follow-up still serves.
+    """Refuse to start or resume a follow-up run if its HSM is no longer the production HSM.
+
+    Any other plan passes, and so does a run that is over, or is being cancelled or rolled back.
 
     Raises:
-        PlanStale: a later recovery has replaced it. The run can still be cancelled or rolled back.
+        PlanStale: a later recovery has replaced the HSM of the recovery that the plan follows.
     """
     run = plan.run_id
     recovery = RunId(str(plan.root.inputs.get("recovery")))
@@ -256,7 +289,7 @@ def refuse_if_superseded(store: JournalStore, plan: Plan) -> None:
 
 
 def _later_recoveries(store: JournalStore, run: RunId) -> Iterator[RunId]:
-    """Yield the recoveries since a run that have moved away from its HSM."""
+    """Yield the later recoveries that have proved their keys and replaced a run's target HSM."""
     _, hsm = hsms_in(_inputs_of(store, run))
     for later in takewhile(lambda recovery: recovery.run != run, _proved_recoveries(store)):
         if later.replaces == hsm:
@@ -276,6 +309,8 @@ def _inherited_inputs(store: JournalStore, run: RunId) -> dict[str, Json]:
             if follow_up.status is RunStatus.FINISHED
         ]
         values["last_follow_up"] = finished[-1] if finished else None
+    # If no input names the resource group, it is taken from the HSM's resource id: that of an
+    # undeleted HSM, else the inventory's, else the one that a triage has read.
     deleted: Any = Plan.from_json(store.get_document(run, "plan")).root.discovery.get("deleted")
     hsm_id = (deleted or {}).get("hsm_id")
     inventory = inputs.get("inventory")

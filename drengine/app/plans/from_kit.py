@@ -61,7 +61,9 @@ _RECOVERY_POINTS: Final = ("backup.resolve", "hsm.standby")
 def kit_for_planning(
     home: Home, options: KitOptions | None, sign_in: SignIn, reporter: Reporter, hsm: str = ""
 ) -> Iterator[Kit | None]:
-    """Open the kit, if there is one. A joined kit is opened only if it protects `hsm`.
+    """Open the kit for reading while the block runs; yield None if there is none.
+
+    A kit that this machine has joined earlier is opened only if it protects `hsm`.
 
     Raises:
         DrError: neither the kit nor a local copy is usable; the hint says how to plan without it.
@@ -91,7 +93,8 @@ def _find_kit_for_hsm(
     """Return how to open the kit that protects an HSM; None if there is none."""
     if kit_options := find_kit(home, options, reporter, hsm):
         return kit_options
-    # The HSM may be a successor that this machine's copy of a joined kit doesn't have yet.
+    # The HSM may be a successor that this machine's copy of a joined kit doesn't have yet. So each
+    # such kit is opened, without asking for its fingerprint, before the search is repeated.
     of_unsigned_recovery = None
     for joined in candidate_kits(home, options).values():
         without_prompt = replace(joined, words="", ask_words=None)
@@ -102,13 +105,16 @@ def _find_kit_for_hsm(
 
 
 def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> PlanRequest:
-    """Return the request with what the kit knows; unchanged if it is about another HSM.
+    """Return the request with the kit's runbook, inputs and objectives.
+
+    It is unchanged if the kit doesn't protect its HSM.
 
     Parameters:
         use_shipped: don't replace a shipped runbook with the owners' own version of it.
 
     Raises:
-        DrError: the runbook or an input is invalid.
+        DrError: the runbook or an input is invalid, a follow-up run lacks its recovery, or a stored
+            SAS would be sent to a container that only an unsigned edit names.
     """
     source = request.runbook
     runbook, _ = load_runbook(source)
@@ -151,8 +157,8 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
     if runbook.name_of("container_url") not in user_inputs:
         refuse_sas_for_edited_container(kit, runbook, inputs)
     inherited = _inherited_inventories(kit, runbook, request) if is_follow_up else []
-    signed = kit_additions(kit, runbook, inputs, inherited=inherited)
-    return replace(request, runbook=source, inputs=inputs, kit=signed)
+    additions = kit_additions(kit, runbook, inputs, inherited=inherited)
+    return replace(request, runbook=source, inputs=inputs, kit=additions)
 
 
 def refuse_sas_for_edited_container(kit: Kit, runbook: Runbook, inputs: JsonObject) -> None:
@@ -184,7 +190,10 @@ def kit_for_hsm(kit: Kit | None, hsm: str) -> Kit | None:
 
 
 def is_of_estate(kit: Kit, hsm: str) -> bool:
-    """Return whether an HSM is the protected one, its standby or a successor, signed or not."""
+    """Return whether a kit covers an HSM: the configured one, its standby, or a replacement.
+
+    A replacement counts even if no operator has signed the recovery that created it.
+    """
     name = hsm.lower()
     if name in (kit.config.hsm_name.lower(), kit.config.standby.lower()):
         return True
@@ -218,9 +227,9 @@ def kit_additions(
     values = {**runbook.defaults, **inputs}
     file: Any = values.get(runbook.name_of("inventory"))
     path = file.get("path") if isinstance(file, Mapping) else file
-    used = [str(path), *inherited] if path else inherited
+    used_inventories = [str(path), *inherited] if path else inherited
     identity = str(values.get(runbook.name_of("storage_identity")) or "")
-    marks = [*edit_marks(kit), *inventory_marks(kit, used, consulted, identity)]
+    marks = [*edit_marks(kit), *inventory_marks(kit, used_inventories, consulted, identity)]
     if not follows_recovery(runbook):
         hsm = strip_quotes(str(values.get(_hsm_input(runbook)) or ""))
         marks += recovery_marks(kit, hsm, str(values.get(runbook.name_of("container_url")) or ""))
@@ -232,7 +241,11 @@ def kit_additions(
 
 
 def objectives_for(kit: Kit, runbook: Runbook) -> Objectives:
-    """Return a runbook's objectives, with the kit's where they apply."""
+    """Return a runbook's RTO and RPO, replaced by the kit's where these apply.
+
+    The kit's RTO applies to a runbook for an incident. Its RPO applies if the runbook has an RPO,
+    or recovers from an incident with a backup or a standby.
+    """
     kit_objectives = {name: parse_duration(text) for name, text in kit.config.objectives.items()}
     rto_ms = runbook.objectives.rto_ms
     rpo_ms = runbook.objectives.rpo_ms
@@ -246,7 +259,7 @@ def objectives_for(kit: Kit, runbook: Runbook) -> Objectives:
 
 
 def _follow_up_inputs(kit: Kit, runbook: Runbook, request: PlanRequest) -> dict[str, Json]:
-    """Return the kit's inventory for a follow-up that would otherwise have none."""
+    """Return the input `inventory` from the kit for a follow-up run that has none; else empty."""
     name = runbook.name_of("inventory")
     user_inputs = with_own_names(runbook, request.inputs)
     if not name or user_inputs.get(name):
@@ -259,7 +272,10 @@ def _follow_up_inputs(kit: Kit, runbook: Runbook, request: PlanRequest) -> dict[
 def _follow_up_storage(
     kit: Kit, runbook: Runbook, request: PlanRequest, hsm: str
 ) -> dict[str, Json]:
-    """Return the kit's backup container for a follow-up whose recovery, like a triage, had none."""
+    """Return the kit's backup container and its identity or SAS, as inputs of a follow-up run.
+
+    The result is empty if the user or the recovery supplies any of these. A triage supplies none.
+    """
     with kit.home.open() as store:
         inputs = _inputs_with_recovery(store, runbook, request)
     if any(inputs.get(runbook.name_of(name)) for name in ("container_url", *STORAGE_INPUTS)):
@@ -274,7 +290,7 @@ def _inputs_with_recovery(
 ) -> JsonObject:
     """Return a request's inputs, completed from the recovery that it follows."""
     user_inputs = with_own_names(runbook, request.inputs)
-    user_inputs.pop(runbook.name_of("inventory"), None)  # it may be a pipe
+    user_inputs.pop(runbook.name_of("inventory"), None)  # it may be a pipe, readable only once
     return with_inputs_of_recovery(store, runbook, user_inputs, request.find_run)
 
 
@@ -292,7 +308,7 @@ def _inherited_inventories(kit: Kit, runbook: Runbook, request: PlanRequest) -> 
 def _hsm_input(runbook: Runbook) -> str:
     """Return the input that names the existing HSM; empty if the runbook creates its own."""
     if runbook.name_of("location") and runbook.name_of("custodians"):
-        return ""  # a practice creates and purges its "source"
+        return ""  # like `mhsm-practice`, it creates and purges its own source HSM
     if runbook.name_of("source_hsm"):
         return runbook.name_of("source_hsm")
     if runbook.name_of("location"):
@@ -301,13 +317,20 @@ def _hsm_input(runbook: Runbook) -> str:
 
 
 def _hsm_of_request(kit: Kit, runbook: Runbook, request: PlanRequest) -> str:
-    """Return the name of the HSM that a request is about; empty if there is none."""
+    """Return the name of the existing HSM that a request is about; empty if there is none.
+
+    It comes from the recovery that a follow-up run follows, else from the inputs, else it is the
+    kit's production HSM.
+
+    Raises:
+        InputError: for a follow-up run, this state directory lacks a recovery that it needs.
+    """
     user_inputs = with_own_names(runbook, request.inputs)
     name = _hsm_input(runbook)
     if not name:
         return ""
     if follows_recovery(runbook):
-        user_inputs.pop(runbook.name_of("inventory"), None)  # it may be a pipe
+        user_inputs.pop(runbook.name_of("inventory"), None)  # it may be a pipe, readable only once
         inputs = _complete_follow_up_inputs(kit, runbook, replace(request, inputs=user_inputs))
         target = str(inputs.get(runbook.name_of("target_hsm")))
         return target if is_of_estate(kit, target) else str(inputs[name])
@@ -326,11 +349,12 @@ def _complete_follow_up_inputs(
         InputError: this state directory lacks the recovery, or an earlier recovery after which the
             estate wasn't protected again.
     """
-    work = OpenWork.read(kit)
+    open_work = OpenWork.read(kit)
     with kit.home.open() as store:
 
         def unprotected_elsewhere(hsm: str) -> list[str]:
-            runs = (outcome.recovery for outcome in work.unprotected_recoveries(hsm))
+            """Return other machines' recoveries that led to an HSM and still lack protection."""
+            runs = (outcome.recovery for outcome in open_work.unprotected_recoveries(hsm))
             return [run for run in runs if not store.exists(RunId(run))]
 
         try:
@@ -356,6 +380,7 @@ def kit_inputs(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> dict[
     config = config_for(kit, hsm, is_lost=bool(runbook.name_of("incident_at")))
 
     def lacks(standard_name: str) -> bool:
+        """Return whether the runbook declares an input, and no value is given for it."""
         name = runbook.name_of(standard_name)
         return bool(name) and name not in given
 
@@ -394,22 +419,32 @@ def kit_inputs(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> dict[
 
 
 def config_for(kit: Kit, hsm: str, *, is_lost: bool = False) -> Config:
-    """Return the configuration, with the container and identity that a recovery gave an HSM.
+    """Return the kit's configuration for an HSM.
+
+    If a recovery made it the production HSM, the backup container and the storage identity are
+    those that the recovery gave it.
 
     Parameters:
-        is_lost: the HSM's newest backups are needed, even if an unsigned recovery has moved them.
+        is_lost: the HSM's newest backups are needed, so this machine's unsigned recoveries count
+            even if the kit already names the HSM as the production HSM.
     """
     production = serving(kit)
     if is_lost or production.hsm.lower() != hsm.lower():
         on_this_machine = serving_here(kit)
         if on_this_machine.hsm.lower() == hsm.lower():
             production = on_this_machine
-    moved: Mapping[str, Any] = production.storage if production.hsm.lower() == hsm.lower() else {}
-    return replace(kit.config, **moved)
+    storage_overrides: Mapping[str, Any] = (
+        production.storage if production.hsm.lower() == hsm.lower() else {}
+    )
+    return replace(kit.config, **storage_overrides)
 
 
 def storage_inputs(kit: Kit, hsm: str, container_url: str) -> dict[str, Json]:
-    """Return the identity or SAS for a container. A stored SAS is never sent to another one."""
+    """Return the input `storage_identity` from the kit, or else `storage_sas`.
+
+    A stored SAS is only for the kit's own container: for another one, the result is empty. An
+    empty `container_url` means the HSM's current container.
+    """
     config = config_for(kit, hsm)
     if config.storage_identity:
         return {"storage_identity": config.storage_identity}
@@ -423,11 +458,14 @@ def storage_inputs(kit: Kit, hsm: str, container_url: str) -> dict[str, Json]:
 def _choose_kit_inventory(
     kit: Kit, runbook: Runbook, hsm: str, given: JsonObject
 ) -> ChosenInventory | None:
-    """Return the inventory that `recover` would choose for the given incident and backup."""
+    """Return the kit's inventory that fits the inputs `incident_at` and `backup`; None if none.
+
+    A runbook that undoes a restore gets none unless the time of the incident is given.
+    """
     name = runbook.name_of("incident_at")
     now = utc_text(kit.home.clock().now_ms())
-    typed = typed_inputs(runbook, {name: given[name]} if given.get(name) else {}, now=now)
-    began_ms = instant_ms(typed.get(name))
+    parsed = typed_inputs(runbook, {name: given[name]} if given.get(name) else {}, now=now)
+    began_ms = instant_ms(parsed.get(name))
     if began_ms is None and runbook.name_of("restored_by"):
         return None  # the newest one may show the result of the restore that is to be undone
     backup_ms = folder_time_ms(backup_folder(str(given.get("backup") or "")))

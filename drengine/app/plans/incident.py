@@ -40,9 +40,9 @@ def parse_incident_time(text: str, now_ms: int) -> str:
 
 
 def with_utc_date(text: str, now_ms: int) -> str:
-    """Complete a plain HH:MM to a UTC time of today, or of last evening if that is recent.
+    """Complete a plain HH:MM to a UTC time of today. Any other text is returned unchanged.
 
-    Any other text is returned unchanged.
+    If that is in the future, and yesterday's HH:MM was at most eight hours ago, that is returned.
     """
     time_of_day = _TIME_OF_DAY.fullmatch(text.strip())
     if time_of_day is None:
@@ -82,7 +82,7 @@ def check_incident(plan: Plan, now_ms: int) -> None:
 
 
 def rto_overrun_ms(plan: Plan, now_ms: int) -> int:
-    """Return how long ago the RTO of a plan passed; 0 if it has not."""
+    """Return how long ago the RTO of a plan passed; 0 if it hasn't, or none applies."""
     objectives = plan.summary.get("objectives", {})
     incident_ms = instant_ms(plan.root.inputs.get("incident_at"))
     rto_ms = objectives.get("rto_ms")

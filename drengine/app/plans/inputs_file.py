@@ -66,7 +66,16 @@ def refuse_ambiguous(
     *at: str | int,
     warn: Reporter | None = None,
 ) -> None:
-    """Refuse values that were probably meant differently; `at` is their place in the file."""
+    """Refuse inputs in a YAML file that were probably meant differently than they are read.
+
+    Parameters:
+        at: the path of keys and indexes to the inputs in `tree`; empty for the top level.
+        warn: if set, ambiguous YAML is reported to it instead of being refused.
+
+    Raises:
+        RunbookError: the YAML of a text or file input is ambiguous.
+        InputError: a duration is a number without a unit.
+    """
     depth = len(at)
     errors = {
         place[depth]: error for place, error in tree.ambiguous.items() if place[:-1][:depth] == at
@@ -98,7 +107,19 @@ def with_paths(
     *,
     for_workers: bool = False,
 ) -> dict[str, Json]:
-    """Return the inputs that `file` has, with each path resolved by `locate`."""
+    """Return the inputs with each relative path resolved against the folder of `file`.
+
+    This covers files, secrets given as `file:PATH`, and the inputs `register` and `terraform`. A
+    path that exists only in the current folder is resolved against that.
+
+    Parameters:
+        file: the file that has the inputs; None if they were typed.
+        for_workers: the inputs are for fleet workers, so a secret's path doesn't stay relative to
+            the current folder.
+
+    Raises:
+        InputError: both folders have a path, with different content.
+    """
     resolved = dict(inputs)
     for name, value in inputs.items():
         declared = runbook.inputs.get(runbook.name_of(name)) if runbook else None
@@ -126,6 +147,8 @@ def with_paths(
 def locate(text: str, file: Path | None, *, may_be_absent: bool = False) -> str:
     """Return the path that `text` means in `file`, or on the command line if that is None.
 
+    A relative path in a file is looked up in that file's folder, and then in the current folder.
+
     Parameters:
         may_be_absent: leave a path unchanged if it is in neither folder; it is read later.
 
@@ -137,26 +160,28 @@ def locate(text: str, file: Path | None, *, may_be_absent: bool = False) -> str:
         return text  # a pipe is in no folder
     beside_file = file.absolute().parent / text
     in_current = Path(text).absolute()
-    first = _path_if_exists(beside_file)
-    second = _path_if_exists(in_current)
-    if first and second and not _has_same_content(first, second):
+    found_beside = _path_if_exists(beside_file)
+    found_here = _path_if_exists(in_current)
+    if found_beside and found_here and not _has_same_content(found_beside, found_here):
         raise InputError(
-            f"'{text}' in {file} can mean {first} or {second}, and they differ",
+            f"'{text}' in {file} can mean {found_beside} or {found_here}, and they differ",
             hint="Write the absolute path of the one that you mean.",
         )
-    if first:
+    if found_beside:
         return str(beside_file)
-    if second:
+    if found_here:
         return str(in_current)
     return text if may_be_absent else str(beside_file)
 
 
 def _path_if_exists(reference: Path) -> Path | None:
+    """Return the path of a reference, without any `#NAME` suffix; None if it doesn't exist."""
     path, _ = split_reference(reference)
     return path if os.path.exists(path) else None  # noqa: PTH110 - never raises
 
 
 def _has_same_content(first: Path, second: Path) -> bool:
+    """Return whether two files, or two folders at every depth, are equal; false on a read error."""
     try:
         if first.samefile(second):
             return True

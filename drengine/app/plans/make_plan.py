@@ -128,6 +128,7 @@ class Planned:
         return tuple(by_rule.values())
 
     def _findings(self, *, holds: bool) -> dict[str, Findings]:
+        """Return by step the warnings if `holds`, else the blocking findings; never reminders."""
         by_step = {}
         for step, findings in self.findings.items():
             selected = tuple(
@@ -172,7 +173,14 @@ async def _discover_and_check(
     sign_in: SignIn,
     reporter: Reporter,
 ) -> Planned:
-    """Sign in, plan the runbook, and evaluate the guards and permissions of its steps."""
+    """Sign in, plan the runbook, and evaluate the guards and permissions of its steps.
+
+    A guard that fails becomes a finding of the result. Findings about the whole run are listed
+    under the first step that changes something.
+
+    Raises:
+        DrError: an input is invalid, the incident is in the future, or Azure can't be read.
+    """
     clock = home.clock()
     async with (
         signed_in(
@@ -261,8 +269,8 @@ def with_recorded_retention(
 ) -> JsonObject:
     """Return the inputs with the inventory's soft-delete retention, unless one is given.
 
-    It is added only if the runbook shows it to an approver. The retention can't be changed later,
-    and Terraform replaces an imported HSM if it differs.
+    It is added only if a gate shows it to an approver, by the rule `like-source`. The retention
+    can't be changed later, and Terraform replaces an imported HSM if it differs.
     """
     name = runbook.name_of("soft_delete_days")
     if not name or name in inputs or name in runbook.defaults:
@@ -304,7 +312,10 @@ def with_domain_reference(runbook: Runbook, inputs: Mapping[str, Json]) -> Mappi
 
 @contextmanager
 def _hinting_at_storage_inputs(runbook: Runbook, inputs: JsonObject) -> Iterator[None]:
-    """Add to an input error how to find the two storage inputs, which users often don't have."""
+    """Extend an `InputError` from the block with how to set `storage_identity` or `storage_sas`.
+
+    This applies only if the runbook takes both, neither is given, and no recovery supplies them.
+    """
     try:
         yield
     except InputError as error:
@@ -316,6 +327,11 @@ def _hinting_at_storage_inputs(runbook: Runbook, inputs: JsonObject) -> Iterator
 
 
 def _summarize_request(request: PlanRequest, home: Home) -> RequestSummary:
+    """Return what a plan's summary records of its request, such as the kit and who planned it.
+
+    Raises:
+        InputError: a free text is longer than a line, or has an invisible character.
+    """
     summary = cast("RequestSummary", check_about(request.about))  # keyed by the options of `plan`
     if request.kit:
         summary[KIT] = request.kit.signed.to_json()
@@ -346,7 +362,7 @@ def check_about(about: Mapping[str, str]) -> dict[str, str]:
 
 
 def _first_change(runbook: Runbook) -> str:
-    """Return the first step that always sends a change; the first step if there is none."""
+    """Return the id of the first unconditional step that sends a change, else the first step's."""
     for step in runbook.steps:
         action = REGISTRY.actions.get(step.action)
         if action and action.spec.repeat is not Repeat.READ and step.when is None:

@@ -1,6 +1,7 @@
 """Find what the owners haven't signed in and around a plan: edits, files, settings, recoveries.
 
-Marks are stored in the plan for its approvers. Warnings are for the person who plans.
+A mark names one such value, and is stored in the plan for its approvers. Warnings are for the
+person who plans.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ def inventory_marks(
 
 
 def _read_inventory(path: str) -> tuple[Inventory, str]:
-    """Return an inventory and its digest; both are empty if the file can't be read here."""
+    """Return an inventory and its SHA-256; both are empty for a pipe or an unusable file."""
     try:
         file = Path(path).expanduser()
         if not file.is_file():  # a pipe can be read only once, and the plan needs it
@@ -111,7 +112,11 @@ def _read_inventory(path: str) -> tuple[Inventory, str]:
 
 
 def _place_marks(kit: Kit, inventory: Inventory, identity: str) -> Iterator[Mark]:
-    """Yield a mark for a subscription, resource group, identity or region that isn't signed."""
+    """Yield a mark for each part of the HSM's place in an inventory that no owner has signed.
+
+    That is its subscription, resource group and regions. The plan's storage `identity` is marked if
+    the inventory records it and the kit doesn't.
+    """
     hsm = inventory["hsm"]
     content = kit.content
     for name, part in _PLACE.items():
@@ -130,6 +135,10 @@ def _place_marks(kit: Kit, inventory: Inventory, identity: str) -> Iterator[Mark
 
 
 def _firewall_marks(kit: Kit, inventory: Inventory) -> Iterator[Mark]:
+    """Yield a mark for each firewall setting in an inventory that no owner has signed.
+
+    An older kit records no such settings. One mark then says that they weren't compared.
+    """
     if has_signed_settings(kit.content.known):
         yield from _new_settings(kit, firewall_in(inventory))
     else:
@@ -137,6 +146,7 @@ def _firewall_marks(kit: Kit, inventory: Inventory) -> Iterator[Mark]:
 
 
 def _new_settings(kit: Kit, settings: Sequence[Setting]) -> Iterator[Mark]:
+    """Yield a mark for each setting that isn't among those that the kit's owners have signed."""
     signed = set(kit.content.known)
     for setting in settings:
         if setting.known_as not in signed:
@@ -144,12 +154,15 @@ def _new_settings(kit: Kit, settings: Sequence[Setting]) -> Iterator[Mark]:
 
 
 def _role_marks(kit: Kit, inventory: Inventory) -> Iterator[Mark]:
-    """Yield a mark for each role assignment in an inventory that no owner has signed."""
+    """Yield a mark for each role assignment in an inventory that no owner has signed.
+
+    After the first 40, one more mark gives the number of the others.
+    """
     signed = set(kit.content.known)
     assignments = role_assignments_in(inventory)
     if has_signed_settings(signed):
         unsigned = [assignment for assignment in assignments if assignment.known_as not in signed]
-    else:  # such a kit knows the principals, but not their roles
+    else:  # an older kit records the principals, but not their roles
         signed |= {principal.lower() for principal in kit.content.config.consumers.values()}
         unsigned = [
             assignment for assignment in assignments if assignment.principal.lower() not in signed
@@ -174,25 +187,30 @@ def _why_not_compared(kit: Kit) -> str:
 def unsigned_recovery_warnings(kit: Kit, hsm: str) -> Iterator[str]:
     """Yield a warning for each unsigned recovery that may be open, or may concern an HSM.
 
-    A recovery concerns the HSM if it may have replaced or created it.
+    Such a recovery was run without an operator's key, or the kit lacks its signed result. It
+    concerns the HSM if it may have replaced or created it.
     """
-    newer = newer_hsms(kit, hsm)
+    possible_replacements = newer_hsms(kit, hsm)
     for run, succession in own_successions(kit).items():
-        if succession.target in newer:
+        if succession.target in possible_replacements:
             advice = _advise_newer_hsm(succession.target)
             yield f"The run {run} has put {succession.target} into service. {advice}"
-    reported = {call.run for call in reported_calls(kit)}
+    recent_unaccepted = {call.run for call in reported_calls(kit)}
+    # Each `call` is a request for people that a run on another machine has put into the kit.
     for call in recoveries_elsewhere(kit):
         target = call.unverified.target if call.unverified else ""
         text = f"{describe_unsigned(call)}. Talk to them before you start another recovery"
-        # Neither time nor an acceptance makes the old backup the right one.
-        if call.stage == UnverifiedStage.RECOVERED and target in newer:
+        # A finished recovery is reported even if it is old or an operator has accepted it: the
+        # backups of the HSM that it replaced stay outdated.
+        if call.stage == UnverifiedStage.RECOVERED and target in possible_replacements:
             yield f"{text}. {_advise_newer_hsm(target)}"
         elif call.stage == UnverifiedStage.RECOVERED and target == hsm.lower():
             export = command("drengine journal export {} --out FILE", call.run)
             yield f"{text}. Only its journal has the newest inventory; they send it with: {export}"
-        elif call.run in reported:
-            yield f"{text}. {_advise_newer_hsm(target)}" if target in newer else text
+        elif call.run in recent_unaccepted:
+            yield (
+                f"{text}. {_advise_newer_hsm(target)}" if target in possible_replacements else text
+            )
 
 
 def _advise_newer_hsm(hsm: str) -> str:

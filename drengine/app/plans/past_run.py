@@ -46,14 +46,18 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
 def _find_incident_time(records: Sequence[Record], plan: Plan) -> str:
     """Return the time of the incident that a person has named last; empty if no one has."""
     planned = plan.root.inputs.get("incident_at")
-    # If no one names a time, the input is that of the plan.
+    # If no one named a time, the input defaults to the plan's creation, which doesn't count.
     times = [planned] if instant_ms(planned) != instant_ms(plan.created_at) else []
     times += [record.body.get("incident_at") for record in records if record.type is R.NOTE]
     return next((str(time) for time in reversed(times) if time), "")
 
 
 def past_lineage(store: JournalStore, hsm: str) -> Lineage:
-    """Return the predecessors and restore points of an HSM, from the journals in a store."""
+    """Return the predecessors and restore points of an HSM, from the journals in a store.
+
+    Predecessors are the HSMs that it has replaced. A restore point is the backup that Azure
+    requires before a restore. Damaged journals are skipped.
+    """
     by_target: dict[str, list[RunId]] = {}
     for run, inputs in _runs_with_inputs(store):
         by_target.setdefault(str(inputs.get("target_hsm")).lower(), []).append(run)
@@ -69,7 +73,11 @@ def past_lineage(store: JournalStore, hsm: str) -> Lineage:
 
 
 def _runs_with_inputs(store: JournalStore) -> Iterator[tuple[RunId, Mapping[str, Any]]]:
-    """Yield the runs that can restore or take over: a run for one group or consumer can't."""
+    """Yield each run that may have restored or taken over an HSM, with its inputs.
+
+    Left out are root runs without a `target_hsm`, runs for a single failover group or consumer, and
+    runs that can't be read.
+    """
     with_target = set(store.runs_beginning_with(b'"target_hsm":'))
     for row in store.runs():
         if row.run == root_of(row.run) and row.run not in with_target:
@@ -81,6 +89,7 @@ def _runs_with_inputs(store: JournalStore) -> Iterator[tuple[RunId, Mapping[str,
 
 
 def _lineage_of(store: JournalStore, run: RunId) -> Lineage:
+    """Return the predecessors and restore points that a run shows; none without its runbook."""
     records = list(store.read(run))
     state = fold(records)
     runbook = runbook_of(store, state)

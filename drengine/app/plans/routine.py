@@ -67,6 +67,10 @@ def _first_other_change(runbook: Runbook, load: Callable[[str], Runbook]) -> Ste
 
 
 def _exceeds_routine(step: Step) -> bool:
+    """Return whether a step changes something that a daily check or a standby refresh may not.
+
+    A command or a plugin's action counts only if the step is declared as irreversible.
+    """
     if not step.action or step.action in _ROUTINE_CHANGES:
         return False
     if step.action in ("command", "command.checked", *CATALOGUE.others):

@@ -59,6 +59,9 @@ class BackupChoice:
 def may_be_incomplete(backup: Backup, began_ms: int | None, inventories_ms: Sequence[int]) -> bool:
     """Return whether the loss may have interrupted a backup. Azure does not mark finished ones.
 
+    That is assumed if the backup ended at most five minutes before the loss, and no inventory was
+    taken in between.
+
     Parameters:
         began_ms: when the loss began; None if unknown.
         inventories_ms: when inventories were taken. Operators take one after each backup.
@@ -72,6 +75,9 @@ def may_be_incomplete(backup: Backup, began_ms: int | None, inventories_ms: Sequ
 
 def choose_backup(backups: Sequence[Backup], began_ms: int | None) -> BackupChoice:
     """Choose the newest backup that was finished before the loss began, and isn't truncated.
+
+    Only the four newest from before the loss are considered. One counts as truncated if it is empty
+    or less than half the size of the largest of them.
 
     Parameters:
         backups: the newest first.

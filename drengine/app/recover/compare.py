@@ -68,7 +68,7 @@ class AssessedLoss:
 
     Attributes:
         inventory: the HSM's newest inventory; empty if there is none.
-        written_off: the names of the instances that are lost, too.
+        written_off: the names of the managed instances that the user has confirmed as lost, too.
     """
 
     azure: AzureState
@@ -89,27 +89,36 @@ class AssessedLoss:
 
     @property
     def stranded(self) -> list[Stranded]:
-        """The consumers on each lost predecessor, except one whose name the new HSM will have."""
+        """The resources that still use the keys of an earlier, lost HSM, grouped by that HSM.
+
+        An HSM whose name the new HSM will have is left out, because its address will work again.
+        """
         target = self.proposal.text("target_hsm").lower()
         return [stranded for stranded in self.azure.stranded if stranded.hsm != target]
 
     def at_risk(self, option: RecoveryOption) -> ConsumersAtRisk:
-        """Return the consumers that a recovery option leaves, or may leave, without a key."""
-        recorded = self.inventory.get("hsm") or {}
-        regions = regions_of(option, self.proposal.lost, recorded, self.proposal.text("location"))
+        """Return the consumers that a recovery option leaves, or may leave, without a key.
+
+        These include the resources that still use a lost predecessor of the HSM, and the managed
+        instances that are stopped.
+        """
+        recorded_hsm = self.inventory.get("hsm") or {}
+        regions = regions_of(
+            option, self.proposal.lost, recorded_hsm, self.proposal.text("location")
+        )
         if self.proposal.lost.local_instances and not self.written_off:
             regions = replace(regions, lost="")  # the user says that only the HSM is lost
         lost = NamedHsm(self.proposal.lost.name, self.azure.where.hsm_suffix)
         applications = self.azure.users.applications
         at_risk = consumers_at_risk(option, lost, regions, self.consumers, applications)
-        left_earlier = [label for stranded in self.stranded for label in stranded.labels]
+        on_lost_predecessors = [label for stranded in self.stranded for label in stranded.labels]
         stopped = [stopped.instance for stopped in self.azure.users.protected_by_hsm().stopped]
         stopped += [instance for stranded in self.stranded for instance in stranded.stopped]
         # One in a lost region is counted as lost, and starting it wouldn't help.
         stopped = [instance for instance in stopped if not is_among(instance.id, self.written_off)]
         return replace(
             at_risk,
-            certain=[*at_risk.certain, *left_earlier],
+            certain=[*at_risk.certain, *on_lost_predecessors],
             stopped=sorted(instance.name for instance in stopped),
         )
 
@@ -121,7 +130,8 @@ class UserSearch:
     Attributes:
         found: how many resources were found.
         instances: how many of these are SQL managed instances.
-        gaps: the unchecked scopes, in which there may be more.
+        subscriptions: how many subscriptions were searched.
+        gaps: the unchecked scopes, in which there may be more resources.
     """
 
     found: int
@@ -137,7 +147,8 @@ class OptionComparison:
 
     Attributes:
         is_quick: only the subscriptions in an inventory were searched for consumers.
-        failovers: what must still be done after a takeover, one sentence for each region.
+        failovers: for each lost region, a sentence on which failover groups must fail over after a
+            takeover by the standby.
     """
 
     options: Sequence[RecoveryOption]
@@ -164,10 +175,11 @@ class OptionOutcome:
 
     Attributes:
         key_back_after_ms: the estimated time until databases have their key again.
-        heals: whether that is within the auto-heal window: `yes`, `perhaps` or `no`.
-        protectors_missing: how many instances don't get their key.
+        heals: whether that is within the auto-heal window, in which SQL brings inaccessible
+            databases online by itself: `yes`, `perhaps` or `no`.
+        protectors_missing: how many managed instances don't get their TDE protector back.
         at_risk: the consumers that don't, or may not, get their key.
-        failovers: as in `OptionComparison`.
+        failovers: if the option uses the standby, sentences on the failovers that must follow it.
         shortest_ms, longest_ms: the range of the time, by durations that were recorded in Azure.
     """
 
@@ -193,7 +205,8 @@ class _StandbyReading(NamedTuple):
         coverage: the keys in use that the standby lacks, or may lack.
         consumers: the resources that already use the standby's keys. They are searched for only if
             a backup might be restored into it.
-        failovers: as in `OptionComparison`.
+        failovers: sentences on the failover groups that must fail over after a takeover.
+        is_reachable: whether the standby responds to this machine.
     """
 
     coverage: KeyCoverage
@@ -220,7 +233,10 @@ def with_inherited_standby(reader: AzureReader, loss: AssessedLoss) -> LostHsm:
 
 
 async def _has_every_key(loss: AssessedLoss, standby: HsmResource, session: SignedIn) -> bool:
-    """Return whether each key version in use was read from the standby."""
+    """Return whether the standby has a usable copy of every key version in use.
+
+    The result is also false if no key is in use, a version in use is unknown, or a read fails.
+    """
     keys = keys_in_use(loss.azure.users, loss.inventory, loss.written_off)
     if not keys or not all(key.version for key in keys):
         return False
@@ -250,49 +266,56 @@ def compare_options(
     history = KeyHistory.of(loss.inventory)
     possible = [option for option in options if not option.why_not]
 
-    standby = _StandbyReading(KeyCoverage(unconfirmed=tuple(keys)), failovers=[])
+    standby_reading = _StandbyReading(KeyCoverage(unconfirmed=tuple(keys)), failovers=[])
     standby_hsm = lost.standby
     if standby_hsm is not None and any(option.runbook == TAKE_OVER for option in possible):
-        standby = reader.read(
+        standby_reading = reader.read(
             lost.name,
             lambda session: _read_standby(session, loss, standby_hsm, keys, history, named_runbook),
         )
 
-    wanted = named_runbook or _fitting_options(possible, proposal)[0].runbook
-    needs_fallback = not standby.is_reachable and not named_runbook and wanted not in KEEPING_HSM
+    wanted_runbook = named_runbook or _fitting_options(possible, proposal)[0].runbook
+    needs_fallback = (
+        not standby_reading.is_reachable and not named_runbook and wanted_runbook not in KEEPING_HSM
+    )
     backup = None
-    if needs_fallback or _needs_backup(loss, possible, wanted, standby.coverage):
+    if needs_fallback or _needs_backup(loss, possible, wanted_runbook, standby_reading.coverage):
         read_restore = reader.restore_options(loss.azure, proposal, loss.documents, cache)
         backup = backup_to_restore(proposal, loss.documents, read_restore)
 
     compared = with_coverage(
         options,
         lost,
-        standby.coverage,
+        standby_reading.coverage,
         backup,
         backup_coverage(keys, backup, history),
-        standby_users=standby.consumers,
-        wants_catch_up=wanted == CATCH_UP,
+        standby_users=standby_reading.consumers,
+        wants_catch_up=wanted_runbook == CATCH_UP,
     )
     # A takeover that has begun stays first: a second new HSM would split the consumers.
-    if not standby.is_reachable and not lost.is_taken_over:
+    if not standby_reading.is_reachable and not lost.is_taken_over:
         compared = with_unreachable_standby(compared)
     return OptionComparison(
-        compared, loss.azure.users, keys, bool(loss.inventory), standby.failovers
+        compared, loss.azure.users, keys, bool(loss.inventory), standby_reading.failovers
     )
 
 
 def _needs_backup(
     loss: AssessedLoss, possible: Sequence[RecoveryOption], wanted: str, on_standby: KeyCoverage
 ) -> bool:
-    """Return whether the wanted runbook needs a backup, or an option with one may be better."""
+    """Return whether the wanted runbook needs a backup, or an option with one may be better.
+
+    Parameters:
+        wanted: the runbook that the user named, or else that of the quickest fitting option.
+        on_standby: the keys in use that the standby lacks.
+    """
     if wanted in KEEPING_HSM or all(option.keeps_hsm for option in possible):
         return False
     if wanted != TAKE_OVER:
         return True
     if on_standby.missing or loss.proposal.lost.has_inherited_standby:
         return True  # a backup may be newer than the standby
-    # The takeover needs no backup, but another option may strand fewer consumers.
+    # The takeover needs no backup, but another option may leave fewer consumers without a key.
     stranded_counts = {option: len(loss.at_risk(option).stranded) for option in possible}
     by_takeover = [stranded_counts[option] for option in possible if option.uses_standby]
     stranded_by_takeover = max(by_takeover, default=0)
@@ -319,12 +342,17 @@ async def _read_standby(
     history: KeyHistory,
     named_runbook: str,
 ) -> _StandbyReading:
-    """Compare a standby with the keys in use. A read that fails adds a warning to the proposal."""
+    """Read which keys in use a standby lacks, and whether it responds to this machine.
+
+    If a backup might be restored into it, its own consumers are searched for. If instances are
+    lost, the failover groups that must fail over afterwards are read. A failed read of key
+    versions or groups adds a warning to the proposal.
+    """
     cloud = session.cloud
     lost = loss.proposal.lost
-    unread: list[str] = []
+    read_errors: list[str] = []
     versions, has_responded = await gather(
-        read_versions(cloud, standby, {used.key for used in keys} - {""}, unread),
+        read_versions(cloud, standby, {used.key for used in keys} - {""}, read_errors),
         can_reach(cloud, standby),
     )
     coverage = refine_by_age(
@@ -344,10 +372,10 @@ async def _read_standby(
     failovers = []
     if loss.written_off:
         instances = [with_keys.instance for with_keys in loss.azure.users.instances]
-        groups = await read_orphaned_groups(cloud, instances, loss.written_off, unread)
+        groups = await read_orphaned_groups(cloud, instances, loss.written_off, read_errors)
         region = lost.live.location if lost.live else ""
         failovers = failovers_after(groups, region, standby, loss.run_class)
-    loss.proposal.note_unread(unread)
+    loss.proposal.note_unread(read_errors)
     return _StandbyReading(coverage, consumers, failovers, has_responded or bool(versions))
 
 
@@ -357,7 +385,7 @@ def failovers_after(
     """Return a sentence for each lost region whose groups must fail over after a takeover.
 
     Parameters:
-        groups: the failover groups whose primary is written off; None if they could not be read.
+        groups: the failover groups whose primary instance is lost; None if they could not be read.
         region: the region of the lost HSM, for a group that doesn't say where its primary is.
     """
     names_by_region: dict[str, list[str]] = {}
@@ -394,29 +422,34 @@ def find_conditions(
     Azure policies are read only if a rebuild is possible.
     """
     may_rebuild = any(option.rebuilds and not option.why_not for option in options)
-    inputs = loss.proposal.given
+    user_inputs = loss.proposal.given
     live = loss.proposal.lost.live
     hsm = loss.inventory.get("hsm") or (hsm_entry(live) if live else {})
     endpoint_count = len(loss.inventory.get("endpoints") or hsm.get("private_endpoints") or ())
     stays_private = is_private_hsm(hsm) and not _equals_boolean(
-        inputs.get("allow_all_networks"), "true"
+        user_inputs.get("allow_all_networks"), "true"
     )
-    is_private = stays_private or _equals_boolean(inputs.get("public_access"), "false")
+    is_private = stays_private or _equals_boolean(user_inputs.get("public_access"), "false")
     return Conditions(
         run_class=loss.run_class,
         requires_protection=may_rebuild and _requires_protection(reader, loss),
         endpoints=endpoint_count,
-        needs_endpoint=endpoint_count > 0 and is_private and not inputs.get("operator_addresses"),
+        needs_endpoint=endpoint_count > 0
+        and is_private
+        and not user_inputs.get("operator_addresses"),
     )
 
 
 def _equals_boolean(value: object, word: str) -> bool:
-    """Compare a boolean input, which is still text if it comes from the command line."""
+    """Return whether an input is `word`, "true" or "false". A typed input is still text."""
     return str(value).lower() == word
 
 
 def _requires_protection(reader: AzureReader, loss: AssessedLoss) -> bool:
-    """Return whether a policy requires purge protection where the new HSM is likely to be."""
+    """Return whether a policy requires purge protection where the new HSM is likely to be.
+
+    The result is also false if that place isn't known, or the policies can't be read.
+    """
     proposal = loss.proposal
     lost = proposal.lost
     hsm = loss.inventory.get("hsm") or {}
@@ -483,10 +516,12 @@ def predict_outcomes(
 
 
 def rank_options(outcomes: Sequence[OptionOutcome]) -> list[OptionOutcome]:
-    """Return the possible options, the best first: by the consumers they strand, then by time.
+    """Return the possible options, the best first.
 
-    A consumer that might refuse a new address only decides between the old name and a new name.
-    It is no reason to take a slower runbook.
+    An option whose backup wasn't found, or whose standby is unreachable, comes last. The others are
+    ordered by how many consumers they leave without a key, then by time. A consumer that might
+    refuse a new address only decides between the old name and a new name: it is no reason for a
+    slower runbook.
     """
     possible = [outcome for outcome in outcomes if not outcome.option.why_not]
 
@@ -540,8 +575,9 @@ def propose_option(
 ) -> RecoveryOption:
     """Return the option to plan if the user has named none.
 
-    Scripts answer gates by name, and may rely on the name of the new HSM. So they get the old name
-    or a predecessor's standby only if that strands fewer consumers than the usual option.
+    A person gets the best option. Scripts answer gates by name, and may rely on the name of the new
+    HSM. So they get the old name or a predecessor's standby only if that leaves fewer consumers
+    without a key than the usual option.
 
     Parameters:
         is_attended: a person sees the options before anything is started.

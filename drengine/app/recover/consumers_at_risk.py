@@ -34,7 +34,7 @@ class Regions:
         return bool(self.first) and is_left_behind(consumer, [self.first, self.later])
 
     def delays(self, consumer: Consumer) -> bool:
-        """Return whether a consumer must wait for the second region."""
+        """Return whether a consumer needs its key in a region other than the HSM's first one."""
         return bool(self.first) and is_left_behind(consumer, [self.first])
 
 
@@ -71,6 +71,8 @@ class ConsumersAtRisk:
 def regions_of(option: RecoveryOption, lost: LostHsm, recorded: HsmEntry, location: str) -> Regions:
     """Return the regions that the HSM will have after a recovery option.
 
+    It gets a second region only if the lost HSM had one.
+
     Parameters:
         recorded: the lost HSM, as its inventory has it.
         location: the region that the user has named for a new HSM, if any.
@@ -80,15 +82,18 @@ def regions_of(option: RecoveryOption, lost: LostHsm, recorded: HsmEntry, locati
         first = region_key(lost.standby.location)
     elif location:
         first = region_key(location)
+    # An HSM that Azure still lists is lost with its region, so a new one goes elsewhere.
     elif lost.live:
         first = lost.next_region
     else:
         first = primary
-    extended = [region_key(str(region)) for region in recorded.get("regions") or ()]
+    extra_regions = [region_key(str(region)) for region in recorded.get("regions") or ()]
     lost_region = region_key(lost.live.location) if lost.live else ""
-    if not extended:
+    if not extra_regions:
         return Regions(first, lost=lost_region)
-    remaining = (region for region in (*extended, primary) if region not in (first, lost_region))
+    remaining = (
+        region for region in (*extra_regions, primary) if region not in (first, lost_region)
+    )
     return Regions(first, later=next(remaining, ""), lost=lost_region)
 
 
@@ -116,6 +121,7 @@ def consumers_at_risk(
     homes = KeyHomes(production, (lost,))
 
     def has_key(consumer: Consumer, *, is_switched: bool) -> bool:
+        """Return whether a consumer would have its key, with the new address or its old one."""
         uri = key_on(consumer.key_uri, production.host) if is_switched else consumer.key_uri
         problem = "is not in its region" if regions.excludes(consumer) else ""
         # A backup and a standby have the role assignments, too.
@@ -133,6 +139,8 @@ def consumers_at_risk(
         if regions.lost and consumer.location == regions.lost:
             certain.append(label)  # no request reaches it
             continue
+        # At best Azure accepts every switch that isn't known to fail; at worst only those that
+        # are known to work.
         has_key_at_best = has_key(consumer, is_switched=kind.switch is not Switch.NO)
         has_key_at_worst = has_key(consumer, is_switched=kind.switch is Switch.YES)
         if not has_key_at_best:
@@ -144,5 +152,6 @@ def consumers_at_risk(
         if has_key_at_best and regions.delays(consumer):
             delayed.append(label)
     if not option.keeps_name:
+        # The key URIs in applications can't be checked, and a new name changes the address.
         unconfirmed += applications
     return ConsumersAtRisk(certain, probable, unconfirmed, delayed)

@@ -48,9 +48,10 @@ class KeyInUse:
 def _instances_with_protector(
     users: KeyUsers, inventory: Inventory, written_off: Sequence[str] = ()
 ) -> Iterator[tuple[Instance, str]]:
-    """Yield each instance with the URI of its protector.
+    """Yield each managed instance, running or stopped, with the URI of its TDE protector.
 
-    For an instance that could not be read, or was skipped, the inventory's record is used.
+    For an instance that could not be read, or that is in `written_off` (confirmed as lost), the
+    inventory's record is used.
     """
     for with_keys in users.instances:
         yield with_keys.instance, with_keys.protector.uri
@@ -75,7 +76,14 @@ def instances_by_hsm(
 def keys_in_use(
     users: KeyUsers, inventory: Inventory, written_off: Sequence[str] = ()
 ) -> list[KeyInUse]:
-    """Return the HSM's key versions that resources are encrypted under, not those only linked."""
+    """Return the HSM's key version that each instance and other consumer is encrypted under.
+
+    A key that is linked to an instance, but isn't its TDE protector, doesn't count.
+
+    Parameters:
+        inventory: supplies the protectors of instances that could not be read.
+        written_off: instances to leave out, because the user has confirmed them as lost.
+    """
     protector_keys = [
         KeyInUse.of(f"SQL managed instance {instance.name}", uri, is_protector=True)
         for instance, uri in _instances_with_protector(users, inventory)
@@ -92,7 +100,11 @@ def keys_in_use(
 
 
 def with_recorded_roles(users: KeyUsers, inventory: Inventory, operator: str) -> KeyUsers:
-    """Add the lost HSM's role assignments: they reveal consumers in unreadable subscriptions."""
+    """Return the search result with the role assignments that the lost HSM's inventory records.
+
+    They reveal consumers in subscriptions that can't be read. `operator` is the signed-in
+    principal.
+    """
     roles = (
         RoleAssignment("", assignment["scope"], assignment["role"], assignment["principal"])
         for assignment in inventory.get("roles") or ()
@@ -148,12 +160,17 @@ class KeyHistory:
         return KeyHistory(instant_ms(inventory.get("taken_at")) or 0, created)
 
     def is_in_backup(self, used: KeyInUse, began_ms: int, ended_ms: int) -> bool | None:
-        """Return whether a backup written in that period has a key version; None if unknown."""
+        """Return whether a backup written in that period has a key version; None if unknown.
+
+        Only the version's creation time decides. If it isn't known which version is used, all
+        versions of the key must give the same result.
+        """
         versions = self.created_ms.get(used.key, {})
         times_ms = [
             created_ms for version, created_ms in versions.items() if used.version in ("", version)
         ]
-        if not times_ms:  # the version was created after the inventory
+        # The inventory lacks the version, so the version is newer than the inventory.
+        if not times_ms:
             return False if self.taken_ms >= began_ms else None
         known_times_ms = [created_ms for created_ms in times_ms if created_ms is not None]
         if len(known_times_ms) < len(times_ms):
@@ -197,6 +214,7 @@ def refine_by_age(
     """Count an unconfirmed key as missing if it was created after the standby's last refresh."""
     if refreshed_ms is None:
         return coverage
+    # The standby has the keys of the backup that was last restored into it.
     backup = Backup("", refreshed_ms, 0, 0)
     newer = backup_coverage(coverage.unconfirmed, backup, history).missing
     unconfirmed = tuple(key for key in coverage.unconfirmed if key not in newer)
@@ -221,6 +239,10 @@ def refine_by_standby(
 
     The standby was restored from a backup. Later backups have all its keys, and earlier backups
     have no key that it lacks.
+
+    Parameters:
+        backup_ms: when the backup in question began.
+        refreshed_ms: the time of the backup that the standby was restored from.
     """
     missing = []
     if backup_ms <= refreshed_ms:

@@ -86,8 +86,9 @@ class RecoveryDocuments:
         unusable: damaged inventories and security domains, each with the reason.
         archives: archive files, which are not searched.
         lineage: the HSM's predecessors and restore points, from all inventories and earlier runs.
-        reported: container and folder of each backup that a recovery took, and when it had ended.
-        unsigned: the inventories of earlier runs that were set aside, because there is a kit.
+        reported: the backups that recoveries took, each as (container URL, folder, end time in ms).
+        unsigned: the inventories of earlier runs that aren't used, because the kit's signed ones
+            take precedence.
         in_kit: yields the kit's inventories, the newest first.
     """
 
@@ -107,6 +108,7 @@ class RecoveryDocuments:
 
     def recorded_backups(self, container_url: str) -> list[Backup]:
         """Return the backups that inventories and runs record in a container, the newest first."""
+        # Each record is (container URL, folder, a time by which the backup had ended).
         records = []
         for inventory in self.inventories:
             if inventory.containers:
@@ -123,14 +125,17 @@ class RecoveryDocuments:
         ]
 
     def cancelled_inputs(self, run: str) -> Mapping[str, Any]:
-        """Return the inputs of a cancelled recovery, whose HSM can be reused; else empty."""
+        """Return the inputs of `run` if it is a cancelled recovery of this HSM; else empty."""
         cancelled = {
             attempt.run: attempt.inputs for attempt in self.attempts if attempt.is_cancelled
         }
         return cancelled.get(RunId(run), {})
 
     def add_from_kit(self, *times_ms: int | None) -> None:
-        """Add the kit's inventories, back to the first that was taken before all these times."""
+        """Add the kit's inventories, from the newest back to the first from before all these times.
+
+        None is ignored, so without any time only the newest inventory is added.
+        """
         for inventory in read_back_to(self.in_kit(), self.name, times_ms, self._note_unusable):
             if inventory not in self.inventories:
                 self._read_and_add(Path(inventory.path))
@@ -140,7 +145,10 @@ class RecoveryDocuments:
             self.unusable.append(why)
 
     def add_folders(self, paths: Iterable[Path]) -> None:
-        """Add the inventories and security domains in files and folders."""
+        """Add the inventories and security domains in files and folders.
+
+        Archives and damaged documents are only noted. Files that can't be read are skipped.
+        """
         for path in _walk_files(paths, self.unusable):
             if path.suffix.lower() in _ARCHIVES:
                 self.archives.append(str(path))
@@ -182,9 +190,9 @@ class RecoveryDocuments:
 
     def add_domain_files(self, paths: Iterable[Path], sha256: str) -> None:
         """Add only the security domains with this digest from folders; all if it is empty."""
-        nearby = RecoveryDocuments(self.name)
-        nearby.add_folders(paths)
-        self.domains += [domain for domain in nearby.domains if sha256 in ("", domain.sha256)]
+        in_folders = RecoveryDocuments(self.name)
+        in_folders.add_folders(paths)
+        self.domains += [domain for domain in in_folders.domains if sha256 in ("", domain.sha256)]
 
     def add_runs(self, store: JournalStore, *, with_inventories: bool = True) -> None:
         """Add the documents and inputs of the HSM's earlier runs.
@@ -214,7 +222,11 @@ class RecoveryDocuments:
             self.inventories = self.inventories[:earlier_count]
 
     def _add_run(self, store: JournalStore, run: RunId, inputs: Mapping[str, Any]) -> None:
-        """Add a run's inventory, security domain, backup container and storage identity."""
+        """Add a run's inventory, security domain, backup container and storage identity.
+
+        The inventory is the run's input or, for a daily check, the one that it took. A container
+        that is already known isn't replaced.
+        """
         checked_inventory = (
             read_check(store.read(run)).inventory if is_check(store.read(run)) else ""
         )
@@ -231,11 +243,11 @@ class RecoveryDocuments:
             self.identities.append(str(identity))
 
     def _add_closing_inventory(self, store: JournalStore, runs: Iterable[RunId]) -> None:
-        """Add the closing inventory and the backups that a recovery or a child run of it took."""
+        """Add the new inventories and the backups that a recovery and its child runs have taken."""
         for run in runs:
             inputs = as_first_record(next(iter(store.read(run))))["inputs"]
             if not inputs.keys().isdisjoint(("group", "consumer")):
-                continue  # there can be hundreds of these, and none takes an inventory
+                continue  # a child run for one failover group or consumer takes no inventory
             for step in fold(store.read(run)).steps.values():
                 taken_ms = step.outputs.get("taken_ms")
                 if isinstance(taken_ms, int) and taken_ms:
@@ -251,6 +263,7 @@ class RecoveryDocuments:
         )
 
     def _add_domain(self, data: bytes, path: str, hsm: str = "") -> None:
+        """Add a security domain, or its public description. Raise `DrError` if it is neither."""
         description = describe_domain(data)
         domain = Domain(
             path=path,
@@ -275,14 +288,17 @@ class RecoveryDocuments:
             self._add_domain(domain.data, reference, domain.hsm)
 
     def _add_document(self, data: bytes, path: Path) -> None:
-        """Add a file if it is a complete inventory or security domain. Note it if it is damaged."""
+        """Add a file's content if it is an inventory of this HSM, or has security domains.
+
+        A damaged or truncated document is noted in `unusable`. Any other file is ignored.
+        """
         try:
             if _contains(data, f'"{INVENTORY_SCHEMA}"'):  # advice in reports has it without quotes
-                doc = parse_inventory(data, str(path))
-                inventory = as_inventory(doc, str(path))
+                parsed = parse_inventory(data, str(path))
+                inventory = as_inventory(parsed, str(path))
                 if str(inventory.hsm.get("name")).lower() == self.name.lower():
                     self.inventories.append(inventory)
-                    self.lineage |= lineage_of(doc)
+                    self.lineage |= lineage_of(parsed)
             elif _contains(data, _SHARES) and is_terraform(data):
                 self._add_terraform(data, path)
             elif len(data) <= MAX_DOMAIN_BYTES and any(
@@ -326,6 +342,7 @@ def _walk_files(roots: Iterable[Path], unusable: list[str]) -> Iterator[Path]:
 
 
 def _may_be_json(path: Path) -> bool:
+    """Return whether a path is a readable regular file, not too large, that begins like JSON."""
     with suppress(OSError):
         status = path.stat()
         if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_INPUT_BYTES or is_litter(path):
@@ -342,6 +359,7 @@ def _contains(data: bytes, text: str) -> bool:
 
 
 def _is_complete(data: bytes) -> bool:
+    """Return whether a file ends with a closing brace, as a complete JSON object does."""
     return data.rstrip(_BEFORE_JSON).endswith(b"}")
 
 

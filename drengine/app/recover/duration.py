@@ -77,7 +77,8 @@ class TimeToKey:
 
     Attributes:
         takes_ms: the planned time for a single instance.
-        window_ms: the auto-heal window, which begins when they lose the key.
+        window_ms: the auto-heal window. If databases get their key back within this time of losing
+            it, SQL brings them online by itself.
         quick_ms: the time for a single instance, with the shortest recorded durations.
         slow_ms: the time for a failover group, with the longest recorded durations, and if the
             private endpoint that this machine needs is created last.
@@ -89,17 +90,24 @@ class TimeToKey:
     slow_ms: int = 0
 
     def needs_quick_azure(self, began_ms: int | None, now_ms: int) -> bool:
-        """Return whether the estimate misses the window, but the quick time meets it."""
-        left_ms = 0 if began_ms is None else began_ms + self.window_ms - now_ms
-        return 0 < self.quick_ms <= left_ms < self.takes_ms
+        """Return whether the key returns within the auto-heal window only if Azure is fast.
+
+        That is, the estimate misses the window, but the shortest recorded durations meet it.
+        `began_ms` is when the loss began; if it is None, the result is false.
+        """
+        window_left_ms = 0 if began_ms is None else began_ms + self.window_ms - now_ms
+        return 0 < self.quick_ms <= window_left_ms < self.takes_ms
 
     def heals(self, began_ms: int | None, now_ms: int, *, is_unresponsive: bool = False) -> str:
         """Return whether the key returns within the auto-heal window: `yes`, `perhaps` or `no`.
 
-        Only the plan knows when each database lost its key.
+        It is `perhaps` if the estimate is at most ten minutes late, because instances notice the
+        loss with a delay, or if the shortest recorded durations would be in time.
 
         Parameters:
-            is_unresponsive: the HSM still exists, but does not respond.
+            began_ms: when the loss began; None counts as now.
+            is_unresponsive: the HSM still exists, but does not respond. Instances then use their
+                cached key for a day.
         """
         elapsed_ms = 0 if began_ms is None else now_ms - began_ms
         late_ms = elapsed_ms + self.takes_ms - self.window_ms
@@ -136,7 +144,11 @@ USUAL: Final = Conditions()
 def time_to_key(
     runbook: str, conditions: Conditions = USUAL, runbooks: Runbooks | None = None
 ) -> TimeToKey:
-    """Return how long databases wait for their key with a runbook: the estimate and its range."""
+    """Return how long databases wait for their key with a runbook: the estimate and its range.
+
+    The company's version in `runbooks` is used if it can be planned with placeholders; otherwise
+    the shipped runbook is.
+    """
     if runbooks:
         # The company's runbook may need real values. Its plan then has the better estimate.
         with suppress(DrError, KeyError):
@@ -145,15 +157,16 @@ def time_to_key(
 
 
 def _estimate(runbook: str, conditions: Conditions, runbooks: Runbooks) -> TimeToKey:
-    # The failover of a region restores the key by a rebuild, unless the HSM survives.
+    """Plan a runbook with the expected, the shortest and the longest durations, and time each."""
+    # A region failover restores the key by a rebuild, unless the HSM survives (`keeps_name`).
     rebuilds_first = runbook == FAIL_OVER and not conditions.keeps_name
-    used = runbooks.find(REBUILD if rebuilds_first else runbook)
-    plan = _sample_plan(used, conditions)
-    quick = _with_durations(used, lambda spec: spec.shortest_ms)
-    slow = _with_durations(used, lambda spec: spec.longest_ms)
-    quick_plan = _sample_plan(quick, conditions)
-    slow_plan = _sample_plan(slow, conditions, is_worst_case=True)
-    path: _PathName = "critical_path" if used.name in (CATCH_UP, FAIL_OVER) else "key_path"
+    in_use = runbooks.find(REBUILD if rebuilds_first else runbook)
+    plan = _sample_plan(in_use, conditions)
+    quick_runbook = _with_durations(in_use, lambda spec: spec.shortest_ms)
+    slow_runbook = _with_durations(in_use, lambda spec: spec.longest_ms)
+    quick_plan = _sample_plan(quick_runbook, conditions)
+    slow_plan = _sample_plan(slow_runbook, conditions, is_worst_case=True)
+    path: _PathName = "critical_path" if in_use.name in (CATCH_UP, FAIL_OVER) else "key_path"
     takes_ms = _length_ms(plan, path)
     quick_ms = min(_length_ms(quick_plan, path), takes_ms)
     slow_ms = max(_length_ms(slow_plan, path), takes_ms)
@@ -165,13 +178,14 @@ def _estimate(runbook: str, conditions: Conditions, runbooks: Runbooks) -> TimeT
             quick_ms=quick_ms + takeover.quick_ms,
             slow_ms=slow_ms + takeover.slow_ms,
         )
-    if used.name == FAIL_OVER:  # no database loses its key, so no window applies
+    if in_use.name == FAIL_OVER:  # no database loses its key, so no window applies
         return TimeToKey(takes_ms, 0, quick_ms, slow_ms)
-    window: Any = plan.root.inputs["autoheal_window"]
-    return TimeToKey(takes_ms, window, quick_ms, slow_ms)
+    window_ms: Any = plan.root.inputs["autoheal_window"]
+    return TimeToKey(takes_ms, window_ms, quick_ms, slow_ms)
 
 
 def _length_ms(plan: Plan, path: _PathName) -> int:
+    """Return the expected duration of a plan's critical path, or of its path to the keys."""
     legs = plan.summary[path]
     return sum(int(leg["expected_ms"] * leg["times"]) for leg in legs)
 
@@ -179,7 +193,10 @@ def _length_ms(plan: Plan, path: _PathName) -> int:
 def _with_durations(
     used: RunbookInUse, duration_of: Callable[[ActionSpec], int | None]
 ) -> RunbookInUse:
-    """Return a runbook and its children with other durations for some actions."""
+    """Return a runbook and its children with each step's expected duration from `duration_of`.
+
+    A step keeps its duration if `duration_of` returns None for its action.
+    """
     durations_ms = {name: duration_of(spec) for name, spec in catalogue().actions.items()}
 
     def change_step(step: Step) -> Step:
@@ -197,6 +214,11 @@ def _with_durations(
 
 
 def _sample_network(conditions: Conditions, *, is_worst_case: bool) -> dict[str, Any]:
+    """Return a placeholder for the discovery `hsm.network`.
+
+    `first_endpoints` are the private endpoints that are created before this machine can reach the
+    HSM: none if it needs none, otherwise one, or all in the worst case.
+    """
     endpoints = [_PLACEHOLDER] * conditions.endpoints
     if not conditions.needs_endpoint:
         first_count = 0

@@ -90,7 +90,10 @@ class PlanProposal:
         return not self.given.keys().isdisjoint(("adopt", "target_hsm"))
 
     def retry(self, *more: str, without: Sequence[str] = ()) -> str:
-        """Return the `recover` command for this HSM, as in `retry_command`."""
+        """Return the `recover` command that the user typed, for this HSM, to show in a hint.
+
+        The arguments in `more` are appended, and the options in `without` are left out.
+        """
         return retry_command(self.command_line, self.lost.name, *more, without=without)
 
     def retry_with(self, option: RecoveryOption) -> str:
@@ -101,7 +104,7 @@ class PlanProposal:
         return self.retry(*arguments)
 
     def add(self, name: str, value: Json, source: str) -> None:
-        """Set an input, unless it is already known or the value is empty."""
+        """Set an input and note its source, unless the input is known or the value is falsy."""
         if value and not self.has(name):
             self.found_inputs[name] = value
             self.sources[name] = source
@@ -111,7 +114,7 @@ class PlanProposal:
         return name in self.given or name in self.found_inputs
 
     def note_unread(self, reasons: Sequence[str]) -> None:
-        """Warn about what could not be read in Azure."""
+        """Add one warning that lists the reasons of failed reads, if there are any."""
         if reasons:
             self.warnings.append(
                 f"Not everything could be read: {format_names(list(dict.fromkeys(reasons)))}"
@@ -123,7 +126,7 @@ class PlanProposal:
 
 
 def fill_existing_hsm(proposal: PlanProposal, documents: RecoveryDocuments) -> None:
-    """Fill in the inputs for an HSM that Azure still has: its name is enough."""
+    """Fill in the inputs of an undelete or a triage, which keep the HSM: its name is enough."""
     source = "its databases miss their key" if proposal.lost.needs_triage else "the lost HSM"
     proposal.add("hsm", proposal.lost.name, source)
     _add_inventory(proposal, documents, proposal.began_ms)
@@ -166,7 +169,7 @@ def fill_takeover(
     )
     if proposal.has("container_url") and not standby.identities:
         proposal.add("storage_sas", USER_DELEGATION, "the standby has no managed identity")
-    if lost.live:  # a takeover is offered only after the user has written it off
+    if lost.live:  # Azure still lists it, so the user has confirmed that it is lost
         proposal.add("written_off", lost.name, "your word")
     if leaves_region and lost.live:
         proposal.add("written_off_instances", list(lost.local_instances), "your word")
@@ -179,7 +182,11 @@ def fill_catch_up(
     standby: HsmResource,
     read_restore: ReadRestoreOptions,
 ) -> None:
-    """Fill in the inputs of `mhsm-standby-catch-up`."""
+    """Fill in the inputs of `mhsm-standby-catch-up`, which restores a backup into the standby.
+
+    Raises:
+        InputError: there are backups, but each is from after the loss or truncated.
+    """
     _add_standby(proposal, standby)
     restore = _add_container(proposal, documents, read_restore)
     if not proposal.has("storage_sas"):  # the standby can use only an identity that it has
@@ -207,7 +214,7 @@ def _add_standby(proposal: PlanProposal, standby: HsmResource) -> None:
 
 
 def _find_known_container(proposal: PlanProposal, documents: RecoveryDocuments) -> tuple[str, str]:
-    """Return the backup container and how it is known; empty strings if it must be searched for."""
+    """Return the backup container's URL, and where that is recorded; both are empty if nowhere."""
     newest = choose_inventory(documents.inventories, None, proposal.began_ms)
     if documents.container_url:
         return documents.container_url, documents.container_source
@@ -219,15 +226,18 @@ def _find_known_container(proposal: PlanProposal, documents: RecoveryDocuments) 
 def _read_restore_options(
     proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
 ) -> RestoreOptions:
-    """Read the backups; if the container can't be listed, use those that are recorded."""
+    """Find the backups, an identity that can access them, and a free name for a new HSM.
+
+    If the container refuses this machine, the backups are those that inventories and runs record.
+    """
     newest = choose_inventory(documents.inventories, None, proposal.began_ms)
-    recorded = (newest.hsm if newest else {}).get("identities") or ()
-    assigned: list[str] = []
+    recorded_identities = (newest.hsm if newest else {}).get("identities") or ()
+    assigned_identities: list[str] = []
     for hsm in (proposal.lost.live, proposal.lost.standby):
         if hsm:
-            assigned += hsm.identities
+            assigned_identities += hsm.identities
     container = proposal.text("container_url") or _find_known_container(proposal, documents)[0]
-    identities = dict.fromkeys([*documents.identities, *recorded, *assigned])
+    identities = dict.fromkeys([*documents.identities, *recorded_identities, *assigned_identities])
     restore = read_restore(container, tuple(identities))
     if restore.is_listed:
         return restore
@@ -237,7 +247,11 @@ def _read_restore_options(
 def _add_container(
     proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
 ) -> RestoreOptions:
-    """Add the backup container, and a writable one if it is read-only. Return what was read."""
+    """Set the input `container_url`, and return the backups and what else was found in Azure.
+
+    At a storage account's secondary endpoint the container is read-only. `target_container_url` is
+    then set, if possible, to another container for the run's own backups.
+    """
     restore = _read_restore_options(proposal, documents, read_restore)
     proposal.note_unread(restore.unread)
     if is_secondary(restore.container_url) and not proposal.has("container_url"):
@@ -254,7 +268,7 @@ def _add_container(
 
 
 def _add_writable_container(proposal: PlanProposal, name: str, containers: Sequence[str]) -> None:
-    """Set an input to the only writable container. If there are several, note them instead."""
+    """Set the input `name` to the only container. If there are several, list them in `unclear`."""
     if len(containers) == 1:
         proposal.add(name, containers[0], "the only other container of that name that responds")
     elif containers:
@@ -266,7 +280,11 @@ def _add_writable_container(proposal: PlanProposal, name: str, containers: Seque
 def replace_lost_container(
     proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
 ) -> None:
-    """Send the closing backup of a takeover elsewhere, if the known container is now read-only."""
+    """Choose another container for the run's backups if the known one is now read-only.
+
+    That is so if only its account's secondary endpoint responds. Without exactly one replacement,
+    the container stays, with a warning. A container that the user named is never replaced.
+    """
     if "container_url" not in proposal.found_inputs:
         return
     restore = _read_restore_options(proposal, documents, read_restore)
@@ -285,7 +303,10 @@ def replace_lost_container(
 def backup_to_restore(
     proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
 ) -> Backup | None:
-    """Return the backup that a plan would restore; None if none was found."""
+    """Return the backup that a plan would restore; None if no usable one was found.
+
+    A folder that the user named is returned even if the container doesn't list it.
+    """
     backups = _read_restore_options(proposal, documents, read_restore).backups
     if named_folder := _named_folder(proposal):
         unlisted = Backup(named_folder, folder_time_ms(named_folder) or 0, 0, 0)
@@ -302,7 +323,11 @@ def _named_folder(proposal: PlanProposal) -> str:
 def _add_backup_and_inventory(
     proposal: PlanProposal, documents: RecoveryDocuments, restore: RestoreOptions
 ) -> None:
-    """Add the backup and the inventory nearest to it, and warn of each doubt about the backup."""
+    """Add the backup and the inventory nearest to it, and warn of each doubt about the backup.
+
+    Raises:
+        InputError: there are backups, but each is from after the loss or truncated.
+    """
     name = proposal.lost.name
     backup = _add_backup(proposal, restore.backups)
     if backup is None:
@@ -342,10 +367,11 @@ def fill_rebuild(
         leaves_region: whether the instances in the HSM's region are lost, too, and fail over.
 
     Raises:
-        InputError: no backup was finished before the loss began.
+        InputError: there are backups, but each is from after the loss or truncated.
     """
     lost = proposal.lost
     proposal.add("source_hsm", lost.name, "the lost HSM")
+    # The input `adopt` names a cancelled run whose new HSM is reused.
     adopted = documents.cancelled_inputs(proposal.text("adopt"))
     for name in _ADOPTED_INPUTS:
         proposal.add(name, adopted.get(name), "that of the run whose HSM is used")
@@ -393,7 +419,10 @@ def fill_rebuild(
 
 
 def _add_domain(proposal: PlanProposal, documents: RecoveryDocuments, questions: Questions) -> None:
-    """Add the security-domain file, and ask where it is if it is not found."""
+    """Set the input `sd_file` to the HSM's security-domain file; ask the user if none is found.
+
+    The question is repeated until the file is found. Without an answer, the input stays unset.
+    """
     while not proposal.has("sd_file"):
         newest = choose_inventory(documents.inventories, None, proposal.began_ms)
         domain = choose_domain(documents.domains, newest, proposal.lost.name)
@@ -444,7 +473,10 @@ def report_unusable(documents: RecoveryDocuments, questions: Questions) -> None:
 def _add_inventory(
     proposal: PlanProposal, documents: RecoveryDocuments, near_ms: int | None
 ) -> None:
-    """Add the inventory that was taken nearest to the backup."""
+    """Set the input `inventory` to the one nearest to `near_ms`, or to the newest if that is None.
+
+    Inventories from before the loss are preferred. Without any inventory, nothing is set.
+    """
     inventory = choose_inventory(documents.inventories, near_ms, proposal.began_ms)
     if inventory is None:
         return
@@ -518,7 +550,8 @@ def ask_for_missing(
 
     Parameters:
         check: refuses an invalid answer; the question is then repeated.
-        leaves_region: as in `fill_rebuild`.
+        leaves_region: the instances in the HSM's region are lost, too. The HSM is then rebuilt, so
+            the inputs of a rebuild are required.
 
     Raises:
         InputError: inputs are still missing; the message lists all of them.
@@ -534,7 +567,7 @@ def ask_for_missing(
 
     needed = [spec for spec in runbook.inputs.values() if is_needed(spec)]
     for spec in needed:
-        # A user who did not know where the files are is not asked for them again.
+        # The user was already asked where the files are, and isn't asked again.
         if not proposal.has(spec.name) and spec.name not in _FILE_INPUTS:
             answer = questions.input_value(spec.name, spec.description, check)
             proposal.add(spec.name, answer, "your answer")

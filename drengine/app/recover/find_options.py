@@ -144,7 +144,7 @@ class RecoverySituation:
         restore_options: by container URL, as far as the comparison read them.
         kit: the request's kit, if it protects this HSM.
         consumers: the resources that use the HSM's keys, except managed instances.
-        switches_consumers: as in the request.
+        switches_consumers: whether to set the input `switch_consumers`, which can add a gate.
     """
 
     proposal: PlanProposal
@@ -303,7 +303,11 @@ def find_options(
 
 
 def _check_inputs(request: RecoverRequest, runbooks: Runbooks, now_ms: int) -> Mapping[str, Any]:
-    """Check the user's inputs, and return their parsed values."""
+    """Check the user's inputs, and return their parsed values, except those of files.
+
+    Raises:
+        InputError: an input is unknown, or its value is invalid.
+    """
     inputs = request.inputs
     # The inputs of a runbook that isn't loaded are unknown, and mustn't block the shipped one.
     if request.use_shipped or runbooks.errors():
@@ -316,6 +320,8 @@ def _identify_hsm(
     reader: AzureReader, request: RecoverRequest, questions: Questions
 ) -> tuple[str, str]:
     """Return the name of the lost HSM, and its resource id if that is already known.
+
+    If neither the request nor the kit names one, Azure is searched, and the user chooses.
 
     Raises:
         InputError: no HSM seems to be lost, or the user can't be asked which one is meant.
@@ -339,7 +345,11 @@ def _identify_hsm(
 
 
 def named_hsm(request: RecoverRequest) -> tuple[str, str]:
-    """Return the HSM that a request or its kit names, and its resource id; empty if unknown."""
+    """Return the name of the HSM that a request is about, and its resource id.
+
+    The name is the one that the user typed, or else that of the kit's production HSM; it is empty
+    if there is neither. The id is empty unless the user typed one.
+    """
     inputs = request.inputs
     typed = strip_quotes(request.hsm or str(inputs.get("source_hsm") or inputs.get("hsm") or ""))
     if typed:
@@ -370,7 +380,12 @@ def _no_candidate_error(azure: AzureState) -> InputError:
 def _find_documents(
     home: Home, request: RecoverRequest, name: str, kit: Kit | None
 ) -> RecoveryDocuments:
-    """Collect the HSM's documents from the inputs, earlier runs, folders and the kit."""
+    """Collect the HSM's documents from the inputs, earlier runs, folders and the kit.
+
+    Raises:
+        InputFileError: a file that an input names can't be read, or isn't the expected document.
+        DomainError: a Terraform file that an input names has no security domain for this HSM.
+    """
     documents = RecoveryDocuments(name)
     documents.add_named(request.inputs)
     # The kit has no inventory of an HSM that an unsigned recovery created, so that run's inventory
@@ -406,7 +421,11 @@ def _read_loss(
     written_off: Sequence[str] = (),
     lineage: Lineage | None = None,
 ) -> AzureState:
-    """Run `read_loss` in a session, and add the consumers that the kit names."""
+    """Sign in, and read an HSM's state and its consumers, with those that the kit names.
+
+    Raises:
+        AzureError: the HSMs cannot be listed.
+    """
 
     async def read(session: SignedIn) -> AzureState:
         return await read_loss(
@@ -427,10 +446,14 @@ def _read_loss(
 def _options_if_region_is_lost(
     reader: AzureReader, loss: AssessedLoss, usual: tuple[RecoveryOption, ...], questions: Questions
 ) -> tuple[RecoveryOption, ...]:
-    """Return the failover if one of an HSM's two regions is lost, else the usual options.
+    """Return the failover if one of an HSM's two regions is lost, else the `usual` options.
+
+    The user confirms the lost region. It is then recorded in the proposal, with warnings that name
+    the resources in it.
 
     Raises:
-        GuardError: the region is lost, but no run can help the resources in it.
+        GuardError: the region is lost, but no failover group has its primary there, and no instance
+            elsewhere lacks its key.
     """
     proposal = loss.proposal
     lost = proposal.lost
@@ -457,7 +480,13 @@ def _options_if_region_is_lost(
 
 
 def _set_incident_time(proposal: PlanProposal, questions: Questions, now_ms: int) -> None:
-    """Set when the loss began: from the inputs, else from Azure, else by asking."""
+    """Set when the loss began: from the inputs, else from Azure, else by asking.
+
+    `proposal.began` stays empty if no one knows.
+
+    Raises:
+        InputError: the input `incident_at` is not a time, or is in the future.
+    """
     typed = str(proposal.given.get("incident_at") or "")
     if typed == _NOW:
         proposal.began = utc_seconds(now_ms)
@@ -466,11 +495,11 @@ def _set_incident_time(proposal: PlanProposal, questions: Questions, now_ms: int
         )
         return
     lost = proposal.lost
-    logged, source = lost.began
+    logged_at, source = lost.began
     if typed:
         proposal.began = parse_incident_time(typed, now_ms)
         proposal.add("incident_at", proposal.began, "your answer")
-    elif logged_ms := instant_ms(logged):
+    elif logged_ms := instant_ms(logged_at):
         proposal.began = utc_seconds(logged_ms)
         proposal.add("incident_at", proposal.began, source)
     else:
@@ -479,7 +508,11 @@ def _set_incident_time(proposal: PlanProposal, questions: Questions, now_ms: int
 
 
 def _preset_target(proposal: PlanProposal, documents: RecoveryDocuments, runbooks: Runbooks) -> str:
-    """Return the name that the user, an adopted run or the company's runbook gives a new HSM."""
+    """Return the name that is already set for a new HSM; empty if there is none.
+
+    It comes from the input `target_hsm`, else from the cancelled run that the input `adopt` names,
+    else from the default in the company's runbook.
+    """
     if typed := proposal.text("target_hsm"):
         return typed
     if proposal.has("adopt"):
@@ -491,7 +524,14 @@ def _preset_target(proposal: PlanProposal, documents: RecoveryDocuments, runbook
 def _choose_option(
     request: RecoverRequest, loss: AssessedLoss, predicted: Sequence[OptionOutcome], target: str
 ) -> RecoveryOption:
-    """Return the option that the user named, or else the option to propose."""
+    """Return the option that the user named with `--way`, or else the option to propose.
+
+    Parameters:
+        target: the name that is already set for a new HSM, if any.
+
+    Raises:
+        InputError: the named option is not possible.
+    """
     proposal = loss.proposal
     if request.way:
         options = [outcome.option for outcome in predicted]
@@ -510,7 +550,7 @@ def _choose_option(
 def read_hsm(
     home: Home, request: RecoverRequest, sign_in: SignIn, reporter: Reporter
 ) -> AzureState:
-    """Read the HSM with the name `request.hsm`, and the databases that use its keys."""
+    """Read from Azure the state of the HSM named `request.hsm`, and that of its consumers."""
     name = request.hsm
     kit = request.kit
     reader = AzureReader(home, sign_in, reporter)

@@ -39,7 +39,10 @@ def add_documents(kit: Kit, documents: RecoveryDocuments) -> None:
 
 
 def add_inputs(kit: Kit, proposal: PlanProposal, runbook: Runbook) -> None:
-    """Add the inputs that only the kit has."""
+    """Add the kit's values for the inputs that are still unset.
+
+    A warning is added if the plan's standby isn't the one that the kit names.
+    """
     _add_storage(kit, proposal, runbook)
     # `recover` has chosen these by its own rules. If it found no value, the kit's doesn't fit.
     decided = (*STORAGE_INPUTS, "inventory", "sd_file", *proposal.found_inputs, *proposal.given)
@@ -60,7 +63,10 @@ def add_inputs(kit: Kit, proposal: PlanProposal, runbook: Runbook) -> None:
 
 
 def consulted_inventories(proposal: PlanProposal, documents: RecoveryDocuments) -> list[str]:
-    """Return the paths of the inventories from which the HSM's place and identity are taken."""
+    """Return the paths of the newest inventory from before the loss, and of the newest of all.
+
+    `recover` takes the HSM's resource id, region and identities from these. They may be the same.
+    """
     newest = (choose_inventory(documents.inventories, None, ms) for ms in (proposal.began_ms, None))
     return [inventory.path for inventory in newest if inventory]
 
@@ -77,7 +83,11 @@ def _describe_source(kit: Kit, name: str) -> str:
 
 
 def _add_storage(kit: Kit, proposal: PlanProposal, runbook: Runbook) -> None:
-    """Use the kit's SAS if there is no identity, unless this machine lacks that secret."""
+    """Set the input `storage_sas` to the kit's SAS, unless the plan has another way of access.
+
+    It isn't used if a storage identity or a second container is set, or the user gave a SAS. If
+    this machine can't read the secret, a warning is added instead.
+    """
     if proposal.has("storage_identity") or "storage_sas" in proposal.given:
         return
     storage = storage_inputs(kit, proposal.lost.name, proposal.text("container_url"))

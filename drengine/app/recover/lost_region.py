@@ -57,7 +57,11 @@ class RegionLoss:
 
 
 def confirm_write_off(lost: LostHsm, inputs: JsonObject, questions: Questions) -> bool:
-    """Return whether the user confirms that the HSM is lost, although Azure still lists it."""
+    """Return whether the user confirms that the HSM is lost, although Azure still lists it.
+
+    This applies only to an HSM that doesn't respond. The input `written_off` confirms it. For an
+    HSM with one region, so does the input `region`; without that, the user is asked.
+    """
     if lost.live is None or not lost.is_unresponsive or lost.is_being_deleted:
         return False
     written_off = hsm_name(str(inputs.get("written_off") or ""))
@@ -77,6 +81,7 @@ def confirm_lost_instances(lost: LostHsm, inputs: JsonObject, questions: Questio
         return False  # the failover refuses to rebuild such an HSM
     if "adopt" in inputs or "written_off_instances" in inputs:
         return False  # `fill_rebuild` asks later, or the user has named the lost instances
+    # The input `region` says that the whole region is lost.
     if inputs.get("region"):
         return True
     return questions.are_lost_too(lost.live.location, lost.local_instances)
@@ -85,7 +90,11 @@ def confirm_lost_instances(lost: LostHsm, inputs: JsonObject, questions: Questio
 def confirm_lost_region(
     azure: AzureState, hsm: HsmResource, named_region: str, questions: Questions
 ) -> str:
-    """Return which of an HSM's two regions the user confirms as lost; empty if neither."""
+    """Return which of an HSM's two regions the user confirms as lost; empty if neither.
+
+    Unless `named_region` is one of them, the user is asked about each region that doesn't respond.
+    For an HSM with one region, the result is empty.
+    """
     if len(hsm.all_regions) == 1:
         return ""
     if region_key(named_region) in hsm.all_regions:
@@ -96,10 +105,11 @@ def confirm_lost_region(
             if questions.is_region_lost_unseen(hsm, region):
                 return region
         return ""
-    # Behind a private endpoint, no region responds at its own address.
+    # Behind a private endpoint, no region responds at its own address. So a region is known to be
+    # down only if it is the only one that doesn't respond.
     is_known_silent = len(azure.silent_regions) == 1
     if not is_known_silent and (azure.locked_out or azure.without_key):
-        return ""  # something else explains the outage
+        return ""  # inaccessible databases or a missing key explain the outage
     for region in azure.silent_regions:
         if questions.is_one_region_lost(hsm, region, is_known_silent=is_known_silent):
             return region

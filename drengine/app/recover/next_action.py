@@ -24,19 +24,20 @@ class Health(Enum):
 class NextAction(Enum):
     """What `recover` does next."""
 
-    COMPARE_WAYS = auto()
-    READ_HEALTH = auto()
-    IMPORT = auto()
-    RESUME = auto()
-    SWITCH_LATE = auto()
-    PROTECT = auto()
-    REPORT = auto()
+    COMPARE_WAYS = auto()  # compare the recovery options, and start one
+    READ_HEALTH = auto()  # read whether the recovered HSM still works
+    IMPORT = auto()  # fetch a run that this state directory lacks
+    RESUME = auto()  # continue a run that hasn't ended
+    SWITCH_LATE = auto()  # switch the instances that were found only during the recovery
+    PROTECT = auto()  # start the follow-up run, `mhsm-protect-again`
+    REPORT = auto()  # the follow-up run has ended, too
 
 
 def current_runs(runs: Sequence[KnownRun], hsm: str) -> list[KnownRun]:
     """Return the newest recovery from or to an HSM, and then the runs that follow it.
 
-    Abandoned recoveries don't count. The list is empty if there is no other.
+    Recoveries that were cancelled or rolled back don't count; without another, the list is empty.
+    `hsm` is in lower case.
     """
     oldest_first = sorted(runs, key=lambda run: run.created_ms)
     for run in reversed(oldest_first):
@@ -47,13 +48,20 @@ def current_runs(runs: Sequence[KnownRun], hsm: str) -> list[KnownRun]:
 
 
 def pending_late_switches(runs: Sequence[KnownRun]) -> list[Mapping[str, str]]:
-    """Return the inputs for the late instances that no run has tried to switch."""
+    """Return the inputs of each run that is still to be started for late instances.
+
+    Late instances are those that were found only during the recovery, which is `runs[0]`. One run
+    switches those of one lost HSM, and it isn't started twice.
+    """
     tried = {run.source for run in runs if run.kind is IncidentRunKind.LATE_SWITCH}
     return [inputs for source, inputs in runs[0].late.items() if source not in tried]
 
 
 def instances_to_switch(runs: Sequence[KnownRun]) -> set[str]:
-    """Return the lower-case names of the late instances whose run hasn't ended yet."""
+    """Return the lower-case names of the late instances whose switch hasn't ended yet.
+
+    Late instances are those that were found only during the recovery, which is `runs[0]`.
+    """
     ended = {run.source for run in runs if run.kind is IncidentRunKind.LATE_SWITCH and run.is_over}
     names = set()
     for source, inputs in runs[0].late.items():
@@ -89,10 +97,15 @@ def next_action(
 def _is_past_incident(
     runs: Sequence[KnownRun], hsm: str, health: Health | None, now_ms: int
 ) -> bool:
-    """Return whether the runs don't address the present problem, so a new recovery is needed."""
+    """Return whether the runs don't address the present problem, so a new recovery is needed.
+
+    Parameters:
+        runs: a recovery, and then the runs that follow it.
+        health: the state of the HSM that the recovery put into service; None until it is read.
+    """
     first, last = runs[0], runs[-1]
     if any(run.has_moved for run in runs):
-        return True
+        return True  # another machine has continued a run, so the journal here is out of date
     if not first.is_over:
         return False
     if first.kind is IncidentRunKind.CATCH_UP:
@@ -101,6 +114,7 @@ def _is_past_incident(
         return True  # the auto-heal deadline is running, so this comes before any open run
     if first.is_unsigned:
         return False  # the kit still names the lost HSM, which must not be rebuilt again
+    # After a day, the runs count only for the recovered HSM, until it is known to be protected.
     if last.is_over and last.is_old(now_ms):
         return (last.is_protected and not last.unreadable_run) or hsm != first.target
     return False

@@ -49,8 +49,9 @@ class AzureState:
     Attributes:
         deletions: from the activity log, the newest first.
         unresponsive: the lower-case names of HSMs that are listed but do not respond.
-        used: lower-case HSM name -> the instances whose protector is a key of it.
-        sites: lower-case HSM name -> the regions of these instances.
+        used: lower-case name of an HSM that is gone or doesn't respond -> the instances whose
+            protector is a key of it.
+        sites: by the same names, the region of each of these instances, in the same order.
         locked_out: lower-case name of an HSM that responds -> the instances that use its keys and
             have inaccessible databases.
         inaccessible: those databases, by the same names.
@@ -66,7 +67,8 @@ class AzureState:
         is_recorded: an inventory shows that the named HSM has existed.
         recorded_at: when its own newest inventory was taken, as UTC text; empty if it has none.
         stranded: the resources that are still on each lost predecessor of the named HSM.
-        silent_regions: if that HSM has two regions and responds, those whose own address doesn't.
+        silent_regions: if that HSM has two regions and responds, the regions that don't respond at
+            their own address.
     """
 
     where: CloudIdentity
@@ -101,7 +103,11 @@ class AzureState:
 
     @property
     def left_by_triage(self) -> list[tuple[Consumer, KeyState]]:
-        """The consumers that still lack their key once the managed instances have theirs."""
+        """The consumers other than managed instances that still lack their key after a triage.
+
+        The triage repairs the key versions that managed instances can't use. That also helps other
+        consumers of these versions, unless their databases are already inaccessible.
+        """
         repaired_versions = {
             state.key_version
             for consumer, state in self.without_key
@@ -116,7 +122,11 @@ class AzureState:
 
     @property
     def without_proved_role(self) -> list[tuple[Consumer, KeyState]]:
-        """The consumers that may have lost their role: any unknown principal may be their group."""
+        """The consumers whose role on the HSM can't be confirmed, each with its key state.
+
+        For example, they have no role of their own, but an unknown principal that has one may be
+        their group.
+        """
         return [
             (consumer, state)
             for consumer, state in self.key_states
@@ -148,6 +158,10 @@ class LostHsm:
     """What is known about one HSM.
 
     Attributes:
+        live: the HSM as Azure lists it, whether or not it responds; None if it isn't listed.
+        deleted: the soft-deleted HSM, if there is one.
+        deletion: its newest deletion in the activity log, if any.
+        key_lost: when its databases lost their key, as UTC text; empty if unknown.
         local_instances: instances that use its keys and are in its region.
         next_region: the region in the same geography with most of the other instances, if any.
         locked_out: instances with inaccessible databases, although the HSM responds.
@@ -157,6 +171,7 @@ class LostHsm:
         standby: the HSM that holds a copy of its keys.
         why_unknown: why it is not known whether it still exists; empty if that is known.
         is_recorded: an inventory shows that it has existed.
+        recorded_at: when its newest inventory was taken, as UTC text; empty if it has none.
     """
 
     name: str
@@ -196,7 +211,7 @@ class LostHsm:
 
     @property
     def began(self) -> tuple[str, str]:
-        """When the loss began, and how that is known; the time is empty if unknown."""
+        """When the loss began, as UTC text or empty, and a phrase on how that is known."""
         is_log_current = not self._has_outlived_logged_deletion
         if self.live is None and self.deletion is not None and is_log_current:
             by = f" by {self.deletion.by}" if self.deletion.by else ""
@@ -210,14 +225,18 @@ class LostHsm:
 
     @property
     def _has_outlived_logged_deletion(self) -> bool:
-        """Whether the last logged deletion is an earlier loss. A new one is logged minutes late."""
+        """Whether the HSM existed after its newest deletion in the activity log.
+
+        That entry is then about an earlier loss. A new deletion appears in the log only after some
+        minutes.
+        """
         if self.deletion is None:
             return False
         logged_ms = instant_ms(self.deletion.at) or 0
         deleted_ms = instant_ms(self.deleted.deletion_date) if self.deleted else None
-        # The log has the start of a deletion, and the deletion date may be that of its end.
+        # The log has the start of a deletion, and the deletion date may be its end: allow an hour.
         is_deleted_again = (deleted_ms or 0) > logged_ms + HOUR_MS
-        # An inventory has the time of another clock.
+        # An inventory is dated by another clock than the log: allow five minutes.
         is_recorded_later = (instant_ms(self.recorded_at) or 0) > logged_ms + 5 * MINUTE_MS
         return is_deleted_again or is_recorded_later
 
@@ -283,7 +302,8 @@ class RecoveryOption:
         coverage: the keys in use that the option does not restore.
         keeps_name: a rebuild gives the new HSM the name of the lost one; a region failover keeps
             the HSM itself.
-        is_alternative: a script gets this option only if the usual one would strand a consumer.
+        is_alternative: a script gets this option only if the usual one would leave more consumers
+            without a key.
         is_reachable: false if the option needs the standby, which doesn't respond to this machine.
     """
 
@@ -318,7 +338,7 @@ class RecoveryOption:
 
 
 def lost_hsm(azure: AzureState, name: str) -> LostHsm:
-    """Return what was read about the HSM with this name."""
+    """Return what was read about the HSM with this name, whether or not it is really lost."""
     live = find_named(azure.live, name)
     deleted = find_named(azure.deleted, name)
     deletion = find_named(azure.deletions, name)
@@ -326,7 +346,7 @@ def lost_hsm(azure: AzureState, name: str) -> LostHsm:
     responding_standbys = (
         hsm for hsm in standbys_for(name, azure.live) if hsm.name.lower() not in azure.unresponsive
     )
-    refused = [
+    instances_without_key = [
         consumer.name for consumer, _ in azure.without_key if consumer.type == MANAGED_INSTANCE
     ]
     return LostHsm(
@@ -343,7 +363,7 @@ def lost_hsm(azure: AzureState, name: str) -> LostHsm:
         why_unknown=azure.why_unknown,
         is_recorded=azure.is_recorded,
         recorded_at=azure.recorded_at,
-        refused=tuple(refused),
+        refused=tuple(instances_without_key),
     )
 
 
@@ -415,6 +435,7 @@ def _each_candidate(azure: AzureState) -> Iterator[tuple[str, str]]:
 
 
 def _with_user_count(azure: AzureState, name: str, why: str) -> str:
+    """Append to the reason `why` how many instances use the keys of the HSM `name`, if any do."""
     count = len(azure.used.get(name.lower(), ()))
     return (
         f"{why}; {format_count(count, 'instance uses', 'instances use')} its keys" if count else why
@@ -435,17 +456,18 @@ def list_options(
             RecoveryOption(TRIAGE, "find out why its databases miss their key, and give it back"),
         )
     rebuild = _rebuild_option(lost, is_written_off=is_written_off)
-    quicker = (_undelete_option(lost), *_takeover_options(lost, rebuild))
+    quicker_options = (_undelete_option(lost), *_takeover_options(lost, rebuild))
     if not is_region_lost:
-        return (*quicker, rebuild)
+        return (*quicker_options, rebuild)
     fail_over = RecoveryOption(
         FAIL_OVER, "rebuild it in another region, and move any failover groups", rebuild.why_not
     )
     why_not = rebuild.why_not or "instances were lost with it"
-    return (*quicker, fail_over, replace(rebuild, why_not=why_not))
+    return (*quicker_options, fail_over, replace(rebuild, why_not=why_not))
 
 
 def _undelete_option(lost: LostHsm) -> RecoveryOption:
+    """Return the option to undelete the HSM. Unless it is soft-deleted, `why_not` is set."""
     if lost.why_unknown:
         why_not = lost.why_unknown
     elif lost.live is not None:
@@ -459,7 +481,11 @@ def _undelete_option(lost: LostHsm) -> RecoveryOption:
 
 
 def _takeover_options(lost: LostHsm, rebuild: RecoveryOption) -> tuple[RecoveryOption, ...]:
-    """Return the takeover, if there is a standby. It is possible for a soft-deleted HSM, too."""
+    """Return the takeover by the standby as the only item; nothing if there is no standby.
+
+    It is possible if the HSM is deleted or purged. For an HSM that Azure still lists, it is
+    possible only if `rebuild` is.
+    """
     if lost.standby is None:
         return ()
     standby = standby_of(lost.standby)
@@ -516,6 +542,7 @@ def with_coverage(
     If the backup may have a key that the standby lacks, restoring it there is an option, too.
 
     Parameters:
+        on_standby, in_backup: the keys in use that the standby lacks, and that `backup` lacks.
         standby_users: resources that already use the standby's keys; they rule out a restore.
         wants_catch_up: the user asked for that restore, whether or not it is needed.
     """
@@ -567,6 +594,11 @@ def best_option(options: Sequence[RecoveryOption]) -> RecoveryOption:
 
 
 def _rebuild_option(lost: LostHsm, *, is_written_off: bool) -> RecoveryOption:
+    """Return the option to rebuild the HSM under a new name; `why_not` is set if it isn't possible.
+
+    It is possible if the HSM is neither listed nor soft-deleted, or if it doesn't respond and the
+    user has confirmed that it is lost (`is_written_off`).
+    """
     if lost.deleted is not None:
         why_not = "it can still be undeleted, which is quicker"
     elif lost.live is None:

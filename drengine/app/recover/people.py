@@ -21,6 +21,7 @@ from drengine.trust.approvers import END_OF_TIME_MS, who_may_approve
 
 _SWITCH_GATE: Final = "approve-switch"
 _ONLY_IF_LATE: Final = "${inputs.found_late}"
+"""The condition of a gate that is reached only for instances that are found during the run."""
 
 
 def people_for(
@@ -39,7 +40,7 @@ def people_for(
         skipped_steps = [step for step in own_steps if step.id in skipped_ids]
     steps = [step for step in steps_of(situation, option) if step not in skipped_steps]
     certain_gates = [step.gate for step in steps if step.gate and step.when != _ONLY_IF_LATE]
-    needed = []
+    needed_people = []
     for_late_instances = []
     for step in steps:
         if step.gate and _is_covered(step.gate, certain_gates, kit):
@@ -47,19 +48,22 @@ def people_for(
         if step.gate and step.when == _ONLY_IF_LATE:
             for_late_instances.append(_describe_approvers(step.gate, kit))
         elif step.gate:
-            needed.append(_describe_approvers(step.gate, kit))
+            needed_people.append(_describe_approvers(step.gate, kit))
         elif step.delivery and step.delivery.kind == "restore_blob":
-            needed.append(_describe_custodians(kit))
+            needed_people.append(_describe_custodians(kit))
     on_call = [
         f"{approvers} if more instances are found"
         for approvers in for_late_instances
-        if approvers not in needed
+        if approvers not in needed_people
     ]
-    return [*dict.fromkeys((*needed, *on_call))]
+    return [*dict.fromkeys((*needed_people, *on_call))]
 
 
 def needs_second_person(situation: RecoverySituation, option: RecoveryOption) -> bool:
-    """Return whether the first gate needs one more person, because the user is no operator."""
+    """Return whether the first gate needs two approvers instead of one.
+
+    That is so with a kit if the user doesn't have the role operator in it, except in a tabletop.
+    """
     kit = situation.kit
     first_gate = next((step.gate for step in steps_of(situation, option) if step.gate), None)
     if kit is None or first_gate is None or situation.run_class is RunClass.TABLETOP:
@@ -100,7 +104,11 @@ def _switches_consumers(situation: RecoverySituation, used: RunbookInUse) -> boo
 
 
 def _is_covered(gate: Gate, others: Sequence[Gate], kit: Kit | None) -> bool:
-    """Return whether a person who is needed for another gate can approve this gate, too."""
+    """Return whether a gate needs no further person, because of one of the `others`.
+
+    That is so if it takes one approval, and another gate's approvers are a smaller subset of its
+    own. Without a kit the approvers are unknown, and the result is false.
+    """
     if kit is None or gate.approvals > 1:
         return False
     names = set(_approver_names(gate, kit))
@@ -109,6 +117,7 @@ def _is_covered(gate: Gate, others: Sequence[Gate], kit: Kit | None) -> bool:
 
 
 def _approver_names(gate: Gate, kit: Kit) -> list[str]:
+    """Return the names of the kit's people who may approve a gate if this user starts the run."""
     identity = None
     with suppress(DrError):
         identity = read_identity(kit.home)
@@ -123,6 +132,7 @@ def _approver_names(gate: Gate, kit: Kit) -> list[str]:
 
 
 def _describe_approvers(gate: Gate, kit: Kit | None) -> str:
+    """Return a phrase for who must approve a gate: names from the kit, or else only the roles."""
     roles = " or ".join(gate.roles)
     if kit is None:
         return roles if gate.approvals == 1 else f"{gate.approvals} people as {roles}"
@@ -136,6 +146,7 @@ def _describe_approvers(gate: Gate, kit: Kit | None) -> str:
 
 
 def _describe_custodians(kit: Kit | None) -> str:
+    """Return a phrase with the quorum and the custodians' names, as far as the kit has them."""
     if kit is None or not kit.content.domain:
         return "custodians"
     names = ", ".join(sorted({person.name for person in custodians(kit.content.people).values()}))

@@ -98,7 +98,9 @@ def plan_request(
     called again for another recovery option.
 
     Raises:
-        InputError: inputs are still missing, or there is no usable backup.
+        InputError: inputs are still missing, there is no usable backup, or a stored SAS would be
+            sent to a container that only an unsigned edit of `drengine.yaml` names.
+        DrError: the company's runbook doesn't load, and the user doesn't accept the shipped one.
     """
     proposal = _working_copy(situation.proposal)
     documents = _working_copy(situation.documents)
@@ -148,14 +150,14 @@ def plan_request(
     inputs = _declared_inputs(proposal, used, runbooks)
 
     # Record the kit's version in the plan, and mark what no owner has signed.
-    signed = None
+    from_kit = None
     if kit:
         if "container_url" not in proposal.given:
             refuse_sas_for_edited_container(kit, runbook, inputs)
         consulted = consulted_inventories(proposal, documents)
-        signed = kit_additions(kit, runbook, inputs, consulted=consulted)
+        from_kit = kit_additions(kit, runbook, inputs, consulted=consulted)
     request = PlanRequest(
-        used.source, situation.run_class, inputs, kit=signed, ways=_compared_options(situation)
+        used.source, situation.run_class, inputs, kit=from_kit, ways=_compared_options(situation)
     )
     warnings = [*proposal.warnings, *_earlier_standbys(situation)]
     return Recovery(request, proposal.sources, warnings)
@@ -204,7 +206,11 @@ def with_runbook_file(
 def _offer_shipped(
     error: DrError, questions: Questions, reporter: Reporter, hsm: str, *arguments: str
 ) -> None:
-    """Ask whether to use the shipped runbook. If not, raise the error, with a hint on how to."""
+    """Ask whether to use the shipped runbook, because the company's own has failed with `error`.
+
+    If the user declines or can't be asked, `error` is raised. Its hint then has the command with
+    `--shipped-runbook` and `arguments`.
+    """
     if questions.accepts_shipped(error.message):
         return
     typed = reporter.command_line()
@@ -214,7 +220,11 @@ def _offer_shipped(
 
 
 def prefer_defaults(proposal: PlanProposal, defaults: JsonObject, *, rebuilds: bool) -> None:
-    """Set the company's defaults for the inputs that `recover` would otherwise only assume."""
+    """Set the company's defaults for the inputs that `recover` would otherwise only assume.
+
+    These are the access to the backups and, for a rebuild, the name, place, network and backup
+    container of the new HSM. Nothing is set if a cancelled run's HSM is reused (input `adopt`).
+    """
     names: set[str] = set()
     if rebuilds:
         names.update(_ASSUMED_INPUTS)
@@ -232,9 +242,10 @@ def prefer_defaults(proposal: PlanProposal, defaults: JsonObject, *, rebuilds: b
 def follow_network_policy(
     proposal: PlanProposal, documents: RecoveryDocuments, reader: AzureReader
 ) -> None:
-    """Set `public_access` to false if that satisfies a policy, and the user chose no network.
+    """Make the new HSM private if an Azure Policy denies a public one, and warn about that.
 
-    If the policies can't be read, nothing changes here: the plan warns about that.
+    This sets the input `public_access` to false. Nothing changes if the network is already chosen,
+    if the lost HSM was private, or if the policies can't be read: the plan warns about the last.
     """
     group = proposal.text("resource_group")
     name = proposal.text("target_hsm")
@@ -290,7 +301,10 @@ def follow_network_policy(
 def _add_switch_consumers(
     proposal: PlanProposal, used: RunbookInUse, situation: RecoverySituation
 ) -> None:
-    """Set the input `switch_consumers`, or say which consumers wait without it."""
+    """Set the input `switch_consumers`, or else warn which consumers wait for the follow-up run.
+
+    Nothing is done if the shipped runbook lacks that input, or the user or the company has set it.
+    """
     if not used.original.name_of(SWITCH_CONSUMERS) or proposal.has(SWITCH_CONSUMERS):
         return
     if SWITCH_CONSUMERS in used.defaults:
@@ -317,7 +331,11 @@ def _add_switch_consumers(
 
 
 def _declared_inputs(proposal: PlanProposal, used: RunbookInUse, runbooks: Runbooks) -> JsonObject:
-    """Return the inputs that the runbook declares, and warn of values that aren't used."""
+    """Return the plan's inputs: the defaults, overridden by found inputs, and those by the user's.
+
+    An input that the runbook doesn't declare is dropped with a warning, or silently if the user
+    gave it for another recovery option or for the follow-up run.
+    """
     runbook = used.runbook
     found_inputs = with_own_names(runbook, proposal.found_inputs)
     user_inputs = with_own_names(runbook, proposal.given)
@@ -359,7 +377,10 @@ def _compared_options(situation: RecoverySituation) -> tuple[ComparedOption, ...
 
 
 def _title_for_approvers(outcome: OptionOutcome) -> str:
-    """Return an option's title with its drawback: a request may suggest a quicker option."""
+    """Return an option's title, with the consumers that it is expected to leave without a key.
+
+    Approvers need that drawback, because an approval request may point out a quicker option.
+    """
     stranded = outcome.at_risk.stranded
     if not stranded:
         return outcome.option.title

@@ -44,16 +44,20 @@ class Questions(Protocol):
         """Ask which HSM to recover; `candidates` has the reason why each one seems to be lost."""
 
     def is_permanently_lost(self, hsm: HsmResource) -> bool:
-        """Ask whether to write off an HSM that Azure lists but that does not respond."""
+        """Ask whether an HSM that Azure lists, but that does not respond, is permanently lost."""
 
     def is_one_region_lost(self, hsm: HsmResource, region: str, *, is_known_silent: bool) -> bool:
-        """Ask whether a region is lost, although the HSM responds from its other region."""
+        """Ask whether a region is lost, although the HSM responds from its other region.
+
+        Parameters:
+            is_known_silent: it is the only region that doesn't respond at its own address.
+        """
 
     def is_region_lost_unseen(self, hsm: HsmResource, region: str) -> bool:
         """Ask whether a region is lost, if this machine reaches neither of the HSM's two."""
 
     def are_lost_too(self, region: str, instances: Sequence[str]) -> bool:
-        """Ask whether to write off the instances in the HSM's region, too."""
+        """Ask whether the instances in the HSM's region are lost, too."""
 
     def incident_time(self, now_ms: int, hsm: str, state: str) -> str:
         """Show the HSM's state, and ask when the loss began; return UTC text, or empty."""
@@ -90,17 +94,19 @@ def retry_command(typed: Sequence[str], hsm: str, *more: str, without: Sequence[
     dropped = {"--hsm", *without}
     if "--way" in more:
         dropped.add("--way")
-    words = []
+    arguments = []
     for previous, word in pairwise(["", *(typed or ["recover"])]):
         # An option is typed either as `--name value` or as `--name=value`.
         if previous not in dropped and word.partition("=")[0] not in dropped:
-            words.append(word)
+            arguments.append(word)
         typed_hsm = word if previous == "--hsm" else word.partition("--hsm=")[2]
         if typed_hsm.startswith("/") and hsm_name(typed_hsm).lower() == hsm.lower():
             hsm = typed_hsm  # keep a resource id: it also says where the HSM is
-    position = words.index("recover") + 1
+    position = arguments.index("recover") + 1
     hsm_option = ["--hsm", hsm] if hsm else []
-    return command("drengine {}", [*words[:position], *hsm_option, *words[position:], *more])
+    return command(
+        "drengine {}", [*arguments[:position], *hsm_option, *arguments[position:], *more]
+    )
 
 
 def check_values(
@@ -108,7 +114,7 @@ def check_values(
 ) -> Mapping[str, Any]:
     """Check the names and types of inputs, and return their parsed values.
 
-    Files are left to `Documents.add_named`.
+    Inputs that name files are left out: `RecoveryDocuments.add_named` checks them.
 
     Parameters:
         runbooks: the company's own runbooks, which may declare more inputs.
@@ -151,6 +157,8 @@ def check_backup(
     inputs: Mapping[str, Json], hsm: str, lineage: Lineage, relatives: Sequence[Relative] = ()
 ) -> None:
     """Check that a named backup folder belongs to the lost HSM, a predecessor or a relative.
+
+    A relative is another HSM that has the same key material.
 
     Raises:
         InputError: the folder's name shows that it belongs to another HSM.

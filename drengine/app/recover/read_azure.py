@@ -104,15 +104,15 @@ async def read_loss(
     Parameters:
         resource_id: the HSM's id, if the user, an inventory or an earlier search gave one.
         inventory: with one, only the subscriptions that it names are searched for consumers.
-        written_off: instances that are not read, because they are lost.
+        written_off: instances that are not read, because the user has confirmed them as lost.
         lineage: what inventories and journals say of the HSM's predecessors.
 
     Raises:
         AzureError: the HSMs cannot be listed.
     """
     unread: list[str] = []
-    recorded = inventory or {}
-    region = str((recorded.get("hsm") or {}).get("location") or "")
+    recorded_inventory = inventory or {}
+    region = str((recorded_inventory.get("hsm") or {}).get("location") or "")
     azure, users, regions = await gather(
         _locate_hsm(
             cloud, AzureState(where, unread=unread), name, resource_id, region, now_ms, unread
@@ -120,7 +120,7 @@ async def read_loss(
         find_users(cloud, where, name, inventory=inventory, quick=True, skipped=written_off),
         _read_regions(cloud),
     )
-    users = with_recorded_roles(users, recorded, where.principal)
+    users = with_recorded_roles(users, recorded_inventory, where.principal)
     with_this_name = [hsm for hsm in azure.live if find_named([hsm], name)]
     unresponsive = await _find_unresponsive(cloud, with_this_name)
     relatives = await try_read(find_relatives(cloud, users, name, where.hsm_suffix), [], unread)
@@ -132,25 +132,26 @@ async def read_loss(
     live = find_named(azure.live, name)
     if live and not unresponsive:
         key_states, silent_regions = await gather(
-            try_read(read_key_states(cloud, azure, name, recorded, now_ms), [], unread),
+            try_read(read_key_states(cloud, azure, name, recorded_inventory, now_ms), [], unread),
             _find_silent_regions(cloud, live),
         )
         azure = replace(azure, key_states=key_states, silent_regions=silent_regions)
-    by_hsm = instances_by_hsm(users, recorded, where.hsm_suffix, written_off)
+    by_hsm = instances_by_hsm(users, recorded_inventory, where.hsm_suffix, written_off)
     of_this_hsm = {hsm: instances for hsm, instances in by_hsm.items() if hsm == name.lower()}
-    azure = await _with_outages(cloud, azure, of_this_hsm, recorded, now_ms, unread)
+    azure = await _with_outages(cloud, azure, of_this_hsm, recorded_inventory, now_ms, unread)
 
     # An earlier recovery may have left consumers on a lost predecessor.
+    # The HSM is gone, doesn't respond, or has inaccessible databases.
     is_urgent = not live or unresponsive or azure.locked_out
     stranded = []
     for predecessor in await _lost_predecessors(cloud, azure, name, lineage or Lineage()):
         if is_urgent:  # a recovery doesn't wait for a search of the whole tenant
-            search = find_stranded(cloud, where, predecessor, recorded, written_off)
+            search = find_stranded(cloud, where, predecessor, recorded_inventory, written_off)
             stranded.append(await try_read(search, Stranded(predecessor), unread))
         else:
             stranded.append(await find_stranded(cloud, where, predecessor, {}, written_off))
         unread += stranded[-1].unread
-    recorded_at = _inventory_time(recorded, name)
+    recorded_at = _inventory_time(recorded_inventory, name)
     return replace(azure, stranded=stranded, is_recorded=bool(inventory), recorded_at=recorded_at)
 
 
@@ -163,7 +164,10 @@ def _inventory_time(inventory: Inventory, name: str) -> str:
 async def _lost_predecessors(
     cloud: Cloud, azure: AzureState, name: str, lineage: Lineage
 ) -> list[str]:
-    """Return the deleted and purged HSMs that this one has replaced."""
+    """Return the names of the soft-deleted or purged HSMs that this one has replaced.
+
+    An unlisted predecessor also counts as lost if its name can't be checked.
+    """
     if hsm := find_named(azure.live, name):
         standby = standby_of(hsm)
         if standby and standby.state != StandbyState.TAKEN_OVER:
@@ -189,12 +193,19 @@ async def _locate_hsm(
     now_ms: int,
     unread: list[str],
 ) -> AzureState:
-    """Add the HSMs of the subscription that has or had the named HSM, and whether that is gone.
+    """Return the state with the HSMs and deletions in the subscription of the named HSM.
+
+    If that HSM is neither listed nor soft-deleted, the state also says whether its name is
+    available and, in `why_unknown`, why it may still exist.
 
     Parameters:
         resource_id, region: those of the named HSM; each is empty if unknown.
+        unread: receives the reason of each optional read that fails.
+
+    Raises:
+        AzureError: the HSMs cannot be listed.
     """
-    refused = await cloud.hsms.locate([name], [resource_id] if resource_id else [])
+    unreadable_subscriptions = await cloud.hsms.locate([name], [resource_id] if resource_id else [])
     azure = await _list_hsms(cloud, azure, now_ms, unread)
     if find_named(azure.live, name) or find_named(azure.deleted, name):
         return azure
@@ -204,9 +215,9 @@ async def _locate_hsm(
         deletion = find_named(azure.deletions, name)
         resource_id = deletion.hsm_id if deletion else ""
     trace = await cloud.hsms.trace(name, resource_id, region)
-    if refused and trace.is_gone:
+    if unreadable_subscriptions and trace.is_gone:
         # Only the name check says so. That isn't enough to rule out the much faster undelete.
-        subscription, why = next(iter(refused.items()))
+        subscription, why = next(iter(unreadable_subscriptions.items()))
         trace = replace(trace, why_unknown=f"its subscription {subscription} can't be read ({why})")
     if trace.live:
         resource_id = trace.live.id
@@ -251,14 +262,15 @@ async def _with_old_deletions(
     *,
     everywhere: bool = False,
 ) -> AzureState:
-    """Add the deletions of HSMs that left no other trace.
+    """Add the deletions of the last 89 days for the named HSMs that the state has no trace of.
 
-    Purge protection delays the purge for 7 to 90 days after the deletion.
+    The first search covers only 14 days, but purge protection delays the purge for 7 to 90 days
+    after the deletion.
     """
-    listed = {hsm.name.lower() for hsm in azure.live}
-    listed |= {hsm.name.lower() for hsm in azure.deleted}
-    listed |= {deletion.name.lower() for deletion in azure.deletions}
-    missing = {name.lower() for name in names} - listed
+    traced = {hsm.name.lower() for hsm in azure.live}
+    traced |= {hsm.name.lower() for hsm in azure.deleted}
+    traced |= {deletion.name.lower() for deletion in azure.deletions}
+    missing = {name.lower() for name in names} - traced
     if not missing:
         return azure
     since = utc_text(now_ms - _LOG_KEPT_DAYS * DAY_MS)
@@ -268,7 +280,7 @@ async def _with_old_deletions(
 
 
 async def _read_regions(cloud: Cloud) -> dict[str, str]:
-    """Return where HSMs can be created, with the geography of each region."""
+    """Return region -> geography for the regions that offer HSMs; empty if that can't be read."""
     offer, geographies = await gather(
         try_read(cloud.subscription.hsm_offer(), None, []),
         try_read(cloud.subscription.geographies(), {}, []),
@@ -285,7 +297,7 @@ async def _find_unresponsive(cloud: Cloud, hsms: Sequence[HsmResource]) -> froze
 
 
 async def _find_silent_regions(cloud: Cloud, hsm: HsmResource) -> tuple[str, ...]:
-    """Return the regions of an HSM with two regions that don't respond at their own address."""
+    """Return an HSM's regions that don't respond at their own address; none if it has only one."""
     regions = hsm.all_regions
     host = urlsplit(hsm.uri).hostname
     if len(regions) == 1:
@@ -316,6 +328,7 @@ async def read_key_states(
     reader = KeyStateReader(cloud, homes, now_ms, known_not_groups, BeforeLoss.of(inventory))
 
     async def read_instance(with_keys: InstanceWithKeys) -> tuple[Consumer, KeyState]:
+        # The last argument makes the reader ignore every inaccessible database.
         state = await reader.read_instance(
             with_keys.instance, with_keys.protector.uri, lambda _: True
         )
@@ -335,19 +348,26 @@ async def _with_outages(
     now_ms: int,
     unread: list[str],
 ) -> AzureState:
-    """Add which instances are without their key, and since when.
+    """Return the state with the instances that are without their key, and since when.
+
+    For an HSM that responds, these are the instances with inaccessible databases. For any other
+    HSM, they are all instances that use it. The times come from the last day of the activity log.
 
     Parameters:
         users: by HSM name in lower case, the instances whose protector is a key of it.
+        unread: receives the reasons of failed reads.
     """
     responding = {hsm.name.lower() for hsm in azure.live} - azure.unresponsive
-    lost = {hsm: instances for hsm, instances in users.items() if hsm not in responding}
+    users_of_lost_hsms = {
+        hsm: instances for hsm, instances in users.items() if hsm not in responding
+    }
     since = utc_text(now_ms - DAY_MS)
     locked_out = await _find_locked_out(
         cloud, {hsm: users[hsm] for hsm in responding & users.keys()}, unread
     )
 
     async def date_databases(hsm: str) -> list[InaccessibleDatabase]:
+        """Return the inaccessible databases of a responding HSM, with when each lost its key."""
         log = await _read_key_losses(
             cloud, [instance for instance, _ in locked_out[hsm]], since, unread
         )
@@ -357,19 +377,22 @@ async def _with_outages(
         return dated
 
     async def read_lost(hsm: str) -> tuple[str, Outage]:
-        log = await _read_key_losses(cloud, lost[hsm], since, unread)
+        """Return the time of the first logged key loss (or empty) and the outage of a lost HSM."""
+        log = await _read_key_losses(cloud, users_of_lost_hsms[hsm], since, unread)
         first_entry = min((key_loss.at for key_loss in log), default="")
-        return first_entry, await _read_outage(cloud, lost[hsm], log, inventory)
+        return first_entry, await _read_outage(cloud, users_of_lost_hsms[hsm], log, inventory)
 
     inaccessible = dict(zip(locked_out, await each(date_databases, locked_out), strict=True))
     outages = {hsm: Outage(newest_outage(dated)) for hsm, dated in inaccessible.items()}
     lost_at = {hsm: first_loss(outage.databases) for hsm, outage in outages.items()}
-    for hsm, (first_entry, outage) in zip(lost, await each(read_lost, lost), strict=True):
+    for hsm, (first_entry, outage) in zip(
+        users_of_lost_hsms, await each(read_lost, users_of_lost_hsms), strict=True
+    ):
         lost_at[hsm] = first_entry
         outages[hsm] = outage
     used = {}
     sites = {}
-    for hsm, instances in lost.items():
+    for hsm, instances in users_of_lost_hsms.items():
         used[hsm] = [instance.name for instance in instances]
         sites[hsm] = [region_key(instance.location) for instance in instances]
     locked_out_names = {
@@ -389,7 +412,10 @@ async def _with_outages(
 async def _find_locked_out(
     cloud: Cloud, users: Mapping[str, Sequence[Instance]], unread: list[str]
 ) -> dict[str, list[tuple[Instance, Sequence[Database]]]]:
-    """Return, for each HSM that has any, the instances with their inaccessible databases."""
+    """Return by HSM the running instances that have inaccessible databases, each with these.
+
+    An instance that can't be read is left out, and the reason is appended to `unread`.
+    """
     pairs = [(hsm, instance) for hsm, instances in users.items() for instance in instances]
     pairs = [(hsm, instance) for hsm, instance in pairs if not instance.is_stopped]
     databases = await each(
@@ -420,7 +446,11 @@ async def _read_outage(
     log: Sequence[KeyLoss],
     inventory: Inventory,
 ) -> Outage:
-    """Return the outage on the instances of a lost HSM. Only the forecast depends on it."""
+    """Return the inaccessible databases on a lost HSM's instances, with when each lost its key.
+
+    Only the forecast depends on this, so reading ends after five seconds. After a timeout or a
+    failed read, the result is marked as incomplete.
+    """
     dated: list[InaccessibleDatabase] = []
     unread: list[str] = []
 
@@ -436,7 +466,11 @@ async def _read_outage(
 async def read_versions(
     cloud: Cloud, hsm: HsmResource, keys: Iterable[str], unread: list[str]
 ) -> dict[str, Sequence[KeyVersion]]:
-    """Return the versions of some keys of an HSM; a key that can't be read in time is left out."""
+    """Return the versions of some keys of an HSM, by key name.
+
+    If a read fails or time runs out, the reason is appended to `unread`, and the keys that were not
+    read are left out.
+    """
     versions: dict[str, Sequence[KeyVersion]] = {}
 
     async def read(key: str) -> None:
@@ -447,7 +481,10 @@ async def read_versions(
 
 
 async def can_reach(cloud: Cloud, hsm: HsmResource) -> bool:
-    """Return whether any response arrives. An HSM that is busy with a restore sends one, too."""
+    """Return whether this machine reaches an HSM. An error response, as during a restore, counts.
+
+    The result is false only after a timeout, or a transient error without an HTTP status.
+    """
     try:
         async with asyncio.timeout(TIMEOUT_SECONDS):
             await cloud.hsm(hsm.uri).ask()
@@ -461,7 +498,11 @@ async def can_reach(cloud: Cloud, hsm: HsmResource) -> bool:
 async def read_orphaned_groups(
     cloud: Cloud, instances: Sequence[Instance], written_off: Sequence[str], unread: list[str]
 ) -> list[FailoverGroup] | None:
-    """Return the failover groups whose primary is written off; None if they can't be read."""
+    """Return the failover groups whose primary instance is lost and whose secondary survives.
+
+    `written_off` names the lost ones among `instances`. If the groups can't be read, the result is
+    None, and the reason is appended to `unread`.
+    """
     surviving = [instance for instance in instances if not is_among(instance.id, written_off)]
     groups = await try_read(cloud.sql.failover_groups(surviving), None, unread)
     if groups is None:
@@ -481,14 +522,19 @@ async def read_orphaned_groups(
 
 
 async def read_entries(read: Awaitable[Listing[T]], unread: list[str]) -> list[T]:
-    """Return the entries of a listing, and note in `unread` the subscriptions that failed."""
+    """Return the entries of a listing, or none if it fails. Append each failure to `unread`."""
     listing = await try_read(read, Listing(), unread)
     unread += map(gap_text, listing.gaps.values())
     return listing.entries
 
 
 async def try_read(read: Awaitable[T], otherwise: T, unread: list[str], seconds: float = 0) -> T:
-    """Return the result of a read. If it fails or times out, note why and return `otherwise`."""
+    """Return the result of a read, or `otherwise` after an `AzureError` or a timeout.
+
+    Parameters:
+        unread: receives the reason of a failure.
+        seconds: the time limit; 0 means `TIMEOUT_SECONDS`.
+    """
     seconds = seconds or TIMEOUT_SECONDS
     try:
         async with asyncio.timeout(seconds):

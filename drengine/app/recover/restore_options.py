@@ -54,7 +54,9 @@ class RestoreOptions:
         storage_identity: an identity that may write there, or else the first known one;
             empty if there is neither.
         target_hsm: a free name.
-        doubt: why the backup that would be chosen may be an empty restore point.
+        unread: the reasons of the reads that failed.
+        doubt: why the backup that would be chosen may be an empty restore point, which is a backup
+            of a new HSM from before the keys were restored into it.
         is_listed: False if the container refuses this machine. An HSM may still reach it.
         writable: if the container is read-only, other containers that may take the run's backups.
         is_identity_confirmed: False if no role that lets `storage_identity` write was found.
@@ -120,6 +122,7 @@ async def read_restore_options(
     doubt: dict[str, str] = {}
     chosen = choose_backup(backups, began_ms).backup
     folders = (backup.folder for backup in backups)
+    # The first backup of a rebuilt HSM may be from before the keys were restored into it.
     if chosen and may_be_first(name, chosen.folder, folders, lineage):
         comparing = why_may_be_empty(cloud, StorageTarget(container_url), chosen.folder, relatives)
         doubt = await try_read(comparing, doubt, unread)
@@ -147,7 +150,8 @@ async def _find_backups(
 ) -> tuple[str, list[Backup] | None]:
     """Return the container with the newest backup, and its backups, the newest first.
 
-    The backups are None if the given container refuses this machine.
+    The backups are None if the given container refuses this machine, and empty if none is found.
+    The URL is that of the secondary endpoint if only that one responds.
 
     Parameters:
         container_url: if empty, the storage accounts are searched.
@@ -161,6 +165,7 @@ async def _find_backups(
         return await list_backups(cloud, StorageTarget(url), name, lineage)
 
     async def search_container(url: str) -> tuple[str, Backups | None]:
+        """Note a container's backups. Return the URL used, and the listing or None if refused."""
         reading = read_either_endpoint(cloud, url, list_folders, lost_region)
         used_url, listed = await try_read(reading, (url, Backups((), ())), unread, timeout_seconds)
         if listed and (listed.usable or listed.set_aside):
@@ -209,7 +214,11 @@ async def _read_backup_sizes(
     began_ms: int | None,
     unread: list[str],
 ) -> list[Backup]:
-    """Return the newest of a container's backups, with the sizes of those before the loss."""
+    """Return the backups that began after the loss, and the eight newest from before it.
+
+    Only the latter are listed for their size and their last write. `folders` has the newest first.
+    `began_ms` is when the loss began; if it is None, every backup counts as earlier.
+    """
 
     async def read_backup(folder: str) -> Backup:
         at_ms = folder_time_ms(folder) or 0
@@ -236,7 +245,8 @@ async def read_either_endpoint(
     """Read a container or account, at its secondary endpoint if the primary doesn't respond.
 
     Returns:
-        The URL that was used, and the result. The result is None if only an HSM can reach the URL.
+        The URL that was used, and the result. The result is None if the account is up but blocks
+        this machine's network; an HSM may still reach it.
 
     Raises:
         AzureError: the primary's error, if neither endpoint can be used.
@@ -347,7 +357,10 @@ async def _find_writing_identity(
 
 
 async def _find_free_name(cloud: Cloud, name: str) -> str:
-    """Return an available name similar to the lost HSM's; the last one tried if none is."""
+    """Return an available name for a new HSM, by counting up the number at the end of `name`.
+
+    A name is also returned if it can't be checked, or if it is the last of eight that are taken.
+    """
     base = name.rstrip("0123456789") or name
     first_number = int(name[len(base) :] or 1) + 1
     candidate = ""

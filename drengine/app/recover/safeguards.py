@@ -56,6 +56,7 @@ def refuse_mistyped_name(
     """
     lost = proposal.lost
     traces = (lost.live, lost.deleted, lost.deletion, lost.why_unknown, azure.users.names)
+    # A user who gave inputs isn't stopped, either.
     if any(traces) or documents.inventories or documents.container_url or proposal.given:
         return
     if others := lost_hsm_candidates(reader.search()):
@@ -71,7 +72,11 @@ def refuse_without_safe_option(
 ) -> None:
     """Stop if no option is possible, or if it is not known whether the HSM can be undeleted.
 
-    The HSM's subscription may be lost as well, so a user who names another option is not stopped.
+    The latter happens if the HSM's subscription can't be read. That subscription may be lost as
+    well, so a user who names an option other than the undelete is not stopped for it.
+
+    Parameters:
+        named_runbook: the value of `--way`; empty if none.
 
     Raises:
         GuardError: the hint says what to do instead.
@@ -121,6 +126,8 @@ def _no_option_error(loss: AssessedLoss) -> GuardError:
             f"{name} {lost.state}: only a person can say whether it is lost; nothing was changed",
             hint=hint + proposal.retry("--input", f"written_off={name}"),
         )
+    # The HSM responds. Consumers other than managed instances may still lack their key, and
+    # resources may still use a lost predecessor.
     remedies = describe_remedies(azure, name)
     switches = _advise_stranded(loss, name, lost.live.resource_group) if lost.live else []
     if azure.left_by_triage or switches:
@@ -196,7 +203,10 @@ def _no_known_outage_error(loss: AssessedLoss, remedies: Sequence[str]) -> Guard
 
 
 def describe_remedies(azure: AzureState, hsm: str) -> list[str]:
-    """Return why each consumer of a working HSM lacks its key or may lack it, and the remedy."""
+    """Return a line for each consumer of a working HSM that lacks its key or may lack its role.
+
+    It gives the reason and the remedy. Consumers that the triage runbook would help are left out.
+    """
     production = NamedHsm(hsm, azure.where.hsm_suffix)
     lines = []
     for consumer, state in (*azure.left_by_triage, *azure.without_proved_role):
@@ -216,7 +226,11 @@ def _advise_stranded(loss: AssessedLoss, target: str, resource_group: str) -> li
 
 
 def _advise_failback(loss: AssessedLoss) -> list[str]:
-    """Return how consumers get their old address back if Azure refuses to switch them."""
+    """Return advice for each lost predecessor that consumers other than instances still use.
+
+    If Azure refuses to switch them, the keys can move to a new HSM with the predecessor's name.
+    The list is empty if the present HSM isn't listed.
+    """
     hsm = loss.proposal.lost.live
     old_names = [stranded.hsm for stranded in loss.stranded if stranded.consumers]
     if hsm is None:
@@ -241,18 +255,19 @@ def refuse_second_rebuild(
     run_class: RunClass,
     option: RecoveryOption,
 ) -> None:
-    """Refuse to create one more HSM, unless the user named the new HSM.
+    """Refuse to rebuild an HSM a second time, unless the user named the HSM to create or reuse.
 
     Raises:
-        GuardError: an earlier run rebuilt the HSM, and the new one still exists.
+        GuardError: since the loss, a run of this class has recovered the HSM under another name,
+            and that HSM still exists.
     """
     if proposal.names_target:
         return
-    lost = proposal.lost.name
+    name = proposal.lost.name
     for run, successor in _successors(proposal, documents, run_class):
-        if successor.lower() != lost.lower() and find_named(azure.live, successor):
+        if successor.lower() != name.lower() and find_named(azure.live, successor):
             raise GuardError(
-                f"the run {run} has already recovered {lost} as {successor}, which still exists;"
+                f"the run {run} has already recovered {name} as {successor}, which still exists;"
                 " nothing was changed",
                 hint=command("To see what still lacks its key: drengine status {}", run)
                 + f"\nTo create another HSM all the same: {proposal.retry_with(option)}",
@@ -262,7 +277,10 @@ def refuse_second_rebuild(
 def _successors(
     proposal: PlanProposal, documents: RecoveryDocuments, run_class: RunClass
 ) -> Iterator[tuple[RunId, str]]:
-    """Yield each finished run that started after the loss, with the HSM that it recovered to."""
+    """Yield each finished recovery of this class since the loss, and the HSM it put into service.
+
+    If the time of the loss is unknown, every finished recovery of the class counts.
+    """
     for attempt in documents.attempts:
         is_later = proposal.began_ms is None or attempt.created_ms > proposal.began_ms
         if attempt.recovered_as and attempt.run_class == run_class and is_later:
@@ -270,7 +288,10 @@ def _successors(
 
 
 def old_name_warnings(loss: AssessedLoss, option: RecoveryOption) -> list[str]:
-    """Return a warning if the old name might help, but Azure didn't say whether it's available."""
+    """Return a warning if a rebuild under the lost HSM's name might help, but isn't offered.
+
+    That is so if the option puts consumers at risk, and Azure didn't say whether the name is free.
+    """
     proposal, lost = loss.proposal, loss.proposal.lost
     if lost.live or lost.deleted or proposal.names_target or option.keeps_name:
         return []
@@ -284,7 +305,10 @@ def old_name_warnings(loss: AssessedLoss, option: RecoveryOption) -> list[str]:
 
 
 def stranded_warnings(loss: AssessedLoss, option: RecoveryOption) -> list[str]:
-    """Return how to switch, after the run, the consumers that an earlier recovery left behind."""
+    """Return advice on how to switch the resources that still use a lost predecessor of the HSM.
+
+    This run doesn't help them. If the run creates the HSM, the commands have placeholders for it.
+    """
     lost = loss.proposal.lost
     if option.uses_standby and lost.standby:
         target = lost.standby.name
@@ -304,9 +328,10 @@ def stranded_warnings(loss: AssessedLoss, option: RecoveryOption) -> list[str]:
 def unsigned_source_warnings(
     documents: RecoveryDocuments, newest: ChosenInventory | None, resource_id: str
 ) -> list[str]:
-    """Return a warning for each unsigned resource id or newer inventory that isn't used.
+    """Return warnings about unsigned information that the plan doesn't use, but may be right.
 
-    What the kit has signed comes first, but the other may be right, and merely not signed.
+    One is for a `newest` inventory whose resource id isn't `resource_id`. The other is for a newer
+    inventory of an earlier run, for which the kit has no signature.
     """
     warnings = []
     recorded = str(newest.hsm.get("id") or "") if newest else ""
@@ -348,7 +373,10 @@ def unfinished_run_warnings(
 
 
 def left_over_database_warnings(azure: AzureState, hsm: str, run_class: RunClass) -> list[str]:
-    """Return a warning if some inaccessible databases are not part of a new outage."""
+    """Return a warning if some databases were already inaccessible in the last inventory.
+
+    They are not part of a new outage, and restoring access to the key may not bring them online.
+    """
     databases = azure.inaccessible.get(hsm.lower(), ())
     names = [database.name for database in databases if database.is_left_over]
     if not names:
@@ -363,8 +391,13 @@ def left_over_database_warnings(azure: AzureState, hsm: str, run_class: RunClass
 
 
 def other_machine_warnings(kit: Kit, hsm: str) -> Iterator[str]:
-    """Yield a warning for each recovery of an HSM that only the kit knows, open or finished."""
+    """Yield warnings about recoveries of an HSM that the kit records and this machine lacks.
+
+    There is one for each recovery that hasn't ended, and one if the newest ended run has replaced
+    the HSM with another.
+    """
     work = OpenWork.read(kit)
+    # `open_ms` is set only for a run that hasn't ended, and `hsms` is (source, target).
     ended = (
         outcome for outcome in work.outcomes if hsm.lower() in outcome.hsms and not outcome.open_ms
     )

@@ -23,8 +23,8 @@ class Stranded:
 
     Attributes:
         hsm: the name of the predecessor.
-        unread: what the search could not read.
-        stopped: instances that are stopped. They are no outage, so they are only named.
+        unread: the reasons of the reads that failed during the search.
+        stopped: managed instances that are stopped. They cause no outage, so they are only listed.
     """
 
     hsm: str
@@ -56,7 +56,8 @@ async def find_stranded(
 ) -> Stranded:
     """Find the resources that still use a predecessor's keys.
 
-    Only the subscriptions in the successor's inventory are searched; without one, all of them.
+    Only the session's subscription and those in the successor's `inventory` are searched; with an
+    empty one, all are. The instances in `written_off` are lost, and aren't read.
     """
     hsm = NamedHsm(predecessor, where.hsm_suffix)
     users = await find_users(
@@ -72,7 +73,10 @@ async def find_stranded(
 def advise_switch(
     stranded: Stranded, target: str, resource_group: str, run_class: RunClass
 ) -> Iterator[str]:
-    """Yield a sentence for the instances and one for the consumers, on how to switch them."""
+    """Yield advice with the `plan` commands that switch resources from a lost HSM to `target`.
+
+    There is one sentence for the managed instances and one for the other consumers, if any.
+    """
     inputs = [
         *("--input", f"source_hsm={stranded.hsm}"),
         *("--input", f"target_hsm={target}"),

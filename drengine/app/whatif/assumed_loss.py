@@ -105,6 +105,8 @@ class AssumedLoss:
     """Turns a cloud into a view in which an HSM, or its region, is lost.
 
     Attributes:
+        loss: `DELETED`, `PURGED` or `REGION_LOST`.
+        at_ms: when the loss is assumed to happen.
         operator: whose Azure roles count; None for the signed-in principal, empty to skip them.
         results: the cache of reads, shared by all losses so that each resource is read once.
     """
@@ -150,18 +152,21 @@ class AssumedLoss:
         return self.loss == REGION_LOST and region_key(location) == region_key(self.hsm.location)
 
     async def _list_hsms(self, read: Read) -> Sequence[HsmResource]:
+        """Return the real list of HSMs without the one that is assumed to be deleted or purged."""
         return [hsm for hsm in await read() if not self._is_lost_hsm(hsm.name)]
 
     async def _get_hsm(self, read: Read, group: str, name: str) -> Any:
         return None if self._is_lost_hsm(name) else await read(group, name)
 
     async def _list_deleted(self, read: Read) -> Sequence[DeletedHsm]:
+        """Return the real soft-deleted HSMs, and this one if it is assumed to be soft-deleted."""
         deleted = [*await read()]
         if self.loss == DELETED:
             deleted.append(self._as_deleted())
         return deleted
 
     def _as_deleted(self) -> DeletedHsm:
+        """Return the HSM as Azure would list it if it had been soft-deleted at `at_ms`."""
         hsm = self.hsm
         deleted_at = utc_seconds(self.at_ms)
         purged_at = utc_seconds(self.at_ms + hsm.soft_delete_days * DAY_MS)
@@ -170,6 +175,11 @@ class AssumedLoss:
         )
 
     async def _trace(self, cloud: Cloud, read: Read, name: str, *place: str) -> Any:
+        """Return what a search for an HSM by name would find; for another HSM, the real result.
+
+        The lost HSM is found as soft-deleted. If it is assumed to be purged, only its name is
+        reported as available, and not even that if the name check fails.
+        """
         if not self._is_lost_hsm(name):
             return await read(name, *place)
         if self.loss == DELETED:
@@ -181,28 +191,40 @@ class AssumedLoss:
         return HsmTrace(is_name_available=check.available)
 
     async def _check_name(self, read: Read, name: str) -> Any:
-        """A deleted HSM keeps its name until it is purged, with or without purge protection."""
+        """Return the real result of a name check, except that the purged HSM's name is available.
+
+        A deleted HSM keeps its name until it is purged, with or without purge protection.
+        """
         if self.loss != PURGED or not self._is_lost_hsm(name):
             return await read(name)
         await read(name)  # if the check is refused today, it is refused after a loss, too
         return NameCheck(available=True)
 
     async def _list_locks(self, read: Read, subscription: str) -> Any:
+        """Return a subscription's resource locks, without those on the HSM that is assumed gone."""
         return [
             lock for lock in await read(subscription) if not is_same_id(lock.scope, self.hsm.id)
         ]
 
     async def _who_deleted(self, read: Read, resource: str, since: str) -> Any:
-        """The activity log has no entry for an assumed deletion; a real one would have."""
+        """Return who deleted a resource according to the activity log; "someone" for the lost HSM.
+
+        The log has no entry for an assumed deletion, but it would have one for a real deletion.
+        """
         who = await read(resource, since)  # if this is refused today, it is after a loss, too
         return "someone" if is_same_id(resource, self.hsm.id) else who
 
     async def _list_permissions(self, cloud: Cloud, _: Read, scope: str) -> Any:
+        """Return the operator's permissions on a scope, in place of the signed-in principal's.
+
+        If no operator is named, everything is permitted.
+        """
         if not self.operator:
             return [Permission(("*",))]  # the table says that no permissions were checked
         return await self._cached_subscription(cloud).permissions_of(self.operator, scope)
 
     def _cached_subscription(self, cloud: Cloud) -> _ChangedPort:
+        """Return the subscription's port with cached reads, and without the effects of the loss."""
         return _ChangedPort(cloud.subscription, "subscription", self.results, lambda _: None)
 
     async def _read_data_plane(self, cloud: Cloud, name: str, read: Read, *arguments: Any) -> Any:
@@ -222,7 +244,13 @@ class AssumedLoss:
     async def _read_storage(
         self, cloud: Cloud, read: Read, place: StorageTarget | str, *more: Any, **options: Any
     ) -> Any:
-        """Read from a storage account, or raise `LostError` if the loss makes it unreadable."""
+        """Read from a storage account, unless the assumed loss would make it unreadable.
+
+        Raises:
+            LostError: the account is encrypted with a key of the lost HSM, or this is its primary
+                endpoint and its region is lost.
+            AzureError: a region is assumed to be lost, and the account's region can't be read.
+        """
         url = place if isinstance(place, str) else place.container_url
         account = await self._cached_subscription(cloud).storage_account(account_of(url))
         if account and is_on_host(account.key_vault, urlsplit(self.hsm.uri).netloc):
@@ -268,7 +296,11 @@ class FailedReads:
         return cast("Cloud", SimpleNamespace(**ports, hsm=data_plane))
 
     def note(self, error: AzureError, port: str = "", method: str = "") -> None:
-        """Note an error, unless it is a definite response."""
+        """Record a failed read with its remedy.
+
+        Errors that hide nothing are ignored: the resource doesn't exist or is stopped, or an HSM
+        refuses a request that only checks whether it responds.
+        """
         if error.status == HTTPStatus.NOT_FOUND or error.service_code in WITHOUT_RESOURCES:
             return
         if error.service_code == REFUSED_AS_STOPPED:
@@ -278,7 +310,7 @@ class FailedReads:
         self._reads[_FailedRead(port, gap_text(error), _find_remedy(error, port, method))] = None
 
     def explains(self, message: str) -> bool:
-        """Return whether a message reports one of the failed reads."""
+        """Return whether a message contains the error text of one of the failed reads."""
         return any(read.text in message for read in self._reads)
 
     @property
@@ -324,10 +356,12 @@ class _WatchedPort:
 
 
 def _gaps_in(response: object) -> Mapping[str, AzureError]:
+    """Return the errors of the scopes that a listing could not read; none for other responses."""
     return response.gaps if isinstance(response, (Listing, HsmSurvey)) else {}
 
 
 def _find_remedy(error: AzureError, port: str, method: str) -> str:
+    """Return advice for a failed read: after a 403, a role or the firewall; otherwise a retry."""
     if error.status != HTTPStatus.FORBIDDEN:
         return _TRY_AGAIN
     if port == _STORAGE:

@@ -53,7 +53,10 @@ def last_forecast(kit: Kit, hsm: str) -> Forecast | None:
 
 
 def daily_forecast(kit: Kit, hsm: str, sign_in: SignIn, signer: Signer) -> Forecast:
-    """Plan each loss, and queue the table for `Kit.flush`. Each row notes if it ever worked."""
+    """Plan each loss, and return the table. It is also signed and queued for `Kit.flush`.
+
+    Each row's `was_open` says whether an earlier table had a working recovery for that loss.
+    """
     table = forecast(kit.home, RecoverRequest(hsm, kit=kit), sign_in, is_job=True)
     last = last_forecast(kit, hsm)
     earlier_rows = last.losses if last else ()
@@ -68,7 +71,11 @@ def daily_forecast(kit: Kit, hsm: str, sign_in: SignIn, signer: Signer) -> Forec
 
 
 def _is_finding(row: LossForecast) -> bool:
-    """Return whether a row without a working recovery option is a finding."""
+    """Return whether the daily check must report a row, because its recovery doesn't work.
+
+    A row that is blocked or couldn't be planned is reported if its recovery worked in an earlier
+    check (`was_open`). Otherwise only a blocked recovery from a deletion or a purge is.
+    """
     if row.state not in (BLOCKED, UNKNOWN):
         return False
     if row.was_open:
@@ -96,7 +103,7 @@ def forecast_remarks(table: Forecast) -> Iterator[str]:
         risks = [risk for risk in row.risks if risk not in named_risks]
         if repeated := len(row.risks) - len(risks):
             risks.append(f"also {format_count(repeated, 'risk')} named above")
-        if row.state == OPEN:  # no other line shows its risks
+        if row.state == OPEN:  # only the line of a working recovery shows its risks
             named_risks.update(row.risks)
         yield _summarize_row(replace(row, risks=tuple(risks)))
     if not table.permissions_of:
@@ -104,6 +111,7 @@ def forecast_remarks(table: Forecast) -> Iterator[str]:
 
 
 def _summarize_row(row: LossForecast) -> str:
+    """Return one line on how a loss would end: the HSM survives, what blocks, or time and risks."""
     if row.state == SURVIVES:
         failover = f"; its failover groups need {row.way}" if row.way else ""
         return f"if {row.loss}: {row.title}{failover}"
@@ -129,8 +137,9 @@ def last_readiness(home: Home, hsm: str, reporter: Reporter) -> HsmReadiness | N
 
 
 def with_findings(table: Forecast, findings: Sequence[Todo]) -> Forecast:
-    """Return the table with each finding as a risk in the rows that it concerns.
+    """Return the table with each finding of the daily check as a risk in the rows it concerns.
 
+    In a row whose recovery works, the first such finding's advice becomes the suggested change.
     The what-if judges neither people nor the standby itself, so it can't disagree with the check.
     """
     rows = []

@@ -75,10 +75,13 @@ def forecast(
     *,
     is_job: bool = False,
 ) -> Forecast:
-    """Return how each loss would end today. Every session can only read.
+    """Return how a deletion, a purge and the loss of the region would end today for an HSM.
+
+    Nothing is changed in Azure.
 
     Parameters:
-        is_job: the signed-in principal may be the daily job, which isn't meant to recover.
+        is_job: the signed-in principal may be the daily job, which isn't meant to recover. With a
+            kit, the permissions of its configured operator are then checked instead.
 
     Raises:
         InputError: no existing HSM is named.
@@ -140,13 +143,16 @@ class _AssumedAnswers:
     can_ask: bool = False
 
     def input_value(self, name: str, *_: object) -> str:
+        """Note the question, and return the assumed value of the input; empty if there is none."""
         self.asked.append(name)
         return self.assumed.get(name, "")
 
     def documents_path(self, *_: object) -> None:
+        """Note that the security-domain file was asked for, and give no answer."""
         self.asked.append(_DOMAIN_INPUT)
 
     def __getattr__(self, _: str) -> Any:
+        """Answer every other question with None, which counts as no or unknown."""
         return lambda *_: None
 
 
@@ -166,6 +172,7 @@ class _LossPlanner:
         return replace(self.real_sign_in, view=self._view)
 
     def _view(self, cloud: Cloud) -> Cloud:
+        """Return the cloud as it would be after the loss, noting the real reads that fail."""
         return self.assumed(self.failed_reads.watch(cloud))
 
     def plan_row(self, row: LossForecast, request: RecoverRequest) -> LossForecast:
@@ -215,7 +222,11 @@ class _LossPlanner:
         return proposed
 
     def _row_for_surviving_hsm(self, row: LossForecast, request: RecoverRequest) -> LossForecast:
-        """Return what `recover` offers and names if the HSM's other region still serves."""
+        """Return the row for an HSM with two regions whose primary region is lost.
+
+        The HSM survives. The row lists the resources in the lost region as risks, and names the
+        failover runbook if failover groups must leave it.
+        """
         hsm = self.assumed.hsm
         reader = AzureReader(self.home, self.sign_in, SILENT)
         primary, *other_regions = hsm.all_regions
@@ -233,7 +244,12 @@ class _LossPlanner:
         )
 
     def _plan_option(self, row: LossForecast, situation: RecoverySituation) -> LossForecast:
-        """Plan the situation's chosen option, and return the row with the result."""
+        """Plan the situation's chosen option, and return the row with the result.
+
+        Its state is `OPEN` if the option would work, `BLOCKED` if it wouldn't, and `UNKNOWN` if an
+        input is missing or failed reads explain every obstacle. An error of the planner is reported
+        in the row.
+        """
         option = situation.chosen
         option_forecast = _as_option(situation.expected, situation.consumers)
         row = replace(
@@ -320,7 +336,11 @@ class _LossPlanner:
     def _obstacles_without_switch(
         self, request: PlanRequest, obstacles: list[Finding]
     ) -> list[Finding]:
-        """Return the obstacles to restoring the keys. A consumer's refused switch isn't one."""
+        """Plan again without switching consumers, and return what would still stop the run.
+
+        That drops warnings that Azure will refuse a consumer's switch. Findings in `obstacles` that
+        block a step stay. If planning fails, all of `obstacles` do.
+        """
         without_switch = replace(request, inputs={**request.inputs, SWITCH_CONSUMERS: False})
         try:
             remaining = self._obstacles(make_plan(self.home, without_switch, self.sign_in))
@@ -329,13 +349,17 @@ class _LossPlanner:
         return [*remaining, *(finding for finding in obstacles if not finding.holds)]
 
     def _is_obstacle(self, finding: Finding) -> bool:
+        """Return whether a finding blocks a step, or says that Azure will certainly refuse one.
+
+        When planning for another operator, findings about this machine or sign-in don't count.
+        """
         if self.assumed.operator is not None and finding.rule.startswith(_LOCAL_RULE_PREFIXES):
             return False
         return not finding.holds or finding.refusal is Refusal.CERTAIN
 
 
 def _list_gaps(situation: RecoverySituation) -> tuple[str, ...]:
-    """Return the unchecked scopes of the search for consumers."""
+    """Return why the search may have missed consumers: unchecked scopes, or a missing inventory."""
     if situation.documents.inventories:
         return tuple(situation.users.gaps)
     no_roles = (
@@ -346,6 +370,7 @@ def _list_gaps(situation: RecoverySituation) -> tuple[str, ...]:
 
 
 def _as_option(outcome: OptionOutcome, consumers: Sequence[Consumer]) -> OptionForecast:
+    """Return a recovery option for the table, with the consumers it may leave without a key."""
     option = outcome.option
     at_risk = outcome.at_risk
     return OptionForecast(
@@ -362,7 +387,10 @@ def _as_option(outcome: OptionOutcome, consumers: Sequence[Consumer]) -> OptionF
 
 
 def _unconfirmed_keys(outcome: OptionOutcome, consumers: Sequence[Consumer]) -> Iterator[str]:
-    """Yield the consumers whose key the option may lack, unless they are named elsewhere."""
+    """Yield "resource (key)" for each key in use that the option may lack.
+
+    Resources that are already listed as at risk or as stopped are left out.
+    """
     at_risk = outcome.at_risk
     labels = {*at_risk.certain, *at_risk.uncertain}
     named_users = {
@@ -398,14 +426,16 @@ def _with_plan(
 ) -> LossForecast:
     """Return the row with the plan's time, obstacles and risks, and the most useful change."""
     summary = planned.plan.summary
-    used = situation.runbooks.usable(row.way)
+    runbook_in_use = situation.runbooks.usable(row.way)
     takeover = time_to_key(TAKE_OVER)
 
     # The time until the keys are back. A catch-up is done completely, and then the takeover.
     is_catch_up = row.way == CATCH_UP
     steps = []
     for leg in summary["critical_path" if is_catch_up else "key_path"]:
-        duration_ms, run = durations.get(_action_at(used, leg["step"]), (leg["expected_ms"], ""))
+        duration_ms, run = durations.get(
+            _action_at(runbook_in_use, leg["step"]), (leg["expected_ms"], "")
+        )
         steps.append(_TimedStep(duration_ms, run, leg["times"]))
     total_ms = sum(step.duration_ms * step.times for step in steps)
     if is_catch_up:
@@ -467,7 +497,10 @@ def _with_plan(
 def _largest_saving(
     situation: RecoverySituation, steps: Sequence[_TimedStep], total_ms: int, takeover_ms: int
 ) -> tuple[int, str]:
-    """Return how much time the best speed-up would save, and the advice to make it."""
+    """Return the milliseconds that the best speed-up would save, and the advice for it.
+
+    The candidates are switching all instances in parallel and, for a rebuild, having a standby.
+    """
     waits_ms = sum(step.duration_ms * (step.times - 1) for step in steps)
     savings = [(waits_ms, "Raise the input parallel to switch all instances at once")]
     if situation.chosen.rebuilds and situation.proposal.lost.standby is None:
@@ -478,9 +511,10 @@ def _largest_saving(
 
 def _instances_without_partner(situation: RecoverySituation, planned: Planned) -> Sequence[str]:
     """Return the instances in a lost region that can't be failed over, as far as that is known."""
-    region: Any = planned.plan.root.discovery.get("lost") or {}
-    if "alone" in region:
-        return list(region["alone"])
+    lost_region: Any = planned.plan.root.discovery.get("lost") or {}
+    # The plan of a region failover lists the instances without a failover partner as "alone".
+    if "alone" in lost_region:
+        return list(lost_region["alone"])
     # A standby's takeover leaves the failover to a later run, so its plan doesn't say.
     newest = choose_inventory(situation.documents.inventories, None, None)
     if newest is None or not situation.is_region_lost:
@@ -492,6 +526,7 @@ def _instances_without_partner(situation: RecoverySituation, planned: Planned) -
 
 
 def _advise_on_obstacle(obstacle: Finding, hsm: HsmResource) -> str:
+    """Return how to remove an obstacle now. For unrecorded tags, that is to take an inventory."""
     advice = obstacle.advice or "Remove the cause."
     if hsm.tags and advice.startswith(NO_RECORDED_TAGS):  # unlike after a loss, there is still time
         return (
@@ -513,7 +548,11 @@ def _action_at(used: RunbookInUse, path: str) -> str:
 def _unrecorded_endpoints(
     situation: RecoverySituation, hsm: HsmResource
 ) -> Iterator[tuple[str, str]]:
-    """Yield a risk and its remedy if no inventory records the HSM's private endpoints."""
+    """Yield a risk and its remedy if no inventory records the HSM's private endpoints.
+
+    That includes an inventory that could not read them. An option with the standby has no such
+    risk.
+    """
     if situation.chosen.uses_standby:
         return
     newest = choose_inventory(situation.documents.inventories, None, None)
