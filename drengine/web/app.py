@@ -50,8 +50,8 @@ _MAX_REQUEST_BYTES: Final = MAX_FILE_BYTES + (1 << 20)
 
 def create_app(site: Site) -> ASGIApp:
     """Return the web application for one state directory."""
-    desk = DecisionPages(site)
-    pages = Pages(site, desk)
+    decision_pages = DecisionPages(site)
+    pages = Pages(site, decision_pages)
     routes = [
         Route("/", pages.runs),
         Route("/runs/{run}", pages.run),
@@ -64,7 +64,7 @@ def create_app(site: Site) -> ASGIApp:
         Route("/in/{secret}", pages.link),
         Route("/in/{secret}", pages.sign_in, methods=["POST"]),
         Route("/files/{name}", _static_file),
-        *desk.routes(),
+        *decision_pages.routes(),
     ]
 
     def show_error(request: Request, error: Exception) -> Response:
@@ -102,7 +102,11 @@ class _Guard:
         self._open = Counter[str]()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handle one request."""
+        """Pass a request to the application, and add the security headers to its response.
+
+        It is refused if `_check_request` says so, if its body is too large (413), or if it opens
+        more than `_MAX_STREAMS` update streams for one browser (429).
+        """
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
@@ -147,7 +151,9 @@ class _Guard:
     def _check_request(self, request: Request) -> Response | None:
         """Return the response that refuses a request, or None if it may proceed.
 
-        This also stores the signed-in person in `request.state`.
+        It refuses another host name (421), a foreign origin or a write without an origin (403), too
+        many requests (429), and a browser that isn't signed in, except on public paths (401). The
+        signed-in person is stored in `request.state`.
         """
         site = self._site
         request.state.person = None

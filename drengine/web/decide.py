@@ -79,7 +79,11 @@ class DecisionPages:
         return [person.name for person in passkeys.passkey_holders(store, run)]
 
     def ask(self, request: Request) -> Response:
-        """Show the request of a gate or delivery, with the form that answers it."""
+        """Show the request of a gate or delivery, with the form that answers it.
+
+        Raises:
+            InputError: there is no such run, or the step isn't waiting for people.
+        """
         with self._site.store() as store:
             question = _open_question(self._site.home, store, request.query_params)
             view, run, step, state = question.view, question.run, question.step, question.state
@@ -137,7 +141,7 @@ class DecisionPages:
         return files
 
     def request_file(self, request: Request) -> Response:
-        """Return a file of the request that a step waits on."""
+        """Return a public file of a waiting step's request as a download; 404 if it has none."""
         with self._site.store() as store:
             question = _open_question(self._site.home, store, request.query_params)
             files = self._request_files(store, question)
@@ -155,6 +159,14 @@ class DecisionPages:
         return await run_in_threadpool(self._prepare, fields, data)
 
     def _prepare(self, fields: Mapping[str, str], file: bytes) -> Response:
+        """Check the form's delivery or gate decision, and redirect to the page that signs it.
+
+        Nothing is submitted to the run yet.
+
+        Raises:
+            DrError: the step isn't waiting, the person has no passkey or may not decide, the form
+                is incomplete, or the file isn't the expected one.
+        """
         home = self._site.home
         name = fields.get("by", "")
         reason = fields.get("reason", "").replace("\r\n", "\n").strip()
@@ -188,7 +200,11 @@ class DecisionPages:
         return self._offer_for_signing(pending)
 
     def _offer_for_signing(self, pending: Pending) -> Response:
-        """Keep a statement until it is signed, and redirect to the page that signs it."""
+        """Keep a statement until it is signed, and redirect to the page that signs it.
+
+        The oldest statements are dropped if there are too many, or their files are too large
+        together.
+        """
         nonce = pending.shown.approval.nonce
         _store_bounded(self._pending, nonce, pending)
         while (
@@ -198,7 +214,10 @@ class DecisionPages:
         return RedirectResponse(f"/decide/{nonce}", 303)
 
     def show(self, request: Request) -> Response:
-        """Show exactly what a person is about to sign, or that it is submitted."""
+        """Show exactly what a person is about to sign, or that it is submitted.
+
+        The response is 403 if the statement is unknown, or was dropped from memory.
+        """
         pending = self._pending.get(request.path_params["nonce"])
         if pending is None:
             return self._refuse_not_pending(request)
@@ -243,6 +262,14 @@ class DecisionPages:
         return await run_in_threadpool(self._sign, request, fields)
 
     def _sign(self, request: Request, fields: Mapping[str, str]) -> Response:
+        """Submit a pending statement with the form's passkey signature, and redirect to its page.
+
+        The response is 403 if the statement is unknown, and 409 if the decision doesn't count or
+        was submitted before.
+
+        Raises:
+            InputError: the form isn't base64, the run has ended, or a file's signature isn't valid.
+        """
         nonce = request.path_params["nonce"]
         pending = self._pending.get(nonce)
         if pending is None:
@@ -283,6 +310,10 @@ class DecisionPages:
         return await run_in_threadpool(self._enrol, request, fields)
 
     def _enrol(self, request: Request, fields: Mapping[str, str]) -> Response:
+        """Keep the form's new passkey in memory, and show its code; 400 if it is invalid.
+
+        This doesn't authorize the passkey: its file must still be added to the trust folder.
+        """
         try:
             passkey = new_passkey(
                 *(_decode_base64(fields.get(part, "")) for part in ("id", "public", "device"))
@@ -305,11 +336,19 @@ class DecisionPages:
 
 
 def _open_question(home: Home, store: JournalStore, fields: Mapping[str, str]) -> StepQuestion:
+    """Return the waiting gate or delivery that the fields `run` and `step` name.
+
+    Raises:
+        InputError: there is no such run, or the step isn't waiting for people.
+    """
     return passkeys.open_question(home, store, fields.get("run", ""), fields.get("step", ""))
 
 
 def name_in_trust(request: Request) -> str:
-    """Return the signed-in person's name as a trust folder has it: `Ada Lopez` is `ada.lopez`."""
+    """Return the signed-in person's name as a trust folder has it: `Ada Lopez` is `ada.lopez`.
+
+    If the name has letters without an ASCII form, or nothing is left of it, a short hash is added.
+    """
     person = person_of(request)
     name = unicodedata.normalize("NFKD", person.name if person else "").casefold()
     latin = re.sub(r"[^a-z0-9@_-]+", ".", name.encode("ascii", "ignore").decode()).strip("._@-")
@@ -332,6 +371,7 @@ def _ceremony_details(fields: Mapping[str, str]) -> JsonObject:
 
 
 def _visible_lines(request: JsonObject) -> list[str]:
+    """Return the non-empty lines of a request, with invisible characters made visible."""
     return [visible(line) for line in request_lines(request) if line]
 
 
@@ -354,6 +394,7 @@ class GateFact(NamedTuple):
 
     Attributes:
         about: the names in it, as the summary of a collapsed fact.
+        is_open: the page shows it expanded.
     """
 
     name: str

@@ -71,7 +71,9 @@ class Pages:
         now_ms = home.clock().now_ms()
         board = None
         with self._reading, self._site.store() as store:
-            runs, more = self._overview.read(store, ended=_MAX_ENDED_RUNS, with_routine=False)
+            runs, omitted_count = self._overview.read(
+                store, ended=_MAX_ENDED_RUNS, with_routine=False
+            )
             routine = store.roots(routine=True)
         if home.database:
             # A read-only database server, such as a standby, still shows the runs.
@@ -82,7 +84,7 @@ class Pages:
             "runs.html.j2",
             request,
             runs=runs,
-            more=more,
+            more=omitted_count,
             routine=routine,
             board=board,
             now_ms=now_ms,
@@ -98,6 +100,7 @@ class Pages:
         )
 
     def _page_with_note_form(self, template: str, request: Request, **values: Any) -> Response:
+        """Render a page about the URL's run, with the values that its form for notes needs."""
         run = _run_of(request)
         with self._site.store() as store:
             signers = self._desk.who_can_sign(store, run)
@@ -117,6 +120,7 @@ class Pages:
     async def _while_signed_in(
         self, request: Request, events: AsyncIterator[str]
     ) -> AsyncIterator[str]:
+        """Yield the events until the browser's sign-in ends, or the run can't be read."""
         cookie = request.cookies.get(self._site.cookie, "")
         with suppress(DrError):  # the browser reconnects, and then gets the error
             async for event in events:
@@ -131,7 +135,10 @@ class Pages:
         return HTMLResponse(page, headers={"Content-Security-Policy": _REPORT_POLICY})
 
     def file(self, request: Request) -> Response:
-        """Return a file that is attached to a note, or the full version of a list at a gate."""
+        """Return a file that is attached to a note, or the full version of a list at a gate.
+
+        The response is 404 unless a note or a request of this run refers to the file.
+        """
         sha256 = request.path_params["sha256"]
         with self._site.store() as store:
             view = read_run(store, _run_of(request))
@@ -173,6 +180,11 @@ class Pages:
     def _add_note(
         self, request: Request, fields: dict[str, str], file: tuple[str, bytes] | None
     ) -> Response:
+        """Add the form's note to a run or, if it is to be signed, redirect to the signing page.
+
+        With the field `work`, the note marks that manual task as done. An unsigned note is refused
+        (403) if the person's link is read-only, or if it marks a task as done in a run with a kit.
+        """
         person = person_of(request)
         run = _run_of(request)
         text = fields.get("text", "")
@@ -198,7 +210,13 @@ class Pages:
         return RedirectResponse(f"/runs/{run}#{section}", 303)
 
     async def part(self, request: Request) -> Response:
-        """Let people decide in a drill, in place of a simulated approver."""
+        """Record that a person takes over a simulated approver's role in a drill, or decides in it.
+
+        The response is 403 unless a drill allows that.
+
+        Raises:
+            InputError: the form has no role, or an incomplete decision.
+        """
         parts = PlayedParts(self._site.home.folder)
         if not parts.are_open:
             return self._site.refuse(request, 403, "This is no drill in which people take parts.")
@@ -216,14 +234,20 @@ class Pages:
         return RedirectResponse(f"/runs/{_run_of(request)}#now", 303)
 
     def link(self, request: Request) -> Response:
-        """Ask before signing in, so that a link preview in a chat does not use up the link."""
+        """Show the page that confirms a sign-in, without using up the invitation link.
+
+        This keeps a link preview in a chat from using it up. An invalid link is refused.
+        """
         person = self._site.people.find_invitation(request.path_params["secret"])
         if person is None:
             return self._refuse_used_link(request)
         return self._site.page("sign-in.html.j2", request, name=person.name)
 
     def sign_in(self, request: Request) -> Response:
-        """Sign a browser in with an invitation link."""
+        """Sign a browser in with an invitation link.
+
+        This uses the link up. A link that is unknown, used or expired is refused.
+        """
         site = self._site
         cookie = site.people.accept(request.path_params["secret"])
         if cookie is None:
@@ -243,11 +267,12 @@ class Pages:
         return response
 
     def _refuse_used_link(self, request: Request) -> Response:
-        """Refuse a used link, unless the browser is signed in: people often open theirs again."""
+        """Refuse an invalid link with 403, or redirect a signed-in browser to the list of runs."""
         if person_of(request):
             return RedirectResponse("/", 303)
         return self._site.refuse(request, 403, _LINK_USED, _NEW_LINK)
 
 
 def _run_of(request: Request) -> RunId:
+    """Return the root run of the run in the request's URL."""
     return root_of(request.path_params["run"])

@@ -52,7 +52,7 @@ class PlayedParts:
         return {part.role: part.by for part in self._read()}
 
     def decision(self, run: RunId, step: str, seq: int) -> PlayedPart | None:
-        """Return the first decision that someone made on a request; None if there is none."""
+        """Return the first decision on the gate request in record `seq`; None if there is none."""
         for part in self._read():
             if (part.run, part.step, part.seq) == (run, step, seq):
                 return part

@@ -97,7 +97,12 @@ class PageHeader(NamedTuple):
 
 
 class Heal(NamedTuple):
-    """The auto-heal deadline of the databases, and when their key is expected to be restored."""
+    """The auto-heal deadline of the databases, and when their key is expected to be restored.
+
+    Attributes:
+        back_ms: when key access is expected to be restored, rounded down to a minute.
+        is_open: the deadline hasn't passed yet.
+    """
 
     ends_ms: int
     back_ms: int
@@ -245,7 +250,12 @@ class PageTask(NamedTuple):
 
 
 class Evidence(NamedTuple):
-    """What the journals prove so far."""
+    """What the journals prove so far.
+
+    Attributes:
+        is_open: the verdict is good, but something is lost, left to do or unprotected.
+        head: the SHA-256 of the root run's newest record.
+    """
 
     is_over: bool
     verdict: str
@@ -329,10 +339,16 @@ def _header_reasons(view: RunView, context: PageContext) -> tuple[str, ...]:
 
 
 def _tone(colour: str) -> str:
+    """Return the page's style name for a terminal colour; empty if there is none."""
     return TONES.get(colour, "")
 
 
 def _build_clocks(view: RunView, now_ms: int, ended: RunResult | None) -> Clocks:
+    """Return the run's start and end, its time objective and the auto-heal deadline.
+
+    No objective is shown for a tabletop, for a run that was rejected, cancelled or rolled back, or
+    for one that ended without recovering.
+    """
     root = view.root
     has_objective = root.run_class is not RunClass.TABLETOP and not is_abandoned(view)
     recovery_ms = ended.recovery_ms if ended else None
@@ -358,6 +374,7 @@ def _build_clocks(view: RunView, now_ms: int, ended: RunResult | None) -> Clocks
 
 def _build_current_needs(view: RunView, now_ms: int, context: PageContext) -> CurrentNeeds:
     # A step that has failed is shown under `troubles`, with its error.
+    """Return what the run needs now: requests to people, stuck steps, notices and commands."""
     waits = [wait for wait in waits_of(view) if wait.kind not in ("correction", "scripts")]
     wait_commands = {command for wait in waits for command in wait.commands}
     other_commands = page_commands(
@@ -379,6 +396,7 @@ def _build_current_needs(view: RunView, now_ms: int, context: PageContext) -> Cu
 
 
 def _idle_text(view: RunView) -> str:
+    """Return the text that says who must act if the run has no request to people."""
     if view.root.status.is_over:
         open_count = len(open_task_lines(view))
         if not open_count:
@@ -398,6 +416,7 @@ def page_commands(commands: Iterable[NextCommand]) -> tuple[PageCommand, ...]:
 
 
 def _build_request(view: RunView, wait: RunWait, context: PageContext) -> PageRequest:
+    """Return a wait as the page shows it, with its failed checks and the commands to type."""
     step = wait.step or ""
     commands = wait.commands
     if view.exchange_folder and wait.kit_command:
@@ -427,6 +446,7 @@ def _running_operations(
 
 
 def _group_by_phase(view: RunView, rows: Mapping[str, StepRow]) -> Iterator[PhaseGroup]:
+    """Yield each phase with the names of the rows that belong to its steps."""
     rows_by_step = defaultdict[str, list[str]](list)
     top_step = ""
     for name, row in rows.items():
@@ -440,6 +460,7 @@ def _group_by_phase(view: RunView, rows: Mapping[str, StepRow]) -> Iterator[Phas
 
 
 def _build_rows(view: RunView, now_ms: int, context: PageContext) -> Iterator[StepRow]:
+    """Yield a row for each step and child run, with its plan, start time and newest events."""
     planned = context.planned
     events = defaultdict[str, list[Event]](list)
     for event in context.events:
@@ -447,12 +468,12 @@ def _build_rows(view: RunView, now_ms: int, context: PageContext) -> Iterator[St
         if "/" in event.name:  # a finished child run has no rows for its steps
             events[event.name.rpartition("/")[0]].append(event)
     axis = _build_axis(view, now_ms)
-    due_ms = _estimate_starts(view, now_ms, planned)
+    start_times = _estimate_starts(view, now_ms, planned)
     for line in board(view, now_ms):
         in_plan = PlannedStep(line.name, "runbook")
         if line.step:
             in_plan = planned(view.states[RunId(line.run)], line.step)
-        begin_ms = due_ms.get(line.step) if line.run == view.root_run else line.from_ms
+        begin_ms = start_times.get(line.step) if line.run == view.root_run else line.from_ms
         row_events = tuple(
             events[step_name(RunId(line.run), line.step).rstrip("/")][-_MAX_STEP_EVENTS:]
         )
@@ -490,6 +511,7 @@ def _estimate_starts(
 
 
 def _row_id(line: BoardRow) -> str:
+    """Return an id for a row that stays the same between updates; a summary row has no run."""
     if not line.run:
         return f"{line.symbol}{line.depth}{line.name}"
     return f"{line.run}/{line.step}"
@@ -514,12 +536,18 @@ def work_id(text: str) -> str:
 def _build_task(
     view: RunView, text: str, done_note: Record | None, closed_reason: str | None
 ) -> PageTask:
-    words, command = split_task(text)
+    """Return a manual task as the page shows it.
+
+    Parameters:
+        done_note: the note that marks it as done. It is shown only while the task is closed.
+        closed_reason: why the task is closed; None if it is open.
+    """
+    description, command = split_task(text)
     link = "" if view.is_sealed else f"/runs/{view.root_run}/work/{work_id(text)}"
     if done_note is None or closed_reason is None:
-        return PageTask(words, command, link, None, closed_reason or "")
+        return PageTask(description, command, link, None, closed_reason or "")
     done = _build_note(view, done_note)
-    return PageTask(words, command, link, done._replace(text=done.text.partition("\n")[2]))
+    return PageTask(description, command, link, done._replace(text=done.text.partition("\n")[2]))
 
 
 def _build_note(view: RunView, record: Record) -> Note:
@@ -531,6 +559,7 @@ def _build_note(view: RunView, record: Record) -> Note:
 
 
 def _build_evidence(view: RunView, context: PageContext) -> Evidence:
+    """Return the page's evidence section: any verdict, and the size and head of the journals."""
     root = view.root
     ended = context.ended
     verdict = reservation = ""

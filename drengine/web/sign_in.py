@@ -165,6 +165,7 @@ def _now_ms() -> int:
 
 
 def _digest(secret: str) -> str:
+    """Return the SHA-256 of a link's or cookie's secret, which is the name of its file."""
     return sha256(secret.encode()).hexdigest()
 
 

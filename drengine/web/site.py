@@ -42,7 +42,10 @@ class Site:
 
     @property
     def cookie(self) -> str:
-        """The name of the cookie: browsers share cookies between the ports of a host."""
+        """The name of the sign-in cookie.
+
+        Over HTTP it contains the port, because browsers share cookies between the ports of a host.
+        """
         parts = urlsplit(self.address)
         return "__Host-drengine" if parts.scheme == "https" else f"drengine-{parts.port}"
 

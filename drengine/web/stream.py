@@ -77,7 +77,7 @@ class _OpenRun:
         self.used_at = time.monotonic()
 
     def advance(self) -> bool:
-        """Read the new records; return whether open pages need an update."""
+        """Read the new records and update the parts; return whether open pages need an update."""
         records = self._follower.advance()
         view = self._follower.view
         if self._timeline is None:
@@ -122,7 +122,10 @@ class _OpenRun:
         return build_page_parts(view, self._clock.now_ms(), context)
 
     def _read_verdict(self) -> RunResult | None:
-        """Return the verdict, which is computed again only if its basis changes; None if open."""
+        """Return the run's result; None if the run is open, or its evidence can't be read.
+
+        It is computed again only if the journal, the protection or the checklist has changed.
+        """
         view = self._follower.view
         if not view.root.status.is_over:
             return None
@@ -145,7 +148,10 @@ class _OpenRun:
         return True
 
     def _has_clock_changed(self) -> bool:
-        """Return whether the clock has jumped or changed its speed, as only a lab's clock does."""
+        """Return whether the clock has jumped or changed its speed, as only a lab's clock does.
+
+        If so, this starts a new version, so that open pages get the new time.
+        """
         now_ms = self._clock.now_ms()
         monotonic = time.monotonic()
         last_ms, last_monotonic, speed = self._clock_reading
@@ -172,9 +178,12 @@ class _OpenRun:
         )
 
     def update_since(self, page_version: str) -> tuple[str, str]:
-        """Return the update for a page that has `page_version`, and the new version."""
-        name, _, number = page_version.partition("-")
-        since = int(number) if name == self._name and number.isdigit() else -1
+        """Return the server-sent event to update a page from `page_version`, and the new version.
+
+        A page that is up to date gets only the time. One with an unknown version gets all parts.
+        """
+        instance_name, _, number = page_version.partition("-")
+        since = int(number) if instance_name == self._name and number.isdigit() else -1
         newest = f"{self._name}-{self._version}"
         if since >= self._version:
             return _format_event(self._time_update()), newest
@@ -183,9 +192,10 @@ class _OpenRun:
         return self._messages[since], newest
 
     def _build_update(self, since: int, newest: str) -> str:
-        now = self._time_update()
+        """Return a server-sent event with the parts and lists changed after version `since`."""
+        time_update = self._time_update()
         parts = {
-            name: _render_html(name, part, now["now"], {})
+            name: _render_html(name, part, time_update["now"], {})
             for name, part in self._parts.items()
             if self._part_versions[name] > since
         }
@@ -196,7 +206,7 @@ class _OpenRun:
             group = name.partition(":")[0]
             if group in lists:
                 lists[group].append(name)
-        return f"id: {newest}\n{_format_event({**now, 'parts': parts, 'lists': lists})}"
+        return f"id: {newest}\n{_format_event({**time_update, 'parts': parts, 'lists': lists})}"
 
     def _time_update(self) -> dict[str, Any]:
         """Return an update with only the time: a browser's timer stops while its host sleeps."""
@@ -204,10 +214,12 @@ class _OpenRun:
 
 
 def _format_event(data: Mapping[str, Any]) -> str:
+    """Return JSON data as a server-sent event."""
     return f"data: {json.dumps(data, ensure_ascii=False)}\n\n"
 
 
 def _render_html(name: str, part: object, now_ms: int, rendered: Mapping[str, str]) -> str:
+    """Return the HTML of one part of the page; a phase includes its rows from `rendered`."""
     if isinstance(part, PhaseGroup):  # in an update it is empty: the browser moves its rows into it
         return render_part("web/phase.html.j2", "phase", name, part, now_ms, rendered)
     return render_part("web/parts.html.j2", name.partition(":")[0], name, part, now_ms)
@@ -247,7 +259,10 @@ class Feed:
                 await asyncio.wait_for(changed.wait(), _HEARTBEAT_SECONDS)
 
     async def _in_reading_thread(self, work: Callable[..., _T], *values: object) -> _T:
-        """Call a function in the reading thread, the only one that may use the store."""
+        """Call a function in the reading thread, the only one that may use the store.
+
+        This also starts polling the journals, unless that is running.
+        """
         if self._reading is None or self._reading.done():
             self._reading = asyncio.create_task(self._poll())
         return await asyncio.get_running_loop().run_in_executor(self._thread, work, *values)
@@ -268,6 +283,11 @@ class Feed:
             pause = max(_POLL_SECONDS, time.monotonic() - began)
 
     def _open(self, run: RunId) -> _OpenRun:
+        """Return the followed run, reading it first if it is new, and note that it is in use.
+
+        Raises:
+            JournalError: there is no such run, or its journal is damaged.
+        """
         if run not in self._runs:
             if not self._runs:
                 self._stores.close()
@@ -280,7 +300,10 @@ class Feed:
         return self._runs[run]
 
     def _advance(self) -> list[_OpenRun]:
-        """Read all runs; return those whose pages need an update."""
+        """Read all runs; return those whose pages need an update.
+
+        A run is dropped if reading it fails, or no page has used it for `_KEPT_SECONDS`.
+        """
         changed = []
         for run, open_run in list(self._runs.items()):
             try:

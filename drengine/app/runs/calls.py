@@ -67,7 +67,8 @@ def build_call(kit: Kit, store: JournalStore, plan: Plan, view: RunView) -> KitC
 def announce_call(kit: Kit, call: KitCall, signer: Signer) -> None:
     """Sign a run's requests, queue them for the kit, and write them to the exchange folder.
 
-    Nothing is written if neither this call nor the previous one asks for anything.
+    `call` lists the approvals and ceremonies that the run needs; an empty one withdraws the
+    previous requests. Nothing is written if neither it nor the previous one asks for anything.
     """
     previous = newest_call(kit, call.run)
     if not (call.is_open or (previous and previous.is_open)):
@@ -142,6 +143,7 @@ def _gate_calls(kit: Kit, store: JournalStore, view: RunView) -> Iterator[GateCa
 
 
 def _ceremony_calls(store: JournalStore, plan: Plan, view: RunView) -> Iterator[CeremonyCall]:
+    """Yield a request for each ceremony; one that is only planned has no certificate yet."""
     for ceremony in ceremonies_of(plan, view):
         pem = ""
         if ceremony.exchange:
@@ -152,13 +154,16 @@ def _ceremony_calls(store: JournalStore, plan: Plan, view: RunView) -> Iterator[
 
 
 def open_personal_key(kit: Kit, access: KitAccess, name: str) -> tuple[Identity, Signer]:
-    """Open the key of the person who has joined on this machine; offer a new one if that fails.
+    """Return the identity of the person who has joined on this machine, and their opened key.
+
+    If no one has joined, or the key was retired or can't be opened, offer to create a new key, and
+    save it as this machine's identity.
 
     Parameters:
         name: the name to suggest if nobody has joined here.
 
     Raises:
-        DrError: they gave no passphrase, or want no new key.
+        DrError: there is no usable key, and no new one was created.
     """
     me = read_identity(kit.home)
     problem: DrError
@@ -184,12 +189,16 @@ def open_personal_key(kit: Kit, access: KitAccess, name: str) -> tuple[Identity,
 
 
 def _is_retired(kit: Kit, me: Identity) -> bool:
+    """Return whether the kit lists this person's key as retired or revoked."""
     person_and_key = kit.content.people.register.owner_of(me.key.keyid)
     return person_and_key is not None and has_end(person_and_key[1])
 
 
 def ask_gates_again(home: Home, store: JournalStore, run: RunId, keyid: str) -> None:
-    """Void the open approval requests, except those made for the person who continues a run.
+    """Void the open approval requests of a run that an unverified person continues.
+
+    The gates then ask again, so that the approvers confirm that person. Requests that were already
+    made for this key stay.
 
     Parameters:
         keyid: the key of that unverified person; empty if they have none.
@@ -244,16 +253,19 @@ class UnverifiedSender:
         return read_request(self.join_request).code
 
     def last_call(self, kit: Kit, run: str) -> KitCall | None:
-        """Return the newest call that this key has signed for a root run, or None."""
+        """Return the newest list of requests that this key has signed for a root run, or None."""
         return newest_call_by(kit, run, self.signer.keyid)
 
     def is_call_damaged(self, kit: Kit, run: str) -> bool:
-        """Return whether the kit lacks this key's newest call for a root run."""
+        """Return whether this key's newest request for a run was removed or changed in the kit."""
         name = next(kit.local.files.names(caller_folder(run, self.signer.keyid)), None)
         return name is not None and kit.lacks_uploaded_file(name)
 
     def can_call_custodians(self, view: RunView) -> bool:
-        """Return whether two people have passed a gate of the run for this key."""
+        """Return whether two people have approved a gate of the run for this unverified key.
+
+        Only then may its requests ask custodians for a ceremony.
+        """
         return any(confirms_operator(step, self.signer.keyid) for step in view.steps)
 
     def with_stage(self, store: JournalStore, view: RunView, call: KitCall) -> KitCall:
@@ -293,7 +305,10 @@ class UnverifiedSender:
         write_call_file(kit, call.run, call_file(kit, data))
 
     def close_ended_calls(self, kit: Kit, store: JournalStore) -> None:
-        """Withdraw this key's requests for runs that have ended; `drengine cancel` opens no key."""
+        """Withdraw this key's open requests for runs of this machine that have ended.
+
+        `drengine cancel` can't do this itself, because it opens no key.
+        """
         for call in unverified_calls(kit):
             is_own = call.unverified and call.unverified.keyid == self.signer.keyid
             seems_open = call.is_open or call.stage in (

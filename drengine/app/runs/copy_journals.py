@@ -58,12 +58,15 @@ class Copier:
         Thread(target=self._copy_until_finished, name="copying", daemon=True).start()
 
     def follow(self, record: Record) -> None:
-        """Request a copy if the record must not be lost; return at once."""
+        """Request a copy without waiting for it, if the record's type is one of `WHEN`."""
         if record.type in WHEN:
             self._request(record.run, record.seq)
 
     def copy_documents(self, run: RunId) -> None:
-        """Request a copy of the documents stored since the last record; return at once."""
+        """Request a copy of the documents stored since the last record; return at once.
+
+        Nothing is requested until this process has requested a copy of a record.
+        """
         if self._last_request:  # otherwise this process has not driven the run
             self._request(run, 0)
 
@@ -72,7 +75,7 @@ class Copier:
 
         Raises:
             NotCopied: the copy could not be written within `seconds`.
-            JournalError, HandedOver: the copy has more records than this home.
+            JournalError, HandedOver: the copy has more records than this machine's journal.
         """
         request_number = self._request(state.run, state.head.seq)
         try:
@@ -115,7 +118,11 @@ class Copier:
         return is_copied
 
     def raise_if_refused(self) -> None:
-        """Raise the error if the copy has shown that this host must not continue the run."""
+        """Raise the `JournalError` that ended the copying, if there was one.
+
+        It means that this host must not continue the run, as when the copy has more records than
+        its journal.
+        """
         if self._refusal is not None:
             raise self._refusal
 
@@ -152,6 +159,11 @@ class Copier:
             )
 
     def _copy_until_finished(self) -> None:
+        """Write the requested copies until `finish` is called; this is the thread's loop.
+
+        A failed write is retried. Any other `JournalError` ends the loop, and is stored for
+        `raise_if_refused`.
+        """
         while self._refusal is None:
             with self._condition:
                 self._condition.wait_for(lambda: self._pending or self._is_finished)
@@ -173,6 +185,7 @@ class Copier:
                 self._record_success(request_number)
 
     def _schedule_retry(self, why: str, pending: dict[RunId, int]) -> None:
+        """Report a failed write, queue its runs again, and sleep until the next attempt."""
         self.fall_behind(why)
         with self._condition:
             for run, seq in pending.items():
@@ -180,6 +193,7 @@ class Copier:
         time.sleep(_RETRY_SECONDS)
 
     def _record_success(self, request_number: int) -> None:
+        """Mark the requests up to this number as copied, and report the end of an outage."""
         if self._failure:
             self._warn(f"✓ The journal is copied to {self._folder} again.")
         with self._condition:
@@ -204,7 +218,13 @@ def copying(
     reporter: Reporter,
     is_stopped: Callable[[], bool],
 ) -> Iterator[Copier | None]:
-    """Copy the journals while the block runs. Without a folder, yield None and copy nothing."""
+    """Copy the journals while the block runs. Without a folder, yield None and copy nothing.
+
+    If the block ends normally, this waits a limited time for the last records to be copied.
+
+    Raises:
+        JournalError, HandedOver: the copy has more records than this machine's journal.
+    """
     if copy is None or folder is None:
         yield None
         return

@@ -71,12 +71,13 @@ def sign_in_for(store: JournalStore, run: RunId, sign_in: SignIn) -> SignIn:
 
 
 def check_plan(home: Home, store: JournalStore, plan: Plan, reporter: Reporter = SILENT) -> None:
-    """Check that a plan can run in this home, and store its input files.
+    """Check that a plan can run with this state directory, and store its input files.
 
     Raises:
-        LabMismatch: the plan is for a lab and the home is not, or the other way round.
-        HandedOver: another host has its run.
+        LabMismatch: the plan is for a lab and the state directory is not, or the other way round.
+        HandedOver: the plan's run was handed over to another host.
         PlanStale: an input file is missing or has changed.
+        InputError: the run is new, and its incident time is in the future.
     """
     check_lab(plan.cloud, lab=home.lab is not None, reporter=reporter)
     is_resuming = store.exists(plan.run_id)
@@ -104,6 +105,8 @@ def create(
     Raises:
         Locked: another run has reserved one of its targets.
         GuardError: the approvers can't approve every gate.
+        UsageError: a new incident run has neither a folder for the journal copy nor `no_copy`.
+        DrError: another check of `create_or_reserve` fails.
     """
     addresses = read_addresses(outputs.notify, reporter) if outputs.notify else None
     is_new = not store.exists(plan.run_id)
@@ -122,7 +125,7 @@ def create(
 
 
 def warn_if_unsigned(plan: Plan, start: Start, reporter: Reporter) -> None:
-    """Warn if a new incident run will accept unsigned decisions."""
+    """Warn if a new incident run will accept unsigned decisions, because it has no approvers."""
     if plan.run_class is RunClass.INCIDENT and start.approvers is None:
         reporter.notice(_UNSIGNED_WARNING)
 
@@ -132,8 +135,20 @@ def create_or_reserve(
 ) -> Setup:
     """Create the run if it is new, reserve its targets, and return `env` with its approvers.
 
+    Targets are the HSMs and failover groups that no other run may use meanwhile. A recovery takes
+    them over from scheduled runs and follow-up runs.
+
     Parameters:
         may_create: False if an existing run is resumed.
+
+    Raises:
+        Locked: another run has reserved a target, or this is a new scheduled run and one of its
+            HSMs is being recovered.
+        PlanStale: this is a follow-up run, and a later recovery has superseded its own.
+        InputError: the run was already started in the state directory's other store.
+        GuardError: the people in the trust folder can't approve every gate.
+        UsageError: the run exists with other approvers, or has a standing approval without
+            approvers.
     """
     plan = env.plan
     store = env.store

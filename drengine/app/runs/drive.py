@@ -105,6 +105,9 @@ def drive(
 
     Any thread without a running event loop may call this.
 
+    For a run that has already ended, this only sends any missing notifications and telemetry, and
+    returns its result.
+
     Parameters:
         run: a plan, whose run is created unless it exists, or the id of a run to resume.
         kit: how to reach the kit, if its options name one or the run has one.
@@ -297,7 +300,11 @@ def _refuse_changed_tabletop(view: RunView) -> None:
 
 
 def _with_previous_copy(home: Path, outputs: Outputs, view: RunView, reporter: Reporter) -> Outputs:
-    """Return `outputs` with the run's previous choice of a copy, unless they make a new choice."""
+    """Return `outputs` with the run's previous choice of a copy, unless they make a new choice.
+
+    `outputs` is also unchanged if the run is copied to a kit. A run that was driven without a copy
+    gets `no_copy`.
+    """
     copied_to = view.root.copies_to
     if outputs.copy_to is not None or outputs.no_copy or copied_to.startswith(TO_KIT):
         return outputs
@@ -359,7 +366,7 @@ def _combine_listeners(
 
 
 def _copy_destination(outputs: Outputs, link: KitLink | None) -> str | None:
-    """Return where the journal is copied to, in the form that it records; None without a copy."""
+    """Return the journal copy's absolute folder or else its kit address; None without a copy."""
     if outputs.copy_to:
         return str(outputs.copy_to.absolute())
     if link and not outputs.no_copy:
@@ -370,7 +377,14 @@ def _copy_destination(outputs: Outputs, link: KitLink | None) -> str | None:
 async def _wait_for_copies(
     run_kit: RunKit | None, copier: Copier | None, state: RunState, seconds: float
 ) -> None:
-    """Wait for the run's latest record to reach the kit, and then the folder of `--copy-to`."""
+    """Wait for the run's latest record to reach the kit, and then the folder of `--copy-to`.
+
+    The kit is waited for only briefly, and its outage doesn't stop the run.
+
+    Raises:
+        NotCopied: the folder could not be written within `seconds`.
+        JournalError, HandedOver: a copy shows that another machine has continued the run.
+    """
     if run_kit:
         await run_kit.wait_until_copied(state)
     if copier:
@@ -385,15 +399,21 @@ def _check_session(
     signed_in_as: CloudIdentity,
     reporter: Reporter,
 ) -> str:
-    """Check that the session is the one that the plan expects, and record a worker as a starter.
+    """Check that the Azure sign-in matches the plan's cloud, subscription and principal.
 
-    Only a worker may begin a run as another principal than the planner. The run then keeps it.
+    Only a fleet's worker may begin a run as another principal than the planner, and the run must
+    then continue as that principal. A worker is also recorded as a starter of the run, so that it
+    can't approve it.
 
     Parameters:
         state: the run before this process drove it; None if it is new.
 
     Returns:
         The principal that the run acts as; empty if that is the planner.
+
+    Raises:
+        GuardError: the sign-in differs from the plan, or from the principal that began the run.
+        LabMismatch: only one of the plan and the sign-in is in a lab.
     """
     planned = plan.cloud
     expected = planned
@@ -411,6 +431,10 @@ def _check_session(
 def _read_result(
     home: Home, store: JournalStore, run: RunId, outcome: driver.DriverOutcome | None
 ) -> DriveResult:
+    """Read the run again and return its state, with the verdict if it has finished.
+
+    `outcome` is None if the engine didn't run, or was cancelled by a second request to stop.
+    """
     view = read_run(store, run, home.clock())
     evidence = result_from_evidence(store, view) if view.root.status is RunStatus.FINISHED else None
     if outcome is None:

@@ -40,7 +40,11 @@ from drengine.shell import command
 def resolve_reservations(
     env: RunSetup, targets: Sequence[str], reporter: Reporter = SILENT
 ) -> list[str]:
-    """Return the targets that a run must reserve, after releasing them from runs that give way.
+    """Return the targets that a run must reserve, after releasing them from lower-priority runs.
+
+    A recovery reserves its targets here, taking them from scheduled runs and from follow-up runs,
+    which are paused. A scheduled run leaves failover groups to open follow-up runs. A follow-up run
+    omits the standbys that it has finished attaching.
 
     Raises:
         Locked: the run is a recovery, and a run that doesn't give way has reserved a target.
@@ -55,34 +59,37 @@ def resolve_reservations(
 def _claim_for_recovery(env: RunSetup, targets: Sequence[str], reporter: Reporter) -> None:
     """Reserve a recovery's targets, releasing them from follow-up runs and scheduled runs.
 
+    A follow-up run is also paused.
+
     Raises:
-        Locked: any other run has reserved a target, or the holder can't safely give way yet.
+        Locked: any other kind of run has reserved a target, or the run that has can't safely
+            release it yet.
     """
     while True:
         try:
             env.store.claim(env.plan.run_id, targets)
         except Locked as error:
-            holder = root_of(RunId(error.holder or ""))
-            plan = _read_plan(env, holder) if holder else None
+            other_run = root_of(RunId(error.holder or ""))
+            plan = _read_plan(env, other_run) if other_run else None
             if plan is None:
                 raise
             if is_follow_up(env, plan):
-                pause_follow_up(env, holder, restores_standby=_plan_restores_standby(env))
+                pause_follow_up(env, other_run, restores_standby=_plan_restores_standby(env))
                 notice = command(
                     "The run {} gives way to this recovery, and is paused. Its plan is from before"
                     " this incident, so cancel it, and plan a new one after the recovery:"
                     " drengine cancel {} --reason TEXT",
-                    holder,
-                    holder,
+                    other_run,
+                    other_run,
                 )
-            elif _gives_way(env, holder, plan):
+            elif _gives_way(env, other_run, plan):
                 notice = (
-                    f"The scheduled run {holder} gives way to this recovery. If it has started a"
+                    f"The scheduled run {other_run} gives way to this recovery. If it has started a"
                     " restore, the recovery waits for that: a restore can't be stopped."
                 )
             else:
                 raise
-            env.store.release_claims(holder)
+            env.store.release_claims(other_run)
             reporter.notice(notice)
         else:
             return
@@ -93,6 +100,9 @@ def _targets_beside_follow_ups(env: RunSetup, targets: Sequence[str]) -> list[st
 
     A refresh only links keys to instances, so their failover groups stay with the follow-up run.
     The refresh needs the standby for itself, and gets it unless the follow-up has yet to attach it.
+
+    This releases the follow-up runs' reservations of the standbys that they have finished
+    attaching.
     """
     own_targets = set(targets)
     for run in env.store.holders(env.plan.run_id, targets):
@@ -111,8 +121,11 @@ def refuse_during_recovery(env: RunSetup) -> None:
     Its backup would delay the recovery's restore, and might become the newest backup of an HSM that
     has no keys yet, or the wrong ones.
 
+    A run that only uses the recovery's new HSM may start once that HSM's keys are proved. Tabletops
+    and runs that aren't scheduled are never refused.
+
     Raises:
-        Locked: a recovery of this home is open.
+        Locked: an open recovery in this state directory uses one of the run's HSMs.
     """
     if env.plan.run_class is RunClass.TABLETOP or not _is_scheduled(env, env.plan):
         return
@@ -157,7 +170,11 @@ def _is_recovery(plan: Plan) -> bool:
 
 
 def _is_scheduled(env: RunSetup, plan: Plan) -> bool:
-    """Return whether a plan backs up the production HSM, and replaces no keys but a standby's."""
+    """Return whether a plan is that of a scheduled run, such as a daily check or standby refresh.
+
+    Such a plan backs up the production HSM, and is neither a recovery nor a follow-up. Except for a
+    standby's restore, none of its steps is irreversible or restores key access.
+    """
     if _is_recovery(plan) or is_follow_up(env, plan):
         return False
     steps = list(_steps_with_actions(env, plan.root))
@@ -212,6 +229,7 @@ def _hsm_names(plan: Plan, *inputs: str) -> set[str]:
 
 
 def _open_recoveries(env: RunSetup) -> Iterator[tuple[RunId, Plan]]:
+    """Yield the id and plan of each recovery that is still open on this machine."""
     for row in env.store.roots(routine=False, only_open=True):
         plan = _read_plan(env, row.run)
         if plan is not None and _is_recovery(plan) and is_open_here(env.store, row.run):
@@ -267,14 +285,18 @@ def pause_follow_up(env: RunSetup, run: RunId, *, restores_standby: bool) -> Non
 
 
 def _refuse_unsafe_pause(env: RunSetup, run: RunId, *, restores_standby: bool) -> None:
-    """Raise `Locked` if a step that can't be undone must end before a follow-up run is paused."""
+    """Raise `Locked` if a follow-up run can't safely be paused for a recovery yet.
+
+    That is so if an irreversible request may be in progress and no process is polling it, or if
+    both runs restore a standby and the follow-up run has already sent its restore.
+    """
     view = read_run(env.store, run, env.clock)
     for state in view.states.values():
         if state.status.is_over:
             continue
         for step, action in _irreversible_steps(env, state):
-            is_followed = view.owner is not None and not step.status.is_stuck
-            if step.is_in_flight and not is_followed:
+            is_polled = view.owner is not None and not step.status.is_stuck
+            if step.is_in_flight and not is_polled:
                 why = "its request may still be in progress, and no process follows it"
             elif restores_standby and _is_standby_restore(env, action) and was_sent(step):
                 why = "it may still undo its restore, which would overwrite this recovery's"
@@ -310,6 +332,7 @@ def _is_standby_restore(env: RunSetup, action: str) -> bool:
 
 
 def _hsm_target(part: PlanPart) -> str:
+    """Return the name under which the target HSM of a part of a plan is reserved."""
     return f"hsm:{str(part.inputs.get('target_hsm')).lower()}"
 
 

@@ -134,7 +134,11 @@ class FleetHolds:
         self._origin: dict[str, str] = {}
 
     def detect(self, folder: Path) -> str:
-        """Hold the open runs and campaigns if the database went back in time, and write a new mark.
+        """Block the open runs and campaigns if the database was restored or failed over.
+
+        That shows in a changed origin, or in a database that lacks this machine's newest mark: a
+        growing number that each call writes to the database and then to a file. Blocked runs are
+        "held" until a person releases them.
 
         Parameters:
             folder: the state directory, which keeps the mark.
@@ -146,22 +150,22 @@ class FleetHolds:
             return "this database role needs SELECT, INSERT and UPDATE on all of drengine's tables"
         # The file is read before the row and written after it, so processes need no lock for it.
         file = folder / _MARKS_FILE
-        home, marks = _read_marks(file)
-        comparison = self._compare(home, marks)
+        home_id, marks = _read_marks(file)
+        comparison = self._compare(home_id, marks)
         has_new_origin = bool(self._origin.items() - comparison.origin.items())
         if comparison.why or has_new_origin:
-            self._hold_and_store_origin(home, marks)
-        new_mark = self._query(_MARK, home)[0][0]
+            self._hold_and_store_origin(home_id, marks)
+        new_mark = self._query(_MARK, home_id)[0][0]
         marks |= dict.fromkeys(comparison.keys, new_mark)
         try:
-            write_whole(file, json.dumps({"home": home, "marks": marks}).encode())
+            write_whole(file, json.dumps({"home": home_id, "marks": marks}).encode())
         except OSError as error:
             return f"{file} can't be written: {error.strerror}"
         denied = sorted(_ORIGIN.keys() - self._origin.keys())
         return f"this database role can't read the {' or '.join(denied)}" if denied else ""
 
     def pending(self, folder: Path) -> dict[str, Hold]:
-        """Return what `detect` would hold now, by name, without writing anything."""
+        """Return the runs and campaigns that `detect` would block now, by name; write nothing."""
         # A replica may only lag behind, and it can't report its timeline.
         if not self.is_readable or self._query("SELECT pg_is_in_recovery()")[0][0]:
             return {}
@@ -172,7 +176,14 @@ class FleetHolds:
         }
 
     def _compare(self, home: str, marks: dict[str, int]) -> _Comparison:
-        """Compare the database with this machine's marks, and its origin with the recorded one."""
+        """Return whether and how the database went back in time; write nothing to it.
+
+        It did if it lacks this machine's newest mark, or if its origin differs from the recorded
+        one.
+
+        Parameters:
+            home, marks: the state directory's id and marks, from `_read_marks`.
+        """
         if not self._origin:
             self._origin = self._read_origin()
         fleet, origin_json, database_mark = self._query(_STATE, home)[0]
@@ -197,6 +208,7 @@ class FleetHolds:
         }
 
     def _hold_and_store_origin(self, home: str, marks: dict[str, int]) -> None:
+        """Store the database's current origin; first hold the open runs if it went back in time."""
         with self._database.writing("holding the open runs") as db:
             comparison = self._compare(home, marks)  # another process may have been faster
             if comparison.why:
@@ -205,7 +217,12 @@ class FleetHolds:
             db.execute("UPDATE fleet_origin SET origin = ?", (origin,))
 
     def hold(self, why: str, lost_mark: int = 0) -> None:
-        """Hold the open runs and the campaigns; those that are started later are not held."""
+        """Block the open runs and campaigns until they are released; later ones aren't blocked.
+
+        Parameters:
+            lost_mark: the mark that the database has lost. The hold is dated no earlier, so that
+                the same loss isn't detected again.
+        """
         self._query(_HOLD, lost_mark, why, OVER)
 
     def release(self, names: Sequence[str], by: str, reason: str) -> None:
@@ -223,11 +240,15 @@ class FleetHolds:
         return [Hold(*row) for row in rows]
 
     def refuse_if_held(self, folder: Path, run: str, reporter: Reporter) -> None:
-        """Check the database, and raise `GuardError` if a run is held."""
+        """Raise `GuardError` if a run is blocked because the database went back in time.
+
+        This first calls `detect`, which writes a new mark and may block all open runs. Without the
+        fleet's tables, nothing is checked.
+        """
         if self.is_readable is None:
             return
-        if limit := self.detect(folder):
-            reporter.notice(f"⚠ A restore of the database may go unnoticed: {limit}.")
+        if why_incomplete := self.detect(folder):
+            reporter.notice(f"⚠ A restore of the database may go unnoticed: {why_incomplete}.")
         held = self.active()
         if run in held:
             raise GuardError(
@@ -243,7 +264,11 @@ class FleetHolds:
 
 
 def refuse_if_held(home: Home, run: str, reporter: Reporter) -> None:
-    """Raise `GuardError` if the journal's database belongs to a fleet that holds this run."""
+    """Raise `GuardError` if a run is blocked because its fleet's database went back in time.
+
+    The check itself may block all open runs; see `FleetHolds.detect`. Nothing is checked without a
+    database.
+    """
     if home.database:
         from drengine.journal.postgres_database import PostgresDatabase  # noqa: PLC0415 - psycopg is an extra
 
@@ -254,9 +279,9 @@ def refuse_if_held(home: Home, run: str, reporter: Reporter) -> None:
 
 
 def find_hold(home: Home, run: str) -> Hold | None:
-    """Return the hold on a run or its root run, or None. Writes nothing.
+    """Return the hold that blocks a run's root run after a restore of the database, or None.
 
-    A hold that `Holds.detect` has yet to record counts, too.
+    This writes nothing. A hold that `FleetHolds.detect` has yet to record counts, too.
     """
     if not home.database:
         return None
@@ -270,7 +295,13 @@ def find_hold(home: Home, run: str) -> Hold | None:
 
 
 def _describe_lost_mark(mark: int, marks: dict[str, int], keys: tuple[str, str]) -> str:
-    """Explain why a database that lacks this machine's newest mark is held."""
+    """Return the reason for a hold if the database lacks this machine's last write.
+
+    Parameters:
+        mark: the missing mark, which is the time of that write.
+        marks: this machine's marks, by fleet id and by database address.
+        keys: the id and the address of this fleet.
+    """
     fleet = keys[0]
     # A trial on a copy looks like a switch back to an old primary: a person must decide.
     for key, other_mark in marks.items():
@@ -288,7 +319,11 @@ _NEW_HOME: Final = secrets.token_hex(8)
 
 
 def _read_marks(file: Path) -> tuple[str, dict[str, int]]:
-    """Return a state directory's id and marks; without a usable file, a new id and no marks."""
+    """Return a state directory's id and marks; without a usable file, a new id and no marks.
+
+    The marks are the last numbers that it wrote to each fleet's database, by fleet id and by
+    address.
+    """
     try:
         document = json.loads(file.read_bytes())
         return str(document["home"]), {

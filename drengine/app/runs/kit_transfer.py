@@ -65,6 +65,12 @@ def copy_to_kit(
 
     Returns:
         The address of the kit.
+
+    Raises:
+        UsageError: the person on this machine isn't an operator of the kit.
+        GuardError: the run needs a review, and there is no `confirm_review`.
+        JournalError, HandedOver: another machine has continued the run.
+        DrError: the kit isn't the run's kit, or can't be written.
     """
     sign_in = sign_in_for(store, run, SignIn())
     with open_linked_kit(home, kit_link(store, run), access.options, sign_in, reporter) as kit:
@@ -106,9 +112,13 @@ def copy_to_kit(
 def _announce_unverified_end(
     kit: Kit, store: JournalStore, view: RunView, access: KitAccess
 ) -> bool:
-    """Withdraw the requests of a cancelled run that this person drove without an operator's key.
+    """Withdraw the requests of a cancelled or rolled-back run that this person drove unverified.
 
-    Returns False, and writes nothing, for any other run or person.
+    Return True if they were withdrawn. For any other run, or if the person on this machine is an
+    operator, write nothing and return False.
+
+    Raises:
+        DrError: the person's key can't be opened, or the kit can't be written.
     """
     me = read_identity(kit.home)
     state = view.root
@@ -127,6 +137,9 @@ def _announce_unverified_end(
 
 def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) -> ImportedRun:
     """Import a run up to a signed head, and record in the kit that this machine continues it.
+
+    `head` is the signed index of the kit's journal copy. Once the run is imported, a failure to
+    record the take-over in the kit is only a warning.
 
     Raises:
         KitRefused: the copy was changed, or its approvers are not those of a signed version.
@@ -168,10 +181,13 @@ def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) ->
 
 
 def _follow_versions_in_copy(kit: Kit, head: CopyHead, folder: Path) -> None:
-    """Add the run's versions to the kit's chain, because someone may have deleted them there.
+    """Add the kit versions found in a downloaded journal copy to this machine's view of the kit.
+
+    Someone may have deleted those versions from the kit itself.
 
     Raises:
-        KitRefused: one of these versions ends the key that signed the copy.
+        KitRefused: with these versions, `head` is no longer the copy that counts, for example
+            because its key was revoked.
     """
     files = ((path.name, path.read_bytes()) for path in folder.glob("documents/*/version-*.json"))
     if not extend_chain(kit, read_versions(files, lambda *_: None).values()):
@@ -224,7 +240,12 @@ def _is_delivery_used(group: list[StepState], delivery: StepState) -> bool:
 
 
 def _download(kit: Kit, head: CopyHead, folder: Path) -> None:
-    """Write the copy to a folder in the layout of `--copy-to`."""
+    """Download the kit's journal copy to a folder, in the layout of `--copy-to`.
+
+    Raises:
+        KitRefused: the copy fails verification, or a file name leads outside the folder.
+        DrError: the kit can't be read.
+    """
     try:
         files = read_copy(kit, head)
     except KitRefused as error:

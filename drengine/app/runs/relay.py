@@ -136,7 +136,11 @@ class Relay:
             yield
 
     def use_folder(self) -> None:
-        """Submit the responses in the exchange folder, and sign new requests if they changed."""
+        """Submit the responses in the exchange folder, and publish the requests if they changed.
+
+        Publishing signs them, queues them for the kit, and writes them to the folder. It needs a
+        key.
+        """
         call = self._take_carried_replies()
         if call and self._unverified:
             call = self._unverified.with_stage(self._store, self._follower.view, call)
@@ -156,6 +160,7 @@ class Relay:
             self._reporter.notice(line)
 
     def _last_call(self, run: str) -> KitCall | None:
+        """Return the requests that were last published for a root run; None if there are none."""
         if self._unverified:
             return self._unverified.last_call(self._local_kit, run)
         return newest_call(self._local_kit, run)
@@ -164,6 +169,8 @@ class Relay:
         """Submit the responses in the exchange folder, and return the run's current requests.
 
         Returns None if the run hasn't started yet.
+
+        This also reads the run's new records, and passes newer versions of the kit on to the run.
         """
         view = self._follower.view
         version = self._local_kit.version.number
@@ -191,7 +198,11 @@ class Relay:
         return any(signal.kind in DECISIONS for signal in self._follower.view.inbox)
 
     def use_kit(self) -> None:
-        """Upload the queued requests to the kit, and submit the new responses that it has."""
+        """Upload the queued requests to the kit, and submit the new responses that it has.
+
+        Every `_CHECK_SECONDS`, it also reads newer versions of the kit, and has the run's request
+        written again if it was removed or changed there.
+        """
         kit = self._remote_kit
         call = self._call
         kit.flush()
@@ -246,10 +257,15 @@ class Relay:
             self._reporter.warning("✓ Requests pass through the kit again.")
 
     def _kit_pause(self) -> float:
+        """Return the seconds until the kit is polled again; longer while it is unavailable."""
         return _OUTAGE_SECONDS if self._remote_kit.problem else _KIT_SECONDS
 
     def _take_file(self, path: Path, call: KitCall) -> None:
-        """Handle a new or changed file of the exchange folder: kit versions, or a response."""
+        """Process a file of the exchange folder, unless it is empty or was processed before.
+
+        A `drengine.lock` file adds its versions of the kit. Any other file is submitted as a
+        decision or as a ceremony's result.
+        """
         stat = path.lstat()
         file_version = f"{path}:{stat.st_size}:{stat.st_mtime_ns}"  # it may still be being copied
         for ceremony in (None, *_ceremonies_with_certificate(call)):
@@ -263,12 +279,13 @@ class Relay:
                 seen_files.add(file_version)
 
     def _take_carried_versions(self, path: Path) -> None:
-        known_number = self._local_kit.version.number
+        """Add the kit versions from a `drengine.lock` file; if they are refused, only warn."""
+        version_before = self._local_kit.version.number
         try:
             follow_carried_versions(self._local_kit, path)
         except KitRefused as error:
             self._report_refusal(str(path), error)
-        if self._local_kit.version.number > known_number:
+        if self._local_kit.version.number > version_before:
             self._run_kit.chain = self._local_kit.chain
             self._reporter.warning(
                 f"✓ Read version {self._local_kit.version.number} of the kit from {path.name}. Send"
@@ -276,7 +293,11 @@ class Relay:
             )
 
     def _submit(self, name: str, data: bytes, ceremony: CeremonyCall | None) -> None:
-        """Submit a ceremony's result or, for None, a decision. A refusal is only a warning."""
+        """Submit a ceremony's result or, for None, a decision. A refusal is only a warning.
+
+        Raises:
+            StoreFailed: the store can't be written.
+        """
         try:
             with self._submit_lock:
                 if ceremony:
@@ -302,11 +323,13 @@ class Relay:
             self._reporter.warning(_NOT_SENT)
 
     def _report_refusal(self, name: str, error: DrError) -> None:
+        """Warn that a file was refused; only the first `_MAX_REFUSALS` refusals are shown."""
         self._refusals += 1
         if self._refusals <= _MAX_REFUSALS:  # anyone who can write to the kit can add files
             self._reporter.warning(one_line(f"⚠ Refused {name}: {error.message}."))
 
     def _run_or_warn(self, work: Callable[[], object]) -> None:
+        """Call `work`, and turn any exception into a warning, shown once for each type."""
         try:
             work()
         except Exception as error:  # noqa: BLE001 - the other commands for decisions still work
@@ -340,6 +363,7 @@ class Relay:
 
 
 def _ceremonies_with_certificate(call: KitCall) -> list[CeremonyCall]:
+    """Return the ceremonies that can be held now, because their exchange certificate exists."""
     return [ceremony for ceremony in call.ceremonies if ceremony.certificate]
 
 
@@ -378,9 +402,10 @@ class Replies:
             submit_signed(self.kit.home, self.store, envelope, signed)
 
     def submit_result(self, ceremony: CeremonyCall, data: bytes) -> None:
-        """Submit a restore blob with its transcript, unless the step already has a blob.
+        """Submit a ceremony's restore blob and transcript, if its step is still waiting for them.
 
-        Results stay in the kit, so an older one must never replace the one that people have seen.
+        Nothing is done if another blob was already submitted. Results stay in the kit, so an older
+        one must never replace the one that people have seen.
 
         Raises:
             DrError: it is not the result of this ceremony.

@@ -34,7 +34,8 @@ def notice_take_overs(kit: Kit) -> None:
 def refuse_if_taken_over(home: Home, store: JournalStore, run: RunId) -> None:
     """Raise `HandedOver` if the kit shows that another machine has continued a run.
 
-    A kit that can't be read prevents nothing.
+    The run is then also marked as taken over. Nothing is refused if the run has no kit, the kit
+    can't be read, or a process drives the run.
     """
     root = root_of(run)
     refusal = None
@@ -53,6 +54,9 @@ def _check_for_take_over(kit: Kit, store: JournalStore, run: RunId) -> HandedOve
     """If another machine has continued a run, mark it and return the error; else return None.
 
     If the run has ended there, its reservations on this machine are released.
+
+    Raises:
+        JournalError: the kit's copy has records that this machine lacks.
     """
     try:
         KitCopy(kit, store, run, None).check()

@@ -34,10 +34,16 @@ def export_journals(
     hand_over_to: str | None = None,
     reporter: Reporter = SILENT,
 ) -> Head:
-    """Export a run with its child runs, plan and stored files; return its last record.
+    """Export a run with its child runs, plan and stored files; return its journal's head.
 
     Parameters:
         hand_over_to: who receives the run, which this host then can't continue. None for a copy.
+
+    Raises:
+        InputFileError: `out` exists, or can't be written.
+        JournalError: the run is a child run. A hand-over is also refused if the run has ended, was
+            already handed over, or is behind its journal copy.
+        Locked: the run is to be handed over, but a process drives it.
     """
     check_export(run, out)
     if hand_over_to is not None:
@@ -64,6 +70,10 @@ def import_journals(
     Parameters:
         take_over: the reason for importing a run that its host did not hand over.
         may_lag: that host may have sent requests that the export doesn't show.
+
+    Raises:
+        HandedOver: the run was not handed over, and `take_over` is empty.
+        DrError: the export can't be read, or fails its checks.
     """
     clock = home.clock()
     with home.open() as store:

@@ -133,6 +133,10 @@ class RunKit:
     def open(self, stack: ExitStack, sign_in: SignIn, start: Start, outputs: Outputs) -> Start:
         """Open the kit until the stack closes, and return `start` with what the kit adds.
 
+        This links the run to the kit, and records this machine's person as a starter. A new run
+        also gets the kit's approvers and addresses to notify. If the kit can't be opened for an
+        existing run, or one with its own approvers, that is only a warning.
+
         Raises:
             DrError: the kit can't be opened, and the run is new and has no other approvers.
         """
@@ -169,7 +173,11 @@ class RunKit:
         return self._prepare_new_run(self.kit, start, outputs) if self.kit else start
 
     def _with_starters(self, starters: tuple[str, ...], start: Start) -> Start:
-        """Return `start` with the names of this machine's person, who is the default initiator."""
+        """Return `start` with `starters` as `begun_by`, and the first as the default initiator.
+
+        `starters` are the names of this machine's person, who can't approve the run. Without any,
+        `start` is unchanged.
+        """
         if not starters:
             return start
         name = starters[0].removeprefix(DRIVER)
@@ -190,7 +198,8 @@ class RunKit:
     def _prepare_new_run(self, kit: Kit, start: Start, outputs: Outputs) -> Start:
         """Store the kit's addresses to notify, and return `start` with the kit's approvers.
 
-        Addresses and approvers that were given as options take precedence.
+        Addresses and approvers that were given as options take precedence. This warns if someone
+        has lost a key or a role in the kit since the plan was made.
         """
         planned_version = SignedEstate.of_plan(self.plan.summary).version
         loss = first_loss_after(kit.chain, planned_version) if planned_version else ""
@@ -219,6 +228,8 @@ class RunKit:
 
     def unlock(self, start: Start, *, no_copy: bool = False) -> Start:
         """Open the key that signs the run's requests to people and its journal copy.
+
+        A key that can't be opened is only a warning.
 
         Returns:
             `start`. A new run with gates is marked as unverified unless the key is an operator's.
@@ -271,13 +282,17 @@ class RunKit:
                 )
 
     def _has_operator_key(self, kit: Kit) -> bool:
+        """Try to open this person's key as an operator's; warn and return False if that fails."""
         signer = None
         with self._warn_on_error("You can't show that you are an operator"):
             signer = operator_signer(kit, self.access)
         return signer is not None
 
     def _open_signing_key(self, kit: Kit, start: Start, *, asks_people: bool) -> None:
-        """Open any personal key if there are requests to sign, and otherwise only an operator's."""
+        """Open and keep the key that signs for the run; a failure is only a warning.
+
+        If `asks_people` is true, any personal key is accepted, and otherwise only an operator's.
+        """
         if asks_people:
             with self._warn_on_error(_NO_KEY):
                 self._open_personal_key(kit, start)
@@ -313,16 +328,25 @@ class RunKit:
         self.reporter.warning(f"  {sender.code}")
 
     def _stated_name(self, start: Start) -> str:
+        """Return the initiator's name without its prefix, or else the operating system's user."""
         return (start.initiator or self.home.user).rpartition(":")[2]
 
     def _unverified_operator(self, start: Start) -> UnverifiedOperator:
-        """Return this machine's person; only with the stated name if they have no usable key."""
+        """Return the name and key of the person who has joined on this machine.
+
+        If no one has, or their identity is damaged, return the name from `start` without a key.
+        """
         with suppress(DrError):  # a damaged identity has had its warning
             if me := read_identity(self.home):
                 return UnverifiedOperator(me.name, me.key.keyid)
         return UnverifiedOperator(self._stated_name(start))
 
     def _mark_start_unverified(self, kit: Kit, start: Start) -> Start:
+        """Return `start` marked as begun without an operator's key.
+
+        This warns that the first gate needs a second person, except for a tabletop or with a
+        standing approval.
+        """
         operator = self._unverified_operator(start)
         if operator.keyid and not start.begun_by:  # the key has just been created
             starters = add_own_starters(self.home, kit, self.store, self.plan.run_id)
@@ -336,7 +360,10 @@ class RunKit:
         return replace(start, unverified=operator)
 
     def _journal_signer(self) -> Signer | None:
-        """Return the operator's key; None if none is open, or the run needs their review first."""
+        """Return the operator's key that signs the journal copy; None if none is open.
+
+        If an unverified person drove the run and it needs a review first, warn and return None.
+        """
         run = self.plan.run_id
         if self._signer is None or not self.store.exists(run):
             return self._signer
@@ -413,7 +440,7 @@ class RunKit:
                 self.kit.flush()
 
     def follow(self, _: RunState, record: Record) -> None:
-        """Note the run's end and its intents, and request a copy if the record must not be lost."""
+        """Track a new record: note the run's end or a request about to be sent, and copy it."""
         if record.run == self.plan.run_id and record.type in ENDINGS:
             self._has_ended = True
         if record.type in (R.INTENT, R.UNDO_INTENT):
@@ -427,7 +454,13 @@ class RunKit:
             self._copier.copy_documents(run)
 
     async def wait_until_copied(self, state: RunState) -> None:
-        """Wait briefly until the kit has a new intent, unless the copy is already behind."""
+        """Before a request is sent, wait briefly until the kit has its intent record.
+
+        There is no wait if the copy is already behind. A timeout is only a warning.
+
+        Raises:
+            JournalError, HandedOver: the kit shows that another machine has continued the run.
+        """
         is_sending = state.run in self._runs_with_new_intent
         self._runs_with_new_intent.discard(state.run)
         if self._copier is None:
@@ -440,9 +473,10 @@ class RunKit:
                 self._copier.fall_behind(f"no response within {_WAIT_SECONDS:.0f} seconds")
 
     def without_removed_keys(self, judge: Judge | None) -> Judge | None:
-        """Return a judge that also refuses the keys that owners ended after the run had started.
+        """Return the signature check `judge`, extended to refuse retired or revoked kit keys.
 
-        This matters if the run doesn't follow the kit: an earlier release or --approvers began it.
+        This matters if the run has its own list of approvers: an earlier release or --approvers
+        began it. Without a kit or a check, `judge` is returned unchanged.
         """
         kit = self.kit
         if kit is None or judge is None:
@@ -456,7 +490,7 @@ class RunKit:
         return judge_by_both
 
     def notes(self) -> Iterator[str]:
-        """Yield the warnings that aren't in the journal yet."""
+        """Yield and remove the warnings that aren't in the journal yet."""
         while self._notes:
             yield self._notes.popleft()
 
@@ -466,7 +500,10 @@ class RunKit:
         self.reporter.warning(f"{text} {hint}".strip())
 
     def _warn_of_copy(self, text: str) -> None:
-        """Warn about the copy without repeating an error that was shown. The journal keeps it."""
+        """Show a message about the journal copy, and keep it as a note for the journal.
+
+        An error of the kit that was already shown is replaced by "it is still unavailable".
+        """
         self._notes.append(text.lstrip("⚠✓ "))
         if self._shown_problem:
             text = text.replace(self._shown_problem, "it is still unavailable")

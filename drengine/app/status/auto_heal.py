@@ -76,6 +76,9 @@ def estimate_for_plan(
 ) -> AutoHealEstimate | None:
     """Return the estimate for a plan that is run now; None if no database waits for its key.
 
+    The result is also None if the plan has no steps that restore key access, or the start or length
+    of the auto-heal window is unknown.
+
     Parameters:
         findings: findings as JSON, one of which may show when SQL lost the key.
         is_assumed: nobody gave the time of the incident, so the plan assumes a time.
@@ -104,7 +107,10 @@ def outage_summary(
 
 
 def _has_no_database(discovery: Mapping[str, Any]) -> bool:
-    """Return whether the plan has searched for SQL instances and servers, and found none."""
+    """Return whether planning found neither a SQL managed instance nor a SQL server.
+
+    The result is False if the plan didn't search for them, or couldn't read everything.
+    """
     groups = discovery.get("groups")
     consumers = discovery.get("consumers")
     if groups is None or consumers is None or consumers.get("unread"):
@@ -113,13 +119,20 @@ def _has_no_database(discovery: Mapping[str, Any]) -> bool:
 
 
 def _has_found_instances(view: RunView) -> bool:
-    """Return whether a child run works on instances that were found after planning."""
+    """Return whether any child run has the input `autoheal_window`.
+
+    If the plan found no database, this shows that SQL instances were found during the run.
+    """
     children = (state for state in view.states.values() if state is not view.root)
     return any("autoheal_window" in child.first_record["inputs"] for child in children)
 
 
 def estimate_for_run(view: RunView, now_ms: int) -> AutoHealEstimate | None:
-    """Return the estimate for a run; None if no database waits for its key or the run is over."""
+    """Return when a run's databases should regain key access, and the auto-heal deadline.
+
+    Return None if the run has ended or is rolling back, if no database waits for its key, or if the
+    start or length of the auto-heal window is unknown.
+    """
     if view.root.status.is_over or view.rolls_back:
         return None
     findings = [
@@ -150,8 +163,14 @@ def _build_estimate(
     *,
     is_assumed: bool = False,
 ) -> AutoHealEstimate | None:
-    """Return the estimate; None if no steps remain, or the window's start or length is unknown."""
+    """Return the estimate; None if no steps remain, or the window's start or length is unknown.
+
+    The window starts when SQL lost the key according to `findings`. If they have no such time, it
+    starts at the input `incident_at`; if they have it for only some databases, at the earlier of
+    the two.
+    """
     window = inputs.get("autoheal_window")
+    # When SQL lost the key. `KEY_LOST_BY` replaces it if the log has only some of the databases.
     lost_ms = _logged_ms(findings, KEY_LOST)
     lost_by_ms = _logged_ms(findings, KEY_LOST_BY)
     incident_ms = instant_ms(inputs.get("incident_at"))
@@ -170,12 +189,16 @@ def _logged_ms(findings: Iterable[Mapping[str, Any]], fact: str) -> int | None:
 
 
 def _planned_legs(legs: Sequence[PlannedLeg] | None) -> Iterator[tuple[str, int, str]]:
+    """Yield each step's path, its expected time for all repetitions, and who performs it."""
     for leg in legs or ():
         yield str(leg["step"]), int(leg["expected_ms"]) * int(leg["times"]), leg.get("who", "")
 
 
 def _remaining_legs(view: RunView, now_ms: int) -> Iterator[tuple[str, int, str]]:
-    """Yield the steps that are not done, each with its remaining planned time."""
+    """Yield the unfinished steps that must end before the databases regain key access.
+
+    Each is (path, planned milliseconds minus the time already spent, who performs it).
+    """
     for path, planned_ms, who in _planned_legs(view.key_path):
         *parents, name = path.split("/")
         runs = [run for run in view.states.values() if list(run.first_record["path"]) == parents]
@@ -188,7 +211,10 @@ def _remaining_legs(view: RunView, now_ms: int) -> Iterator[tuple[str, int, str]
 
 
 def heal_lines(estimate: AutoHealEstimate | None, *, with_people: bool = True) -> list[str]:
-    """Return the estimate as text: the time, whether the deadline is met, and who is needed."""
+    """Return the estimate as text: the time, whether the deadline is met, and who is needed.
+
+    The list is empty if there is no estimate.
+    """
     if estimate is None:
         return []
     remaining_ms = sum(leg_ms for _, leg_ms, _ in estimate.legs)
@@ -224,7 +250,10 @@ def deadline_line(estimate: AutoHealEstimate, now_ms: int) -> str:
 
 
 def stopped_lines(view: RunView, now_ms: int) -> list[str]:
-    """Return a warning that the deadline still applies to a stopped run; empty if there is none."""
+    """Return the auto-heal deadline as a warning for a run that has stopped.
+
+    The list is empty if no deadline applies. This doesn't check that the run has stopped.
+    """
     estimate = estimate_for_run(view, now_ms)
     if estimate is None:
         return []
@@ -233,6 +262,7 @@ def stopped_lines(view: RunView, now_ms: int) -> list[str]:
 
 
 def _format_deadline(estimate: AutoHealEstimate, now_ms: int) -> str:
+    """Return a sentence with the auto-heal deadline and the time left, or that it passed."""
     day, _, time = utc_seconds(estimate.ends_ms).partition("T")
     deadline = f"{time[:5]} UTC"
     if not utc_seconds(now_ms).startswith(day):
@@ -251,6 +281,6 @@ def _format_minutes(duration_ms: int) -> str:
 
 
 def _people_line(legs: Sequence[tuple[str, int, str]]) -> list[str]:
-    """Return the line that lists the people who are needed, in order."""
+    """Return a list with one line that names who is needed for which step; empty if no one is."""
     needed = [f"{who} ({path.rpartition('/')[2]})" for path, _, who in legs if who]
     return [f"People needed until then, in this order: {', '.join(needed)}"] if needed else []

@@ -118,7 +118,11 @@ class BoardRow:
 
 
 def run_word(view: RunView, ended: RunResult | None = None) -> tuple[str, str, str]:
-    """Return the symbol, word and colour of a run; a finished run may still have a bad verdict."""
+    """Return the symbol, status text and colour with which a run is shown.
+
+    For a finished run, the verdict in `ended` replaces the plain status if it is bad or has a
+    caveat.
+    """
     status = view.root.status
     if view.is_taken_over:
         return "⇢", "taken over by another machine", "yellow"
@@ -166,7 +170,10 @@ def symbol_of(step: StepState) -> tuple[str, str, str]:
 
 
 def is_abandoned(view: RunView) -> bool:
-    """Return whether people rejected or ended the recovery, so that no objective applies."""
+    """Return whether the run was cancelled, is or was rolled back, or has a rejected gate.
+
+    Only the root run's gates count. No time objective is shown for such a run.
+    """
     is_refused = any(step.is_rejected for step in view.root.steps.values())
     return view.rolls_back or view.root.status in ABANDONED or is_refused
 
@@ -198,21 +205,25 @@ def phase_board(view: RunView, now_ms: int) -> Iterator[BoardRow]:
 
 
 def _rows_needing_attention(view: RunView, now_ms: int) -> dict[str, list[BoardRow]]:
-    """Return the rows that show a problem or an undo, by the id of their step in the root run."""
+    """Return the rows that show a problem or an undo, by the id of their step in the root run.
+
+    Steps that were skipped by a person or after an error count as problems.
+    """
     rows_by_root_step: dict[str, list[BoardRow]] = {}
     rows: list[BoardRow] = []
-    for line in board(view, now_ms):
-        run = RunId(line.run)
-        if not line.depth:
-            rows = rows_by_root_step.setdefault(line.step, [])
-        step = view.states[run].steps[line.step] if line.step else None
-        is_left_out = line.symbol == "○" and step and (step.error or (run, step.id) in view.skipped)
-        if line.symbol in "✗⚠⏳↶" or is_left_out:
-            rows.append(replace(line, depth=1, name=step_name(run, line.step)))
+    for row in board(view, now_ms):
+        run = RunId(row.run)
+        if not row.depth:
+            rows = rows_by_root_step.setdefault(row.step, [])
+        step = view.states[run].steps[row.step] if row.step else None
+        is_left_out = row.symbol == "○" and step and (step.error or (run, step.id) in view.skipped)
+        if row.symbol in "✗⚠⏳↶" or is_left_out:
+            rows.append(replace(row, depth=1, name=step_name(run, row.step)))
     return rows_by_root_step
 
 
 def _run_rows(view: RunView, run: RunId, now_ms: int, depth: int) -> Iterator[BoardRow]:
+    """Yield a row for each step of one run, each followed by the rows of its child runs."""
     state = view.states[run]
     for step in state.steps.values():
         yield _step_row(view, run, step, now_ms, depth)
@@ -222,7 +233,11 @@ def _run_rows(view: RunView, run: RunId, now_ms: int, depth: int) -> Iterator[Bo
 def _child_run_rows(
     view: RunView, run: RunId, step: str, now_ms: int, depth: int
 ) -> Iterator[BoardRow]:
-    """Yield the rows of a step's child runs; if there are many, the healthy ones share a row."""
+    """Yield a row for each child run of a step, followed by its active or problem steps.
+
+    If there are more than `_MOST_CHILDREN`, those that finished without a problem share one row,
+    and so do those that are running without one.
+    """
     rows_per_child = []
     for name, child in view.children_of(run, step):
         rows = [_child_run_row(view, name, child, now_ms, depth)]
@@ -247,16 +262,21 @@ def _symbols_in(rows: list[BoardRow]) -> set[str]:
 
 
 def _step_row(view: RunView, run: RunId, step: StepState, now_ms: int, depth: int) -> BoardRow:
-    over_ms = view.states[run].finished_ms or view.root.finished_ms
-    now_ms = over_ms or now_ms
+    """Return the row of a step: its state, its duration and a note.
+
+    Three delays get the symbol ⏳ instead of the step's own: waiting for the journal copy, retrying
+    a transient error, and retrying a poll that failed.
+    """
+    run_ended_ms = view.states[run].finished_ms or view.root.finished_ms
+    now_ms = run_ended_ms or now_ms
     symbol, word, colour = symbol_of(step)
-    if step.status.is_waiting and (over_ms or view.rolls_back):
+    if step.status.is_waiting and (run_ended_ms or view.rolls_back):
         # The run no longer waits for anyone.
         return BoardRow(depth, step.id, "⏸", "left undecided", "", "", "", run, step.id)
     request = view.requests.get((run, step.id), {})
     took = ""
     from_ms = None
-    to_ms = over_ms
+    to_ms = run_ended_ms
     if step.began_ms is not None and step.status is not S.PENDING:
         if step.status.is_stuck:
             to_ms = step.entered_ms
@@ -287,7 +307,12 @@ def _step_row(view: RunView, run: RunId, step: StepState, now_ms: int, depth: in
 
 
 def _step_note(step: StepState, request: Any, unread_approvals: int) -> str:
-    """Return the text in the last column of a step's row; empty if there is nothing to add."""
+    """Return the text in the last column of a step's row; empty if there is nothing to add.
+
+    Parameters:
+        request: the step's request for an approval or a delivery; empty if it has none.
+        unread_approvals: how many approvals were submitted, but not yet read by a process.
+    """
     if step.undo is not UndoStatus.NONE:
         return str((step.error or {}).get("message", "")) or step.detail
     match step.status:
@@ -321,6 +346,11 @@ def _step_note(step: StepState, request: Any, unread_approvals: int) -> str:
 
 
 def _child_run_row(view: RunView, name: str, child: RunState, now_ms: int, depth: int) -> BoardRow:
+    """Return the row of a child run, with its number of completed steps.
+
+    A finished run is shown as a problem if a step was skipped after an error, or if it has left a
+    manual task that is still open.
+    """
     symbol, word, colour = RUN_SYMBOLS[child.status]
     done_steps = sum(step.status.is_done for step in child.steps.values())
     since_ms = child.created_ms
@@ -368,6 +398,9 @@ def phases_of(view: RunView) -> list[Phase]:
     """Return all phases of a run in order.
 
     If the view was not created by `read_run`, call its `take_plan` first.
+
+    These are the runbook's own phases or, if it declares none, groups of its steps. If the runbook
+    can't be read, each step is a phase.
     """
     runbook = view.runbook(view.root)
     if runbook is None:
@@ -406,22 +439,29 @@ def _group_steps(steps: Sequence[Step]) -> list[list[Step]]:
 
 
 def _build_phase(view: RunView, name: str, title: str, ids: Sequence[str]) -> Phase:
+    """Return the phase that consists of the root run's steps `ids`, with its state and times.
+
+    Steps that were skipped, or that the plan will skip, don't count. The state is `undone` as soon
+    as one step, also of a child run, was undone.
+    """
     root_steps = [view.root.steps[step] for step in ids if step in view.root.steps]
-    needed = [
+    unskipped = [
         step
         for step in root_steps
         if step.status is not S.SKIPPED and step.id not in view.planned_skips
     ]
-    all_steps = list(_with_children(view, view.root, needed))
+    all_steps = list(_with_children(view, view.root, unskipped))
     active = [(run, step) for run, step in all_steps if _is_active(view, run, step)]
-    state = _phase_state(view, needed, [step for _, step in active])
+    state = _phase_state(view, unskipped, [step for _, step in active])
     if any(step.undo is UndoStatus.DONE for _, step in all_steps):
         state = "undone"
     people = [person for _, step in all_steps for person in _contributors(step)]
-    started_ms = min((step.began_ms for step in needed if step.began_ms is not None), default=None)
+    started_ms = min(
+        (step.began_ms for step in unskipped if step.began_ms is not None), default=None
+    )
     ended_ms = None
     if state == "done":
-        ended_ms = max(step.ended_ms or step.entered_ms for step in needed)
+        ended_ms = max(step.ended_ms or step.entered_ms for step in unskipped)
     return Phase(
         id=name,
         title=title,
@@ -446,6 +486,7 @@ def _is_active(view: RunView, run: RunState, step: StepState) -> bool:
 def _with_children(
     view: RunView, run: RunState, steps: Iterable[StepState]
 ) -> Iterator[tuple[RunState, StepState]]:
+    """Yield each step with its run, followed recursively by the steps of its child runs."""
     for step in steps:
         yield run, step
         for _, child in view.children_of(run.run, step.id):
@@ -453,6 +494,14 @@ def _with_children(
 
 
 def _phase_state(view: RunView, needed: Sequence[StepState], active: Sequence[StepState]) -> str:
+    """Return the state of a phase, a key of `PHASE_SYMBOLS`.
+
+    A step that a process is retrying after a transient error doesn't make the phase `failed`.
+
+    Parameters:
+        needed: the phase's steps in the root run that aren't skipped.
+        active: the steps that have begun and aren't done, including those of child runs.
+    """
     if all(step.status.is_done for step in needed):
         return "done" if needed else "skipped"
     if any(step.status.is_stuck and not (view.owner and current_outage(step)) for step in active):
@@ -467,6 +516,7 @@ def _phase_state(view: RunView, needed: Sequence[StepState], active: Sequence[St
 
 
 def _contributors(step: StepState) -> Iterator[str]:
+    """Yield who approved a step's gate, and who signed the transcript of its ceremony."""
     yield from (actor.rpartition(":")[2] for actor in (step.gate.approvers if step.gate else ()))
     transcript = step.transcripts.get(str(step.outputs.get("sha256")), {})
     yield from map(str, transcript.get("signed", ()))  # "custodians" has only thumbprints

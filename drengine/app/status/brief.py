@@ -42,6 +42,8 @@ def ending_of(store: JournalStore, view: RunView) -> Ending:
     """Return how a run that is over ended, and why.
 
     The status `finished` doesn't prove a recovery, so a finished run is judged by its evidence.
+
+    If that evidence can't be read, the ending is "finished, verdict unknown", and is not good.
     """
     status = view.root.status
     if status is RunStatus.FINISHED:
@@ -65,9 +67,8 @@ def ending_of(store: JournalStore, view: RunView) -> Ending:
 
 def deadline_lines(store: JournalStore, view: RunView) -> list[str]:
     """Return the auto-heal deadline and what to avoid; empty if no database waits for a key."""
-    estimate = estimate_for_run(
-        view, view.root.created_ms
-    )  # the end of the window depends on no clock
+    # Any time will do as "now": only the end of the window is used, which doesn't depend on it.
+    estimate = estimate_for_run(view, view.root.created_ms)
     if estimate is None:
         return []
     of_instances = ""

@@ -54,6 +54,8 @@ class CardRow(NamedTuple):
 
     Attributes:
         state: `done`, `now` or `later`.
+        who: the roles, or the kind of people, that are needed.
+        names: the people who may approve; empty if none are known.
     """
 
     title: str
@@ -63,7 +65,12 @@ class CardRow(NamedTuple):
 
 
 class Contact(NamedTuple):
-    """Someone to call; `reach` is empty where the register has no number or address."""
+    """Someone to call.
+
+    Attributes:
+        part: their role in the run.
+        reach: their number or address; empty if the register has none.
+    """
 
     name: str
     part: str
@@ -78,7 +85,14 @@ class CardStep(NamedTuple):
 
 
 class Card(NamedTuple):
-    """The content of the printed page."""
+    """The content of the printed page.
+
+    Attributes:
+        facts: (label, value) pairs, such as the HSM and the subscription.
+        more_rows: how many rows didn't fit on the page.
+        if_lost: the instructions for the case that the run's computer is lost.
+        at_ms: when the card was created.
+    """
 
     run: str
     run_class: str
@@ -133,7 +147,15 @@ def card_of_plan(home: Home, file: Path, approvers: Path | None, register: Path 
 
 
 def card_of_run(home: Home, run: str, register: Path | None) -> Card:
-    """Return the card for a run in its current state."""
+    """Return the card for a run in its current state.
+
+    Parameters:
+        run: a run id, a unique prefix of one, or `@latest`.
+        register: the folder with the register of custodians; None lists no custodians.
+
+    Raises:
+        InputError: no run matches, or several do.
+    """
     with home.open(only_reads=True) as store:
         return _build_run_card(
             home, store, read_run(store, find_run(store, run), home.clock()), register
@@ -141,6 +163,7 @@ def card_of_run(home: Home, run: str, register: Path | None) -> Card:
 
 
 def _build_run_card(home: Home, store: JournalStore, view: RunView, register: Path | None) -> Card:
+    """Return a run's card. Its warnings are why it ended, the auto-heal deadline, and errors."""
     plan = Plan.from_json(store.get_document(view.root_run, "plan"))
     find_approvers = partial(approver_names, view)
     _, status, _ = run_word(view)
@@ -172,8 +195,8 @@ def _next_steps(store: JournalStore, view: RunView) -> Iterator[CardStep]:
     gates = [wait for wait in waits_of(view) if wait.kind == "approval"]
     resume = resume_command(view)
     commands = next_commands(view)
-    left_out = {resume, *(advised for gate in gates for advised in gate.commands[1:])}
-    before_resume = [advised for advised in commands if advised not in left_out]
+    not_listed_first = {resume, *(advised for gate in gates for advised in gate.commands[1:])}
+    before_resume = [advised for advised in commands if advised not in not_listed_first]
     if gates:
         yield from map(CardStep, page_lines(store, view))
     printed_reasons = set()
@@ -207,6 +230,11 @@ def _build_card(
     next_steps: Sequence[CardStep],
     if_lost: Iterable[CardStep],
 ) -> Card:
+    """Return the card of a run or, if `view` is None, of a plan that hasn't been started.
+
+    Warnings, rows and people are cut to what fits on one page. The card of a run that has ended
+    lists only the completed approvals and deliveries, and no custodians.
+    """
     now_ms = home.clock().now_ms()
     is_over = view is not None and view.root.status.is_over
     rows = [
@@ -240,6 +268,7 @@ def _build_card(
 
 
 def _fact_rows(plan: Plan, view: RunView | None) -> Iterator[tuple[str, str]]:
+    """Yield the label and value of each fact at the top of the card, omitting unknown ones."""
     inputs: Mapping[str, Any] = plan.root.inputs
     if hsm := hsm_names(inputs):
         yield "HSM", hsm
@@ -287,6 +316,7 @@ def _request_rows(
 
 
 def _approvals_by_path(view: RunView) -> dict[str, RunWait]:
+    """Return the gates that wait for approval now, by the path of their step."""
     return {
         "/".join((*view.states[wait.run].first_record["path"], wait.step)): wait
         for wait in waits_of(view)
@@ -323,6 +353,14 @@ def _approver_contacts(rows: Sequence[CardRow]) -> Iterator[Contact]:
 
 
 def _custodian_contacts(plan: Plan, folder: Path | None, now_ms: int) -> Iterator[Contact]:
+    """Yield a contact for each custodian of the plan's security domain.
+
+    `folder` is the register of custodians; without it, nothing is yielded. A custodian who isn't
+    enrolled is shown by the beginning of their thumbprint.
+
+    Raises:
+        InputFileError: the register is missing, empty or invalid.
+    """
     if folder is None:
         return
     register = read_register(folder)

@@ -65,7 +65,7 @@ class RunTasks:
 
     Attributes:
         ticked: task text -> who marked the task as done in the journal.
-        listeners: the lost listeners among the run's tasks.
+        listeners: the failover group listeners that no longer work, each of which has a task.
         working_groups: the failover groups that the run found working, in lower case.
         kinds: the merged `TASK_KINDS` outputs of all the run's steps.
     """
@@ -140,22 +140,23 @@ def checklist_of(
     inherited: Sequence[Task] = (),
     later: Sequence[Task] = (),
 ) -> list[Task]:
-    """Return the tasks of an incident, each once and with its current status.
+    """Return the manual tasks of an incident, each once and with its current status.
 
-    Tasks about missing keys come first, then those of lost listeners.
+    Tasks about consumers without a key come first, then those about failover group listeners that
+    no longer work.
 
     Parameters:
         runs: the recovery, if it can be read, and then the later runs, the oldest first.
         changes: the status changes of any tasks, the oldest first.
-        inherited: the tasks of the listeners that earlier recoveries left dead.
+        inherited: the open listener tasks of earlier recoveries.
         later: the tasks of the recovery that has superseded this one.
     """
     tasks_by_id: dict[str, Task] = {}
     for index, run in enumerate(runs):
         for task in _tasks_of(run, runs[index + 1 :], runs[0].root.run):
             earlier = tasks_by_id.get(task.id, replace(task, runs=()))
-            kept = earlier if earlier.is_done else task
-            tasks_by_id[task.id] = replace(kept, runs=(*earlier.runs, *task.runs))
+            with_status = earlier if earlier.is_done else task
+            tasks_by_id[task.id] = replace(with_status, runs=(*earlier.runs, *task.runs))
     newest_by_text = {task.text: task for task in (*tasks_by_id.values(), *later)}
     for task_id, task in tasks_by_id.items():
         checked = _close_if_group_works(task, runs)
@@ -170,7 +171,9 @@ def checklist_of(
 def _apply_changes(task: Task, changes: Sequence[TaskChange]) -> Task:
     """Return a task with the status of its last valid change, and with its history.
 
-    If the newest change is an invalid closure, an open task is shown as in progress, with the flaw.
+    A change is valid unless it has a `flaw`, or is older than the run that found the task done. If
+    the newest change is a closure with a flaw, an open task is shown as in progress, with that
+    flaw.
     """
     history = [change for change in changes if change.task == task.id and change.run in task.runs]
     valid = [change for change in history if not change.flaw and change.at >= task.checked_at]
@@ -202,7 +205,10 @@ def working_groups(states: Iterable[RunState]) -> set[str]:
 
 
 def task_kinds(states: Iterable[RunState]) -> dict[str, str]:
-    """Return the kinds of resources that each task is about, as the steps recorded them."""
+    """Return the kinds of resources that each task is about, as the steps recorded them.
+
+    The keys are from `task_key`, and each value has the kinds separated by spaces.
+    """
     kinds: dict[str, str] = {}
     for state in states:
         for step in state.steps.values():
@@ -226,12 +232,16 @@ def _carry_over(inherited: Sequence[Task], runs: Sequence[RunTasks]) -> Iterator
 
 
 def _close_as_working(task: Task, group: str, run: RunTasks) -> Task:
+    """Return a listener's task as closed, because `run` found its failover group working."""
     note = f"run {run.root.run} found {group} working: applications can use its listener"
     return replace(task, status=CLOSED, note=note)
 
 
 def _close_if_listed_again(task: Task, newest: Task) -> Task:
-    """Close a task as replaced if a newer task has the same text and another id."""
+    """Return an open task as closed and replaced, if `newest` has another id.
+
+    `newest` is the newest task with the same text. In all other cases the task is unchanged.
+    """
     if task.is_done or task.id == newest.id:
         return task
     note = f"run {newest.runs[-1]} lists it as {newest.id}"
@@ -239,7 +249,11 @@ def _close_if_listed_again(task: Task, newest: Task) -> Task:
 
 
 def _close_if_group_works(task: Task, runs: Sequence[RunTasks]) -> Task:
-    """Close a listener's task if the newest follow-up that knows the group found it working."""
+    """Return a listener's task as closed if a follow-up run found its failover group working.
+
+    Only runs since the listener was last reported as lost count. Other tasks are returned
+    unchanged.
+    """
     if task.listener is None or task.is_done:
         return task
     group = task.listener.group
@@ -253,6 +267,9 @@ def _close_if_group_works(task: Task, runs: Sequence[RunTasks]) -> Task:
 
 def _tasks_of(run: RunTasks, later_runs: Sequence[RunTasks], first_run: str) -> Iterator[Task]:
     """Yield the tasks of one run, closing those that a person or a later run has dealt with.
+
+    A task is closed if a person marked it as done, a later run switched its instances, a later
+    follow-up run compared its resources with the inventory, or it repeats another task of the run.
 
     Parameters:
         first_run: the id of the incident's first run. Task ids are derived from it, except for
@@ -268,9 +285,9 @@ def _tasks_of(run: RunTasks, later_runs: Sequence[RunTasks], first_run: str) -> 
         kinds = {missing[task_text]} if task_text in missing else _kinds_of(run, task_text)
         # An item that a follow-up finds missing is open again, even if it was ticked off before.
         is_found_missing = task_text in comparison_tasks or bool(proof_steps and CONSUMERS in kinds)
-        scope = root.run if is_found_missing else first_run
+        id_run = root.run if is_found_missing else first_run
         listener = listeners.get(task_text)
-        task = Task(_task_id(scope, task_text), task_text, (root.run,), listener=listener)
+        task = Task(_task_id(id_run, task_text), task_text, (root.run,), listener=listener)
         if is_found_missing:
             checked_by = [later for later in follow_ups if _repeats_comparison(later.root, root)]
         elif proof_steps:
@@ -281,10 +298,12 @@ def _tasks_of(run: RunTasks, later_runs: Sequence[RunTasks], first_run: str) -> 
         if task_text in run.ticked:
             yield replace(task, status=CLOSED, note=f"{run.ticked[task_text]} says that it is done")
             continue
-        switches = [later.root for later in later_runs if _has_switched(later.root, task_text)]
-        if switches:
-            note = f"run {switches[-1].run} has switched them"
-            checked_at = utc_text(switches[-1].created_ms)
+        switching_runs = [
+            later.root for later in later_runs if _has_switched(later.root, task_text)
+        ]
+        if switching_runs:
+            note = f"run {switching_runs[-1].run} has switched them"
+            checked_at = utc_text(switching_runs[-1].created_ms)
             yield replace(task, status=CLOSED, note=note, checked_at=checked_at)
             continue
         if checked_by:
@@ -292,7 +311,7 @@ def _tasks_of(run: RunTasks, later_runs: Sequence[RunTasks], first_run: str) -> 
             continue
         text_with_cause = _task_with_cause(run, task_text)
         if text_with_cause != task_text:
-            replacement = _task_id(scope, text_with_cause)
+            replacement = _task_id(id_run, text_with_cause)
             note = f"{replacement} is the same task, with the cause and the next step"
             yield replace(task, status=CLOSED, note=note, closed_as=REPLACED)
         elif ALL_KNOWN in kinds and follow_ups and _comparison_outputs(follow_ups[-1].root):
@@ -304,11 +323,16 @@ def _tasks_of(run: RunTasks, later_runs: Sequence[RunTasks], first_run: str) -> 
 
 
 def _task_id(scope: str, task_text: str) -> str:
+    """Return a task's id, derived from its text and from the run id in `scope`."""
     return PREFIX + sha256_hex(f"{scope}\n{task_text}".encode())[:6]
 
 
 def _close_as_checked(task: Task, kinds: set[str], follow_up: RunTasks) -> Task:
-    """Close a task that a follow-up has compared. It is done only if nothing of it is missing."""
+    """Return a task as closed, because a follow-up run has compared its kinds of resources.
+
+    It is closed as `REPLACED` if that run lists related items as still missing, otherwise as
+    `ACCEPTED` if related items were accepted as missing, and otherwise as `DONE`.
+    """
     run = follow_up.root.run
     consumer = consumer_of(task.text) if CONSUMERS in kinds else ""
     related_kinds = {*kinds, _UNLISTED}
@@ -341,19 +365,22 @@ def _close_as_checked(task: Task, kinds: set[str], follow_up: RunTasks) -> Task:
 
 
 def _still_missing(follow_up: RunState) -> dict[str, str]:
-    """Return the tasks of a follow-up's comparison, each with the kind that it is about."""
-    proof = _comparison_outputs(follow_up) or {}
-    tasks = texts(proof.get(WORK_LEFT))
+    """Return the tasks that a follow-up's comparison left, each with its kind of resource.
+
+    The result is empty unless the comparison has succeeded.
+    """
+    comparison = _comparison_outputs(follow_up) or {}
+    tasks = texts(comparison.get(WORK_LEFT))
     # The missing items come first, in their order. The other tasks are about stopped consumers.
-    stopped = {task: CONSUMERS if consumer_of(task) else PROTECTORS for task in tasks}
-    kinds = (text(missing.get("kind")) for missing in objects(proof.get("missing")))
-    return stopped | dict(zip(tasks, kinds, strict=False))
+    fallback_kinds = {task: CONSUMERS if consumer_of(task) else PROTECTORS for task in tasks}
+    kinds = (text(missing.get("kind")) for missing in objects(comparison.get("missing")))
+    return fallback_kinds | dict(zip(tasks, kinds, strict=False))
 
 
 def _task_with_cause(run: RunTasks, task_text: str) -> str:
-    """Return the text of the failed switch's own task, if `task_text` only repeats that task.
+    """Return the task that says why a consumer's switch failed, if `task_text` refers to it.
 
-    Otherwise return `task_text` unchanged.
+    That is the run's first task about the same consumer. Otherwise return `task_text` unchanged.
     """
     switch_tasks = (
         other
@@ -364,7 +391,10 @@ def _task_with_cause(run: RunTasks, task_text: str) -> str:
 
 
 def _comparison_outputs(follow_up: RunState) -> Mapping[str, Any] | None:
-    """Return the outputs of a follow-up's comparison; None unless it has succeeded."""
+    """Return the outputs of the step that compares the estate with the inventory.
+
+    Return None unless that step has succeeded.
+    """
     step = follow_up.steps[steps_that(follow_up.first_record, PROVES_PROTECTION)[-1]]
     return step.outputs if step.status is StepStatus.SUCCEEDED else None
 
@@ -386,7 +416,11 @@ def _kinds_of(run: RunTasks, task: str) -> set[str]:
 
 
 def _has_switched(run: RunState, task: str) -> bool:
-    """Whether a run has switched all the instances that a task says were found late."""
+    """Whether a finished run has switched all the SQL instances that a task asks to switch.
+
+    Such a task names instances that were found too late for the recovery. The result is False for
+    any other task.
+    """
     inputs = run.first_record["inputs"]
     switched = {instance.lower() for instance in as_names(inputs.get("only_instances"))}
     if run.status is not RunStatus.FINISHED:
@@ -400,10 +434,13 @@ def _has_switched(run: RunState, task: str) -> bool:
 
 
 def _has_compared(follow_up: RunState, kinds: set[str]) -> bool:
-    """Whether a follow-up has compared every kind that a recovery's task is about."""
-    proof = _comparison_outputs(follow_up) or {}
-    lacks_retention = any(map(is_about_retention, texts(proof.get("not_checked"))))
-    compared = set(texts(proof.get("compared")))
+    """Whether a follow-up run has compared all these kinds of resources; False for no kinds.
+
+    `ALL_KNOWN` counts as compared unless the run lists retention settings as not checked.
+    """
+    comparison = _comparison_outputs(follow_up) or {}
+    lacks_retention = any(map(is_about_retention, texts(comparison.get("not_checked"))))
+    compared = set(texts(comparison.get("compared")))
     if not lacks_retention:
         compared.add(ALL_KNOWN)
     return bool(kinds) and kinds <= compared

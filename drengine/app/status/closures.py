@@ -35,7 +35,10 @@ _ANY_TIME_MS: Final = 10**14
 
 
 def kit_of_run(store: JournalStore, run: RunId) -> SignedEstate:
-    """Return the kit with which a run was planned; its id is empty if there was none."""
+    """Return the kit with which a run was planned.
+
+    Its id is empty if there was none, or if the plan can't be read.
+    """
     with suppress(*UNREADABLE):
         plan: Any = store.get_document(run, "plan")
         return SignedEstate.of_plan(plan["summary"])
@@ -47,6 +50,9 @@ def unsigned_ticks(store: JournalStore, run: RunId, ticks: Iterable[Record]) -> 
 
     Such a note doesn't close its task. The result is empty for a run without a kit, where no
     signature is required.
+
+    Parameters:
+        ticks: the run's notes that mark a manual task as done.
     """
     kit_id = kit_of_run(store, run).id
     if not kit_id:
@@ -64,11 +70,16 @@ def _is_by_operator(note: Record, chain: Chain) -> bool:
 
 
 def _is_operator(name: str, chain: Chain) -> bool:
+    """Return whether the newest version of the kit gives this person the role of operator."""
     return any(person.name == name for person in chain[-1].content.people.with_role(OPERATOR))
 
 
 def read_changes(store: JournalStore) -> list[TaskChange]:
-    """Return the changes of tasks that were made here or signed anywhere, the oldest first."""
+    """Return the status changes of manual tasks, the oldest first.
+
+    They come from this machine's copies of kits, which have the signed ones, and from its own list.
+    A change that is in both is returned once, as signed.
+    """
     signed: dict[str, TaskChange] = {}
     for folder in store.home.glob(KEPT_CLOSURES):
         signed |= {change.record: change for change in _signed_changes(store, folder.parents[1])}
@@ -77,7 +88,11 @@ def read_changes(store: JournalStore) -> list[TaskChange]:
 
 
 def _signed_changes(store: JournalStore, kit_copy: Path) -> Iterator[TaskChange]:
-    """Yield the task changes in this machine's copy of a kit, omitting invalid records."""
+    """Yield the signed task changes in this machine's copy of a kit.
+
+    Invalid records and those about another kit's runs are omitted. A change has a `flaw` if its key
+    was revoked, or if it is a closure by someone who is no longer an operator.
+    """
     chain = seen_chain(kit_copy)
     for name, data in read_files(kit_copy / "files", f"{CLOSURES}/*") if chain else ():
         with suppress(ValueError), untrusted():
@@ -96,7 +111,10 @@ def _signed_changes(store: JournalStore, kit_copy: Path) -> Iterator[TaskChange]
 
 
 def _local_changes(store: JournalStore) -> Iterator[TaskChange]:
-    """Yield the changes that `drengine actions` has stored locally, treating all as unsigned."""
+    """Yield the changes that `drengine actions` has stored locally, treating all as unsigned.
+
+    If the run has a kit, a closure needs a signature, so it is yielded with a `flaw`.
+    """
     rows = []
     with suppress(JournalDamaged):  # the tasks show as open; `drengine actions` reports the damage
         rows = changed_tasks(store.home)

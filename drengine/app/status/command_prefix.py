@@ -64,7 +64,11 @@ def name_kit_in_plans(address: str) -> None:
 
 
 def add_prefix(text: str) -> str:
-    """Return `text` with each command in it as it must be typed in the person's shell."""
+    """Return `text` with each command in it as it must be typed in the person's shell.
+
+    Under `drengine lab exec`, commands get that prefix. `plan` commands get `--kit` if
+    `name_kit_in_plans` has set an address. Otherwise the text is unchanged.
+    """
     if _kit_for_plans:
         option = command(" --kit {}", _kit_for_plans)
         text = _PLAN.sub(lambda plan: plan[0] + option, text)
@@ -72,7 +76,11 @@ def add_prefix(text: str) -> str:
 
 
 def for_someone_else(text: str) -> str:
-    """Return `text` with the lab prefix for another person, who has their own state directory."""
+    """Return `text` with its commands prefixed for another person in the same lab.
+
+    The prefix has `--person NAME`, which gives them their own state directory. Outside `drengine
+    lab exec`, the text is unchanged.
+    """
     prefix = os.environ.get(VARIABLE, "")
     return _with_prefix(text, _prefix_for_other_person(prefix)) if prefix else text
 
@@ -83,6 +91,11 @@ def as_typed(advised: NextCommand) -> str:
 
 
 def _with_prefix(text: str, prefix: str) -> str:
+    """Put `prefix` before each `az` command, and each stateful `drengine` command, in `text`.
+
+    `drengine people` and `drengine init` get it without `--person`. A newcomer's `drengine join`
+    gets `--person NAME` if the prefix names no one. An empty prefix changes nothing.
+    """
     if not prefix:
         return text
     own_program = shlex.join(program())
@@ -99,6 +112,7 @@ def _with_prefix(text: str, prefix: str) -> str:
 
 
 def _prefix_for_other_person(prefix: str) -> str:
+    """Return the `lab exec` prefix with `--person NAME`, replacing any person that it names."""
     return f"{_PERSON.sub('', prefix).removesuffix(' --')} --person NAME --"
 
 
@@ -115,6 +129,7 @@ def prefixed_json(document: Any) -> Any:
 
 def _prefix_member(document: Mapping[str, Any], name: str, member: Any) -> Any:
     # Only a wait has `request_argv`. The `argv` of a runbook's command stays as it is.
+    """Return one member of the JSON object `document`, with its commands prefixed."""
     if name in ("argv", "request_argv") and "request_argv" in document:
         return shlex.split(add_prefix(shlex.join(member)))
     return _prefix_commands(member) if name in _MEMBERS_WITH_COMMANDS else prefixed_json(member)
@@ -130,7 +145,7 @@ def _prefix_commands(member: Any) -> Any:
 
 
 def program() -> list[str]:
-    """Return the words that start this program here, for commands that the user copies."""
+    """Return the command line that starts drengine here, for commands that the user copies."""
     if shutil.which("drengine"):
         return ["drengine"]
     script = Path(sys.argv[0])

@@ -40,7 +40,11 @@ class UnpurgedHsm:
 
 
 def copy_left(state: RunState) -> UnpurgedHsm | None:
-    """Return the HSM that a run has created and not purged yet, if there is one."""
+    """Return the temporary HSM that a rehearsal or practice run may have left unpurged.
+
+    This reads only the journal. Return None if the run has no unfinished purge step, if no step may
+    have created anything, or if its clean-up applies only to an HSM without keys.
+    """
     if state.clean_up_until:
         return None  # the HSM holds no key
     purge_steps = {action: state.steps[step] for step, action in state.clean_up.items()}
@@ -75,7 +79,7 @@ def copy_left(state: RunState) -> UnpurgedHsm | None:
 
 
 def copy_lines(state: RunState, now_ms: int) -> list[str]:
-    """Return the warning about a remaining HSM and how to remove it; empty if there is none."""
+    """Return a warning about a run's unpurged temporary HSM, and how to remove it; or nothing."""
     hsm = copy_left(state)
     if hsm is None:
         return []
@@ -85,7 +89,7 @@ def copy_lines(state: RunState, now_ms: int) -> list[str]:
 
 
 def copy_json(state: RunState, now_ms: int) -> dict[str, Any] | None:
-    """Return the remaining HSM as JSON, if there is one."""
+    """Return a run's unpurged temporary HSM, with its cost, as JSON; None if there is none."""
     hsm = copy_left(state)
     if hsm is None:
         return None

@@ -134,7 +134,10 @@ class Events:
         self._retrying: frozenset[tuple[RunId, str]] = frozenset()
 
     def event(self, state: RunState, record: Record) -> Event | None:
-        """Return the event for a record, or None if the record has nothing new for a person."""
+        """Return the event for a record, or None if the record has nothing new for a person.
+
+        The records must be passed in order, because repeated polls and retries are left out.
+        """
         if self._since_ms is None:
             self._since_ms = record.at_ms
         wording = _symbol_and_word(record)
@@ -146,6 +149,7 @@ class Events:
         if outage is not None:
             remaining = spell_ms(outage.until_ms - record.at_ms)
             symbol, word = "⏳", f"cannot continue yet, tried again for {remaining} at most"
+        # "unread_until": a poll has failed, and is retried until then.
         elif "unread_until" in record.body:
             remaining = spell_ms(max(record.body["unread_until"] - record.at_ms, 0))
             symbol, word = "⏳", f"asked again for {remaining} at most, state not known"
@@ -165,6 +169,9 @@ class Events:
 
     def _is_new(self, record: Record, step: str, *, is_retried: bool) -> bool:
         """Return whether to show a record, and if so, remember its time and reason.
+
+        A poll or a retried error is shown only if its reason has changed, or the step has had no
+        event for `_SILENCE_MS`. The start of a retry is never shown.
 
         Parameters:
             is_retried: the record is a transient error, after which the step is tried again.
@@ -190,6 +197,7 @@ class Events:
         return True
 
     def _format_next_poll(self, state: RunState, step: str, record: Record) -> str:
+        """Return the suffix that says that a step is polled again, and until when if known."""
         until_ms = self._until_ms(state, step)
         if until_ms is None or self._since_ms is None:
             return "; it looks again"
@@ -199,7 +207,7 @@ class Events:
 
 
 def _symbol_and_word(record: Record) -> tuple[str, str] | None:
-    """Return how a record's event begins; None if such records are never shown."""
+    """Return the symbol and first words of a record's event; None if it is never shown."""
     is_engine_note = record.type is R.NOTE and NOTED not in record.body
     if not is_engine_note:
         return _WORDS.get(record.type)
@@ -236,8 +244,8 @@ def condense_event(view: RunView, record: Record, event: Event) -> Event | None:
             return None  # no action is needed; if it is skipped, that event has the cause
         text = text.removesuffix(event.next_poll)  # its own timeout ends sooner
     if record.type in (R.GATE_REQUESTED, R.DELIVERY_REQUESTED):
-        against = (f" ✗ {line}" for line in blocking_findings(record.body, with_rule=False))
-        text = _WORDS[record.type][1] + "".join(against)
+        failed_checks = (f" ✗ {line}" for line in blocking_findings(record.body, with_rule=False))
+        text = _WORDS[record.type][1] + "".join(failed_checks)
     # Commands take the step's id, and scripts wait for "ID: done".
     name = event.name if title == step.id else f"{title} · {event.name}"
     return event._replace(name=name, text=text)
@@ -254,10 +262,10 @@ def _is_detail(record: Record, step: StepState | None) -> bool:
         case R.ANSWER_OPERATION:  # Azure takes a while
             return "/" in record.run or step.sends > 1
         case R.STEP_SUCCEEDED:
-            warns = any(
+            has_warning = any(
                 finding["severity"] == "warn" for finding in record.body.get("findings", ())
             )
-            return not warns and bool(step.gate or step.outputs.get(NOT_NEEDED))
+            return not has_warning and bool(step.gate or step.outputs.get(NOT_NEEDED))
         case _:
             return record.type in _DETAILS
 
@@ -276,6 +284,7 @@ def _format_elapsed(state: RunState, step: str, record: Record) -> str:
 
 
 def _format_failure(run: RunId, error: Mapping[str, Any]) -> str:
+    """Return ": MESSAGE. HINT" for an error; a retried error omits the hint to resume."""
     message, hint = str(error["message"]), error.get("hint")
     if not hint or ("patience_ms" in error and hint == resume_hint(run)):
         return f": {message}"  # no action is needed while the step is retried
@@ -341,10 +350,13 @@ def _format_reason(state: RunState, record: Record) -> str:
 
 
 def _format_rollback(state: RunState) -> str:
-    """Return the steps that a run has undone itself; its child runs report their own steps."""
+    """Return the suffix that lists which of a run's own steps were undone or kept.
+
+    It is empty if the run has child runs, which report their own steps, and no undo of its own.
+    """
     has_children = any(step.children for step in state.steps.values())
-    is_silent = all(step.undo is UndoStatus.NONE for step in state.steps.values())
-    return "" if has_children and is_silent else f": {undone_text([state])}"
+    has_no_own_undo = all(step.undo is UndoStatus.NONE for step in state.steps.values())
+    return "" if has_children and has_no_own_undo else f": {undone_text([state])}"
 
 
 _WITH_REASON: Final = (
@@ -354,7 +366,10 @@ _WITH_REASON: Final = (
 
 
 def _format_cleared_doubt(step: StepState, record: Record) -> str:
-    """Return why a request is sent again, so that the repetition is not a surprise."""
+    """Return the text for a step that checked for the effect of a request and found none.
+
+    It says how often and how long the step checked, and that the request is sent next.
+    """
     since_ms = step.in_doubt_since_ms
     period = "" if since_ms is None else f" over {spell_ms(record.at_ms - since_ms)}"
     checks = int(record.body.get("looks", step.looks))

@@ -17,7 +17,7 @@ from drengine.model.runbook import RunClass
 
 
 def is_scheduled(store: JournalStore, run: RunId) -> bool:
-    """Whether a run is a daily check or a standby refresh, whatever its class."""
+    """Whether a run is a daily check or a standby refresh; False if it can't be read."""
     try:
         return purpose_of(as_first_record(next(store.read(run)))) in SCHEDULED
     except DrError:
@@ -25,9 +25,10 @@ def is_scheduled(store: JournalStore, run: RunId) -> bool:
 
 
 def is_open_here(store: JournalStore, run: RunId, *, if_damaged: bool = False) -> bool:
-    """Whether a run has not ended, and was neither handed over nor taken over.
+    """Whether a run has not ended, and was neither handed over to nor taken over by another host.
 
-    This reads the journal, because the status in a listing may be stale.
+    This reads the journal, because the status in a listing may be out of date. Any error other than
+    a damaged journal gives False.
 
     Parameters:
         if_damaged: the result for a run whose journal is damaged.
@@ -41,7 +42,11 @@ def is_open_here(store: JournalStore, run: RunId, *, if_damaged: bool = False) -
 
 
 def open_incidents(store: JournalStore, besides: str = "") -> list[RunRow]:
-    """Return the incidents that have not ended, the newest first."""
+    """Return the open runs of the class incident, except `besides`, the newest first.
+
+    Scheduled runs and runs that another machine continues are left out. A run whose journal is
+    damaged counts as open.
+    """
     return [
         row
         for row in store.roots(routine=False, only_open=True)

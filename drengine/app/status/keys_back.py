@@ -10,7 +10,11 @@ from drengine.model.run import RunState, StepState, StepStatus
 
 
 def keys_back_at(view: RunView) -> int | None:
-    """Return when the last step that restores key access ended; None if it has not ended."""
+    """Return when the last step that restores the databases' key access succeeded.
+
+    Return None if the plan has no such step, if it isn't done in every child run yet, or if it was
+    skipped everywhere.
+    """
     if not view.key_path:
         return None
     *parents, name = view.key_path[-1]["step"].split("/")

@@ -20,7 +20,10 @@ from drengine.shell import NextCommand, next_command
 
 
 def describe_needed(view: RunView) -> list[tuple[str, ...]]:
-    """Return a block of lines for each request that people must answer, without duplicates."""
+    """Return a block of lines for each request that people must answer, without duplicates.
+
+    Upcoming ceremonies get a block, too. The list is empty if another machine continues the run.
+    """
     if view.root.handed_to or view.is_taken_over:
         return []
     blocks = [_wait_lines(view, wait) for wait in waits_of(view) if wait.is_request]
@@ -35,7 +38,10 @@ def describe_needed(view: RunView) -> list[tuple[str, ...]]:
 
 
 def operator_commands(view: RunView, started_by: Sequence[str] = ()) -> list[NextCommand]:
-    """Return the next commands without those that the kit makes needless.
+    """Return the next commands for the operator of a run.
+
+    Commands for approvals and ceremonies are left out if people respond through the kit. In an
+    incident, `drengine recover` is suggested where it can continue the run or start its follow-up.
 
     Parameters:
         started_by: the `recover` command that drove the run, which takes the place of `resume`.
@@ -64,7 +70,11 @@ def operator_commands(view: RunView, started_by: Sequence[str] = ()) -> list[Nex
 
 
 def _prefer_recover(view: RunView, advised: NextCommand) -> NextCommand:
-    """Return `recover` in place of the plan of a follow-up run, in an incident with a kit."""
+    """Return `drengine recover` if `advised` plans a follow-up run; otherwise `advised`.
+
+    This applies only to an incident whose journal is copied to a kit, and not if only a signature
+    is missing.
+    """
     protection = view.protection
     has_kit = view.root.copies_to.startswith(TO_KIT)
     if not (protection and has_kit and view.root.run_class is RunClass.INCIDENT):
@@ -85,6 +95,7 @@ def typed_by_line(command: NextCommand) -> str:
 
 
 def _wait_lines(view: RunView, wait: RunWait) -> tuple[str, ...]:
+    """Return the headline of a wait, what people type if there is a kit, and any warning."""
     lines = [f"⏸ {wait.headline}"]
     if view.exchange_folder and wait.kit_command:
         lines.append(typed_by_line(wait.kit_command))
@@ -98,12 +109,12 @@ def _too_few_approvers_lines(view: RunView, wait: RunWait) -> list[str]:
     if KIT_VERSION not in view.root.first_record or not view.approvers:
         return []
     if wait.needs_second_person:
-        holders = wait.role_holders
+        role_holders = wait.role_holders
         missing_in_role = wait.approvals_missing - 1
     else:
-        holders = wait.people
+        role_holders = wait.people
         missing_in_role = wait.approvals_missing
-    lacks_role = len(holders) < missing_in_role
+    lacks_role = len(role_holders) < missing_in_role
     if not lacks_role and len(wait.people) >= wait.approvals_missing:
         return []
     owners = [person.name for person in view.approvers if "owner" in person.roles]
@@ -129,4 +140,5 @@ def _upcoming_ceremony_lines(view: RunView) -> Iterator[tuple[str, ...]]:
 
 
 def _exchange_word_lines(exchange: str) -> list[str]:
+    """Return the lines with the words that identify a ceremony's exchange certificate."""
     return ["  Read these words aloud to the combiner:", f"    {exchange_words(exchange)}"]

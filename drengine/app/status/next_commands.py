@@ -37,7 +37,11 @@ _CONSUMERS: Final = "planned-consumers"
 
 
 def next_commands(view: RunView) -> list[NextCommand]:
-    """Return the commands that continue a run, the most urgent first."""
+    """Return the commands that continue a run, the most urgent first.
+
+    For a run that has ended, these are what comes afterwards, such as a new plan, the follow-up run
+    or the report. An open run that needs nothing gets `drengine watch`.
+    """
     status = view.root.status
     run = view.root_run
     if status is RunStatus.FINISHED:
@@ -86,6 +90,7 @@ def is_paused(view: RunView, state: RunState) -> bool:
 
 
 def _commands_after_finish(view: RunView) -> Iterator[NextCommand]:
+    """Yield the commands that show a finished run's result, and seal its evidence if needed."""
     if purpose_of(view.root.first_record) is Purpose.CHECK:
         yield next_command("drengine ready", why="what the check found")
     yield from _report_commands(view)
@@ -102,6 +107,7 @@ def _commands_after_finish(view: RunView) -> Iterator[NextCommand]:
 
 
 def _report_commands(view: RunView, why: str = "") -> Iterator[NextCommand]:
+    """Yield the command that writes the run's report, unless its evidence is sealed."""
     if not view.is_sealed:  # a sealed bundle contains the report
         run = view.root_run
         yield next_command("drengine report {} --out {}", run, f"evidence-{run}", why=why)
@@ -147,7 +153,11 @@ _PROTECTION_REASONS: Final = {
 
 
 def _commands_after_refusal(view: RunView) -> Iterator[NextCommand]:
-    """Yield the next command for a standby refresh whose gate refused the standing approval."""
+    """Yield the next command for a standby refresh whose gate refused the standing approval.
+
+    It suggests a new plan if the gate had a failed check or a warning, and otherwise a new standing
+    approval. Nothing is yielded for other runs.
+    """
     first_record = view.root.first_record
     refused_gate = next((gate for gate in view.uncounted if gate[0] == view.root_run), None)
     if refused_gate is None or purpose_of(first_record) is not Purpose.REFRESH:
@@ -178,7 +188,11 @@ _SHELL_CHARACTERS: Final = re.compile(r"[^\w.,:-]+")
 
 
 def _new_recovery_commands(state: RunState) -> list[NextCommand]:
-    """Return the command for a new plan after an incident's run ended without a recovery."""
+    """Return the command for a new plan after an incident's run ended without a recovery.
+
+    The list is empty unless the run rebuilds or undeletes an HSM, and also if a new plan can adopt
+    the HSM that it created; see `adopt_commands`.
+    """
     lost_hsm = _lost_hsm(state)
     if not lost_hsm or state.run_class is not RunClass.INCIDENT or adopt_commands(state):
         return []
@@ -233,6 +247,7 @@ def _lost_hsm(state: RunState) -> str:
 
 
 def _is_company_step(view: RunView, state: RunState, step: str) -> bool:
+    """Return whether a step runs a company's own command, or an action that the company added."""
     runbook = view.runbook(state)
     return runbook is not None and any(
         definition.id == step and is_own_action(runbook, definition) for definition in runbook.steps
@@ -240,7 +255,11 @@ def _is_company_step(view: RunView, state: RunState, step: str) -> bool:
 
 
 def _skip_commands(view: RunView) -> Iterator[NextCommand]:
-    """Yield a command to skip each failed step that the company has added to the runbook."""
+    """Yield a command to skip each failed step that the company has added to the runbook.
+
+    Steps whose request may still be in progress, or whose skip was already submitted, are left out.
+    Nothing is yielded during a rollback.
+    """
     if view.rolls_back:
         return
     for state, step in view.open_steps:
@@ -254,7 +273,10 @@ def _skip_commands(view: RunView) -> Iterator[NextCommand]:
 
 
 def _exclude_member_commands(view: RunView) -> Iterator[NextCommand]:
-    """Yield the commands that exclude a stuck member of a fan-out."""
+    """Yield a `cancel` command for each child run of a fan-out that has a failed step.
+
+    Cancelling such a run lets the other members continue. Nothing is yielded during a rollback.
+    """
     for run, state in view.states.items():
         member = state.first_record.get("item") or {}
         path = state.first_record["path"]
@@ -266,7 +288,11 @@ def _exclude_member_commands(view: RunView) -> Iterator[NextCommand]:
 
 
 def _finish_without_consumers_commands(view: RunView) -> Iterator[NextCommand]:
-    """Yield the next command that lets a recovery end after its consumers' switch was rejected."""
+    """Yield the next command that lets a recovery end after its consumers' switch was rejected.
+
+    That is first `cancel` for the child run with the rejected gate, and then `skip` for the
+    parent's step that failed as a result.
+    """
     if view.rolls_back:
         return
     for run, state in view.states.items():
@@ -283,7 +309,10 @@ def _finish_without_consumers_commands(view: RunView) -> Iterator[NextCommand]:
 
 
 def resume_command(view: RunView) -> NextCommand:
-    """Return the command that resumes a run; its reason says what must be corrected first."""
+    """Return the command that resumes a run; its reason says what must be corrected first.
+
+    For a run in a fleet it is `fleet submit` if the run has stopped, and otherwise `fleet status`.
+    """
     root = view.root
     why = _resume_reason(view)
     if view.has_workers and root.status is RunStatus.STOPPED:
@@ -324,16 +353,27 @@ def is_stopped_by_rejection(view: RunView) -> bool:
 
 
 def _is_stuck(step: StepState) -> bool:
+    """Whether a step has failed or was refused, and isn't just waiting for manual scripts.
+
+    Unlike `StepStatus.is_stuck`, this doesn't include an unknown outcome.
+    """
     return step.status in (S.REFUSED, S.FAILED) and not awaits_output(step)
 
 
 def awaits_output(step: StepState) -> bool:
-    """Whether a step waits for people to run its scripts."""
+    """Whether a step has produced scripts that people must run, and no one has marked it done.
+
+    The journal records such a step as failed.
+    """
     return step.status is S.FAILED and "scripts" in step.outputs and not step.marked_by
 
 
 def ends_early(state: RunState) -> bool:
-    """Whether a resume only cleans up and ends the run, because its process was interrupted."""
+    """Whether a resume only cleans up and ends the run, because its process was interrupted.
+
+    This applies to a run that has created something that it must delete, such as a rehearsal's HSM.
+    The caller must check that no process drives the run.
+    """
     return state.status is RunStatus.RUNNING and must_end_early(state)
 
 
@@ -346,7 +386,11 @@ def _wrong_input_advice(view: RunView) -> str:
 
 
 def answer_commands(view: RunView, run: RunId, step: StepState) -> Iterator[NextCommand]:
-    """Yield the commands that provide what a step waits for: a decision, a file or a resolution."""
+    """Yield the commands that provide what a step waits for: a decision, a file or a resolution.
+
+    Nothing is yielded if the step needs none of these, its run has ended, or enough was already
+    submitted. During a rollback, no decision or file is asked for.
+    """
     if not (step.status.is_waiting or step.status.is_stuck):
         return
     if view.states[run].status.is_over or _is_answered(view, run, step):
@@ -368,6 +412,10 @@ def answer_commands(view: RunView, run: RunId, step: StepState) -> Iterator[Next
 
 
 def _approval_commands(view: RunView, run: RunId, step: StepState) -> Iterator[NextCommand]:
+    """Yield the commands that approve a gate: unsigned, or signed if the run has approvers.
+
+    If a check of the gate has failed, their reason warns of that.
+    """
     findings = view.requests.get((run, step.id), {}).get("findings", ())
     is_blocked = any(finding["severity"] == "block" for finding in findings)
     warning = f"read the ✗ first. {_wrong_input_advice(view)}" if is_blocked else ""
@@ -415,6 +463,7 @@ def has_transcript(view: RunView, run: RunId, step: str) -> bool:
 
 
 def _delivery_commands(view: RunView, run: RunId, step: str) -> Iterator[NextCommand]:
+    """Yield the commands that provide the text or file that a step waits for, in order."""
     kind = str(view.requests.get((run, step), {}).get("kind", ""))
     if kind == "note":
         yield command_to_deliver(run, step, kind)
@@ -451,7 +500,10 @@ def rejected_file(view: RunView, run: RunId, gate: StepState) -> str:
 
 
 def _late_transcript_commands(view: RunView, run: RunId, gate: StepState) -> Iterator[NextCommand]:
-    """Yield the command that attaches a transcript, if a gate shows a blob of unknown origin."""
+    """Yield the command that attaches a ceremony's transcript to the restore blob at a gate.
+
+    Nothing is yielded unless the gate shows a blob with no record of how it was created.
+    """
     if not gate.gate:
         return
     blob = gate.gate.facts.get("restore-blob") or {}
@@ -481,5 +533,8 @@ def _is_answered(view: RunView, run: RunId, step: StepState) -> bool:
 
 
 def after_signal(view: RunView) -> str:
-    """Return the command to run after a signal: `status` if the run is driven, else `resume`."""
+    """Return the command to suggest after a decision or another signal was submitted.
+
+    That is `status` if a process drives the run, and otherwise the command that resumes it.
+    """
     return command("drengine status {}", view.root_run) if view.owner else resume_command(view).text

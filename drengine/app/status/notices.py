@@ -62,14 +62,17 @@ def notices(view: RunView) -> list[str]:
 
 
 def why_stuck(step: StepState) -> str:
-    """Return the error of a step, and who marked it as done, if anyone did."""
+    """Return a step's error message, preceded by who has marked it as done manually, if anyone."""
     why = str((step.error or {}).get("message", ""))
     marked = f"{step.marked_by} marked it done; if that holds, a second person gives the same file"
     return f"({marked}) {why}" if step.marked_by else why
 
 
 def not_begun_lines(view: RunView) -> list[str]:
-    """Return how many child runs wait for the next `resume`, one line for each step."""
+    """Return how many child runs wait for the next `resume`, one line for each step.
+
+    The list is empty unless the run has stopped, and no process drives it.
+    """
     if view.owner is not None or view.root.status is not RunStatus.STOPPED:
         return []
     lines = []
@@ -118,7 +121,12 @@ def steps_with_excluded_members(view: RunView) -> Iterator[tuple[RunId, StepStat
 
 
 def stuck_steps(view: RunView) -> Iterator[tuple[RunState, StepState, JsonObject]]:
-    """Yield each step that needs a person, with its run and its error."""
+    """Yield (run, step, error) for each step that is stuck with an error or can't be undone.
+
+    Steps that a process is retrying are left out. So are those of runs that have ended, unless the
+    root run was cancelled or rolled back. The error's message names the step's owner, if it has
+    one, and its hint is empty once the root run has ended.
+    """
     is_abandoned = view.root.status in ABANDONED
     for state in view.states.values():
         if state.status.is_over and not is_abandoned:
@@ -181,7 +189,10 @@ def undone_lines(view: RunView) -> list[str]:
 
 
 def undone_text(states: Iterable[RunState]) -> str:
-    """Return the names of the steps that were undone, are being undone, and are kept."""
+    """Return the names of the steps that were undone, are being undone, and are kept.
+
+    Completed clean-up steps are listed too while the first run in `states`, their root, is open.
+    """
     states = list(states)
     parts = []
     for word, statuses in _UNDO_WORDS.items():
@@ -226,7 +237,10 @@ def blocking_findings(request: Mapping[str, Any], *, with_rule: bool = True) -> 
 
 
 def rejected_signals(view: RunView) -> list[tuple[RunId, str, str]]:
-    """Return run, step and reason for each rejected signal that came too late or still matters."""
+    """Return (run, step, reason) for the submitted decisions and other signals that didn't count.
+
+    They are included while their step still waits or is stuck, or if they came after the run's end.
+    """
     relevant = [
         (run, step, why)
         for (run, step), why in view.uncounted.items()
@@ -236,6 +250,7 @@ def rejected_signals(view: RunView) -> list[tuple[RunId, str, str]]:
 
 
 def _is_stuck(view: RunView, run: RunId, step: str) -> bool:
+    """Whether a step of an open run has failed, was refused or has an unknown outcome."""
     state = view.states[run]
     is_over = view.root.status.is_over or state.status.is_over
     return not is_over and step in state.steps and state.steps[step].status.is_stuck
@@ -250,7 +265,7 @@ def uncounted_lines(view: RunView) -> list[str]:
 
 
 def delivered_lines(view: RunView) -> list[str]:
-    """Return the signals that were submitted but not yet read by a process."""
+    """Return a line for each submitted signal that no process has read; none for an ended run."""
     unread = () if view.root.status.is_over else view.inbox
     return [f"· submitted: {signal_text(signal)}" for signal in unread]
 
@@ -278,9 +293,10 @@ _UNDO_IN_FLIGHT: Final = {
 
 
 def in_flight_requests(view: RunView) -> list[tuple[RunId, str, str]]:
-    """Return run, step and known state of each request that was open when a process ended.
+    """Return (run, step, explanation) for each request to Azure whose result is still unknown.
 
-    The list is empty while a process drives the run, because that process handles them.
+    The list is empty while a process drives the run, because that process handles them, and once
+    the run has ended.
     """
     if view.owner is not None or view.root.status.is_over:
         return []
@@ -293,7 +309,7 @@ def in_flight_requests(view: RunView) -> list[tuple[RunId, str, str]]:
 
 
 def in_flight_lines(view: RunView) -> list[str]:
-    """Return the requests that were open when a process ended, one line each."""
+    """Return a line for each request to Azure that was unfinished when the run's process ended."""
     return [
         f"{step_name(run, step)}: {explanation}"
         for run, step, explanation in in_flight_requests(view)
@@ -342,7 +358,7 @@ def inventory_lines(store: JournalStore, view: RunView) -> Iterator[str]:
 
 
 def lost_listener_lines(view: RunView) -> list[str]:
-    """Return the lines that name the listeners that don't work now, also for an open run."""
+    """Return the lines that name the failover group listeners that don't work now."""
     listeners = view.lost_listeners
     if not listeners:
         return []
@@ -374,7 +390,7 @@ def work_left_lines(view: RunView) -> list[str]:
 
 
 def open_task_lines(view: RunView) -> list[str]:
-    """Return the open tasks of the run's incident or, if there is none, of the run itself."""
+    """Return a line for each open manual task of the incident or, without one, of the run."""
     if view.checklist:
         return [f"○ {task.id} {task.text}" for task in view.open_tasks]
     done = view.done_notes
@@ -382,7 +398,10 @@ def open_task_lines(view: RunView) -> list[str]:
 
 
 def closed_tasks(view: RunView) -> dict[str, str]:
-    """Return the run's manual tasks that have left the checklist, each with the reason."""
+    """Return the text of each of the run's closed manual tasks, with why it was closed.
+
+    The reason is empty for a run that isn't part of an incident.
+    """
     if not view.checklist:  # the run is no part of an incident
         return dict.fromkeys(view.done_notes, "")
     return {text: shorten(task.note, 200) for text, task in view.own_tasks.items() if task.is_done}
@@ -410,7 +429,10 @@ class RemainingChange:
 
 
 def remaining_changes(view: RunView, top: RunId) -> list[RemainingChange]:
-    """Return the changes that a run and its child runs leave in Azure, the oldest first."""
+    """Return the steps of run `top` and its child runs that may have changed something in Azure.
+
+    Steps that were undone, and clean-up steps, are left out.
+    """
     return [
         RemainingChange(run, step.id, _change_title(view, state, step.id), step.effect)
         for run, state in view.states.items()

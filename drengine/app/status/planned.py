@@ -20,7 +20,7 @@ UNREADABLE: Final = (DrError, KeyError, TypeError, ValueError, AttributeError)
 
 
 def runbook_of(store: JournalStore, state: RunState) -> Runbook | None:
-    """Return the runbook of a run; None if its plan is not stored with the journal."""
+    """Return the runbook of a run from its stored plan; None if that is missing or unreadable."""
     try:
         plan = Plan.from_json(store.get_document(root_of(state.run), "plan"))
         return runbook_in(plan, tuple(state.first_record["path"]))
@@ -108,7 +108,11 @@ class PlannedStep(NamedTuple):
 
 
 def planned_steps(plan: Plan | None) -> Callable[[RunState, str], PlannedStep]:
-    """Return a function that gives the `PlannedStep` for each step of a run."""
+    """Return a function that gives the `PlannedStep` for each step of a run.
+
+    If there is no plan, or the step can't be found in it, the result has only the step's id as its
+    title.
+    """
     if plan is None:
         return lambda _, step: PlannedStep(step)
     legs = plan.summary.get("critical_path", ())

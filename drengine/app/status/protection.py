@@ -77,9 +77,10 @@ class Protection:
     unreadable_run: str = ""
 
     def outdated_by(self, unreadable_run: str, run_class: str) -> Protection:
-        """Return the state as unknown, because a newer run that may change it can't be read.
+        """Return this protection with the stage `UNKNOWN`, because a newer run can't be read.
 
-        The state is unchanged if `unreadable_run` is empty, or the recovery is superseded.
+        It is returned unchanged if `unreadable_run` is empty, or a later recovery has superseded
+        this one.
         """
         if not unreadable_run or self.superseded_by:
             return self
@@ -103,7 +104,11 @@ class Protection:
 
     @property
     def missing(self) -> tuple[MissingFacts, ...]:
-        """What is missing; before the comparison, that is the follow-up run itself."""
+        """What is missing for the estate to be protected; empty if it is protected.
+
+        Before any comparison, that is the follow-up run itself. If the result is superseded or
+        unknown, the first item says so.
+        """
         if self.superseded_by:
             what = f"superseded by run {self.superseded_by}, a later recovery of the same HSM"
             return (MissingFacts(str(self.stage), what, self.command),)
@@ -169,11 +174,16 @@ class Protection:
 def protection_of(
     store: JournalStore, recovery_run: RunId, run_class: str = "", *, with_daily_check: bool = True
 ) -> Protection:
-    """Return the present state after a recovery; a damaged follow-up counts as none.
+    """Return whether the estate is protected again after a recovery, and what is missing.
+
+    The result comes from the recovery's newest follow-up run; a damaged one counts as none. A later
+    recovery of the same HSM makes it `SUPERSEDED`. The estate isn't protected while a journal lacks
+    an operator's signature.
 
     Parameters:
         run_class: the class for a new plan; by default that of the recovery.
-        with_daily_check: the estate counts as unprotected while the kit refuses the new HSM.
+        with_daily_check: the estate also counts as unprotected while the daily check doesn't watch
+            the recovered HSM.
     """
     try:
         follow_up_runs = follow_ups(store, recovery_run)
@@ -200,7 +210,10 @@ def protection_of(
 
 
 def _with_signature_time(store: JournalStore, protection: Protection) -> Protection:
-    """Move the time of protection to that of the operator's signature, if that came later."""
+    """Return `protection` dated at an operator's signature, if that came after the comparison.
+
+    A run that an unverified person drove counts only from that signature on.
+    """
     if protection.first is None or protection.found is None:
         return protection
     run, first = protection.first
@@ -213,7 +226,11 @@ def _with_signature_time(store: JournalStore, protection: Protection) -> Protect
 
 
 def waits_for_signature(store: JournalStore, run: RunId) -> bool:
-    """Return whether a finished recovery or follow-up run waits for an operator's signature."""
+    """Return whether a finished recovery or follow-up run waits for an operator's signature.
+
+    That is so if an unverified person drove the recovery or its newest follow-up run. The result is
+    False for any other run, and for one that is missing or damaged.
+    """
     if not store.exists(run):
         return False
     try:
@@ -253,7 +270,10 @@ def not_followed_task(hsm: str) -> MissingFacts:
 
 
 def _with_daily_check(store: JournalStore, protection: Protection) -> Protection:
-    """Mark the state as unprotected while the kit refuses the recovery's new HSM."""
+    """Return `protection` with an open task if the daily check doesn't watch the recovered HSM.
+
+    It is unchanged if a signature is missing, which comes first.
+    """
     if protection.unsigned or not is_not_followed(store, protection.recovery):
         return protection
     inputs = as_first_record(next(store.read(protection.recovery)))["inputs"]
@@ -261,7 +281,10 @@ def _with_daily_check(store: JournalStore, protection: Protection) -> Protection
 
 
 def _with_kit_task(protection: Protection, task: MissingFacts) -> Protection:
-    """Return the state with a task for the kit as the first missing item."""
+    """Return `protection` as not protected, with `task` as its first missing item.
+
+    The task is an operator's signature, or naming the new HSM in the kit.
+    """
     if protection.found is None:
         return replace(protection, unsigned=task)
     comparison = replace(
@@ -301,14 +324,17 @@ def _later_recovery(store: JournalStore, protection: Protection) -> str:
 
     If the store lacks the recovery itself, its follow-up run is looked up instead.
     """
-    for known in list_runs(store, protection.recovery):
-        if known.target and known.run in (protection.recovery, protection.run):
-            return superseded_by(list_runs(store, known.target), known)
+    for known_run in list_runs(store, protection.recovery):
+        if known_run.target and known_run.run in (protection.recovery, protection.run):
+            return superseded_by(list_runs(store, known_run.target), known_run)
     return ""
 
 
 def _protection_from_follow_up(store: JournalStore, follow_up: RunState) -> Protection:
-    """Return the state according to one follow-up run."""
+    """Return the protection according to one follow-up run.
+
+    A run that ended without comparing the estate with its inventory gives `NOT_BEGUN`.
+    """
     run = follow_up.run
     recovery = RunId(follow_up.first_record["inputs"].get(RECOVERY, ""))
     if not follow_up.status.is_over:

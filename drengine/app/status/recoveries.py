@@ -94,7 +94,7 @@ class KnownRun:
 
     @property
     def is_recovery(self) -> bool:
-        """Whether the run puts an HSM into service, so the estate must be protected again."""
+        """Whether the run is a recovery or a failback, and not a tabletop exercise."""
         return (
             self.kind in (IncidentRunKind.RECOVERY, IncidentRunKind.FAILBACK)
             and self.run_class != RunClass.TABLETOP
@@ -112,18 +112,24 @@ class KnownRun:
 
     @property
     def recovered_as(self) -> str:
-        """The HSM that the run has put into service, with or without a proof; else empty."""
+        """The HSM that a finished run has put into production, even without proving its keys.
+
+        It is empty for an unfinished run, and for one that only catches a standby up.
+        """
         if not self.is_finished or self.way is Purpose.CATCH_UP:
             return ""
         return str(self.inputs.get("target_hsm") or self.inputs.get("standby_hsm") or "")
 
     def is_old(self, now_ms: int) -> bool:
-        """Return whether the run began so long ago that it may be about an earlier loss."""
+        """Return whether the run began over 24 hours ago, and so may be about an earlier loss."""
         return now_ms - self.created_ms > _RECENT_MS
 
 
 def list_runs(store: JournalStore, naming: str = "") -> list[KnownRun]:
-    """Return the recoveries and the runs around them, of all classes, the oldest first.
+    """Return the runs that belong to incidents, of all run classes, the oldest first.
+
+    These are recoveries, failbacks, standby catch-ups, switches of late instances and follow-up
+    runs. Damaged runs, and recoveries that don't prove their keys, are left out.
 
     Parameters:
         naming: read only the runs whose first record contains this HSM name or run id.
@@ -145,6 +151,10 @@ def attempts_to_recover(store: JournalStore, hsm: str) -> list[KnownRun]:
 
 
 def _read_runs(store: JournalStore, naming: str) -> list[KnownRun]:
+    """Return the incident runs whose first record contains `naming`, the oldest first.
+
+    An empty `naming` selects all incident runs. Runs that can't be read are left out.
+    """
     search_terms = (canonical(naming),) if naming else purpose.RECOVERY_MARKS
     matching = store.runs_beginning_with(*search_terms, with_routine=False)
     rows = {row.run: row for row in store.roots(routine=False)}
@@ -158,6 +168,7 @@ def _read_runs(store: JournalStore, naming: str) -> list[KnownRun]:
 
 
 def _read_run(store: JournalStore, row: RunRow) -> KnownRun | None:
+    """Return a run as a `KnownRun`; None if it has nothing to do with an incident."""
     first_record = as_first_record(next(store.read(row.run)))
     kind = _kind_of(store, row.run, first_record)
     if kind is None:
@@ -187,14 +198,20 @@ def _read_run(store: JournalStore, row: RunRow) -> KnownRun | None:
 
 
 def note_given_up(store: JournalStore, accepted: Collection[str]) -> None:
-    """Mark the open runs in `accepted` as abandoned, for commands that don't read the kit."""
+    """Store that an operator has abandoned these open runs, for commands that don't read the kit.
+
+    `accepted` has the ids of the runs. Those that have ended, or aren't in the store, are ignored.
+    """
     for row in store.roots(routine=False, only_open=True):
         if row.run in accepted and _GIVEN_UP not in store.documents(row.run):
             store.put_document(row.run, _GIVEN_UP, {})
 
 
 def hsms_in(inputs: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the lost and the recovered HSM in the inputs of a run, in lower case."""
+    """Return the (source, target) HSM names in the inputs of a run, in lower case.
+
+    Without a source, as in an undelete, both are the target.
+    """
     target = str(inputs.get("target_hsm") or "").lower()
     return str(inputs.get("source_hsm") or target).lower(), target
 
@@ -250,7 +267,10 @@ def follow_ups(store: JournalStore, recovery: RunId) -> list[RunState]:
 
 
 def incident_runs(store: JournalStore, recovery: RunId) -> list[RunId]:
-    """Return a recovery and the runs that follow it; only its follow-ups if the store lacks it."""
+    """Return the id of a recovery, then those of its follow-up runs and late switches.
+
+    If the store lacks the recovery, return only its follow-up runs. Tabletops are left out.
+    """
     runs = [listed for listed in list_runs(store) if listed.run_class != RunClass.TABLETOP]
     for listed in runs:
         if listed.run == recovery:
@@ -276,7 +296,11 @@ def runs_of_incident(runs: Sequence[KnownRun], recovery: KnownRun) -> list[Known
 
 
 def supersedes(later: KnownRun, earlier: KnownRun) -> bool:
-    """Return whether a later recovery is about the HSM that an earlier one put into service."""
+    """Return whether a later recovery is about the HSM that an earlier one put into production.
+
+    A run in a lab doesn't supersede one outside it or the reverse, and a drill supersedes only
+    drills.
+    """
     is_same_hsm = bool(earlier.target) and earlier.target in (later.source, later.target)
     return is_same_hsm and _is_same_estate(later, earlier)
 
@@ -293,7 +317,11 @@ def overtakes(recovered_hsm: str, open_hsms: Sequence[str]) -> bool:
 
 
 def _is_same_estate(later: KnownRun, earlier: KnownRun) -> bool:
-    """Return whether a later run affects the estate that an earlier run recovered."""
+    """Return whether a later run affects the estate that an earlier run recovered.
+
+    Both must be in a lab or both outside, and the later one must be an incident or of the same
+    class.
+    """
     if later.is_lab != earlier.is_lab:
         return False  # a lab's HSM only shares the name
     # A drill leaves its source in production, so it affects only other drills.
@@ -301,10 +329,12 @@ def _is_same_estate(later: KnownRun, earlier: KnownRun) -> bool:
 
 
 def superseded_by(runs: Sequence[KnownRun], recovery: KnownRun) -> str:
-    """Return the newest later recovery of the HSM that a recovery put into service; else empty.
+    """Return the id of the newest run that has made a recovery's result obsolete; else empty.
 
-    The later recovery need not have finished: its start shows that the HSM was lost again. One that
-    was cancelled, rolled back or abandoned doesn't count, or a false alarm would void the result.
+    That is a later recovery of the HSM that `recovery` put into production. It need not have
+    finished: its start shows that the HSM was lost again. One that was cancelled, rolled back or
+    abandoned doesn't count, or a false alarm would void the result.
+
     A recovery that is still open is also superseded once another has replaced its lost HSM.
     """
     for later in reversed(runs):
@@ -356,7 +386,11 @@ def closing_inventory(store: JournalStore, run: RunId) -> str:
 
 
 def successor_of(recoveries: Iterable[KnownRun], hsm: str, *, is_lab: bool) -> str:
-    """Return the HSM that has replaced `hsm` in production; empty if `hsm` is in production."""
+    """Return the HSM that has replaced `hsm` in production; empty if `hsm` is in production.
+
+    `recoveries` must be finished ones, the oldest first. A series of replacements is followed to
+    its end. Only recoveries that match `is_lab` count.
+    """
     since_in_production: list[KnownRun] = []
     for recovery in recoveries:
         if recovery.is_lab != is_lab:

@@ -55,7 +55,11 @@ _STOP_REASONS: Final = {
 
 
 def stop_reason_of(view: RunView) -> StopReason | None:
-    """Return why a run has stopped, according to its journal; None while it continues."""
+    """Return why a run has stopped, according to its journal; None while it continues.
+
+    A run that no process drives gives `UNKNOWN` if a step's outcome is unknown, and otherwise
+    `INTERRUPTED` if the journal still shows it as running or rolling back.
+    """
     status = view.root.status
     if not status.is_over and view.owner is None and _has_unknown_outcome(view):
         return StopReason.UNKNOWN
@@ -81,7 +85,8 @@ class RunResult(NamedTuple):
         missed: the objectives that were missed.
         recovery_ms: the recovery time; None if nothing was recovered.
         unknown: with a good verdict, which objectives could not be assessed, and why.
-        outcome: for a recovery, the consumers without a key, the counts, the losses and the gaps.
+        outcome: for a recovery, lines about consumers without a key, counts, losses and unchecked
+            scopes.
         reservation: with a good verdict, that something is lost or still open; otherwise empty.
         results: of a recovery or its follow-up, when the estate was recovered and protected.
         protection: as in `Protection.word`, such as `not protected`; empty for other runs.
@@ -90,7 +95,7 @@ class RunResult(NamedTuple):
         recovered_ms: the recovery time; for a follow-up, that of its recovery.
         lasting: the lines of the outcome that still apply after a follow-up's comparison; None
             if there has been no comparison.
-        listeners: the lines that say which listeners are dead now.
+        listeners: the lines that say which failover group listeners don't work now.
         key_count: how many consumers have their key, by the newest run that counted them.
         is_rto_open: the measured time is within the objective, but a consumer lacks its key.
         run: the run's id, if the incident has a follow-up run; otherwise empty.
@@ -122,7 +127,7 @@ class RunResult(NamedTuple):
 
     @property
     def first_lines(self) -> tuple[str, ...]:
-        """The key count and the lost listeners, with which every display of the result begins.
+        """The lines that begin every display: consumers with a key, and listeners that fail.
 
         Both `outcome` and `results` contain them, because some screens don't show `outcome`.
         """
@@ -161,16 +166,17 @@ class RunResult(NamedTuple):
         return self.with_results([*self.outcome, *reasons, *missed])
 
     def with_results(self, run_lines: Sequence[str]) -> list[str]:
-        """Return `run_lines` together with `results`, after the first lines.
+        """Return `first_lines`, then `run_lines` and `results` without repeating those lines.
 
-        If a later run has followed up, the results come first, because they are newer.
+        `run_lines` describe the state when the run ended. If a later run has followed up, `results`
+        come before them, because they are newer.
         """
         first = self.first_lines
         at_end = [line for line in run_lines if line not in first]
-        since = [line for line in self.results if line not in first]
+        newer_lines = [line for line in self.results if line not in first]
         if self.is_followed_up and at_end:
-            return [*first, *since, "When this run ended:", *at_end]
-        return [*first, *at_end, *since]
+            return [*first, *newer_lines, "When this run ended:", *at_end]
+        return [*first, *at_end, *newer_lines]
 
     def verdict_lines(self) -> list[str]:
         """Return the verdict with its reasons."""
@@ -181,7 +187,12 @@ class RunResult(NamedTuple):
 
 
 def result_from_evidence(store: JournalStore, view: RunView) -> RunResult:
-    """Return the result of a finished run, with the verdict of its evidence and its exit code."""
+    """Return the result of a finished run, with the verdict of its evidence and its exit code.
+
+    The exit code is 0 for a good verdict, and `OBJECTIVE_MISSED` for any other. For a recovery or
+    its follow-up run, the result also says whether the estate is protected now. Errors from reading
+    the plan or the journals are not caught; `verdict_of` returns None for them.
+    """
     from drengine.evidence.facts.missed_objectives import missed_objectives_of  # noqa: PLC0415 - only at the end
     from drengine.evidence.report.outcome import key_count_of, lines_at_end, reservation  # noqa: PLC0415 - only at the end
     from drengine.model.outcome import Reached, Verdict  # noqa: PLC0415 - only at the end
@@ -225,7 +236,15 @@ def _with_protection(
     facts: EvidenceFacts,
     ended: RunResult,
 ) -> RunResult:
-    """Return the result with the times of recovery and protection, and with later changes."""
+    """Return `ended` updated with the present state of the estate.
+
+    This adds when it was recovered and protected again, takes the count of consumers with a key
+    from the newest comparison, and bases the reservation on the incident's tasks that are still
+    open.
+
+    Parameters:
+        facts: the evidence of the run in `view`, which is a recovery or one of its follow-up runs.
+    """
     from drengine.evidence.report.outcome import (  # noqa: PLC0415 - only at the end
         as_confirmation,
         incident_losses,
@@ -285,7 +304,12 @@ def _read_recovery_facts(store: JournalStore, recovery: RunId) -> EvidenceFacts 
 
 
 def _protection_lines(protection: Protection, *, is_out_of_date: bool) -> list[str]:
-    """Return the lines about the protection that a run's own evidence doesn't contain."""
+    """Return the lines about the protection that a run's own evidence doesn't contain.
+
+    Parameters:
+        is_out_of_date: the protection doesn't come from this run's own comparison, or a later run
+            may have changed it. All its lines are returned then.
+    """
     if is_out_of_date:
         return protection.lines()
     if protection.unsigned:

@@ -44,7 +44,11 @@ def unsigned_starter(store: JournalStore, run: RunId) -> UnverifiedOperator | No
 
 
 def note_signature(store: JournalStore, run: RunId, at_ms: int) -> None:
-    """Store when the kit received the signed copy and result of an ended, unverified run."""
+    """Store when the kit received the signed copy and result of an ended, unverified run.
+
+    Nothing is stored if the run is open, if no unverified person drove it, or if a time is already
+    stored.
+    """
     state = fold(store.read(run))
     if state.unverified and state.status.is_over and _SIGNED not in store.documents(run):
         store.put_document(run, _SIGNED, {"at_ms": at_ms})
@@ -76,23 +80,29 @@ def note_daily_check(store: JournalStore, followed: Mapping[RunId, bool]) -> Non
 
 
 def is_not_followed(store: JournalStore, run: RunId) -> bool:
-    """Return whether the daily check still watched another HSM when the kit was last read."""
+    """Return whether the daily check watches another HSM than the one that a recovery restored.
+
+    This is what `note_daily_check` stored last; False if it stored nothing, or the store lacks the
+    run.
+    """
     if not store.exists(run):
         return False
     return _count_marks(store, run, _NOT_FOLLOWED) > _count_marks(store, run, _FOLLOWED)
 
 
 def _count_marks(store: JournalStore, run: RunId, mark: str) -> int:
+    """Return how many of a run's documents have a name that starts with `mark`."""
     return sum(name.startswith(mark) for name in store.documents(run))
 
 
 def require_review(
     store: JournalStore, run: RunId, keyid: str, confirm: Callable[[], None] | None = None
 ) -> None:
-    """Check that the operator with a key may sign a root run's copy, result or evidence now.
+    """Check that an operator may sign a root run, and then store that the run was reviewed.
 
-    An operator may sign what they drove themselves in this state directory, and what an operator
-    has reviewed. Keys are compared, not names, because an unverified person chooses their name.
+    A review is needed if someone drove the run without an operator's key since the last review. It
+    isn't needed if that was in this state directory, with the key `keyid` or with none. Keys are
+    compared, not names, because an unverified person chooses their name.
 
     Parameters:
         confirm: asks the operator whether they have reviewed the run, and raises if they haven't.
@@ -115,19 +125,23 @@ def require_review(
 
 
 def note_review(store: JournalStore, state: RunState) -> None:
-    """Store that an operator takes responsibility for what unverified people have done so far."""
+    """Store that an operator has reviewed what unverified people have done in a run so far.
+
+    Nothing is stored if no unverified person has driven it.
+    """
     if state.unverified_marks:
         store.put_document(state.run, f"{_REVIEWED}{state.unverified_marks[-1].seq}", {})
 
 
 def note_operator(store: JournalStore, state: RunState) -> None:
-    """Store that an operator's key was opened for a run since it was imported."""
+    """Store that an operator's key was opened for an imported run; do nothing for other runs."""
     if lacks_operator(store, state):
         store.put_document(state.run, f"{_OPERATOR_AT}{state.holder}", {})
 
 
 def lacks_operator(store: JournalStore, state: RunState) -> bool:
     """Return whether a run was imported, and no operator's key was opened for it since."""
+    # `holder` starts with the number of times that the run has moved between machines.
     is_imported = not state.holder.startswith("0.")
     return is_imported and f"{_OPERATOR_AT}{state.holder}" not in store.documents(state.run)
 
@@ -143,9 +157,10 @@ def mark_taken_over(store: JournalStore, run: RunId) -> None:
 
 
 def taken_over_at(store: JournalStore, run: RunId) -> int | None:
-    """Return the number of the run's last record when it was marked; None if it has no mark.
+    """Return the number of the run's last record when `mark_taken_over` was last called for it.
 
-    The mark applies only while that record is still the last.
+    Return None if it was never called. The run counts as taken over by another machine only while
+    that record is still its last.
     """
     marks = (name for name in store.documents(run) if name.startswith(_TAKEN_OVER))
     return max((int(name.removeprefix(_TAKEN_OVER)) for name in marks), default=None)

@@ -1,7 +1,4 @@
-"""Summarize runs: one run as the JSON of `status`, and many runs in one line each.
-
-Summarize many runs in one line each: the HSM, the state, and who is needed for what.
-"""
+"""Summarize runs: one run as the JSON of `status`, and many runs in one line each."""
 
 from __future__ import annotations
 
@@ -72,7 +69,11 @@ def status_json(
 def remarks_on(
     store: JournalStore, rows: Sequence[RunRow], clock: Clock
 ) -> Iterator[tuple[RunRow, list[str]]]:
-    """Yield each run with what needs attention: an HSM copy that remains, or a bad verdict."""
+    """Yield each run with the lines that need attention; the list is usually empty.
+
+    An open run gets a warning about an unpurged temporary HSM. The newest `MOST_JUDGED` finished
+    runs get their verdict if it is bad or has a caveat.
+    """
     finished = sorted(
         (row for row in rows if row.status == RunStatus.FINISHED), key=attrgetter("created_at_ms")
     )
@@ -86,7 +87,7 @@ def remarks_on(
 
 
 def _bad_verdict(store: JournalStore, run: RunId) -> str:
-    """Return the verdict of a finished run if it needs attention, else an empty string."""
+    """Return a finished run's verdict if it is bad or has a caveat; empty if not, or unreadable."""
     try:
         view = read_run(store, run)
     except DrError:
@@ -213,9 +214,9 @@ class Overview:
     def read(
         self, store: JournalStore, *, ended: int, with_routine: bool = True
     ) -> tuple[list[RunSummary], int]:
-        """Return all open runs and the newest that have ended, and how many are left out.
+        """Return summaries of the open and newest ended runs, and how many ended runs are left out.
 
-        Incidents come first, then the runs that need someone.
+        Open runs come first: among them incidents, then those that wait for people.
 
         Parameters:
             ended: the maximum number of ended runs to return.
@@ -240,7 +241,11 @@ class Overview:
         return sorted(summaries, key=_urgency), len(ended_rows[ended:])
 
     def _summary(self, store: JournalStore, row: RunRow, record_count: int) -> RunSummary:
-        """Return a run's summary from the cache, or read it again if it may be out of date."""
+        """Return a run's summary from the cache, or read it again if it may be out of date.
+
+        `record_count` is the number of records of the run and its child runs. A damaged journal
+        gives a summary that says so.
+        """
         cached_count, cached_at, cached = self._cache.get(row.run, (0, 0.0, None))
         is_fresh = time.monotonic() - cached_at < _FRESH_SECONDS
         if cached and cached_count == record_count and self._can_reuse(cached, is_fresh=is_fresh):
@@ -257,7 +262,11 @@ class Overview:
         return summary
 
     def _can_reuse(self, cached: RunSummary, *, is_fresh: bool) -> bool:
-        """Return whether the cached summary of a run without new records can be shown again."""
+        """Return whether the cached summary of a run without new records can be shown again.
+
+        A recent summary can, and so can that of an ended run that isn't a recovery. One that still
+        lacks its verdict can't.
+        """
         is_recovery = cached.run in self._recoveries
         if is_recovery and not self._verdicts_left:
             return True  # reading it now would replace its verdict with none
@@ -268,6 +277,10 @@ class Overview:
         return is_fresh or is_final
 
     def _read(self, store: JournalStore, listed: RunSummary) -> RunSummary:
+        """Return the summary from a listing, completed from the run's journal.
+
+        An open run gets its progress and what it waits for, and a finished run its verdict.
+        """
         if listed.is_over:
             first_record = as_first_record(next(store.read(listed.run)))
             listed = replace(listed, hsm=hsm_names(first_record["inputs"]))
@@ -296,7 +309,11 @@ class Overview:
         )
 
     def _add_verdict(self, store: JournalStore, listed: RunSummary) -> RunSummary:
-        """Return a finished run's summary with its verdict, if this read may compute another."""
+        """Return a finished run's summary with its verdict.
+
+        Once this call of `read` has computed `_MOST_VERDICTS_PER_READ` verdicts, the summary refers
+        to the report instead.
+        """
         if not self._verdicts_left:
             return replace(listed, word=_NOT_JUDGED)
         self._verdicts_left -= 1

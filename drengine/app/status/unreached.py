@@ -35,6 +35,7 @@ def unreached_notifications(
     """
     notifications = []
     for queued in store.outbox.entries(run):
+        # A "watched" entry is no message, but a run that may cause some. `why` is the last error.
         if queued.state == "watched" or not (queued.why or with_new):
             continue
         due_ms = None

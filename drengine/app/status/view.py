@@ -114,6 +114,8 @@ class RunView:
         bundle_folder: where the incident's report looks for that bundle; empty without an incident.
         exchange_folder: the folder for offline transfers; set by `app.kit.run_view.with_kit`.
         unsigned_ticks: the digests of the notes that mark a task as done, but don't close it.
+        taken_over_at: the number of the last record when the run was marked as taken over by
+            another machine; None if it never was.
     """
 
     root_run: RunId
@@ -155,7 +157,11 @@ class RunView:
         return self.root.begun_by | self.submitted_by | {initiator}
 
     def take_people(self, store: JournalStore) -> None:
-        """Read from the store who may approve the run, who submitted it, and its custodians."""
+        """Read from the store who may approve the run, who submitted it, and its custodians.
+
+        Nothing is read for a run that accepts unsigned decisions. Errors from unreadable documents
+        are ignored.
+        """
         if self.root.first_record.get("approvers"):
             with suppress(*UNREADABLE):
                 register = current_register(store, self.root_run, self.root.first_record)
@@ -234,7 +240,7 @@ class RunView:
             self.not_copied.pop((record.run, str(record.body.get("step"))), None)
 
     def why_not_sent(self, run: RunId, step: str) -> str:
-        """Return why a step waits for the copy of the journal, empty if it does not."""
+        """Return why a step can't send its request until the journal is copied; else empty."""
         note = self.not_copied.get((run, step))
         if note is None or self.root.status.is_over or note.at_ms < self.root.opened_ms:
             return ""
@@ -246,7 +252,10 @@ class RunView:
         )
 
     def _note_uncounted(self, record: Record, *, is_over: bool) -> None:
-        """Track why signals were rejected, until their step gets an answer or asks again."""
+        """Update `uncounted` and `too_late`, the reasons why submitted signals were ignored.
+
+        A step's entry in `uncounted` is removed when the step gets a response, or asks again.
+        """
         if record.type is R.NOTE and "ignored" in record.body:
             signal_body = record.body.get("said")
             step = str(signal_body.get("step", "")) if isinstance(signal_body, Mapping) else ""
@@ -285,17 +294,26 @@ class RunView:
 
     @property
     def reported_listeners(self) -> list[LostListener]:
-        """The listeners of the failover groups that the run found gone, or has deleted."""
+        """The listeners of the failover groups that the run found gone, or has deleted.
+
+        A deleted group is left out if the run has also seeded it or found it working.
+        """
         listeners = reported_listeners(self.steps)
         if deleted := reported_listeners(self.steps, DELETED_LISTENERS):
-            settled = working_groups(self.states.values())
-            settled |= {listener.group.lower() for listener in listeners}
-            listeners += [listener for listener in deleted if listener.group.lower() not in settled]
+            groups_to_omit = working_groups(self.states.values())
+            groups_to_omit |= {listener.group.lower() for listener in listeners}
+            listeners += [
+                listener for listener in deleted if listener.group.lower() not in groups_to_omit
+            ]
         return listeners
 
     @property
     def lost_listeners(self) -> list[LostListener]:
-        """The lost listeners whose tasks are open, including those of related runs."""
+        """The failover group listeners that don't work now, according to the open manual tasks.
+
+        The tasks of related runs count, too. The list is empty once a later recovery supersedes
+        this one.
+        """
         if self.protection and self.protection.superseded_by:
             return []  # the later recovery has taken them over, and may have restored the group
         listeners = [task.listener for task in self.open_tasks if task.listener]
@@ -314,7 +332,11 @@ class RunView:
 
     @property
     def done_notes(self) -> dict[str, Record]:
-        """The manual tasks that a note marks as done, each with its last note."""
+        """The manual tasks that a note marks as done, each with its last note.
+
+        The keys are the texts of the tasks. A note that lacks a required operator's signature
+        doesn't count.
+        """
         notes = (note for note in self.notes if note.sha256 not in self.unsigned_ticks)
         by_first_line = {str(note.body["why"]).partition("\n")[0]: note for note in notes}
         done = {}
@@ -342,7 +364,10 @@ class RunView:
 
     @property
     def rolls_back(self) -> bool:
-        """Whether a rollback has started or was requested; nothing is started or approved then."""
+        """Whether a rollback of the open run has started, or is requested in its inbox.
+
+        A requested cancel counts too if the run must clean up. Nothing is started or approved then.
+        """
         if self.root.status.is_over:
             return False
         kinds = ("rollback", "cancel") if self.root.must_clean_up else ("rollback",)
@@ -375,7 +400,10 @@ class RunView:
         return max((self.planned or {}).get(path, 0) - len(step.children), 0)
 
     def handed_in(self, run: RunId, step: str, *kinds: str) -> list[Signal]:
-        """Return the unread signals of these kinds for a step's current request."""
+        """Return the signals of these kinds that were submitted for a step, but not yet read.
+
+        Signals with an invalid signature, or for an earlier request of the gate, are left out.
+        """
         step_state = self.states[run].steps.get(step)
         request_seq = step_state.gate.seq if step_state is not None and step_state.gate else None
         return [
@@ -444,7 +472,11 @@ class RunFollower:
         return new_records
 
     def _read_related(self) -> None:
-        """Read the runs of the incident to which the run belongs, and of earlier incidents."""
+        """Read the manual tasks of the run's incident, and of earlier and later recoveries.
+
+        For an ended recovery or follow-up run, this also sets the view's `protection`. Nothing is
+        read for a run that belongs to no recovery. Damaged journals of other runs are ignored.
+        """
         view = self.view
         store = self.store
         root = view.root
@@ -471,9 +503,10 @@ class RunFollower:
                 self._later = self._tasks_of_incident(RunId(view.protection.superseded_by))
 
     def _later_comparisons(self, recovery: RunId) -> list[RunTasks]:
-        """Return the follow-ups of later recoveries that also restore what this loss took away.
+        """Return later recoveries' follow-up runs that name `recovery` as an earlier recovery.
 
-        They can close this recovery's tasks. Their own tasks belong to the later recovery.
+        They also restore what was lost then, so they can close its tasks. Their own tasks are left
+        out, because those belong to the later recovery.
         """
         comparisons = []
         for run in self.store.runs_beginning_with(canonical(recovery), with_routine=False):
@@ -497,6 +530,7 @@ class RunFollower:
         return [self._tasks_of(run) for run in incident_runs(self.store, recovery)]
 
     def _tasks_of(self, run: RunId) -> RunTasks:
+        """Return a root run's manual tasks, and what it found; another run's journal is read."""
         view = self.view
         if run != view.root_run:
             other = RunFollower(self.store, run)
@@ -509,6 +543,7 @@ class RunFollower:
         return RunTasks(view.root, view.work_left, ticked, view.reported_listeners, working, kinds)
 
     def _read_changes(self) -> list[TaskChange]:
+        """Return the status changes that people made to tasks with `drengine actions`."""
         home = self.store.home
         if not ((home / corrective_actions_store.FILE).exists() or any(home.glob(KEPT_CLOSURES))):
             return []
@@ -517,6 +552,7 @@ class RunFollower:
         return read_changes(self.store)
 
     def _find_unsigned_ticks(self) -> None:
+        """Store in the view which "task done" notes lack a required operator's signature."""
         view = self.view
         ticks = [note for note in view.notes if str(note.body["why"]).startswith(done_text(""))]
         if ticks:
@@ -525,7 +561,9 @@ class RunFollower:
             view.unsigned_ticks = unsigned_ticks(self.store, view.root_run, ticks)
 
     def _read_own_runs(self, heads: Mapping[RunId, int]) -> list[tuple[RunState, Record]]:
-        """Read the new records and the inbox of the root run and its child runs.
+        """Update the view from the journals and inboxes of the root run and its child runs.
+
+        Return the new records in time order, each with its run's state after that record.
 
         Parameters:
             heads: run -> the number of its last record. A run that is already read up to that
@@ -554,7 +592,7 @@ class RunFollower:
         return list(heapq.merge(*records_per_run, key=lambda pair: pair[1].at_ms))
 
     def _invalid_signatures(self) -> Iterator[str]:
-        """Yield the ids of unread signals that will be rejected."""
+        """Yield the ids of unread signed signals, except notes, whose signature is refused."""
         view = self.view
         signed = [
             signal for signal in view.inbox if "envelope" in signal.body and signal.kind != "note"
@@ -571,6 +609,7 @@ class RunFollower:
                     yield signal.id
 
     def _read_plan(self) -> None:
+        """Add the plan, the people and any takeover to the view, as far as they are readable."""
         view = self.view
         view.planned = {}
         view.take_people(self.store)
@@ -590,6 +629,7 @@ class RunFollower:
         return [signal for signal in self.store.peek_signals(run) if signal.id not in state.signals]
 
     def _read_new_records(self, run: RunId) -> list[tuple[RunState, Record]]:
+        """Apply one run's new records to the view; return each with the state after it."""
         state = self.view.states.get(run)
         new_records = []
         for record in self.store.read(run, state.head.seq if state else -1):
@@ -606,6 +646,7 @@ def read_run(store: JournalStore, run: RunId, clock: Clock | None = None) -> Run
         JournalError: there is no such run, or a journal is damaged.
     """
     root = root_of(run)
+    # Raises if there is no such run.
     store.head(root)
     follower = RunFollower(store, root, clock)
     follower.advance()

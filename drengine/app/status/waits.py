@@ -104,7 +104,12 @@ class RunWait:
         return one_line(f"Waiting for {who}: {what}")
 
     def to_json(self) -> dict[str, Any]:
-        """Return the wait as JSON, with commands that need no prompt and no choice of a folder."""
+        """Return the wait as JSON, for scripts.
+
+        `argv` is the command that ends the wait; its `placeholders` must be filled in.
+        `request_argv` is the command that first writes the request to a file or folder, and may be
+        empty.
+        """
         argv = self.commands[-1].argv
         request_argv = self.commands[0].argv
         if self.kind in ("ceremony", "scripts"):
@@ -139,7 +144,10 @@ def _with_names(who: str, names: Collection[str]) -> str:
 
 
 def waits_of(view: RunView) -> Iterator[RunWait]:
-    """Yield what a run and its children wait for, without what has already been answered."""
+    """Yield what a run and its children wait for, without what has already been answered.
+
+    Nothing is yielded if the run has ended, or another machine continues it.
+    """
     if view.root.status.is_over or view.root.handed_to or view.is_taken_over:
         return
     for state in view.states.values():
@@ -162,7 +170,10 @@ def waits_json(view: RunView) -> list[dict[str, Any]]:
 def approver_names(
     view: RunView, roles: Collection[str], approved: Collection[str] = ()
 ) -> tuple[str, ...]:
-    """Return who may approve a gate of a run, besides the actors who already have."""
+    """Return the people with one of `roles` who may approve a gate; any role if it is empty.
+
+    Those who started the run, those in `approved`, and those without a valid key are left out.
+    """
     people = who_may_approve(
         view.approvers,
         roles,
@@ -175,38 +186,45 @@ def approver_names(
 
 
 def _request_wait(view: RunView, state: RunState, step: StepState) -> RunWait | None:
-    """Return the wait for a step's decision, file or resolution; None if it asks for none."""
+    """Return the wait for a step's decision, file or resolution; None if it asks for none.
+
+    If the step is a rejected gate that follows a delivery, the wait is for another file for that
+    delivery.
+    """
     commands = tuple(answer_commands(view, state.run, step))
     if not commands:
         return None
-    asking = state.steps[rejected_file(view, state.run, step) or step.id]
-    title = view.title(state, asking.id)
+    asking_step = state.steps[rejected_file(view, state.run, step) or step.id]
+    title = view.title(state, asking_step.id)
     if step.status is S.UNKNOWN:
         needed = "Check whether the step's last request took effect."
         return RunWait("resolution", state.run, step.id, title, needed, commands, step.entered_ms)
-    request: Any = view.requests[state.run, asking.id]
-    definition = view.runbook_step(state, asking.id)
+    request: Any = view.requests[state.run, asking_step.id]
+    definition = view.runbook_step(state, asking_step.id)
     wait = RunWait(
         "delivery",
         state.run,
-        asking.id,
+        asking_step.id,
         title,
         request.get("ask") or title,
         commands,
         step.entered_ms,
         who=(definition and who_does(definition)) or "operator",
-        progress=asking.progress,
+        progress=asking_step.progress,
         is_request=step.status.is_waiting,
-        request_seq=asking.request_seq,
+        request_seq=asking_step.request_seq,
     )
     if request.get("kind") == RESTORE_BLOB and state.run_class is not RunClass.TABLETOP:
         wait = replace(wait, who="custodians", people=view.custodians)
         return replace(wait, kind="ceremony", kit_command=CEREMONY)
-    return _approval_wait(view, wait, asking.gate, request) if asking.gate else wait
+    return _approval_wait(view, wait, asking_step.gate, request) if asking_step.gate else wait
 
 
 def _approval_wait(view: RunView, wait: RunWait, gate: GateState, request: Any) -> RunWait:
-    """Return a wait with the details of its gate: who can approve, and how many are missing."""
+    """Return a wait with the details of its gate: who can approve, and how many are missing.
+
+    Approvals that were submitted but not yet read count as given.
+    """
     submitted = view.handed_in(wait.run, str(wait.step), "approve")
     approved = {*gate.approvers, *(signal.actor for signal in submitted)}
     required = gate.approvals_needed(request.get("approvals", 1))
@@ -241,7 +259,11 @@ def _approval_wait(view: RunView, wait: RunWait, gate: GateState, request: Any) 
 
 
 def _stopped_step_wait(view: RunView, state: RunState, step: StepState) -> RunWait | None:
-    """Return the wait for a step that has stopped; None if people need not do anything for it."""
+    """Return the wait for a step that failed or was refused; in a rollback, for a refused undo.
+
+    People must either run the step's scripts, or correct the cause and resume. Return None for
+    other steps, if `mark-done` or `skip` was submitted, or if a process may still retry the step.
+    """
     if view.rolls_back:
         is_stuck = step.undo is UndoStatus.REFUSED
     else:
@@ -249,13 +271,13 @@ def _stopped_step_wait(view: RunView, state: RunState, step: StepState) -> RunWa
     if not is_stuck or view.handed_in(state.run, step.id, "mark", "skip"):
         return None
     why = (step.error or {}).get("message") or step.detail
-    about = (state.run, step.id, view.title(state, step.id), str(why))
+    common_fields = (state.run, step.id, view.title(state, step.id), str(why))
     if awaits_output(step) and not view.rolls_back:
         mark_done = next_command("drengine mark-done {} {} --evidence FILE", state.run, step.id)
-        return RunWait("scripts", *about, (mark_done,), step.entered_ms)
+        return RunWait("scripts", *common_fields, (mark_done,), step.entered_ms)
     if view.owner:  # the process that drives the run may retry the step
         return None
-    return RunWait("correction", *about, (resume_command(view),), step.entered_ms)
+    return RunWait("correction", *common_fields, (resume_command(view),), step.entered_ms)
 
 
 class Ceremony(NamedTuple):
@@ -277,7 +299,11 @@ class Ceremony(NamedTuple):
 
 
 def ceremonies_of(plan: Plan, view: RunView) -> list[Ceremony]:
-    """Return the ceremonies that a run waits for, and those that its plan says will follow."""
+    """Return the ceremonies that a run waits for, and those that its plan says will follow.
+
+    The list is empty for a tabletop, for a run that has ended or is rolling back, and while an
+    unverified operator has yet to be confirmed at a gate.
+    """
     if not view.states or view.root.status.is_over or view.rolls_back:
         return []
     if plan.run_class is RunClass.TABLETOP:
@@ -291,7 +317,10 @@ def ceremonies_of(plan: Plan, view: RunView) -> list[Ceremony]:
 
 
 def _awaits_first_gate(view: RunView) -> bool:
-    """Whether two people have yet to confirm an unverified operator. Custodians come after that."""
+    """Whether custodians must wait until two people have confirmed an unverified operator.
+
+    The result is False if the run already asks for a ceremony, and no gate waits for approval.
+    """
     operator = view.root.unverified
     if operator is None:
         return False

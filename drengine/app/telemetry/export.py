@@ -148,7 +148,10 @@ class TelemetrySender:
         self._thread.start()
 
     def follow(self, *_: object) -> None:
-        """Note that this process drives the run. A process without the run's lock sends nothing."""
+        """Note that this process drives the run, which starts the sending; ignore the arguments.
+
+        It is called for each new record. Until the first call, nothing is sent.
+        """
         self._is_driving = True
 
     def close(self, *, soon: bool = False) -> None:
@@ -166,6 +169,7 @@ class TelemetrySender:
         self._store_sent(self._store)
 
     def _store_sent(self, store: JournalStore) -> None:
+        """Store up to which record each run's spans were sent; a failure to store is ignored."""
         if sent := dict(self._sent):
             with suppress(DrError):  # then the next process sends them again, with the same ids
                 store.put_document(self._run, f"{_SENT}{digest(sent)[:16]}", sent)
@@ -182,6 +186,8 @@ class TelemetrySender:
         return sent
 
     def _session(self, *, lab: bool) -> requests.Session:
+        """Return an HTTP session that follows no redirects, and notes each response's status."""
+
         def note_status(response: requests.Response, **_: Any) -> None:
             self._http_status = response.status_code
 
@@ -192,6 +198,10 @@ class TelemetrySender:
         return session
 
     def _work(self) -> None:
+        """Read new records and send their spans and metrics until closed; the thread's loop.
+
+        Any exception ends the sending, with a warning.
+        """
         follower = RunFollower(self._store, self._run)
         is_last = False
         while not is_last:
@@ -213,7 +223,11 @@ class TelemetrySender:
                 exporter.shutdown()
 
     def _add_record(self, state: RunState, record: Record) -> None:
-        """Queue the spans that end with a record, and note its measurements."""
+        """Queue the spans that end with a record, and record its measurements.
+
+        Spans that an earlier process has sent, and measurements from before this process, are
+        skipped.
+        """
         run = record.run
         seq = record.seq
         outputs = self._traces.setdefault(run, RunTrace(self._parents)).take(state, record)
@@ -227,21 +241,26 @@ class TelemetrySender:
                     self._process.note[output.metric](output.value, output.attributes)
 
     def _send_spans(self) -> None:
+        """Send the queued spans in batches, and store the progress from time to time.
+
+        A batch that fails stays queued for the next round, unless the collector refuses it
+        permanently: then it is dropped, and counts as sent.
+        """
         while self._unsent_spans and self._spans is not None and not self._is_closed:
             batch: list[ReadableSpan] = []
-            heads = []
+            batch_records = []
             for run, seq, record_spans in self._unsent_spans:
                 if len(batch) >= _MAX_SPANS:
                     break
                 batch += map(self._to_otel_span, record_spans)
-                heads.append((run, seq))
+                batch_records.append((run, seq))
             self._http_status = 0
             if self._spans.export(batch) is not SpanExportResult.SUCCESS:
                 self._warn_once("traces")
                 if self._http_status not in _PERMANENT:
                     return
-            self._sent.update(heads)
-            for _ in heads:
+            self._sent.update(batch_records)
+            for _ in batch_records:
                 self._unsent_spans.popleft()
             self._unstored += len(batch)
             has_step = any(span.kind is SpanKind.INTERNAL for span in batch)
@@ -279,7 +298,11 @@ class TelemetrySender:
         )
 
     def _warn_once(self, subject: str, why: str = "") -> None:
-        """Report only the first problem."""
+        """Warn that sending `subject` failed, unless this sender has warned before.
+
+        Without `why`, the reason is the last HTTP status.
+        """
+        # The lock is never released, so only the first caller gets it.
         if self._warning_lock.acquire(blocking=False):
             response = f"answered {self._http_status}" if self._http_status else "was not reached"
             why = why or f"the collector {response}"

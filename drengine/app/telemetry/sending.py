@@ -26,8 +26,11 @@ def sending_telemetry(
 ) -> Iterator[Callable[..., None] | None]:
     """Send telemetry while the block runs; yield the listener for new records, or None.
 
+    None is yielded if no collector is configured or, with a warning, if it can't be used.
+
     Parameters:
         before: the run as it was before this process wrote to it.
+        ends_soon: returns whether the process was asked to stop, which shortens the final wait.
     """
     is_lab = home.lab is not None
     sender = None

@@ -56,6 +56,8 @@ def variables_for_lab(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the OpenTelemetry variables that a command in a lab gets.
 
     Headers are credentials, so those for a remote collector are left out.
+
+    The result is empty if no collector is configured.
     """
     urls = endpoints(environ).values()
     if not urls:
@@ -86,6 +88,7 @@ def _is_local(url: str) -> bool:
 
 
 def _host(url: str) -> str:
+    """Return the host name of an HTTP or HTTPS URL; empty for anything else."""
     try:
         parts = urlsplit(url)
     except ValueError:

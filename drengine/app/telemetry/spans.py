@@ -56,6 +56,7 @@ def trace_id(run: str) -> int:
 
 
 def _span_id(*names: object) -> int:
+    """Return a 64-bit span id that is always the same for the same names."""
     return int(sha256(" ".join(map(str, names)).encode()).hexdigest()[:16], 16)
 
 
@@ -119,6 +120,10 @@ class RunTrace:
     def _end_step(
         self, state: RunState, key: tuple[str, bool], at_ms: int
     ) -> list[Span | Measurement]:
+        """Close the open attempt of a step; return its span, its duration and any wait for people.
+
+        `key` is the step's id, and whether the attempt is an undo.
+        """
         name, is_undo = key
         step = state.steps[name]
         attempt = self._open.pop(key)
@@ -148,6 +153,10 @@ class RunTrace:
         return outputs
 
     def _end_run(self, state: RunState, at_ms: int) -> list[Span | Measurement]:
+        """Close all open attempts; return their spans and measurements, then those of the run.
+
+        A run that was cancelled or rolled back is marked as an error.
+        """
         step_outputs = [
             output for key in [*self._open] for output in self._end_step(state, key, at_ms)
         ]
@@ -190,7 +199,17 @@ def _runbook_attributes(state: RunState) -> Attributes:
 def _is_error(
     exchange: Mapping[str, Any], later: Sequence[Mapping[str, Any]], *, has_failed: bool
 ) -> bool:
-    """Whether a request failed. A sign-in challenge and a test for existence are not failures."""
+    """Whether an HTTP request counts as failed: it got no response, or an error status.
+
+    A 404 to GET, HEAD or DELETE is a test for existence, and a 401 to anything but an authenticated
+    change is a sign-in challenge. These count only if the record has an error, and a challenge only
+    if the request wasn't repeated.
+
+    Parameters:
+        exchange: the request and its response, as the journal has them.
+        later: the record's exchanges after this one.
+        has_failed: the record has an error.
+    """
     status = exchange["status"]
     if status == _UNAUTHORIZED and not exchange.get("sent"):
         request = itemgetter("method", "host", "path")
