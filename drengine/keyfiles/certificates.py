@@ -29,8 +29,11 @@ _BASE64: Final = re.compile(rb"MI[A-Za-z0-9+/\s]{100,}=*\s*")
 def certificates_in(data: bytes) -> Sequence[x509.Certificate]:
     """Return all certificates in PEM, DER, PKCS#7, or PKCS#12 without a passphrase.
 
+    The result is empty if the data has none of these formats. Of a PKCS#12 file with a key, only
+    the key's certificate is returned.
+
     Raises:
-        ValueError: one of the certificates is damaged.
+        ValueError: a certificate in a PEM block is damaged.
     """
     if not is_der(data):
         data = utf8_bytes(data)
@@ -45,6 +48,7 @@ def certificates_in(data: bytes) -> Sequence[x509.Certificate]:
 # Microsoft's own CA labels a whole PKCS#7 bundle as a certificate. So a block's content decides
 # what it is, never its label.
 def _certificates_in_block(block: bytes) -> Sequence[x509.Certificate]:
+    """Return the certificates in the body of a PEM block; raise ValueError if it is damaged."""
     from cryptography import x509  # noqa: PLC0415 - slow, and many commands read only keys
 
     der = base64.b64decode(block)
@@ -90,6 +94,10 @@ def last_of_chain(certificates: Sequence[x509.Certificate]) -> x509.Certificate 
 
 
 def _certificates_in_der(data: bytes) -> Sequence[x509.Certificate]:
+    """Return the certificates in a DER certificate, PKCS#7 or PKCS#12; empty if it can't be read.
+
+    Of a PKCS#12 file with a key, only the key's certificate is returned.
+    """
     from cryptography import x509  # noqa: PLC0415 - as above
 
     # An HSM's attested certificate contains a whole chain in PEM. So the first bytes decide the

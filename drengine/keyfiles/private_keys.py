@@ -162,6 +162,12 @@ def _extract_key(data: bytes) -> bytes:
 
 
 def _load(data: bytes, passphrase: bytes | None, path: str) -> OpenedKey:
+    """Read a key in PKCS#12, DER or PEM with one passphrase; `path` is only used in hints.
+
+    Raises:
+        _PassphraseNeeded: the passphrase is missing or wrong.
+        KeyRefused: the data is no private key, or its algorithm or encryption isn't supported.
+    """
     is_encrypted = passphrase is not None
     try:
         if _PFX.match(data):
@@ -172,6 +178,7 @@ def _load(data: bytes, passphrase: bytes | None, path: str) -> OpenedKey:
     except KeyRefused:
         raise
     except TypeError:
+        # The library raises this if an encrypted key gets no passphrase.
         raise _PassphraseNeeded from None
     except UnsupportedAlgorithm:
         raise _unsupported_error(data, path) from None
@@ -189,6 +196,7 @@ def _load(data: bytes, passphrase: bytes | None, path: str) -> OpenedKey:
 
 
 def _from_pem(data: bytes, passphrase: bytes | None) -> PrivateKeyTypes:
+    """Read a PEM key: OpenSSH, openssl's legacy encryption, or what `cryptography` supports."""
     if data.startswith(b"-----BEGIN OPENSSH"):
         return load_ssh_private_key(data, passphrase)
     legacy = _LEGACY_ENCRYPTION.search(data)
@@ -219,6 +227,12 @@ def _decrypt_legacy_pem(legacy: re.Match[bytes], passphrase: bytes) -> bytes:
 
 
 def _from_pfx(data: bytes, passphrase: bytes | None) -> OpenedKey:
+    """Read the key and its certificate from PKCS#12.
+
+    Raises:
+        _PassphraseNeeded: the passphrase is missing or wrong, or the file is damaged.
+        KeyRefused: the file has no private key.
+    """
     from cryptography.hazmat.primitives.serialization import pkcs12  # noqa: PLC0415 - slow, rare
 
     try:
@@ -234,6 +248,7 @@ def _from_pfx(data: bytes, passphrase: bytes | None) -> OpenedKey:
 
 
 def _unsupported_error(data: bytes, path: str) -> KeyRefused:
+    """Return the error for a key with unsupported encryption, with a command that converts it."""
     quoted_path = command("{}", path)
     if data.startswith(b"-----BEGIN OPENSSH"):
         convert = and_then(f"cp {quoted_path} NEW", "ssh-keygen -p -m PKCS8 -f NEW")

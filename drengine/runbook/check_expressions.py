@@ -102,7 +102,10 @@ def check_expressions(
 
 
 def check_comparisons(runbook: Runbook, problems: Problems) -> None:
-    """Report each comparison with a literal that the other side can never equal."""
+    """Report each comparison with a literal that the other side can never equal.
+
+    An example is an input that is compared with a text that isn't one of its `choices`.
+    """
     texts = ((context, text) for context, text in _runbook_texts(runbook) if "${" in text)
     for context, text in islice(texts, MAX_EXPRESSION_TEXTS):
         with suppress(ExpressionError):  # `check_expressions` reports it
@@ -180,7 +183,7 @@ def walk_texts(value: Json, path: Path) -> Iterator[tuple[Path, str]]:
 
 
 def outputs_of(step: Step, catalogue: Catalogue) -> tuple[str, ...]:
-    """Return the names of the outputs that `step` will have."""
+    """Return the names of the outputs that `step` will have; empty if its action is unknown."""
     if step.kind is StepKind.ACTION:
         spec = catalogue.actions.get(step.action)
         return (*spec.outputs, *declared_outputs(step)) if spec else ()
@@ -197,6 +200,7 @@ def declared_outputs(step: Step) -> tuple[str, ...]:
 
 
 def _runbook_texts(runbook: Runbook) -> Iterator[tuple[_TextContext, str]]:
+    """Yield each text of the discoveries and steps that may contain expressions, with its place."""
     for discovery in runbook.discovery:
         path: Path = ("discovery", discovery.name)
         for text_path, text in walk_texts(discovery.with_, (*path, "with")):
@@ -208,6 +212,10 @@ def _runbook_texts(runbook: Runbook) -> Iterator[tuple[_TextContext, str]]:
 
 
 def _step_texts(step: Step, path: Path) -> Iterator[tuple[_TextContext, str]]:
+    """Yield each text of a step that may contain expressions, with its place.
+
+    Only the texts in `with` can use the step's loop variable.
+    """
     variable = step.foreach.variable if step.foreach else ""
     for text_path, text in walk_texts(step.with_, (*path, "with")):
         yield _TextContext(text_path, step, variable), text
@@ -216,9 +224,10 @@ def _step_texts(step: Step, path: Path) -> Iterator[tuple[_TextContext, str]]:
     if step.irreversible is not None:
         yield _TextContext((*path, "irreversible"), step, is_single=True), step.irreversible
     if step.foreach:
-        is_planned = step.foreach.found_by is None
+        # With `found_by`, an earlier step lists the items during the run.
+        are_items_planned = step.foreach.found_by is None
         context = _TextContext(
-            (*path, "foreach", "in"), step, at_plan_time=is_planned, is_single=True
+            (*path, "foreach", "in"), step, at_plan_time=are_items_planned, is_single=True
         )
         yield context, step.foreach.items
         for name in ("parallel", "stop_after_failures"):
@@ -235,6 +244,11 @@ def _step_texts(step: Step, path: Path) -> Iterator[tuple[_TextContext, str]]:
 
 
 def _check_text(context: _TextContext, text: str, names: _KnownNames, problems: Problems) -> None:
+    """Report a text's syntax error, and each reference that is invalid where the text appears.
+
+    A text that must be a single expression is also reported if it isn't one, or if it is a literal
+    other than true or false.
+    """
     try:
         if context.is_single and not is_expression(text):
             message = (
@@ -248,11 +262,13 @@ def _check_text(context: _TextContext, text: str, names: _KnownNames, problems: 
     except ExpressionError as error:
         problems.add(context.path, str(error))
         return
+    # `foreach.in` gives a list, not a boolean.
     if context.is_single and context.path[-1] != "in":
         _check_boolean(context, text, problems)
 
 
 def _check_boolean(context: _TextContext, text: str, problems: Problems) -> None:
+    """Report an expression that is only a literal, unless that is true or false."""
     node = parse_template(text)[0]
     if isinstance(node, Literal) and not isinstance(node.value, bool):
         problems.add(context.path, f"expected true or false, found {quote_text(text)}")
@@ -262,34 +278,36 @@ def _reference_problem(
     reference: tuple[str, ...], context: _TextContext, names: _KnownNames
 ) -> str:
     """Return why a reference is invalid at this place; empty if it is valid."""
-    root, rest = reference[0], reference[1:]
+    root, segments = reference[0], reference[1:]
     if context.variable and root == context.variable:
         return ""
     if root not in ROOTS:
         roots = (*ROOTS, context.variable) if context.variable else ROOTS
         return f"there is no {quote_text(root)} here{did_you_mean(root, roots)}"
-    if not rest:
+    if not segments:
         return f"names all of `{root}`; name one value in it"
     match root:
         case "inputs":
-            return _unknown_name_problem(rest[0], names.runbook.inputs, "input")
+            return _unknown_name_problem(segments[0], names.runbook.inputs, "input")
         case "plan":
-            return _unknown_name_problem(rest[0], names.discoveries, "discovery")
+            return _unknown_name_problem(segments[0], names.discoveries, "discovery")
         case "run":
-            return _run_problem(rest[0], context)
+            return _run_problem(segments[0], context)
         case _:
-            return _step_problem(rest, context, names)
+            return _step_problem(segments, context, names)
 
 
 def _unknown_name_problem(
     name: str, known: Mapping[str, object] | frozenset[str], kind: str
 ) -> str:
+    """Return a message with a suggestion if `name` isn't in `known`; empty if it is."""
     return (
         "" if name in known else f"there is no {kind} {quote_text(name)}{did_you_mean(name, known)}"
     )
 
 
 def _run_problem(name: str, context: _TextContext) -> str:
+    """Return why `run.NAME` is invalid at this place; empty if it is valid."""
     if name not in RUN_NAMES:
         return f"a run has no {quote_text(name)}{did_you_mean(name, RUN_NAMES)}"
     if name == "id" and context.at_plan_time:
@@ -298,6 +316,11 @@ def _run_problem(name: str, context: _TextContext) -> str:
 
 
 def _step_problem(segments: tuple[str, ...], context: _TextContext, names: _KnownNames) -> str:
+    """Return why a reference to a step's output is invalid at this place; empty if it is valid.
+
+    `segments` is the reference without its leading `steps`. That step must be certain to be done
+    before the step that has the text.
+    """
     if context.at_plan_time or context.step is None:
         return "no step has run yet when the plan is made"
     target = names.steps.get(segments[0])
@@ -336,6 +359,7 @@ def discovery_order(runbook: Runbook) -> dict[str, set[str]]:
 
 
 def _check_discovery_order(runbook: Runbook, problems: Problems) -> None:
+    """Report discoveries that refer to each other in a cycle."""
     try:
         TopologicalSorter(discovery_order(runbook)).prepare()
     except ExpressionError:

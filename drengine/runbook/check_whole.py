@@ -38,7 +38,11 @@ _TYPE_GROUPS: Final = {
 
 
 def check_children(runbook: Runbook, load: Load) -> Iterator[RunbookError]:
-    """Yield the errors that would keep the child runbooks from being planned, at every depth."""
+    """Yield the errors that would keep the child runbooks from being planned, at every depth.
+
+    A child may fail to load, be part of a cycle, or get inputs that don't fit. The limits on the
+    number and depth of children are checked only if there is no such error.
+    """
     errors = list(_check_calls(runbook, load, (), set()))
     if errors:
         yield from errors
@@ -47,25 +51,30 @@ def check_children(runbook: Runbook, load: Load) -> Iterator[RunbookError]:
 
 
 def _check_limits(runbook: Runbook, load: Load) -> Iterator[RunbookError]:
-    """Yield an error at the first step that takes every plan beyond the limits on child runbooks.
+    """Yield an error at the first step that exceeds the limit on number or depth of children.
 
     A step with `when` doesn't count, because a plan may skip it.
     """
-    parts = [(runbook, 0)]
-    for parent, depth in parts:  # the list grows during the loop
+    runbooks_with_depth = [(runbook, 0)]
+    for parent, depth in runbooks_with_depth:  # the list grows during the loop
         for step in parent.steps:
             if not step.runbook or step.when is not None:
                 continue
-            if depth == MAX_NESTING or len(parts) == MAX_PARTS:
+            if depth == MAX_NESTING or len(runbooks_with_depth) == MAX_PARTS:
                 yield error_at(step.position, TOO_MANY, USE_FEWER)
                 return
-            parts.append((load(step.runbook), depth + 1))
+            runbooks_with_depth.append((load(step.runbook), depth + 1))
 
 
 def _check_calls(
     runbook: Runbook, load: Load, callers: tuple[str, ...], checked: set[str]
 ) -> Iterator[RunbookError]:
-    """Yield an error for each child that calls a caller, doesn't load, or gets unfit inputs."""
+    """Yield an error for each child that forms a cycle, doesn't load, or gets invalid inputs.
+
+    Parameters:
+        callers: the names of the runbooks that lead to this one, from the root down.
+        checked: the children whose own steps were already checked; this function adds to it.
+    """
     callers = (*callers, runbook.name)
     for step in runbook.steps:
         if step.kind is not StepKind.RUNBOOK:
@@ -90,7 +99,10 @@ def _check_calls(
 
 
 def unfit_inputs(runbook: Runbook, step: Step, child: Runbook) -> Iterator[str]:
-    """Yield a message for each input of a child runbook that is unknown, mistyped or missing."""
+    """Yield a message for each input that a step passes wrongly to its child runbook.
+
+    The input is unknown to the child, has the wrong type, or is required and missing.
+    """
     for name in step.with_:
         if name not in child.inputs:
             suggestion = did_you_mean(name, child.inputs)
@@ -106,7 +118,9 @@ def unfit_inputs(runbook: Runbook, step: Step, child: Runbook) -> Iterator[str]:
 def _type_mismatch(runbook: Runbook, spec: InputSpec, value: Json) -> str:
     """Return why a value from a parent's `with` can't fit an input of the child; empty if it can.
 
-    Of expressions, only a plain reference to an input of the parent is checked.
+    `runbook` is the parent and `spec` is the child's input. Of expressions, only a plain reference
+    to an input of the parent is checked. Null, lists, objects and literal values of file inputs
+    aren't checked.
     """
     if isinstance(value, str) and "${" in value:
         by_reference = {f"${{inputs.{other.name}}}": other for other in runbook.inputs.values()}
@@ -176,7 +190,7 @@ class Lack:
 
     @property
     def hint(self) -> str:
-        """How to correct the runbook."""
+        """How to correct the runbook. A name with a dot is the source of a discovery."""
         if "." in self.name:
             return "Add it to `discovery`."
         return f"Add it; or say `means: {self.name}` where it has another name."
@@ -187,7 +201,11 @@ class Lack:
 
 
 def lacks(runbook: Runbook, step: Step, catalogue: Catalogue) -> Iterator[Lack]:
-    """Yield each input or discovery that a step lacks, once. The certain ones come first."""
+    """Yield each input or discovery that a step needs and its runbook doesn't declare, once.
+
+    Those that the step always needs come first. An input that an action of the runbook supplies
+    doesn't count as missing.
+    """
     sources = {discovery.source for discovery in runbook.discovery}
     readers = [reader for reader in _readers(step, catalogue) if reader in catalogue.needs]
     needed = [(reader, name, True) for reader in readers for name in catalogue.needs[reader].always]
@@ -206,7 +224,8 @@ def misread(
 ) -> Iterator[RunbookError]:
     """Yield an error for each input or discovery that a step would take for something else.
 
-    That is an input with a known name and another type, or a discovery with a known name and
+    Actions, facts and rules read inputs and discoveries by standard names. It is an error if the
+    step reads such a name, but the runbook gives the input an incompatible type, or the discovery
     another source.
 
     Parameters:
@@ -218,12 +237,12 @@ def misread(
         if name in values and values[name] is None:
             continue
         if reader := _find_reader(name, step, catalogue):
-            known = KNOWN_INPUTS[name]
+            standard = KNOWN_INPUTS[name]
             yield error_at(
                 spec.position,
                 f"input '{name}' is of type {spec.type}, but step '{step.id}' reads it as"
-                f" {known.type}, for {reader}",
-                f"Give it the type {known.type} if it is this: {known.description}."
+                f" {standard.type}, for {reader}",
+                f"Give it the type {standard.type} if it is this: {standard.description}."
                 " Otherwise rename it.",
             )
     sources = {name: source for source, name in KNOWN_DISCOVERIES.items()}
@@ -241,9 +260,10 @@ def misread(
 
 
 def other_targets(runbook: Runbook, step: Step, catalogue: Catalogue) -> Iterator[RunbookError]:
-    """Yield an error for each parameter that adds text to the input that it must equal.
+    """Yield an error for each parameter that must equal an input, but adds text to it.
 
-    Facts and rules check the input itself, so the step would work on another resource than they do.
+    An example is `${inputs.target_hsm}-new`. Facts and rules check the input itself, so the step
+    would work on another resource than they do.
     """
     spec = catalogue.actions.get(step.action)
     if spec is None:
@@ -251,25 +271,25 @@ def other_targets(runbook: Runbook, step: Step, catalogue: Catalogue) -> Iterato
     for parameter in spec.parameters:
         name = parameter.is_input and runbook.name_of(parameter.is_input)
         value = step.with_.get(parameter.name)
-        plain = f"${{inputs.{name}}}"
-        if name and isinstance(value, str) and plain in value and value != plain:
+        reference = f"${{inputs.{name}}}"
+        if name and isinstance(value, str) and reference in value and value != reference:
             yield error_at(
                 step.position,
                 f"`with.{parameter.name}` of step '{step.id}' differs from input '{name}', which"
                 " facts and rules check",
-                f"Write {plain} there, and give the whole name as that input.",
+                f"Write {reference} there, and give the whole name as that input.",
             )
 
 
 def could_mean(runbook: Runbook, spec: InputSpec, catalogue: Catalogue) -> list[str]:
-    """Return the known inputs that an input could stand for with `means`.
+    """Return the standard inputs of which an input could be an alias, by declaring `means`.
 
     These have the same type, are read by some step, and aren't declared in the runbook.
     """
     return [
         name
-        for name, known in KNOWN_INPUTS.items()
-        if known.type == spec.type
+        for name, standard_input in KNOWN_INPUTS.items()
+        if standard_input.type == spec.type
         and not runbook.name_of(name)
         and any(_find_reader(name, step, catalogue) for step in runbook.steps)
     ]
@@ -284,7 +304,7 @@ def without_value(
 
     Parameters:
         inputs: the plan's inputs, without those that only a running parent knows.
-        discoveries: the plan's discovery results, also under their known names.
+        discoveries: the plan's discovery results, also under their standard names.
     """
     provided = _provided_inputs(runbook, catalogue)
     for reader in _readers(step, catalogue):
@@ -302,10 +322,12 @@ def without_value(
                 hint = "Give it with --input NAME=VALUE; to a sub-runbook, in `with`."
                 yield error_at(step.position, message, hint)
             elif declared and KNOWN_DISCOVERIES[name] not in discoveries:
+                # `known_answers` omits the standard name if several results of the source differ.
                 message = f"{subject} one discovery of source '{name}', for {reader}"
                 hint = f"Name the one that it shall read '{KNOWN_DISCOVERIES[name]}'."
                 yield error_at(step.position, f"{message}; {' and '.join(declared)} differ", hint)
             elif declared and discoveries[KNOWN_DISCOVERIES[name]] is None:
+                # None is the result of a discovery whose `when` is false.
                 message = (
                     f"{subject} a discovery of source '{name}', for {reader}, and none was made"
                 )
@@ -314,10 +336,11 @@ def without_value(
 
 
 def known_answers(runbook: Runbook, results: Mapping[str, Json]) -> dict[str, Json]:
-    """Return discovery results under their known names, where the runbook uses other names.
+    """Return discovery results under their standard names, where the runbook uses other names.
 
-    If several discoveries have the same source, skipped ones are ignored. If the results of the
-    others differ, the known name is left out.
+    Actions, facts and rules read a result by that name. If several discoveries have the same
+    source, skipped ones (None) are ignored. If the results of the others differ, the standard name
+    is left out.
     """
     by_known_name: dict[str, Json] = {}
     for source, name in KNOWN_DISCOVERIES.items():
@@ -333,13 +356,16 @@ def known_answers(runbook: Runbook, results: Mapping[str, Json]) -> dict[str, Js
 
 
 def _provided_inputs(runbook: Runbook, catalogue: Catalogue) -> set[str]:
-    """Return the known inputs that actions of the runbook supply to later steps."""
+    """Return the standard inputs that actions of the runbook supply to later steps."""
     specs = (catalogue.actions.get(step.action) for step in runbook.steps)
     return {spec.provides for spec in specs if spec}
 
 
 def _find_reader(name: str, step: Step, catalogue: Catalogue) -> str:
-    """Return a step's first action, fact or rule that reads an input or source; empty if none."""
+    """Return a step's first action, fact or rule that reads an input or source; empty if none.
+
+    `name` is an input or the source of a discovery. The result is a label such as `rule NAME`.
+    """
     for reader in _readers(step, catalogue):
         needs = catalogue.needs.get(reader, Needs())
         is_needed = name in (*needs.always, *needs.at_times)
@@ -349,7 +375,11 @@ def _find_reader(name: str, step: Step, catalogue: Catalogue) -> str:
 
 
 def _readers(step: Step, catalogue: Catalogue) -> Iterator[str]:
-    """Yield the action, facts and rules of a step, and the facts that its rules need."""
+    """Yield the action, facts and rules of a step, and the facts that its rules need.
+
+    Each is a label such as `fact NAME`, as used in `catalogue.needs`. The action of a step with
+    manual tasks counts only if a task has a `check`.
+    """
     tasks: Any = step.with_.get(WORK, ())
     if step.action != WORK_ACTION or any(task.get("check") for task in tasks):
         yield f"action {step.action}"

@@ -37,7 +37,11 @@ def load_child(
 def _is_early(
     parent: Runbook, step: Step, load: Callable[[str], Runbook], catalogue: Catalogue
 ) -> bool:
-    """Return whether steps added to this step's child must not stop or delay the parent."""
+    """Return whether steps added to this step's child must not stop or delay the parent.
+
+    That is so if the parent is itself such a child, if a failure would roll the parent back, or if
+    a step that restores key access waits for this child.
+    """
     if parent.is_early or rolls_back_on_failure(parent):
         return True
     above = upstream(parent)
@@ -48,20 +52,21 @@ def _is_early(
 
 
 def _limit_added_steps(child: Runbook, catalogue: Catalogue) -> Runbook:
-    """Make added actions optional and limit their time, unless they are marked as required.
+    """Make the actions that an extension added optional, and limit them to `EARLY_LIMIT`.
 
-    The change is made in the runbook's text, because that is what the plan freezes.
+    Steps that the extension marks as required stay as they are. The change is made in the runbook's
+    text, because that is what the plan stores.
     """
-    unmarked = {
+    limited_ids = {
         step_id
         for step_id in child.added
         if step_id not in child.required and child.step(step_id).action
     }
-    if not unmarked:
+    if not limited_ids:
         return child
     document: Any = parse_yaml(child.text, child.file).value
     for step, step_doc in zip(child.steps, document["steps"], strict=True):
-        if step.id in unmarked:
+        if step.id in limited_ids:
             step_doc["optional"] = True
             if not step.timeout_ms or step.timeout_ms > parse_duration(EARLY_LIMIT):
                 step_doc["timeout"] = EARLY_LIMIT

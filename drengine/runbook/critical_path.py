@@ -20,7 +20,7 @@ from drengine.runbook.graph import in_order
 
 @dataclass(frozen=True, slots=True)
 class Leg:
-    """A step of a critical path.
+    """One step of a critical path, with its estimated duration.
 
     Attributes:
         path: ids from the root runbook down, joined by `/`.
@@ -54,22 +54,26 @@ def length_ms(legs: Sequence[Leg]) -> int:
 
 
 def critical_path(branch: Branch, catalogue: Catalogue) -> list[Leg]:
-    """Return the longest chain of steps, in order."""
+    """Return the chain of dependent steps with the longest estimated duration, in order."""
     return _critical_path(branch, catalogue, "", 1)
 
 
 def key_path(branch: Branch, catalogue: Catalogue) -> list[Leg]:
-    """Return the steps until the last database can reach its key again; empty if none loses it.
+    """Return the longest chain of steps up to one that restores key access; empty if none does.
 
-    Steps of people that these steps wait for are included with a duration of zero, even if a
-    parallel step takes longer than they do.
+    Gates, deliveries and manual tasks that these steps wait for are included with a duration of
+    zero if they aren't on that chain themselves.
     """
     legs = max(_key_paths(branch, catalogue, ""), key=length_ms, default=[])
     return _with_people(branch, legs, "")
 
 
 def _with_people(branch: Branch, legs: list[Leg], prefix: str) -> list[Leg]:
-    """Insert a leg of zero duration for each step of people that the given legs wait for."""
+    """Return the legs, plus one of zero duration for each step of people that they wait for.
+
+    A step of people is a gate, a delivery or a manual task that the run waits for. `prefix` is the
+    path of the branch's steps without their ids.
+    """
     legs_by_step: dict[str, list[Leg]] = {}
     for leg in legs:
         step_id = leg.path.removeprefix(prefix).partition("/")[0]
@@ -93,6 +97,10 @@ def _with_people(branch: Branch, legs: list[Leg], prefix: str) -> list[Leg]:
 
 
 def _critical_path(branch: Branch, catalogue: Catalogue, prefix: str, times: int) -> list[Leg]:
+    """Return the longest chain of steps of a branch.
+
+    `prefix` starts the path of each leg, and `times` is how often the branch runs in sequence.
+    """
     chains = [before + own for _, before, own in _chains(branch, catalogue, prefix, times)]
     return max(chains, key=length_ms, default=[])
 
@@ -115,15 +123,16 @@ def _chains(
 
 def _key_paths(branch: Branch, catalogue: Catalogue, prefix: str) -> Iterator[list[Leg]]:
     """Yield the longest chain to each step that restores key access, in child runbooks too."""
-    has_key: set[str] = set()  # the steps after which the key is available
+    restoring_steps: set[str] = set()  # the steps after which the key is available
     for step, before, own in _chains(branch, catalogue, prefix, 1):
         if step.id in branch.skipped:
             continue
         spec = catalogue.actions.get(step.action)
         restores_key = spec is not None and spec.brings_key_back
-        follows_key = not has_key.isdisjoint(step.needs)
+        follows_key = not restoring_steps.isdisjoint(step.needs)
+        # After the key is restored, databases may still have to wait for a network path to it.
         if restores_key or (follows_key and _connects_to_hsm(step, spec)):
-            has_key.add(step.id)
+            restoring_steps.add(step.id)
             yield before + own
             continue
         child = branch.children.get(step.id)
@@ -153,7 +162,11 @@ def _connects_to_hsm(step: Step, spec: ActionSpec | None) -> bool:
 
 
 def action_ms(branch: Branch, step: Step, spec: ActionSpec) -> int:
-    """Return the estimate of a step's action. Endpoints are created one after the other."""
+    """Return the estimated duration of a step's action, in milliseconds.
+
+    If the step creates private endpoints that the plan lists, the estimate is the time for one
+    endpoint times their number, because they are created one after the other.
+    """
     network: Any = branch.discovery.get("network")
     if _connects_to_hsm(step, spec) and isinstance(network, Mapping):
         return spec.connection_ms * _count_endpoints(branch, step, network) or spec.expected_ms
@@ -161,7 +174,11 @@ def action_ms(branch: Branch, step: Step, spec: ActionSpec) -> int:
 
 
 def _count_endpoints(branch: Branch, step: Step, network: Mapping[str, Any]) -> int:
-    """Return how many endpoints a step creates: the first ones, the later ones, or all."""
+    """Return how many private endpoints a step creates; `network` is the discovery's result.
+
+    With `only_first`, it creates those that this machine needs. If another step has `only_first`,
+    it creates the remaining ones. Otherwise it creates all.
+    """
     if step.with_.get("only_first"):
         return len(network.get("first_endpoints") or ())
     if any(other.with_.get("only_first") for other in branch.runbook.steps):
@@ -170,7 +187,11 @@ def _count_endpoints(branch: Branch, step: Step, network: Mapping[str, Any]) -> 
 
 
 def _count_rounds(branch: Branch, step: Step) -> int:
-    """Return how many child runs of a step run one after the other."""
+    """Return how many batches of parallel child runs a step runs one after the other.
+
+    That is 1 without `foreach`, and 0 if the plan lists no items. Raise InputError if
+    `foreach.parallel` isn't a valid count.
+    """
     if step.foreach is None:
         return 1
     parallel = branch.count(step.foreach.parallel, f"`foreach.parallel` of step '{step.id}'")
@@ -180,7 +201,12 @@ def _count_rounds(branch: Branch, step: Step) -> int:
 def _step_legs(
     branch: Branch, step: Step, catalogue: Catalogue, prefix: str, times: int
 ) -> list[Leg]:
-    """Return the legs that a step adds to a chain; empty if it takes no planned time."""
+    """Return the legs that a step adds to a chain; empty if it takes no planned time.
+
+    The runbook's own estimate is preferred, then the critical path of the step's child, then the
+    action's estimate. Skipped steps, and clean-up steps that run only after a rejection or
+    cancellation, add nothing.
+    """
     if step.id in branch.skipped or step.clean_up_until:
         return []
     needs = [branch.runbook.step(need) for need in step.needs if need not in branch.skipped]
@@ -201,10 +227,14 @@ def _step_legs(
 
 
 def _actions_covered_by(step: Step, catalogue: Catalogue) -> tuple[str, ...]:
-    """Return the actions that have nothing left to do after a step."""
+    """Return the actions that have nothing left to do after a step.
+
+    These are the step's own action if the step is optional, and the action whose work it does
+    instead (`does_for`).
+    """
     spec = catalogue.actions.get(step.action)
-    early = (step.action,) if step.optional else ()
-    return (*early, spec.does_for) if spec and spec.does_for else early
+    own_action = (step.action,) if step.optional else ()
+    return (*own_action, spec.does_for) if spec and spec.does_for else own_action
 
 
 def who_does(step: Step) -> str:
@@ -220,7 +250,8 @@ def who_does(step: Step) -> str:
 def rounds(items: Sequence[Mapping[str, Json]], canary: int, parallel: int) -> int:
     """Return how many rounds of parallel child runs a `foreach` needs.
 
-    The items run in three waves: the canaries, the items with `first: true`, and the others.
+    The items run in three waves: the first `canary` items, the items with `first: true`, and the
+    others. A round has at most `parallel` items of one wave.
     """
     canaries = {str(child["name"]) for child in items[:canary]}
     leaders = set(leading_item_names(items)) - canaries

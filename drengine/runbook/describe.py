@@ -103,7 +103,10 @@ class Description:
 def describe(
     runbook: Runbook, load: Callable[[str], Runbook], catalogue: Catalogue, rules: Mapping[str, str]
 ) -> Description:
-    """Describe a runbook that has passed `check_children`; `rules` maps ids to titles."""
+    """Return a description of a runbook and its children, with the steps grouped by phase.
+
+    The runbook must have passed `check_children`. `rules` maps the id of each rule to its title.
+    """
     children = {
         step.id: describe(load_child(runbook, step, load, catalogue), load, catalogue, rules)
         for step in runbook.steps
@@ -208,8 +211,12 @@ def _irreversible_reasons(child: Description) -> str:
 def _describe_no_return(
     step: Step, runbook: Runbook, action: IrreversibleAction | None, child: Description | None
 ) -> NoReturn | None:
-    """Return why and when a step can't be undone; None if it always can."""
-    # A mark adds to what the action declares, and never takes it away.
+    """Return why and when a step can't be undone; None if it always can.
+
+    `action` is set if the step's action is irreversible, and `child` if the step runs a child
+    runbook. The result's `when` is empty if the step is irreversible whenever it runs.
+    """
+    # The step's own `irreversible` adds to what the action declares, and never takes it away.
     clauses = []
     for condition in (step.irreversible, action.condition if action else None):
         if not condition or parse_template(condition) == (Literal(value=False),):
@@ -230,11 +237,13 @@ def _describe_no_return(
 
 
 def _tasks(step: Step) -> list[Any]:
+    """Return the manual tasks of a `work` step; empty for any other step."""
     tasks = step.with_.get(WORK) if step.action == WORK_ACTION else None
     return [task for task in tasks if isinstance(task, dict)] if isinstance(tasks, list) else []
 
 
 def _describe_people(step: Step, runbook: Runbook) -> str:
+    """Return who approves a gate, delivers a restore blob or does a step's tasks; else empty."""
     if gate := step.gate:
         roles = " or ".join(map(role_in_words, gate.roles)) or "any approver"
         break_glass = (
@@ -248,6 +257,10 @@ def _describe_people(step: Step, runbook: Runbook) -> str:
 
 
 def _format_command(step: Step, key: str, runbook: Runbook) -> str:
+    """Return the command under `key` (`run` or `check`) as one line; empty if there is none.
+
+    Expressions appear as placeholders such as <target_hsm>.
+    """
     words = step.with_.get(key)
     if step.action not in COMMANDS or not isinstance(words, list):
         return ""
@@ -290,8 +303,8 @@ def _details(step: Step, runbook: Runbook, catalogue: Catalogue) -> Iterator[tup
     yield "Optional", "if it fails, the run continues" if step.optional else ""
     yield "Time limit", format_duration(step.timeout_ms) if step.timeout_ms else ""
     if step.clean_up:
-        early = f"only if the run is rejected or cancelled before {step.clean_up_until}"
-        yield "Cleans up", early if step.clean_up_until else "however the run ends"
+        conditional_text = f"only if the run is rejected or cancelled before {step.clean_up_until}"
+        yield "Cleans up", conditional_text if step.clean_up_until else "however the run ends"
         spec = catalogue.actions.get(step.action)
         if spec and spec.irreversible:
             yield "Without a further approval", spec.irreversible.reason

@@ -47,7 +47,7 @@ class Branch:
     derived: tuple[DerivedStep, ...] = ()
 
     def to_part(self) -> PlanPart:
-        """Return the branch and its children as a part of the plan."""
+        """Return the branch and its children in the form that the plan stores."""
         return PlanPart(
             runbook_name=self.runbook.name,
             runbook_text=self.runbook.text,
@@ -71,6 +71,11 @@ class Branch:
         return any(self._is_late_name(path, variable) for path in references_in(value))
 
     def _is_late_name(self, path: tuple[str, ...], variable: str) -> bool:
+        """Return whether only the run will know the value at a path.
+
+        That applies to step outputs, the run's id, deferred inputs and the loop variable
+        `variable`.
+        """
         match path:
             case ("steps", *_) | ("run", "id", *_):
                 return True
@@ -106,7 +111,11 @@ class Branch:
         return outcome
 
     def known_truth(self, value: Json) -> bool | None:
-        """Return a value as a boolean; None if only the run knows it, or if child runs differ."""
+        """Return a value as a boolean if that can be decided at plan time; otherwise None.
+
+        A value that depends on the item of the parent's `foreach` is evaluated for each item, and
+        is known if all items agree. None also means that an expression can't be evaluated.
+        """
         if self.is_late(value):
             if self.item_inputs is None:
                 return None

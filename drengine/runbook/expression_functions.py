@@ -84,6 +84,7 @@ def _equal(left: Json, right: Json) -> bool:
 
 
 def _is_member(left: Json, right: Json, at: int) -> bool:
+    """Evaluate `left in right`; raise ExpressionError unless `right` is a list."""
     if not isinstance(right, (list, tuple)):
         hint = "; for a part of a text use contains(text, part)" if isinstance(right, str) else ""
         raise _error(f"`in` needs a list on its right, not {kind_of(right)}{hint}", at)
@@ -91,11 +92,15 @@ def _is_member(left: Json, right: Json, at: int) -> bool:
 
 
 def _compare_order(operator: str, left: Json, right: Json, at: int) -> bool:
-    low: str | int
-    high: str | int
+    """Evaluate `<`, `<=`, `>` or `>=`; UTC times in texts are compared as times.
+
+    Raise ExpressionError unless both values are numbers or both are texts.
+    """
+    left_key: str | int
+    right_key: str | int
     if isinstance(left, str) and isinstance(right, str):
-        low, high = _sort_key(left), _sort_key(right)
-        less, equal = low < high, low == high
+        left_key, right_key = _sort_key(left), _sort_key(right)
+        less, equal = left_key < right_key, left_key == right_key
     elif _is_number(left) and _is_number(right):
         less, equal = left < right, left == right  # type: ignore[operator] # both are int, see above
     else:
@@ -139,6 +144,7 @@ def _require_text(value: Json, function: str, at: int) -> str:
 
 
 def _scalar_text(value: Json, function: str, at: int) -> str:
+    """Return a text, number or boolean as text; raise ExpressionError for any other value."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, (str, int)):
@@ -181,6 +187,10 @@ def _host(arguments: Sequence[Json], at: int) -> Json:
 
 
 def _host_name(text: str) -> str | None:
+    """Return the lower-cased host of an HTTP or HTTPS URL; None for any other text.
+
+    A URL with white space, a backslash, `@` or non-ASCII characters also gives None.
+    """
     if not text.isascii() or re.search(r"[\s\\@]", text):
         return None
     try:

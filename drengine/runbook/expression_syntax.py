@@ -123,6 +123,10 @@ def _parse_short(text: str) -> Template:
 
 
 def _parse(text: str) -> Template:
+    """Split a text into plain parts and expression trees; `$${` stands for a literal `${`.
+
+    Raise ExpressionError for bad syntax, or for more than `MAX_PARTS` expressions.
+    """
     parts: list[str | Node] = []
     plain: list[str] = []
     position = 0
@@ -196,6 +200,10 @@ class _Parser:
         return node, self._token.at + 1
 
     def _read_token(self) -> _ExpressionToken:
+        """Return the next token after any white space, and move past it.
+
+        Raise ExpressionError if no valid token follows, or if the expression is too long.
+        """
         while True:
             at = self._end
             if at - self._start > MAX_LENGTH:
@@ -209,6 +217,7 @@ class _Parser:
                 return _ExpressionToken(kind, match[0], at)
 
     def _invalid_text_error(self, at: int) -> ExpressionError:
+        """Return the error that says why no token starts at the offset `at`."""
         if at >= len(self._text):
             return self._error("the expression is not closed; `}` is missing", at)
         if self._text[at] == "'":
@@ -242,6 +251,7 @@ class _Parser:
         return self._token.kind == "name" and self._token.text == word
 
     def _or(self) -> Node:
+        """Parse a whole expression; raise ExpressionError if it is nested too deeply."""
         self._depth += 1
         if self._depth > MAX_DEPTH:
             raise self._error(f"nested deeper than {MAX_DEPTH} levels", self._token.at)
@@ -250,6 +260,7 @@ class _Parser:
         return node
 
     def _logic(self, word: str) -> Node:
+        """Parse operands joined by `word` (`and` or `or`); return a single one as it is."""
         at = self._token.at
         operands = [self._operand(word)]
         while self._is_word(word):
@@ -258,9 +269,11 @@ class _Parser:
         return operands[0] if len(operands) == 1 else Logic(word, tuple(operands), at)
 
     def _operand(self, word: str) -> Node:
+        """Parse one operand of `word`: `and` binds tighter than `or`, and `not` than `and`."""
         return self._logic("and") if word == "or" else self._not()
 
     def _not(self) -> Node:
+        """Parse a comparison or value with any number of `not` before it."""
         at = self._token.at
         negations = 0
         while self._is_word("not"):
@@ -274,6 +287,7 @@ class _Parser:
         return Not(Not(node, at), at)  # not just `node`: the operand must still be a boolean
 
     def _compare(self) -> Node:
+        """Parse a value or one comparison; raise ExpressionError for a chain of comparisons."""
         left = self._value()
         operator = self._token
         if operator.text not in COMPARISONS or operator.kind == "text":
@@ -287,6 +301,7 @@ class _Parser:
         return Compare(operator.text, left, right, operator.at)
 
     def _value(self) -> Node:
+        """Parse a literal, a reference, a function call or an expression in parentheses."""
         token = self._token
         match token.kind:
             case "int":
@@ -311,6 +326,7 @@ class _Parser:
         return Literal(int(token.text), token.at)
 
     def _name(self) -> Node:
+        """Parse what starts with a name: true, false, null, a function call or a reference."""
         token = self._token
         if token.text in ("true", "false", "null"):
             self._advance()
@@ -321,6 +337,10 @@ class _Parser:
         return self._call(token) if self._token.text == "(" else self._reference(token)
 
     def _call(self, name: _ExpressionToken) -> Call:
+        """Parse the arguments of a call; the current token is its opening parenthesis.
+
+        Raise ExpressionError for an unknown function or a wrong number of arguments.
+        """
         if name.text not in FUNCTIONS:
             suggestion = did_you_mean(name.text, FUNCTIONS)
             raise self._error(f"unknown function {quote_text(name.text)}{suggestion}", name.at)
@@ -339,6 +359,7 @@ class _Parser:
         return Call(name.text, tuple(arguments), name.at)
 
     def _reference(self, first: _ExpressionToken) -> Reference:
+        """Parse the `.name` and `[index]` parts that follow the first name of a reference."""
         segments: list[str | int] = [first.text]
         while self._token.text in (".", "["):
             if self._advance().text == ".":
@@ -357,6 +378,7 @@ class _Parser:
         return index.value
 
     def _expect(self, symbol: str) -> None:
+        """Consume the current token; raise ExpressionError unless it is `symbol`."""
         if self._token.text != symbol or self._token.kind != "symbol":
             raise self._unexpected_token_error(f"`{symbol}`")
         self._advance()

@@ -87,6 +87,7 @@ def evaluate_command(
 
 
 def _limit_length(joined: str, text: str) -> str:
+    """Return `joined`, the result of `text`; raise ExpressionError if it is too long."""
     if len(joined) > MAX_TEXT:
         raise ExpressionError(f"the text grows beyond {MAX_TEXT:,} characters", expression=text)
     return joined
@@ -184,6 +185,7 @@ def _evaluate_as_text(node: Node, text: str, scope: Mapping[str, Json]) -> str:
 
 
 def _to_text(value: Json, node: Node, text: str) -> str:
+    """Return the value of `node` as text; raise ExpressionError for null, a list or an object."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, (str, int)):
@@ -194,6 +196,10 @@ def _to_text(value: Json, node: Node, text: str) -> str:
 
 
 def _evaluate_node(node: Node, scope: Mapping[str, Json]) -> Json:
+    """Return the value of an expression tree; `and` and `or` stop once the result is known.
+
+    Raise ExpressionError for a missing name or a value of the wrong type.
+    """
     match node:
         case Literal(value=value):
             return value
@@ -228,7 +234,8 @@ def _evaluate_boolean(node: Node, scope: Mapping[str, Json], operator: str) -> b
 def _coalesce(node: Call, scope: Mapping[str, Json]) -> Json:
     """Return the first argument that is not null; None if all are.
 
-    A missing name counts as null, unless its first part (`steps`, for example) does not exist yet.
+    An argument with a missing name counts as null. The ExpressionError is raised again if the first
+    part of a name (`steps`, for example) isn't in `scope`, and for any other kind of error.
     """
     for argument in node.arguments:
         try:
@@ -246,7 +253,10 @@ def _coalesce(node: Call, scope: Mapping[str, Json]) -> Json:
 
 
 def _look_up(node: Reference, scope: Mapping[str, Json]) -> Json:
-    """Follow a path through objects and lists, never through attributes of Python objects."""
+    """Return the value that a reference names in `scope`; raise ExpressionError if there is none.
+
+    The path is followed through objects and lists, never through attributes of Python objects.
+    """
     value: Json = scope
     for position, segment in enumerate(node.segments):
         if isinstance(segment, int):
@@ -259,6 +269,10 @@ def _look_up(node: Reference, scope: Mapping[str, Json]) -> Json:
 
 
 def _look_up_index(node: Reference, position: int, index: int, value: Json) -> Json:
+    """Return `value[index]`; raise ExpressionError if `value` is no list or is too short.
+
+    `position` is the place of the index among the segments of the reference `node`.
+    """
     if not isinstance(value, (list, tuple)):
         raise _missing_name_error(node, position, value)
     if index >= len(value):
@@ -271,6 +285,10 @@ def _look_up_index(node: Reference, position: int, index: int, value: Json) -> J
 
 
 def _missing_name_error(node: Reference, position: int, value: Json) -> ExpressionError:
+    """Return the error for the segment at `position` of a reference, which `value` doesn't have.
+
+    The error's `missing` is true, so that `coalesce` may skip it, if `value` is an object or null.
+    """
     segment = node.segments[position]
     parent_path = _format_path(node, position)
     if not isinstance(value, Mapping):
@@ -310,7 +328,11 @@ class _ShellText:
             self.text += character
 
     def add_words(self, words: Sequence[str]) -> None:
-        """Append values: one argument each, or separated by spaces inside quotes."""
+        """Append values, quoted for the current position so that the shell never interprets them.
+
+        Outside quotes, each value becomes one argument. Inside quotes or a comment, they are joined
+        with spaces.
+        """
         inside = self._inside
         joined = " ".join(words)
         if inside == _COMMENT:
@@ -320,6 +342,7 @@ class _ShellText:
             is_plain = not joined or shlex.quote(joined) == joined
             quoted = joined if is_plain else f"{inside}{shlex.quote(joined)}{inside}"
         elif self.text.endswith(" -g ") and len(words) == 1 and _is_group_id(joined):
+            # `az -g` takes a name, so `command` turns the id into name and subscription.
             quoted = command("-g {}", joined).removeprefix("-g ")
         else:
             quoted = shlex.join(words)
@@ -335,6 +358,7 @@ class _ShellText:
         return self._open[-1] if self._open else ""
 
     def _track_quotes(self, character: str) -> None:
+        """Record the quote, bracket, comment or escape that the next character opens or closes."""
         inside, before = self._inside, self.text[-1:]
         if character == inside:
             self._open.pop()

@@ -91,6 +91,7 @@ def merge(problems: Problems, shipped: Shipped, catalogue: Catalogue) -> YamlTre
     _check_defaults(doc, base, problems)
     urgent = {step.id for step in base.steps if is_urgent(base, step, shipped, catalogue)}
     slots = _assign_slots(doc, base, urgent, problems)
+    # An added step is early if it doesn't wait for all steps that restore key access.
     is_all_early = precedes_recovery(base, shipped, catalogue)
     early_slots = (slot for slot in slots if is_all_early or not urgent <= slot.after)
     early = {step for slot in early_slots for step in slot.added}
@@ -107,6 +108,7 @@ def merge(problems: Problems, shipped: Shipped, catalogue: Catalogue) -> YamlTre
 
 
 def _check_inputs(doc: ExtensionDoc, base: Runbook, problems: Problems) -> None:
+    """Report new inputs that have the name of a shipped or standard input, or that use `means`."""
     for name, spec in doc.inputs.items():
         if name in base.inputs:
             hint = "Set its value under `defaults`, or give your input another name."
@@ -119,6 +121,11 @@ def _check_inputs(doc: ExtensionDoc, base: Runbook, problems: Problems) -> None:
 
 
 def _check_defaults(doc: ExtensionDoc, base: Runbook, problems: Problems) -> None:
+    """Report the defaults that an extension may not set.
+
+    Inputs in `SETTINGS` take any default. A few durations may only become longer than the shipped
+    default, and a few only shorter. All other inputs are refused.
+    """
     for name, value in doc.defaults.items():
         path = ("defaults", name)
         if name not in base.inputs:
@@ -145,7 +152,12 @@ def _check_defaults(doc: ExtensionDoc, base: Runbook, problems: Problems) -> Non
 def _check_actions(
     doc: ExtensionDoc, shipped: Shipped, catalogue: Catalogue, problems: Problems
 ) -> None:
-    """Refuse added steps that run drengine's own changes to Azure without the shipped gates."""
+    """Report added steps that would change Azure without the shipped gates.
+
+    These are steps whose action or rollback is one of drengine's own changing actions, and steps
+    that run a shipped runbook with such an action but no gate that the caller can't turn off.
+    Commands, manual tasks and the actions of other packages are allowed.
+    """
     exempt = {*COMMANDS, WORK_ACTION, *catalogue.others}
     guarded = {name for name, spec in catalogue.actions.items() if spec.changes} - exempt
     for index, step in enumerate(doc.steps):
@@ -164,9 +176,9 @@ def _check_actions(
 
 
 def _is_binding_gate(step: Step) -> bool:
-    """Whether a step is a gate that asks unless there is nothing to approve.
+    """Return whether a step is a gate that the caller of its runbook can't turn off.
 
-    A gate whose condition is a single input asks only if the caller wants it to.
+    The caller can turn off a gate whose `when` is just one input.
     """
     return step.gate is not None and not re.fullmatch(r"\$\{inputs\.\w+\}", step.when or "")
 
@@ -182,10 +194,11 @@ def _is_at_least(duration: object, least: object) -> bool:
 def _assign_slots(
     doc: ExtensionDoc, base: Runbook, urgent: Collection[str], problems: Problems
 ) -> list[Slot]:
-    """Assign each added step to a slot, and report those that can't be placed.
+    """Return the places (slots) at which an extension adds steps; report steps that have none.
 
     A step is placed before or after a shipped phase or step, or next to an earlier added step.
-    Without `before` and `after`, it follows the previous added step.
+    Without `before` and `after`, it follows the previous added step. `urgent` has the ids of the
+    shipped steps that restore key access.
     """
     slots: dict[tuple[str, str], Slot] = {}
     slot_of: dict[str, Slot] = {}
@@ -225,10 +238,11 @@ def _assign_slots(
 def _added_step(
     step: AddedStepDoc, index: int, base: Runbook, problems: Problems, *, is_early: bool
 ) -> dict[str, Any]:
-    """Return an added step as the document of an ordinary step.
+    """Return an added step as the document of an ordinary step, and report keys it may not have.
 
-    Unless it is `required`, an early step becomes optional and gets a time limit, so that it can't
-    stop or delay the recovery.
+    With `is_early`, the step may run before key access is restored. Unless it is `required`, it
+    then becomes optional and gets a time limit, so that it can't stop or delay the recovery. An
+    early step that can't be limited like this, such as a gate, is reported.
     """
     document: Any = problems.tree.value
     path = ("steps", index)
@@ -289,21 +303,24 @@ def _merge_documents(
         if base.phases:
             step_doc["phase"] = phases[step_id]
         merged["steps"].append(step_doc)
-    source = {"runbook": base.name, "sha256": base.sha256, "added": list(added)}
-    source["required"] = [
+    merged_from = {"runbook": base.name, "sha256": base.sha256, "added": list(added)}
+    merged_from["required"] = [
         step.id
         for step in doc.steps
         if step.required or ("optional" in step.model_fields_set and not step.optional)
     ]
-    source |= {key: written[key] for key in ("roles", "approvals", "defaults") if key in written}
+    merged_from |= {
+        key: written[key] for key in ("roles", "approvals", "defaults") if key in written
+    }
     heading = {key: merged[key] for key in ("apiVersion", "kind", *_TEXT_KEYS) if key in merged}
-    return {**heading, "merged_from": source, **merged}
+    return {**heading, "merged_from": merged_from, **merged}
 
 
 def _source_places(doc: ExtensionDoc, tree: YamlTree, order: list[str]) -> dict[Path, Place]:
     """Map each path of the merged document to its place in the extension's file.
 
-    Whatever comes from the shipped runbook falls back to the place of `extends`.
+    Whatever comes from the shipped runbook falls back to the place of `extends`. `order` has the
+    step ids of the merged document.
     """
     places: dict[Path, Place] = {(): tree.place(("extends",))}
     for path, place in tree.places.items():
@@ -342,7 +359,10 @@ class Slot:
 
 
 def find_slot(base: Runbook, name: str, urgent: Collection[str], *, is_before: bool) -> Slot:
-    """Return the slot before or after a phase or step of a shipped runbook.
+    """Return the slot before or after the phase or step `name` of a shipped runbook.
+
+    The slot says which shipped steps an added step waits for (`after`), and which ones wait for it
+    (`before`).
 
     Parameters:
         urgent: the ids of the steps that restore access to the keys.
@@ -359,7 +379,7 @@ def find_slot(base: Runbook, name: str, urgent: Collection[str], *, is_before: b
     if is_before:
         needed = _with_upstream(members, above) - {step.id for step in named}
         if members & _with_upstream(urgent, above):
-            earlier &= needed  # the keys must not start to wait for a parallel check
+            earlier &= needed  # restoring key access must not start to wait for a parallel step
         if len(named) == 1:
             earlier |= needed
         after = _with_upstream(earlier, above)
@@ -367,8 +387,9 @@ def find_slot(base: Runbook, name: str, urgent: Collection[str], *, is_before: b
     else:
         after = _with_upstream(earlier | members | _alternatives(base, named[-1]), above)
         before = {step.id for step in base.steps if after <= above[step.id]}
-    held_too = {other for step in before for other in _HELD_WITH.get(step, ())}
-    before |= {step.id for step in base.steps if step.clean_up or step.id in held_too} - after
+    # Clean-up steps, and parallel steps that change production, must wait for the slot too.
+    also_blocked = {other for step in before for other in _HELD_WITH.get(step, ())}
+    before |= {step.id for step in base.steps if step.clean_up or step.id in also_blocked} - after
     before |= {step.id for step in base.steps if above[step.id] & before}
     _require_outside_groups(base, after, before)
     return Slot(index, is_before, named[0].phase, after, before)
@@ -391,9 +412,10 @@ def _find_steps(base: Runbook, name: str) -> list[Step]:
 
 
 def _alternatives(base: Runbook, step: Step) -> set[str]:
-    """Return the steps that may run instead of a conditional step; empty for any other step.
+    """Return the ids of a conditional step and of those that may run instead; empty without `when`.
 
-    Waiting for the conditional step alone is not enough: if it is skipped, it ends at once.
+    The alternatives are conditional, not optional, and have the same phase, kind and `needs`.
+    Waiting for the one step alone is not enough: if it is skipped, it ends at once.
     """
     if not step.when:
         return set()
@@ -406,6 +428,10 @@ def _alternatives(base: Runbook, step: Step) -> set[str]:
 
 
 def _require_outside_groups(base: Runbook, after: set[str], before: set[str]) -> None:
+    """Raise Misplaced if a slot would lie between two steps of one group.
+
+    `after` has the steps that the slot waits for, and `before` those that wait for it.
+    """
     for group in dict.fromkeys(step.group for step in base.steps if step.group):
         inside = [step.id for step in base.steps if step.group == group]
         if after.intersection(inside) and before.intersection(inside):
@@ -416,6 +442,7 @@ def _require_outside_groups(base: Runbook, after: set[str], before: set[str]) ->
 
 
 def _with_upstream(steps: Collection[str], above: Upstream) -> set[str]:
+    """Return the given step ids and the ids of all steps that they wait for, directly or not."""
     return set(steps).union(*(above[step] for step in steps))
 
 
@@ -426,7 +453,7 @@ def _merged_needs(base: Runbook, slots: Sequence[Slot]) -> dict[str, list[str]]:
     needs = {step.id: list(step.needs) for step in base.steps}
     slots = sorted(slots, key=lambda slot: (slot.index, slot.is_before))
     for number, slot in enumerate(slots):
-        # Only the ends of branches: a gate that is needed directly is checked again.
+        # Only the last steps of parallel chains: a gate that is needed directly is checked again.
         ends = slot.after.difference(*(above[step] for step in slot.after))
         previous = [step for step in ids if step in ends]
         previous += [other.added[-1] for other in slots[:number] if other.after <= slot.after]

@@ -61,7 +61,11 @@ def check_gates(
 def change_gates(
     steps: Sequence[dict[str, Any]], roles: Mapping[str, str], approvals: Mapping[str, int]
 ) -> None:
-    """Rename the roles and raise the approvals in the steps of a document."""
+    """Rename the roles and raise the numbers of approvals of the gates in `steps`, in place.
+
+    `roles` maps old names to new ones, and `approvals` maps step ids to numbers. No number is
+    lowered.
+    """
     for step in steps:
         gate = step.get("gate")
         if gate is not None:
@@ -113,7 +117,10 @@ def _with_changed_gate(step: Step, step_doc: Mapping[str, Any]) -> Step:
 
 
 def _with_late_gates(approvals: Mapping[str, int]) -> dict[str, int]:
-    """Ask for as many approvals for a late instance as for the planned ones."""
+    """Return `approvals`, extended to the gates for SQL instances that only the run finds.
+
+    Such a gate needs at least as many approvals as the gate for the planned instances.
+    """
     raised = dict(approvals)
     for gate, late_gate in _LATE_GATES.items():
         if gate in approvals:

@@ -19,29 +19,33 @@ Plans of released versions lack it, so their requests and digests stay the same.
 def gate_context(
     plan: Plan, gate: str, inputs: JsonObject, acts_as: str = "", facts: Collection[str] = ()
 ) -> dict[str, Any]:
-    """Return the `context` of a gate's request, without the keys that have no value.
+    """Return the `context` of a gate's approval request, without the keys that have no value.
+
+    It names the source and target HSM, what the approval allows (`effects`) and as which principal,
+    the values that no owner has signed, and, at the first gate, the recovery options (`ways`). For
+    an older plan without `EFFECTS`, it has at most the principals.
 
     Parameters:
         gate: the gate's path from the root runbook.
-        inputs: the inputs of the run or child run that has the gate, by their known names.
+        inputs: the inputs of the run or child run that has the gate, by their standard names.
         acts_as: the principal of the workers, if it isn't the plan's. Every gate then names it.
         facts: the names of the facts that the gate shows.
     """
     summary = plan.summary
-    workers = {"principal": acts_as, "planned_as": plan.cloud.principal} if acts_as else {}
+    principals = {"principal": acts_as, "planned_as": plan.cloud.principal} if acts_as else {}
     if EFFECTS not in summary:
-        return workers
+        return principals
     effects = summary[EFFECTS].get(gate)
     planned_gates = summary["gates"]
     is_first = bool(planned_gates) and planned_gates[0]["step"] == gate
-    marks = marks_at_gate(marks_in(summary), facts, is_first=is_first)
+    unsigned_values = marks_at_gate(marks_in(summary), facts, is_first=is_first)
     context = {
         "source": inputs.get("source_hsm"),
         "target": inputs.get("target_hsm"),
         "effects": effects,
         "principal": effects and plan.cloud.principal,
         "ways": is_first and summary.get("ways"),
-        UNSIGNED: [mark.to_json() for mark in marks],
-        **workers,
+        UNSIGNED: [mark.to_json() for mark in unsigned_values],
+        **principals,
     }
     return {name: plain(value) for name, value in context.items() if value}

@@ -39,9 +39,9 @@ def in_order(runbook: Runbook) -> list[Step]:
 def in_file_order(runbook: Runbook) -> Runbook:
     """Return the runbook in which each step without `needs` waits for all steps above it.
 
-    Only the ends of branches are added to its needs, because a gate that is needed directly is
-    checked again before the step sends. A step above that itself waits for this one is left out.
-    The graph must be acyclic.
+    Only the last steps of parallel chains are added to its needs, because a gate that is needed
+    directly is checked again before the step sends its request. A step above that itself waits for
+    this one is left out. The graph must be acyclic.
     """
     above = {name: set(names) for name, names in upstream(runbook).items()}
     steps = list(runbook.steps)
@@ -98,8 +98,8 @@ def _check_cycle(runbook: Runbook, problems: Problems) -> bool:
 def check_groups(runbook: Runbook, above: Mapping[str, frozenset[str]], problems: Problems) -> None:
     """Report groups whose steps aren't connected, or have another step between them.
 
-    When a group starts again, none of its steps may depend on earlier results. So no other step can
-    be between two steps of a group. `check_needs` must have passed.
+    The steps of a group start again together, and a step between two of them would then keep an
+    outdated result. `above` is the result of `upstream`. `check_needs` must have passed.
     """
     groups: dict[str, list[int]] = {}
     for index, step in enumerate(runbook.steps):
@@ -154,7 +154,7 @@ def _reachable(start: str, neighbors: Mapping[str, Iterable[str]]) -> set[str]:
 
 
 def check_points_of_no_return(runbook: Runbook, problems: Problems) -> None:
-    """Report each irreversible step that has no gate, or whose gates may all be skipped."""
+    """Report each step with `irreversible` that directly needs no gate, or only skippable gates."""
     by_id = {step.id: step for step in runbook.steps}
     for index, step in enumerate(runbook.steps):
         if step.irreversible is None or _is_same_expression(step.irreversible, "${false}"):
@@ -178,7 +178,10 @@ def check_points_of_no_return(runbook: Runbook, problems: Problems) -> None:
 
 
 def has_gate(runbook: Runbook, step: Step) -> bool:
-    """Return whether a step directly needs a gate that is not skipped when the step runs."""
+    """Return whether a step directly needs a gate that is not skipped when the step runs.
+
+    A gate whose `when` is the step's `irreversible` condition counts too.
+    """
     return any(need.gate and _gate_runs_with(need, step) for need in map(runbook.step, step.needs))
 
 
@@ -187,7 +190,8 @@ def check_clean_up(
 ) -> None:
     """Report clean-up steps that run in parallel with other steps, or that need a gate.
 
-    All clean-up steps must also have the same, valid value of `clean_up`.
+    All clean-up steps must also have the same value of `clean_up`: true, or the id of a step that
+    doesn't clean up. `above` is the result of `upstream`.
     """
     others = [step for step in runbook.steps if not step.clean_up]
     until = {step.clean_up_until for step in runbook.steps if step.clean_up}
@@ -215,7 +219,10 @@ def check_clean_up(
 
 
 def _gate_runs_with(gate: Step, step: Step) -> bool:
-    """Return whether a gate is sure to ask when `step` runs, or when it is irreversible."""
+    """Return whether a gate has no `when`, or the same one as the step's `when` or `irreversible`.
+
+    The gate is then sure to ask when the step runs, or at least when it is irreversible.
+    """
     if gate.when is None:
         return True
     return any(

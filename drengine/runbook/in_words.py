@@ -80,7 +80,7 @@ _OPERATORS: Final = {
 
 
 def role_in_words(role: str) -> str:
-    """Return a role as people say it."""
+    """Return a role's name for display, with spaces for hyphens and HSM in capitals."""
     return role.replace("-", " ").replace("hsm", "HSM")
 
 
@@ -126,7 +126,10 @@ def _clause(node: Node, runbook: Runbook, *, holds: bool, is_nested: bool = Fals
 
 
 def _statement(node: Node, runbook: Runbook, *, holds: bool) -> str:
-    """Return the clause for a single comparison or boolean value."""
+    """Return a clause that says that one comparison or value is true or, without `holds`, false.
+
+    A result of a discovery or step that has a phrase in `_MEANINGS` is described by that phrase.
+    """
     other = ""
     match node:
         case Compare("==", left, Literal(None)):
@@ -172,7 +175,8 @@ def _without_normalising(node: Node) -> Node:
 def _meaning_key(node: Node, runbook: Runbook) -> str:
     """Return the key of a value in `_MEANINGS`; empty if no discovery or step gives the value.
 
-    The key has the source or action, because runbooks choose their own names for these.
+    The key is the discovery's source or the step's action, followed by the path in its result, such
+    as `hsm.network endpoints`. The names of discoveries and steps differ between runbooks.
     """
     match _without_normalising(node):
         case Reference(["plan", name, *path]):
@@ -188,6 +192,7 @@ def _meaning_key(node: Node, runbook: Runbook) -> str:
 
 
 def _value_in_words(node: Node, runbook: Runbook) -> str:
+    """Return a noun phrase for an expression, such as "the host name of input container_url"."""
     match _without_normalising(node):
         case Literal(value):
             return f"'{value}'" if isinstance(value, str) else str(value).lower()

@@ -92,6 +92,7 @@ def _check_texts(value: Json) -> None:
 
 
 def _check_choices(spec: InputSpec, value: Json) -> None:
+    """Raise MistypedInput unless a value, or each element of a list, is one of the choices."""
     selected = value if isinstance(value, (list, tuple)) else (value,)
     for choice in selected:
         text = str(choice).lower() if isinstance(choice, bool) else str(choice)
@@ -119,6 +120,7 @@ def _require_text(expected: str, value: Json) -> str:
 
 
 def _require_match(pattern: re.Pattern[str], expected: str, value: Json) -> str:
+    """Return `value` if it is a text that matches `pattern` in full; else raise MistypedInput."""
     text = _require_text(expected, value)
     if not pattern.fullmatch(text):
         raise wrong_type(expected, value)
@@ -147,7 +149,10 @@ def read_int(value: Json) -> Json:
 
 
 def read_duration(value: Json) -> Json:
-    """Read a duration such as `4h`, or the milliseconds that a parent run passes on."""
+    """Return a duration such as `4h` in milliseconds; a number already is milliseconds.
+
+    Raise MistypedInput for anything else, including digits in a text without a unit.
+    """
     if isinstance(value, int) and not isinstance(value, bool) and value >= 0:
         return value
     expected = f"a duration {durations.EXAMPLES}"
@@ -181,6 +186,7 @@ def require_unit(spec: InputSpec, value: Json, *, strict: bool = False) -> None:
 
 
 def _read_time(value: Json) -> Json:
+    """Return a time with a time zone as UTC text; raise MistypedInput for any other value."""
     expected = "a UTC time such as 2026-11-22T03:00:00Z, or now"
     text = strip_quotes(_require_text(expected, value))
     try:
@@ -192,6 +198,10 @@ def _read_time(value: Json) -> Json:
 
 
 def _read_hsm_name(value: Json, *, allow_lab_names: bool) -> Json:
+    """Return the name of an HSM from its name, URL or resource id; raise MistypedInput if invalid.
+
+    With `allow_lab_names`, the name may have two hyphens in a row, which Azure doesn't allow.
+    """
     expected = "an HSM name: 3 to 24 letters, digits and single hyphens, a letter first"
     pattern = LAB_HSM_NAME if allow_lab_names else HSM_NAME
     text = hsm_name(_require_text(expected, value))
@@ -228,6 +238,11 @@ def _read_resource_id(value: Json) -> Json:
 
 
 def _read_url(value: Json) -> Json:
+    """Return an https URL with its host in lower case; raise MistypedInput for any other value.
+
+    A Blob Storage URL is reduced to its container, without a backup folder or SAS. A URL that still
+    has a signature, or has a user, fragment, space or non-ASCII character, is refused.
+    """
     text = _require_text("an https URL", value)
     try:
         text = web_address(text)
@@ -244,6 +259,7 @@ def _read_url(value: Json) -> Json:
 
 
 def _read_folder(value: Json) -> Json:
+    """Return `latest` or a backup folder's name, from the name or URL; else raise MistypedInput."""
     expected = "latest or the name of a backup folder"
     return _require_match(_FOLDER, expected, backup_folder(_require_text(expected, value)))
 
@@ -262,7 +278,10 @@ def _read_file(value: Json) -> Json:
 
 
 def _read_secret(value: Json) -> Json:
-    """Read a reference to a secret. Errors never show the value, which may be the secret itself."""
+    """Return a reference to a secret, such as `env:NAME`; raise MistypedInput for anything else.
+
+    Errors never show the value, which may be the secret itself.
+    """
     reference = SecretRef.parse(value) if isinstance(value, str) else None
     if isinstance(value, str) and value.lower().startswith("mint:") and reference is None:
         raise MistypedInput(f"one thing only is made: {USER_DELEGATION}, a SAS of the container")
@@ -283,7 +302,7 @@ def _from_json_text(expected: str, text: str) -> Any:
 
 
 def read_string_list(value: Json) -> Json:
-    """Read a list; on a command line `a,b,c` will do where no text holds a comma."""
+    """Return a list of texts from a list, JSON text or `a,b,c`; else raise MistypedInput."""
     if isinstance(value, str):
         if value.lstrip().startswith("["):
             value = _from_json_text("a list of texts", value)
@@ -311,6 +330,7 @@ def _read_object_list(value: Json) -> Json:
 
 
 def _to_plain(value: Json) -> Json:
+    """Return a value as plain dicts and lists; raise MistypedInput if a plan can't store it."""
     try:
         return plain(value)
     except ValueError as error:

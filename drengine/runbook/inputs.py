@@ -26,17 +26,23 @@ class _InputReader:
     allow_lab_names: bool
 
     def value(self, spec: InputSpec, given: Json) -> Json:
-        """Return the value for the plan.
+        """Convert the given value of an input to the form that the plan stores.
+
+        With `read_file`, a file input is read and becomes `{path, sha256, size}`.
 
         Raises:
-            MistypedInput: when `given` does not fit.
+            MistypedInput: `given` doesn't fit the input's type, or its file can't be read.
         """
         if spec.type in FILES and self.read_file is not None:
             return self._read_file_input(spec, given, self.read_file)
         return typed_value(spec, given, now=self.now, allow_lab_names=self.allow_lab_names)
 
     def _read_file_input(self, spec: InputSpec, given: Json, read_file: ReadFile) -> Json:
-        """Read a file that is given as a path, or as a `{path, sha256, size}` that must match."""
+        """Read the file of an input and return its `{path, sha256, size}`.
+
+        `given` is a path, or such an object. Raise MistypedInput if the file can't be read or
+        doesn't match that object.
+        """
         expected = None
         if isinstance(given, str):
             path = given
@@ -74,7 +80,8 @@ def resolve_inputs(
         now: what `now` means for an input of type time.
         allow_lab_names: whether to accept HSM names that are valid only in the lab.
         deferred: inputs that only a running parent knows; they are left out of the result.
-        written: the names in `given` whose values a person wrote literally.
+        written: the names in `given` whose values a person wrote literally. These values, and
+            defaults, are checked for a duration that lacks its unit.
 
     Raises:
         InputError: names every input that is missing, unknown or mistyped.
@@ -102,13 +109,13 @@ def resolve_inputs(
 
 
 def _with_known_names(runbook: Runbook, values: dict[str, Json]) -> dict[str, Json]:
-    """Add each value under the name by which actions, facts and rules know its input."""
+    """Return `values`, with each input that has `means` also under that standard name."""
     specs = [runbook.inputs[name] for name in values]
     return values | {spec.means: values[spec.name] for spec in specs if spec.means}
 
 
 def with_own_names(runbook: Runbook, given: Mapping[str, Json]) -> dict[str, Json]:
-    """Replace known input names in `given` with the names that the runbook uses for them.
+    """Return `given` with standard input names replaced by the runbook's own names for them.
 
     Raises:
         InputError: an input is given under both of its names.
@@ -170,6 +177,11 @@ def bind_child_inputs(
 
 
 def _value_or_default(spec: InputSpec, given: Json, reader: _InputReader) -> Json:
+    """Return the typed value of an input, or its default if `given` is None.
+
+    The result is None for an optional input without a value. Raise MistypedInput if a required
+    input is missing, or if the value doesn't fit.
+    """
     if given is not None:
         return reader.value(spec, given)
     if spec.default is not None:

@@ -40,7 +40,12 @@ def irreversible_actions(
 ) -> dict[str, IrreversibleAction]:
     """Return, by step id, the steps that may run and whose action may be irreversible.
 
+    Clean-up steps never count. Neither does an action that deleting the HSM would undo
+    (`unless_disposable`), if this runbook has created that HSM and every permanent step comes
+    later.
+
     Parameters:
+        truth: evaluates a condition or parameter; it returns None if the value isn't known yet.
         children: the steps whose child runbook does something irreversible.
     """
     candidates: dict[str, tuple[Irreversible, str]] = {}
@@ -83,6 +88,7 @@ def _irreversible_condition(step: Step, rule: Irreversible, truth: Truth) -> str
     """Return an expression that is true when a step's action can't be undone; None if it can."""
     if not rule.when:
         return ALWAYS
+    # `rule.when` is the name of the boolean parameter that makes the action irreversible.
     parameter = step.with_.get(rule.when)
     is_set = truth(parameter)
     if is_set is None:  # only the run knows

@@ -92,7 +92,10 @@ def lint(runbook: Runbook, catalogue: Catalogue, original: Runbook | None = None
 
 
 def _lint_copy(copy: Runbook, original: Runbook) -> Iterator[Advice]:
-    """Warn if the original of a copied runbook has changed since it was copied."""
+    """Warn if the original of a copied runbook has changed since it was copied.
+
+    The copy's comment records the original's digest. Without a digest, the texts are compared.
+    """
     copied_from, digest = copy.copy_of
     if not copied_from:
         return
@@ -124,6 +127,7 @@ def _line_and_column(advice: Advice) -> tuple[int, int]:
 
 
 def _lint_runbook(runbook: Runbook) -> Iterator[Advice]:
+    """Warn of a missing description or recovery time objective, and of a group with one step."""
     if not runbook.description:
         yield Advice("no-description", "the runbook has no description")
     if runbook.objectives.rto_ms is None:
@@ -136,6 +140,10 @@ def _lint_runbook(runbook: Runbook) -> Iterator[Advice]:
 
 
 def _lint_unused(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
+    """Warn of inputs and discoveries that nothing uses, and of inputs without a description.
+
+    Standard inputs and discoveries count as used: actions, facts and rules read them by name.
+    """
     used = {path[:2] for text in _runbook_texts(runbook) for path in references_in(text)}
     for name, spec in runbook.inputs.items():
         if ("inputs", name) not in used and (spec.means or name) not in KNOWN_INPUTS:
@@ -153,15 +161,17 @@ def _lint_unused(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
 
 
 def _lint_missing_gates(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
+    """Warn of each step whose action may be irreversible and that has no gate right before it."""
     for name, action in irreversible_actions(runbook, catalogue).items():
         step = runbook.step(name)
+        # A gate also counts if it asks exactly when the action is irreversible.
         marked = replace(step, irreversible=action.condition)
         if not (has_gate(runbook, step) or has_gate(runbook, marked)):
             yield Advice("no-gate", missing_gate(name, action), step.position)
 
 
 def _lint_order(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
-    """Warn of a step without `needs` that a point of no return below it doesn't wait for."""
+    """Warn of a step without `needs` that an irreversible step below it doesn't wait for."""
     above = upstream(runbook)
     irreversible = irreversible_actions(runbook, catalogue)
     steps = [step for step in runbook.steps if not step.clean_up]
@@ -169,8 +179,12 @@ def _lint_order(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
         if step.has_needs:
             continue
         for later in steps[index + 1 :]:
-            is_final = later.irreversible is not None or later.id in irreversible
-            if is_final and step.id not in above[later.id] and later.id not in above[step.id]:
+            is_irreversible = later.irreversible is not None or later.id in irreversible
+            if (
+                is_irreversible
+                and step.id not in above[later.id]
+                and later.id not in above[step.id]
+            ):
                 message = (
                     f"step '{later.id}' can't be undone and doesn't wait for '{step.id}' above it;"
                     f" add '{step.id}' to its `needs`, or give '{step.id}' its own `needs` if it"
@@ -181,6 +195,7 @@ def _lint_order(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
 
 
 def _runbook_texts(runbook: Runbook) -> Iterator[str]:
+    """Yield the texts of the discoveries and steps that may contain expressions."""
     for discovery in runbook.discovery:
         yield from (text for _, text in walk_texts(discovery.with_, ()))
         yield discovery.when or ""
@@ -189,6 +204,7 @@ def _runbook_texts(runbook: Runbook) -> Iterator[str]:
 
 
 def _step_texts(step: Step) -> Iterator[str]:
+    """Yield the texts of a step that may contain expressions; some may be empty."""
     yield from (text for _, text in walk_texts(step.with_, ()))
     yield from (step.when or "", step.irreversible or "")
     if step.foreach:
@@ -209,7 +225,11 @@ def _lint_title(step: Step) -> Iterator[Advice]:
 
 
 def _lint_command(step: Step) -> Iterator[Advice]:
-    """Warn of what works when it is typed in a terminal, but not in a step."""
+    """Warn of parts of a command that work in a terminal, but not in a step.
+
+    These are a relative path to a script, and a `$VARIABLE` or `env:NAME` that would be passed on
+    as plain text.
+    """
     if step.action not in COMMANDS:
         return
     variables = step.with_.get("environment")
@@ -233,6 +253,7 @@ def _lint_command(step: Step) -> Iterator[Advice]:
 
 
 def _lint_duration(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
+    """Warn if neither a step nor its action has an estimate, or the step's has no source."""
     spec = catalogue.actions.get(step.action)
     has_estimate = spec is not None and (
         spec.expected_ms != _DEFAULT_SPEC.expected_ms
@@ -247,6 +268,10 @@ def _lint_duration(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
 
 
 def _lint_gate(runbook: Runbook, step: Step) -> Iterator[Advice]:
+    """Warn of a gate that shows no facts, asks no question or has unused keys in `with`.
+
+    Also warn if one approval is enough for a step that is marked `irreversible`.
+    """
     gate = step.gate
     if gate is None:
         return
@@ -280,6 +305,11 @@ def _lint_roles(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
 
 
 def _lint_action(step: Step, catalogue: Catalogue) -> Iterator[Advice]:
+    """Warn of an action step that lacks a safeguard, or has a `rollback`, which has no effect.
+
+    The safeguards are a `check` for a command, `guards.before` for an action that changes
+    something, and `irreversible` for an action that must never be repeated.
+    """
     spec = catalogue.actions.get(step.action)
     if spec is None:
         return

@@ -99,14 +99,17 @@ def load_runbook(
 
 
 def load_planned(text: str, derived: Sequence[DerivedStep], catalogue: Catalogue) -> Runbook:
-    """Return the runbook of a plan, with the order and the points of no return that were approved.
+    """Return the runbook that a plan stores as `text`, with the values that the plan derived.
+
+    `derived` has the order, the points of no return and the durations that were approved.
 
     Raises:
-        RunbookError: this version can't run it.
-        InputFileError: the derived steps don't belong to it.
+        RunbookError: the text isn't a valid runbook for this version of drengine.
+        InputFileError: `derived` names a step that the runbook doesn't have.
     """
     file = "(in the plan)"
-    # The rule that a marked step needs a gate applies to the text, so only the order is checked.
+    # Only a step that the text marks `irreversible` must have a gate. So the text is checked with
+    # the derived order alone, and the derived points of no return are added afterwards.
     order = [DerivedStep(step.id, step.needs) for step in derived]
     try:
         return with_derived(
@@ -123,9 +126,9 @@ def _require_no_errors(runbook: Runbook | None, errors: list[RunbookError], file
     first = errors[0]
     others = len(errors) - 1
     if others:
-        more = f"{others} more problem{'s' if others > 1 else ''}: "
-        more += command("drengine validate {}", file)
-        first.hint = f"{first.hint} {more}".strip()
+        count_hint = f"{others} more problem{'s' if others > 1 else ''}: "
+        count_hint += command("drengine validate {}", file)
+        first.hint = f"{first.hint} {count_hint}".strip()
     raise first
 
 
@@ -142,7 +145,11 @@ def check(
 def _parse_and_merge(
     text: str | bytes, file: str, catalogue: Catalogue, shipped: Shipped | None
 ) -> Problems:
-    """Parse a document, and merge it if it is an extension. The result holds its tree."""
+    """Parse a document, and merge it with its shipped runbook if it is an extension.
+
+    The result has the parsed document as `tree`, and any problems of the extension. Without
+    `shipped`, nothing is merged. Raise RunbookError if the YAML is refused.
+    """
     problems = Problems(parse_yaml(text, file))
     value = problems.tree.value
     if shipped is None or not isinstance(value, dict):
@@ -170,10 +177,14 @@ def _load(
     shipped: Shipped | None = None,
     order: Sequence[DerivedStep] | None = None,
 ) -> tuple[Runbook | None, list[RunbookError]]:
-    """Run the three stages. Return the runbook, or None if it can't be built, and the errors.
+    """Check a runbook's YAML, then its structure, then its names and expressions.
+
+    Return the runbook, or None if it can't be built, and the errors. A runbook that is returned
+    with errors is invalid.
 
     Parameters:
         is_new: also run the checks that runbooks in existing plans may fail.
+        shipped: loads a shipped runbook by name; needed for an extension.
         order: the `needs` that a plan has frozen; None to derive them from the file's order.
     """
     try:
@@ -217,6 +228,10 @@ def _load(
 
 
 def _check_order(runbook: Runbook, catalogue: Catalogue, problems: Problems) -> None:
+    """Report the problems that depend on the order of the steps.
+
+    They concern groups, gates before irreversible steps, clean-up steps and expressions.
+    """
     above = upstream(runbook)
     check_groups(runbook, above, problems)
     check_points_of_no_return(runbook, problems)
@@ -236,9 +251,11 @@ def _is_valid_as_chain(chained: Runbook, catalogue: Catalogue, problems: Problem
 
 
 def _misread_names(runbook: Runbook, catalogue: Catalogue) -> list[RunbookError]:
-    """Return the errors of `misread` and `other_targets`, one for each position in the file.
+    """Return errors for inputs and discoveries that a step would misinterpret, one per position.
 
-    A step with `when`, and an input that may have no value, are left to the planner.
+    These are standard names with another type or source (`misread`), and parameters that add text
+    to the input that they must equal (`other_targets`). A step with `when`, and an input that may
+    have no value, are left to the planner.
     """
     empty = {
         name: None
@@ -282,6 +299,7 @@ def _blobs_without_exchange_key(runbook: Runbook) -> Iterator[RunbookError]:
 
 
 def _check_names(doc: RunbookDoc, problems: Problems) -> None:
+    """Report invalid names, repeated step ids, and steps that don't have exactly one kind."""
     if not STEP_ID.fullmatch(doc.name):
         problems.add(("name",), f"runbook name {quote_text(doc.name)} must be {_ID_RULE}")
     for section, declared in (("inputs", doc.inputs), ("discovery", doc.discovery)):
@@ -302,6 +320,7 @@ def _check_names(doc: RunbookDoc, problems: Problems) -> None:
 
 
 def _check_phases(doc: RunbookDoc, problems: Problems) -> None:
+    """Report steps that name an undeclared phase, and phases with an invalid id or no title."""
     for index, step in enumerate(doc.steps):
         path = ("steps", index)
         if step.phase is not None and step.phase not in doc.phases:
@@ -319,6 +338,11 @@ def _check_phases(doc: RunbookDoc, problems: Problems) -> None:
 
 
 def _check_kind(step: StepDoc, path: Path, problems: Problems) -> None:
+    """Report a step that doesn't have exactly one kind, or that has both `work` and `with`.
+
+    Also report the internal action names for manual tasks and for checked or read-only commands,
+    which a runbook must not use directly.
+    """
     kinds = kinds_of(step)
     if len(kinds) != 1:
         listed = " and ".join(kinds) or "none of them"
@@ -339,6 +363,10 @@ def _check_kind(step: StepDoc, path: Path, problems: Problems) -> None:
 
 
 def _check_inputs(runbook: Runbook, problems: Problems, *, is_new: bool) -> None:
+    """Report inputs with an invalid `means`, or a default that is an expression or mistyped.
+
+    With `is_new`, the default of a duration is also checked for a missing unit.
+    """
     for name, spec in runbook.inputs.items():
         if spec.means:
             _check_meaning(runbook, spec, problems)
@@ -357,24 +385,29 @@ def _check_inputs(runbook: Runbook, problems: Problems, *, is_new: bool) -> None
 
 
 def _check_meaning(runbook: Runbook, spec: InputSpec, problems: Problems) -> None:
-    """Check that `means` names a known input of the same type, which no other input stands for."""
-    known = KNOWN_INPUTS.get(spec.means)
+    """Report a `means` that doesn't name a standard input of the same type.
+
+    Also report it if the input's own name is a standard name, or if another input already stands
+    for that standard input.
+    """
+    standard_input = KNOWN_INPUTS.get(spec.means)
     path = ("inputs", spec.name, "means")
-    same = [
+    claiming_inputs = [
         other.name for other in runbook.inputs.values() if spec.means in (other.name, other.means)
     ]
-    if known is None:
+    if standard_input is None:
         _report_unknown(problems, path, "input", spec.means, KNOWN_INPUTS)
     elif spec.name in KNOWN_INPUTS:
         problems.add(path, f"input '{spec.name}' has a known name; it cannot mean '{spec.means}'")
-    elif len(same) > 1:
-        names = " and ".join(f"'{name}'" for name in same)
+    elif len(claiming_inputs) > 1:
+        names = " and ".join(f"'{name}'" for name in claiming_inputs)
         problems.add(path, f"only one input can be '{spec.means}'; {names} are")
-    elif spec.type is not known.type:
-        problems.add(path, f"'{spec.means}' is of type {known.type}, not {spec.type}")
+    elif spec.type is not standard_input.type:
+        problems.add(path, f"'{spec.means}' is of type {standard_input.type}, not {spec.type}")
 
 
 def _check_secrets(problems: Problems) -> None:
+    """Report each text in the document that looks like a SAS, account key or private key."""
     for path, text in walk_texts(problems.tree.value, ()):
         if looks_secret(text):
             problems.add(
@@ -413,6 +446,7 @@ def _check_catalogue(runbook: Runbook, catalogue: Catalogue, problems: Problems)
 def _check_delivery(
     delivery: Delivery, catalogue: Catalogue, path: Path, problems: Problems
 ) -> None:
+    """Report an unknown kind of delivery, and keys in `expects` that a file or note can't have."""
     kinds = catalogue.delivery_kinds
     if delivery.kind not in kinds:
         _report_unknown(problems, (*path, "kind"), "delivery kind", delivery.kind, kinds)
@@ -425,6 +459,7 @@ def _check_delivery(
 def _check_rules_facts_and_roles(
     step: Step, catalogue: Catalogue, path: Path, problems: Problems
 ) -> None:
+    """Report a step's rules and facts that are unknown or unusable, and invalid role names."""
     lists: list[tuple[Path, str, Iterable[str], Collection[str]]] = [
         (("guards", "before"), "rule", step.guards_before, catalogue.rules),
         (("guards", "after"), "rule", step.guards_after, catalogue.rules),
@@ -438,20 +473,25 @@ def _check_rules_facts_and_roles(
             if not STEP_ID.fullmatch(role):
                 at = (*path, "gate", "roles", position)
                 problems.add(at, f"role {quote_text(role)} must be {_ID_RULE}")
-    for subpath, kind, names, known in lists:
+    for subpath, kind, names, valid_names in lists:
         for position, name in enumerate(names):
-            if name in known:
+            if name in valid_names:
                 continue
             at = (*path, *subpath, position)
             if reason := catalogue.unusable.get(name):
                 problems.add(at, f"{kind} {quote_text(name)} cannot be used: {reason}")
             else:
-                _report_unknown(problems, at, kind, name, known)
+                _report_unknown(problems, at, kind, name, valid_names)
 
 
 def _check_action(
     runbook: Runbook, step: Step, catalogue: Catalogue, path: Path, problems: Problems
 ) -> None:
+    """Report a step's unknown or unusable action, unknown rollback and invalid parameters.
+
+    Also report a step that changes something without `guards.after`, unless it is a command or its
+    action comes from another package.
+    """
     if step.rollback is not None and step.rollback not in catalogue.actions:
         _report_unknown(problems, (*path, "rollback"), "action", step.rollback, catalogue.actions)
     spec = catalogue.actions.get(step.action)
@@ -474,6 +514,7 @@ def _check_action(
 
 
 def _check_work(doc: RunbookDoc, catalogue: Catalogue, problems: Problems) -> None:
+    """Report manual tasks with an unknown `check`, or with `wait` but no `check`."""
     for index, step in enumerate(doc.steps):
         for position, task in enumerate(step.work or ()):
             path = ("steps", index, WORK, position)
@@ -589,6 +630,11 @@ def _check_command(runbook: Runbook, step: Step, path: Path, problems: Problems)
 
 
 def _check_arguments(runbook: Runbook, arguments: Json, path: Path, problems: Problems) -> None:
+    """Report problems in the argument list of a command.
+
+    The list must not be empty, each argument must give text without a secret, and the program must
+    not be a relative path.
+    """
     if not isinstance(arguments, list) or not arguments:
         hint = "No shell reads it: write the program and each argument as one entry of the list."
         problems.add(path, "expected a list such as [az, group, show]", hint=hint)
@@ -605,7 +651,11 @@ def _check_arguments(runbook: Runbook, arguments: Json, path: Path, problems: Pr
 
 
 def _check_command_text(runbook: Runbook, value: Json, path: Path, problems: Problems) -> None:
-    """Check an argument or environment variable: it must give text and contain no secret input."""
+    """Report an argument or environment variable of a command that may not give plain text.
+
+    That is a value that is no text, number or boolean, or that uses a secret input, an optional
+    input without a fallback, or a whole file, list or object input.
+    """
     if isinstance(value, (bool, int)):
         return
     if not isinstance(value, str):
@@ -633,6 +683,7 @@ def _check_command_text(runbook: Runbook, value: Json, path: Path, problems: Pro
 
 
 def _valid_references(text: str) -> Iterable[tuple[str, ...]]:
+    """Return the paths that a text refers to, sorted; empty if it has a syntax error."""
     try:
         return sorted(references(text))
     except ExpressionError:
@@ -640,6 +691,7 @@ def _valid_references(text: str) -> Iterable[tuple[str, ...]]:
 
 
 def _check_outputs(outputs: Json, path: Path, problems: Problems) -> None:
+    """Report a command's `outputs` unless it is a list of valid names that aren't reserved."""
     if not isinstance(outputs, list):
         problems.add(path, "expected a list of names")
         return

@@ -71,6 +71,7 @@ def read_plan(text: bytes) -> Plan:
 
 
 def _parse_object(text: bytes) -> dict[str, Any]:
+    """Return the JSON object in a plan file; raise InputFileError if it isn't a valid one."""
     try:
         doc = read_json(decode_text(text), MAX_BYTES)
         plain(doc)  # refuses what is nested beyond the canonical form
@@ -84,6 +85,10 @@ def _parse_object(text: bytes) -> dict[str, Any]:
 
 
 def _check_digest(doc: dict[str, Any]) -> None:
+    """Raise PlanStale if a plan's `digest` doesn't match the rest of its content.
+
+    Raise InputFileError if it has no digest, or if none can be computed.
+    """
     recorded = doc.get("digest")
     if not isinstance(recorded, str):
         raise InputFileError("not a plan: it has no digest", hint=_HINT)
@@ -101,6 +106,7 @@ def _check_digest(doc: dict[str, Any]) -> None:
 
 
 def _check_runbook_digests(part: PlanPart) -> None:
+    """Raise PlanStale if the runbook text of a part, or of any child, doesn't match its SHA-256."""
     actual = sha256_hex(part.runbook_text.encode())
     if actual != part.runbook_sha256:
         raise PlanStale(
@@ -123,6 +129,7 @@ def _check_part(doc: Any) -> None:
 
 
 def _check_types(doc: Any, types: Mapping[str, type], label: str) -> None:
+    """Raise ValueError or KeyError unless `doc` is an object with the given keys and types."""
     if not isinstance(doc, dict):
         raise ValueError(f"{label} is not an object")
     for name, expected in types.items():

@@ -120,12 +120,16 @@ class _PlanBuilder:
         written: Collection[str],
         callers: tuple[str, ...],
     ) -> Branch:
-        """Plan one runbook and its children.
+        """Plan one runbook and its children: resolve inputs, run discoveries and check the steps.
 
         Parameters:
             deferred: the inputs that only the running parent will know.
             written: the names in `given` whose values a person wrote literally.
             callers: the names of the runbooks that call it, from the root down.
+
+        Raises:
+            InputError: an input, discovery or step is invalid, or runbooks call each other.
+            LimitExceeded: there are too many or too deeply nested child runbooks.
         """
         self._check_nesting(runbook, callers)
         inputs = resolve_inputs(
@@ -146,14 +150,18 @@ class _PlanBuilder:
                 branch.skipped.add(step.id)
                 continue
             self._check_types(branch, step)
-            if self.run_class is not RunClass.TABLETOP:  # sends nothing, reports what is missing
+            # A tabletop run sends no requests, and itself reports what is missing.
+            if self.run_class is not RunClass.TABLETOP:
                 self._check_inputs(branch, step)
             if step.kind is StepKind.RUNBOOK:
                 await self._plan_child(branch, step, (*callers, runbook.name))
         return branch
 
     def _check_types(self, branch: Branch, step: Step) -> None:
-        """Refuse each value of a step that is known now and doesn't fit its parameter."""
+        """Raise InputError if a value in a step's `with` is known now and has the wrong type.
+
+        If only the run knows whether the step is skipped, only literal values are checked.
+        """
         spec = self.catalogue.actions.get(step.action)
         may_be_skipped = branch.is_late(step.when)
         for parameter in spec.parameters if spec else ():
@@ -165,7 +173,12 @@ class _PlanBuilder:
                 typed_values([parameter], resolved, f"step '{step.id}'")
 
     def _check_inputs(self, branch: Branch, step: Step) -> None:
-        """Refuse a step that lacks or misreads an input, or works on another HSM than its facts."""
+        """Raise InputError if a step lacks an input or discovery, or would misinterpret one.
+
+        Also raise it if a parameter differs from the input that it must equal, because facts and
+        rules would then check another resource than the step works on. Missing values aren't
+        refused if only the run knows whether the step is skipped.
+        """
         runbook = branch.runbook
         errors = [*misread(runbook, step, self.catalogue, branch.inputs)]
         if not branch.is_late(step.when):
@@ -200,9 +213,10 @@ class _PlanBuilder:
             raise LimitExceeded(TOO_MANY, hint=USE_FEWER)
 
     async def _discover(self, branch: Branch) -> None:
-        """Run each discovery once, concurrently where they don't refer to each other.
+        """Run a branch's discoveries, and store their results in `branch.discovery`.
 
-        The results are frozen in the plan.
+        Discoveries that don't refer to each other run concurrently. Expressions see the results as
+        `plan.NAME`.
         """
         branch.scope["plan"] = branch.discovery
         by_name = {discovery.name: discovery for discovery in branch.runbook.discovery}
@@ -218,7 +232,8 @@ class _PlanBuilder:
         """Return the result of a discovery; None if its `when` is false.
 
         Raises:
-            InputError: it needs a value that only the run knows, or its result can't be stored.
+            InputError: it needs a value that only the run knows, a parameter is invalid, or its
+                result can't be stored or looks like a secret.
         """
         where = f"discovery '{discovery.name}'"
         for value in (discovery.when, dict(discovery.with_)):
@@ -247,37 +262,43 @@ class _PlanBuilder:
         return frozen
 
     async def _plan_child(self, branch: Branch, step: Step, callers: tuple[str, ...]) -> None:
-        """Plan the child runbook of a step.
+        """Plan the child runbook of a step, and store it in `branch.children`.
 
         Inputs that are known now are fixed. The parent run sets the others when the child starts.
+        The items of a `foreach` are stored in `branch.items`.
         """
         runbook = load_child(branch.runbook, step, self.child_runbook, self.catalogue)
-        extra: dict[str, Json] = {}
+        loop_scope: dict[str, Json] = {}
         variable = ""
         if step.foreach:
             items = self._foreach_items(branch, step, step.foreach)
             branch.items[step.id] = items
+            # With exactly one item, inputs that use the loop variable can be fixed now too.
             if len(items) == 1:
-                extra[step.foreach.variable] = items[0]
+                loop_scope[step.foreach.variable] = items[0]
             else:
                 variable = step.foreach.variable
-        late = {name for name, value in step.with_.items() if branch.is_late(value, variable)}
+        deferred = {name for name, value in step.with_.items() if branch.is_late(value, variable)}
         where = f"`with` of step '{step.id}'"
-        given = {
-            name: branch.value(value, where, extra)
+        fixed_inputs = {
+            name: branch.value(value, where, loop_scope)
             for name, value in step.with_.items()
-            if name not in late
+            if name not in deferred
         }
         item_inputs = None
         if variable and step.foreach and not step.foreach.found_by:
             item_inputs = self._item_inputs(branch, step, runbook, variable)
         written = {name for name, value in step.with_.items() if isinstance(value, int)}
-        child = await self.branch(runbook, given, frozenset(late), written, callers)
+        child = await self.branch(runbook, fixed_inputs, frozenset(deferred), written, callers)
         child.item_inputs = item_inputs
         branch.children[step.id] = child
 
     def child_runbook(self, name: str) -> Runbook:
-        """Return a sub-runbook; each is loaded once."""
+        """Return a child runbook by name; each is loaded once.
+
+        Raise InputError if the loaded runbook neither has that name, nor extends or is a copy of a
+        runbook with that name.
+        """
         if name not in self.loaded:
             runbook = self.load(name)
             if name not in (runbook.name, runbook.origin):
@@ -291,7 +312,11 @@ class _PlanBuilder:
     def _foreach_items(
         self, branch: Branch, step: Step, foreach: Foreach
     ) -> tuple[JsonObject, ...]:
-        """Return the items of a `foreach`; empty if only the run finds them."""
+        """Return the items of a `foreach`; empty if an earlier step lists them during the run.
+
+        Raise InputError if they aren't known now, or aren't a list of at most `MAX_ITEMS` objects
+        with valid, unique names.
+        """
         if foreach.found_by:
             return ()
         where = f"`foreach.in` of step '{step.id}'"
@@ -312,7 +337,11 @@ class _PlanBuilder:
     def _item_inputs(
         self, branch: Branch, step: Step, runbook: Runbook, variable: str
     ) -> list[dict[str, Json]]:
-        """Return the inputs that each item would give its child, after checking their types."""
+        """Return, for each item of a `foreach`, the inputs of the child that depend on that item.
+
+        `runbook` is the child. Inputs that only the run knows are left out. Raise InputError if a
+        value can't be evaluated or doesn't fit its input.
+        """
         inputs_per_item = []
         item_dependent = {
             name: value
@@ -353,7 +382,10 @@ def _require_named_object(value: Json, index: int, where: str) -> JsonObject:
 
 
 def _check_unique(items: tuple[JsonObject, ...], where: str) -> None:
-    """Refuse names that would give two children one run id, or one file on any file system."""
+    """Raise InputError if the names of two items would give their child runs the same id.
+
+    Case is ignored, because a run id is also a file name.
+    """
     names_by_id: dict[str, str] = {}
     for loop_value in items:
         name = str(loop_value["name"])
@@ -368,7 +400,10 @@ def _check_unique(items: tuple[JsonObject, ...], where: str) -> None:
 
 
 def _derive_steps(branch: Branch, catalogue: Catalogue, *, is_marked: bool = False) -> None:
-    """Add order, points of no return and durations to a branch and its children.
+    """Store in a branch and its children what their texts leave open about the steps.
+
+    That is the order, the points of no return and the durations. It sets `irreversible` and
+    `derived`, and replaces `runbook`.
 
     Parameters:
         is_marked: a parent's step is marked `irreversible`. That step is the point of no return
@@ -404,7 +439,11 @@ def _has_irreversible_action(branch: Branch, catalogue: Catalogue) -> bool:
 
 
 def _derived_steps(branch: Branch, catalogue: Catalogue) -> Iterator[DerivedStep]:
-    """Yield the order, condition and estimate of each step whose text doesn't state them."""
+    """Yield what the plan adds to each step; steps whose text states everything are left out.
+
+    It adds `needs` that follow from the order of the file, the condition under which the action is
+    irreversible, and the action's estimated duration.
+    """
     for step in branch.runbook.steps:
         spec = catalogue.actions.get(step.action)
         needs = None
@@ -456,7 +495,12 @@ def _inherit_from_recovery(root: Branch, catalogue: Catalogue) -> RecoveryOrigin
 
 
 def _wrapped_recovery(root: Branch, catalogue: Catalogue) -> Branch | None:
-    """Return the only child that responds to an incident, if the root recovers nothing itself."""
+    """Return the child runbook that does the recovery if the root only adds steps around it.
+
+    That is the only child that has the input `incident_at` and isn't run by a `foreach`. Return
+    None if there isn't exactly one, if an action of the root recovers something itself, or if the
+    child's target HSM isn't known at plan time.
+    """
     children = [
         child
         for step_id, child in root.children.items()

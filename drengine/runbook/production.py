@@ -37,7 +37,7 @@ def production_changes(
 
 
 def listed_changes(changes: Iterable[str]) -> str:
-    """Return the changes as one clause."""
+    """Return one or more changes as a clause of the form "it A, B and C"."""
     *first, last = changes
     return f"it {', '.join(first)} and {last}" if first else f"it {last}"
 
@@ -55,10 +55,11 @@ def _format_warning(changes: Iterable[str], *, is_lab: bool) -> str:
 
 
 def question_at(gate: Sequence[str], ask: str, summary: PlanSummary, *, is_lab: bool) -> str:
-    """Return a gate's question, after a warning if it is the first gate of a drill in production.
+    """Return a gate's question `ask`, preceded by a warning if a drill changes production.
 
-    The warning is part of the question and not a finding: every approver sees it, wherever they
-    decide, and a standing approval, which no warning may accompany, still counts.
+    Only a gate that can be the run's first one gets the warning. The warning is part of the
+    question and not a finding: every approver sees it, wherever they decide, and a standing
+    approval, which no warning may accompany, still counts.
 
     Parameters:
         gate: the step ids from the root runbook down.
@@ -77,6 +78,9 @@ def question_at(gate: Sequence[str], ask: str, summary: PlanSummary, *, is_lab: 
 
 
 def question_first(ask: str) -> str:
-    """Return a gate's question before its warning, for a line whose end may be cut off."""
+    """Move the warning that `question_at` put before a gate's question to the end.
+
+    This is for a line whose end may be cut off. A question without a warning is unchanged.
+    """
     warning, separator, question = ask.partition(_NO_RETURN)
     return f"{question} {warning}{separator}".rstrip() if separator else ask

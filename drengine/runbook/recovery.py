@@ -24,20 +24,20 @@ _FINAL_CHECKS: Final = "verify"
 def recovers(runbook: Runbook, catalogue: Catalogue, load: Callable[[str], Runbook]) -> bool:
     """Return whether a step of the runbook or of its children recovers something.
 
-    Skipped steps count too: a recovery that skips all its work must not end as "finished".
-    `recovers: false` excludes a runbook together with its children, unless the runbook responds
-    to an incident: there it would turn a missing proof into a good result.
+    Skipped steps count too: a recovery that skips all its work must not end as "finished". A child
+    that can't be loaded counts as recovering. A runbook with `recovers: false` doesn't count, nor
+    do its children, unless it has the input `incident_at`.
     """
     runbooks = [runbook]
-    seen = {runbook.name}
+    visited_names = {runbook.name}
     for current in runbooks:  # the list grows during the loop
         if not _may_recover(current):
             continue
         for step in current.steps:
             if _step_recovers(step, catalogue):
                 return True
-            if step.runbook and step.runbook not in seen:
-                seen.add(step.runbook)
+            if step.runbook and step.runbook not in visited_names:
+                visited_names.add(step.runbook)
                 try:
                     runbooks.append(load(step.runbook))
                 except InputError:
@@ -46,7 +46,12 @@ def recovers(runbook: Runbook, catalogue: Catalogue, load: Callable[[str], Runbo
 
 
 def _may_recover(runbook: Runbook) -> bool:
-    # Users keep copies of two released runbooks that predate the key; they must keep their verdict.
+    """Return whether the steps of a runbook can make it a recovery.
+
+    They can't if it builds a standby, is `sqlmi-link-group`, or has `recovers: false` and no input
+    `incident_at`.
+    """
+    # Users keep copies of these two released runbooks from before `recovers: false` existed.
     builds_standby = {"hsm.create", "standby.mark"} <= {step.action for step in runbook.steps}
     if builds_standby or runbook.name == "sqlmi-link-group":
         return False
@@ -55,6 +60,7 @@ def _may_recover(runbook: Runbook) -> bool:
 
 
 def _step_recovers(step: Step, catalogue: Catalogue) -> bool:
+    """Return whether a step waits for a restore blob, or has an action that recovers something."""
     if step.delivery is not None:
         return step.delivery.kind == "restore_blob"
     spec = catalogue.actions.get(step.action)
@@ -66,7 +72,9 @@ def is_urgent(
 ) -> bool:
     """Return whether a step helps to restore consumers' access to their keys.
 
-    An added step must not stop or delay such a step, unless it is marked `required`.
+    It does if it or its child recovers something or restores access, or if the runbook prepares a
+    later recovery. Clean-up steps, optional steps and the final checks never do. A step that an
+    extension adds must not stop or delay such a step, unless it is marked `required`.
     """
     if step.clean_up or step.optional or step.phase == _FINAL_CHECKS:
         return False

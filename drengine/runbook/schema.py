@@ -65,6 +65,7 @@ KINDS: Final = (*(str(kind) for kind in StepKind), WORK)
 
 
 def _validate_duration(value: object) -> int:
+    """Return a duration text in milliseconds; raise a validation error for any other value."""
     if isinstance(value, str):
         try:
             return durations.parse_duration(value)
@@ -74,6 +75,7 @@ def _validate_duration(value: object) -> int:
 
 
 def _validate_condition(value: object) -> str | None:
+    """Return a condition as an expression: `${true}` for true, None for false, a text as it is."""
     value = parse_boolean(value)
     if isinstance(value, str):
         return value
@@ -89,6 +91,7 @@ def _validate_role(value: str) -> str:
 
 
 def _or_expression(value: object, validate: ValidatorFunctionWrapHandler) -> Any:
+    """Return a single `${…}` expression unchanged, and validate any other value as usual."""
     try:
         if isinstance(value, str) and is_expression(value):
             return value
@@ -357,6 +360,7 @@ def json_schema(*, extension: bool = False) -> dict[str, Any]:
 
 
 def _report(problems: Problems, details: ErrorDetails, root: type[BaseModel]) -> None:
+    """Add one of pydantic's validation errors to `problems`, reworded for a runbook's author."""
     path: Path = details["loc"]
     if details["type"] == "extra_forbidden":
         key = str(path[-1])
@@ -374,6 +378,7 @@ def _report(problems: Problems, details: ErrorDetails, root: type[BaseModel]) ->
 
 
 def _mismatch_message(path: Path, details: ErrorDetails) -> str:
+    """Return the message for a value at `path` whose type, range or length pydantic refused."""
     label = ".".join(str(part) for part in path[-2:] if isinstance(part, str)) or "the document"
     value = details["input"]
     context = details.get("ctx", {})
@@ -411,7 +416,10 @@ _EXPECTED: Final[Mapping[str, str]] = {
 
 
 def _describe_value(value: Any) -> str:
-    """Describe a value for a message. Long text and text with `=` (a signature?) is not shown."""
+    """Describe a value for a message, without showing a long text or a text with `=`.
+
+    A text with `=` may contain a SAS signature.
+    """
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, int):
@@ -426,12 +434,13 @@ def _describe_value(value: Any) -> str:
 
 
 def _format_parent(path: Path) -> str:
+    """Return " in KEY" for the nearest key above the end of `path`; empty if there is none."""
     names = [str(part) for part in path[:-1] if isinstance(part, str)]
     return f" in {names[-1]}" if names else ""
 
 
 def _allowed_keys(root: type[BaseModel], path: Path) -> list[str]:
-    """Return the keys that the mapping at `path` may have."""
+    """Return the keys that the mapping at `path` may have; empty if no model describes it."""
     current: Any = root
     for part in path:
         if isinstance(current, type) and issubclass(current, BaseModel):
@@ -513,6 +522,7 @@ def kinds_of(doc: StepDoc) -> list[str]:
 
 def _build_input(name: str, doc: InputDoc, steps: Sequence[Step], problems: Problems) -> InputSpec:
     # A secret that only optional commands get must not keep a recovery from being planned.
+    """Return the declaration of an input. `problems` only supplies its position in the file."""
     receivers = [step for step in steps if name in step.secrets.values()]
     is_optional_secret = bool(receivers) and all(step.optional for step in receivers)
     return InputSpec(
@@ -529,6 +539,11 @@ def _build_input(name: str, doc: InputDoc, steps: Sequence[Step], problems: Prob
 
 
 def _build_step(runbook: RunbookDoc, index: int, problems: Problems) -> Step:
+    """Return the step at `index` of a validated document; `problems` only supplies its position.
+
+    Without `needs`, it needs the step right above it. A `work` step becomes an action whose
+    parameter lists the manual tasks.
+    """
     doc = runbook.steps[index]
     if doc.needs is not None:
         needs = tuple(doc.needs)
@@ -615,7 +630,10 @@ def _secret_variables(runbook: RunbookDoc, doc: StepDoc) -> dict[str, str]:
 
 
 def _action_name(doc: StepDoc) -> str:
-    """Return the action that the engine runs for a step; empty if it is not an action."""
+    """Return the action that the engine runs for a step; empty if it is not an action.
+
+    Manual tasks, read-only commands and commands with a `check` have internal action names.
+    """
     if doc.work:
         return WORK_ACTION
     if doc.action == COMMAND and parse_boolean(doc.with_.get("read_only")) is True:

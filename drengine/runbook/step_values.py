@@ -54,6 +54,7 @@ def typed_values(
 
     Parameters:
         of: the step or discovery, for the message.
+        may_refuse: if false, a value that doesn't fit its type stays as it is.
 
     Raises:
         InputError: a value doesn't fit its type.
@@ -90,7 +91,11 @@ def typed_parameter(parameter: Parameter, value: Json) -> Json:
 def _manual_tasks(
     runbook: Runbook, step: Step, specs: Mapping[str, ActionSpec], scope: Mapping[str, Json]
 ) -> list[Json]:
-    """Return the tasks of a `work` step, with commands that are safe to paste into a shell."""
+    """Return the tasks of a `work` step with their expressions evaluated.
+
+    Values in a task's `command` are quoted, so that it is safe to paste into a shell. Outputs that
+    their action has already quoted aren't quoted again.
+    """
     quoted = {
         ("steps", other.id, "outputs", name)
         for other in runbook.steps
@@ -117,10 +122,12 @@ def _read_string(value: Json) -> Json:
 
 
 def _read_flag(value: Json) -> Json:
+    """Read a boolean, which may also be written as 0, 1, `yes` or `no`."""
     return bool(value) if value in (0, 1) else read_bool(value)
 
 
 def _read_duration_or_ms(value: Json) -> Json:
+    """Return a duration in milliseconds; a number or a text of digits already is milliseconds."""
     is_milliseconds = isinstance(value, str) and value.isdecimal()
     return read_int(value) if is_milliseconds else read_duration(value)
 

@@ -70,12 +70,14 @@ class _PlacedStep:
 def summarize(
     root: Branch, catalogue: Catalogue, *, run_class: RunClass, is_lab: bool
 ) -> PlanSummary:
-    """Return the summary of a plan.
+    """Return the summary of a plan: its gates, points of no return, durations and warnings.
 
     Raises:
-        InputError: when an `irreversible` is neither true nor false.
+        InputError: a value that the summary shows is invalid, such as an `irreversible` that is
+            neither true nor false, a question, or a count of a `foreach`.
     """
     steps = list(_place_steps(root, None))
+    # `times` is 0 for the steps under a `foreach` without items.
     running = [placed for placed in steps if placed.times]
     legs = critical_path(root, catalogue)
     objectives = root.runbook.objectives
@@ -122,7 +124,11 @@ def summarize(
 
 
 def _place_steps(branch: Branch, parent: _PlacedStep | None) -> Iterator[_PlacedStep]:
-    """Yield the steps of a branch in the order of its file, each followed by those of its child."""
+    """Yield the steps of a branch in the order of its file, each followed by those of its child.
+
+    Steps that the plan skips are left out. `parent` is the step that runs the branch; its
+    conditions and gates also apply to these steps.
+    """
     prefix = ""
     times = 1
     outer_conditions: tuple[str, ...] = ()
@@ -174,7 +180,11 @@ def _production_changes(steps: list[_PlacedStep], catalogue: Catalogue) -> dict[
 def _summarize_production(
     steps: list[_PlacedStep], changes: list[str], catalogue: Catalogue
 ) -> ProductionChanges:
-    """Return a drill's changes to production, and the gates that must name them."""
+    """Return a drill's changes to production, and the gates whose question must name them.
+
+    These are the gates that can be the run's first. `by_gate` lists the changes of each such gate
+    that doesn't cover all of them.
+    """
     gates = {placed.path: placed for placed in steps if _is_first_gate(placed)}
     by_gate: dict[str, list[str]] = {}
     for gate in gates:
@@ -189,9 +199,10 @@ def _summarize_production(
 
 
 def _is_named_at(gate: str, placed: _PlacedStep, first_gates: dict[str, _PlacedStep]) -> bool:
-    """Return whether a first gate must name a step's change to production.
+    """Return whether the question of `gate` must name a step's change to production.
 
-    It must, unless the step's nearest first gate is another one that doesn't wait for this gate.
+    `first_gates` has, by path, the gates that can be the run's first; `gate` is one of them. The
+    change is named unless the step's nearest such gate is another one that doesn't wait for `gate`.
     """
     before = _gates_before(placed, seen_from=first_gates[gate])
     first_before = [earlier for earlier in before if earlier.path in first_gates]
@@ -202,7 +213,10 @@ def _is_named_at(gate: str, placed: _PlacedStep, first_gates: dict[str, _PlacedS
 
 
 def _is_first_gate(placed: _PlacedStep) -> bool:
-    """Return whether a step is a gate that the run can reach while it skips every earlier gate."""
+    """Return whether a step is a gate that can be the first one at which the run asks.
+
+    That is so if it waits for no gate, or if the run can skip every gate that it waits for.
+    """
     if not placed.step.gate:
         return False
     conditions = set(placed.conditions)
@@ -214,7 +228,8 @@ def _is_first_gate(placed: _PlacedStep) -> bool:
 def _gates_before(placed: _PlacedStep, *, seen_from: _PlacedStep) -> list[_PlacedStep]:
     """Return the gates that a step waits for, as they count for the gate `seen_from`.
 
-    A shipped gate ignores added gates, so that an extension never shortens its request.
+    If `seen_from` is a shipped gate, the gates that an extension added are left out, so that an
+    extension never removes anything from that gate's approval request.
     """
     if _is_added(seen_from):
         return list(placed.gates)
@@ -230,7 +245,10 @@ def _is_added(placed: _PlacedStep) -> bool:
 def _points_of_no_return(
     steps: list[_PlacedStep], changes: dict[str, _PlacedStep]
 ) -> Iterator[PlannedPoint]:
-    """Yield the points of no return: irreversible steps, and changes to production."""
+    """Yield the points of no return: irreversible steps, and changes to production.
+
+    `changes` maps each change that a drill makes in production to the first step that makes it.
+    """
     in_production = {placed.path: change for change, placed in changes.items()}
     for placed in steps:
         point = _point_of_no_return(placed)
@@ -243,6 +261,7 @@ def _points_of_no_return(
 
 
 def _skipped_steps(branch: Branch, prefix: str) -> Iterator[tuple[str, str]]:
+    """Yield the path prefix and id of each step that the plan skips, in child runbooks too."""
     for step in branch.runbook.steps:
         if step.id in branch.skipped:
             yield prefix, step.id
@@ -251,7 +270,10 @@ def _skipped_steps(branch: Branch, prefix: str) -> Iterator[tuple[str, str]]:
 
 
 def _point_of_no_return(placed: _PlacedStep) -> PlannedPoint | None:
-    """Return a step as a point of no return; None if it is certain not to be one."""
+    """Return the summary's entry for an irreversible step; None if it is certain not to be one.
+
+    Raise InputError if the step's `irreversible` is known now and is neither true nor false.
+    """
     step = placed.step
     branch = placed.branch
     conditions = placed.conditions
@@ -281,6 +303,7 @@ def _direct_gate(placed: _PlacedStep) -> str | None:
 
 
 def _gate_warnings(steps: list[_PlacedStep]) -> Iterator[str]:
+    """Warn of each irreversible action that has neither `irreversible` nor a gate right before."""
     for placed in steps:
         if placed.step.is_unmarked and _direct_gate(placed) is None:
             yield missing_gate(placed.path, placed.branch.irreversible[placed.step.id])
@@ -317,7 +340,10 @@ def _describe_gate(placed: _PlacedStep) -> PlannedGate:
 def _gate_effects(
     gate: _PlacedStep, steps: list[_PlacedStep], catalogue: Catalogue
 ) -> Iterator[GateEffect]:
-    """Yield a gate's steps that grant access, run a command or can't be undone."""
+    """Yield the steps that `gate` approves and that grant access, run a command or can't be undone.
+
+    A gate approves the steps for which it is the last gate. Clean-up steps are left out.
+    """
     for placed in steps:
         step = placed.step
         if step.clean_up or not _is_last_gate(gate, placed):
@@ -341,7 +367,7 @@ def _gate_effects(
 def _is_last_gate(gate: _PlacedStep, placed: _PlacedStep) -> bool:
     """Return whether a step waits for `gate`, and no later gate is sure to ask before the step.
 
-    A step that waits for no gate counts for each first gate.
+    For a step that waits for no gate, return whether `gate` can be the run's first.
     """
     gates = _gates_before(placed, seen_from=gate)
     if not gates:
@@ -382,7 +408,7 @@ def _describe_variable(placed: _PlacedStep, name: str, value: Json) -> CommandVa
     """Return an environment variable with its value, or with the reference to its secret.
 
     Raises:
-        InputError: only the run would know which secret it is.
+        InputError: the variable is a secret, and only the run would know which one.
     """
     is_secret = name in placed.step.secrets
     if not placed.branch.is_late(value):
@@ -421,6 +447,11 @@ def _evaluate_question(placed: _PlacedStep, ask: str) -> Json:
 def _describe_fan_out(
     branch: Branch, step: Step, foreach: Foreach, catalogue: Catalogue
 ) -> PlannedFanOut:
+    """Return the summary of a `foreach` step: its items, limits and estimated duration.
+
+    `faster` is the estimate with more parallel child runs; None if all items already run at once.
+    Raise InputError if `parallel` or `stop_after_failures` isn't a valid count.
+    """
     child = branch.children.get(step.id)
     if step.expected_ms is not None:  # the author's estimate overrides the child's steps
         round_ms = step.expected_ms + step.then_ms
@@ -452,6 +483,7 @@ def _describe_fan_out(
 
 
 def _digests(branch: Branch) -> Iterator[tuple[str, str]]:
+    """Yield the name and SHA-256 of a branch's runbook and of all its children."""
     yield branch.runbook.name, branch.runbook.sha256
     for child in branch.children.values():
         yield from _digests(child)
@@ -488,6 +520,11 @@ def _follows_gate(placed: _PlacedStep) -> bool:
 
 
 def _time_warnings(root: Branch, steps: list[_PlacedStep], legs: list[Leg]) -> Iterator[str]:
+    """Yield the warnings about a plan's duration; `legs` is its critical path.
+
+    They cover a `foreach` of the root runbook without items, gates and deliveries without an
+    estimate, time spent waiting for people, and a total above the recovery time objective.
+    """
     for placed in steps:
         step = placed.step
         if placed.parent is not None:

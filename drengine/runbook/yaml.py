@@ -134,6 +134,7 @@ class _Writer(yaml.SafeDumper):
 
 
 def _decode(text: str | bytes, file: str) -> str:
+    """Return a document as text; raise RunbookError if it is too large or can't be decoded."""
     size = len(text) if isinstance(text, bytes) else len(text.encode("utf-8", "surrogatepass"))
     if size > MAX_BYTES:
         message = f"the document is too large: at most {MAX_BYTES:,} bytes are read"
@@ -142,7 +143,7 @@ def _decode(text: str | bytes, file: str) -> str:
     if not isinstance(text, bytes):
         return text
     try:
-        # A plan holds the text and the file's digest: the mark stays, so that both agree.
+        # A plan holds the text and the file's digest: a byte-order mark stays, so that both agree.
         mark = BYTE_ORDER_MARK if text.startswith(BYTE_ORDER_MARK.encode()) else ""
         return mark + decode_text(text)
     except UnknownEncoding as error:
@@ -153,6 +154,7 @@ def _decode(text: str | bytes, file: str) -> str:
 
 
 def _require_safe(text: str, file: str) -> None:
+    """Raise RunbookError at the first control character, or character that changes the display."""
     if unsafe := _UNSAFE.search(text):
         line, column = _line_column(text, unsafe.start())
         message = f"character U+{ord(unsafe[0]):04X} is not allowed in a runbook"
@@ -189,6 +191,7 @@ class _TreeBuilder:
     nodes: int = 0
 
     def read(self) -> YamlTree:
+        """Parse the text and return its tree; raise RunbookError if it is empty or is refused."""
         for event in self._events():
             self._handle_event(event)
         if not self.documents:
@@ -196,6 +199,7 @@ class _TreeBuilder:
         return YamlTree(self.root, self.places, self.file, self.original, self.ambiguous)
 
     def _events(self) -> Iterator[yaml.Event]:
+        """Yield the parser's events; raise RunbookError if the text isn't valid YAML."""
         try:
             yield from yaml.parse(self.text, Loader=_Loader)
         except yaml.MarkedYAMLError as error:
@@ -205,6 +209,7 @@ class _TreeBuilder:
             raise RunbookError(message, file=self.file, line=1, column=1) from error
 
     def _syntax_error(self, error: yaml.MarkedYAMLError) -> RunbookError:
+        """Return PyYAML's error as a RunbookError, with a hint for the common mistakes."""
         mark = error.problem_mark or error.context_mark
         line, column = (mark.line, mark.column) if mark else (0, 0)
         context = f" ({error.context})" if error.context else ""
@@ -242,6 +247,7 @@ class _TreeBuilder:
             self._start_document(event)
 
     def _start_document(self, event: yaml.DocumentStartEvent) -> None:
+        """Count a document; raise RunbookError for a second one, or for a directive."""
         self.documents += 1
         if self.documents > 1:
             raise self._error_at(event, "a second document (`---`) is not allowed in one file")
@@ -249,6 +255,10 @@ class _TreeBuilder:
             raise self._error_at(event, "a directive (`%…`) is not allowed")
 
     def _handle_node(self, event: yaml.NodeEvent) -> None:
+        """Add a key, a scalar or the start of a mapping or list to the tree.
+
+        Raise RunbookError for an anchor, a tag, too many nodes or too deep nesting.
+        """
         self.nodes += 1
         if self.nodes > MAX_NODES:
             raise self._error_at(event, f"the document has more than {MAX_NODES:,} nodes")
@@ -286,6 +296,10 @@ class _TreeBuilder:
             self.ambiguous[path] = self._error_at(event, message, BACKSLASH_HINT)
 
     def _handle_key(self, event: yaml.NodeEvent, top: _OpenContainer) -> None:
+        """Remember the key of the open mapping `top` until its value arrives.
+
+        Raise RunbookError if the key is not text, or is empty, repeated or a merge key.
+        """
         if not isinstance(event, yaml.ScalarEvent):
             raise self._error_at(event, "a key must be plain text, not a list or mapping")
         key = self._text(event)
@@ -322,6 +336,7 @@ class _TreeBuilder:
         return path
 
     def _text(self, event: yaml.ScalarEvent) -> str:
+        """Return a scalar's text; raise RunbookError if an escape gives an unsafe character."""
         text: str = event.value
         # The whole document has been searched, so only an escape can add an unsafe character.
         if event.style != '"':
@@ -332,6 +347,7 @@ class _TreeBuilder:
         return text
 
     def _scalar(self, event: yaml.ScalarEvent) -> Json:
+        """Return a scalar's value. Only an unquoted one can be a boolean, null or an integer."""
         text = self._text(event)
         if event.style:  # libyaml says "" where the pure reader says None
             return text
@@ -344,6 +360,10 @@ class _TreeBuilder:
         return text
 
     def _number(self, event: yaml.ScalarEvent, text: str) -> Json:
+        """Return an unquoted scalar as an integer, or as text if it isn't a plain number.
+
+        Raise RunbookError for a decimal fraction, or an integer with too many digits.
+        """
         if _INTEGER.fullmatch(text):
             if len(text) > _MAX_DIGITS:
                 raise self._error_at(
@@ -362,9 +382,11 @@ class _TreeBuilder:
 
 
 def _find_cut_off_text(value: str, document: str, end: int) -> str:
-    """Return a ticket, phone extension or channel after a plain value that YAML reads as a comment.
+    """Return text such as `#1234` or `#on-call` after a plain value, which YAML drops as a comment.
 
-    The result is empty if a real comment, or none, follows the value.
+    Such a ticket, phone extension or chat channel was probably meant as part of the value. `end` is
+    the offset in `document` at which the value ends. The result is empty if a real comment, or
+    none, follows.
     """
     if _VARIABLE.fullmatch(value):
         return ""
@@ -387,5 +409,6 @@ def _loses_backslash(written: str) -> bool:
 
 
 def _start_of(event: yaml.Event) -> tuple[int, int]:
+    """Return the line and column at which an event starts, 1-based."""
     mark = event.start_mark
     return (mark.line + 1, mark.column + 1) if mark else (1, 1)

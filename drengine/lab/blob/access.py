@@ -54,7 +54,7 @@ def account_document(tx: Tx, account: str) -> dict[str, Any]:
 
 
 def paired_region(region: str) -> str:
-    """Return the region of an account's secondary. The lab has only one real pair."""
+    """Return the region of an account's secondary: North Europe, or West Europe if it is there."""
     return "westeurope" if region == "northeurope" else "northeurope"
 
 
@@ -69,7 +69,10 @@ def _is_region_down(tx: Tx, region: str) -> bool:
 
 
 def responds(tx: Tx, endpoint: str) -> bool:
-    """Return whether an endpoint, named by the first label of its host, exists and is up."""
+    """Return whether an endpoint, named by the first label of its host, exists and is up.
+
+    Raise a 404 if the account itself doesn't exist.
+    """
     account = account_document(tx, endpoint)
     region = account.get("location", "")
     if not endpoint.endswith(SECONDARY):
@@ -86,14 +89,18 @@ def require_allowed(tx: Tx, endpoint: str, *, writes: bool, passes_firewall: boo
 
 
 def is_operator_inside(tx: Tx) -> bool:
-    """Return whether the operator's network has private endpoints for the private accounts."""
+    """Return whether the operator is in a virtual network, and so can reach private accounts."""
     return bool((tx.get("lab.meta", "private-network") or {}).get("network"))
 
 
 def request_rights(
     tx: Tx, request: Request, account: str, container: str | None, blob: str | None
 ) -> frozenset[str]:
-    """Authenticate a request and return the SAS letters that its sender has on a resource."""
+    """Authenticate a request and return the SAS letters that its sender has on a resource.
+
+    Shared Key is tried first, then a SAS, then the roles of a bearer token. Raise a 401 without
+    credentials, a 403 for an invalid signature or SAS, and a 404 for an unknown account.
+    """
     account_doc = account_document(tx, account)
     scheme = request.headers.get("authorization", "").split(" ", 1)[0].lower()
     if scheme == "sharedkey":
@@ -159,6 +166,11 @@ def _account_token_rights(
     container: str | None,
     blob: str | None,
 ) -> frozenset[str]:
+    """Return the permission letters of an account SAS.
+
+    Raise a 403 if it is wrongly signed, or doesn't cover the blob service or the request's resource
+    type.
+    """
     text = sas.account_text(token, account)
     _require_signature(token, [key["value"] for key in account_doc["keys"]], (text,))
     if "b" not in token.get("ss"):
@@ -178,6 +190,10 @@ def _account_token_rights(
 def _delegated_rights(
     tx: Tx, token: sas.SasToken, account: str, account_doc: dict[str, Any], resource: str
 ) -> frozenset[str]:
+    """Return the letters of a user-delegation SAS that its signer's roles also grant.
+
+    Raise a 403 if it is wrongly signed.
+    """
     key = sas.delegation_key(account_doc["delegation_secret"], token.fields)
     _require_signature(token, [key], sas.delegation_texts(token, account, resource))
     container = resource.partition("/")[0]
@@ -185,6 +201,10 @@ def _delegated_rights(
 
 
 def _signed_resource(token: sas.SasToken, container: str, blob: str | None) -> str:
+    """Return what a SAS must be signed for: `container` or `container/blob`, as its `sr` says.
+
+    Raise a 403 if `sr` doesn't fit the request.
+    """
     kind = token.get("sr")
     if kind == "c":
         return container
@@ -194,11 +214,16 @@ def _signed_resource(token: sas.SasToken, container: str, blob: str | None) -> s
 
 
 def _require_signature(token: sas.SasToken, keys: list[str], texts: tuple[str, ...]) -> None:
+    """Raise a 403 unless the token's signature is that of one of `texts` under one of `keys`."""
     if not any(sas.is_signed_by(token, key, text) for key in keys for text in texts):
         raise sas.failed_authentication("Signature did not match.")
 
 
 def _check_shared_key(request: Request, account: str, account_doc: dict[str, Any]) -> None:
+    """Raise a 403 unless a Shared Key request names this account and is signed with its key.
+
+    Both sort orders of the headers are accepted: with and without their hyphens.
+    """
     claimed_account, _, signature = (
         request.headers["authorization"].partition(" ")[2].partition(":")
     )
@@ -219,6 +244,7 @@ def _without_hyphens(name: str) -> str:
 def _shared_key_string_to_sign(
     request: Request, account: str, sort_key: Callable[[str], str]
 ) -> str:
+    """Return the text that a Shared Key request signs; `sort_key` orders its `x-ms-` headers."""
     headers = request.headers
     lines = [request.method]
     for name in _SIGNED_HEADERS:

@@ -44,7 +44,11 @@ _MAX_APPEND_BLOCKS: Final = 50_000
 
 
 def put_blob(target: Target) -> Response:
-    """Create or replace a block blob with its content, or an empty append blob."""
+    """Create or replace a block blob with its content, or an empty append blob.
+
+    Raise a 400 for an invalid blob type, body or MD5. Permissions, conditional headers, a lease or
+    immutability may also refuse the write.
+    """
     kind = target.header("x-ms-blob-type")
     if kind not in ("BlockBlob", "AppendBlob"):
         raise LabFault(
@@ -76,7 +80,11 @@ def _save_and_respond(
 
 
 def _check_replace(target: Target) -> content.Blob | None:
-    """Check that the sender may write the blob; return the existing blob, None if it is new."""
+    """Check that the sender may write the blob; return the existing blob, None if it is new.
+
+    Raise a `LabFault` if a permission or the container is missing, a conditional header isn't met,
+    or the existing blob's lease or immutability forbids the write.
+    """
     existing = target.find_blob("cw")
     check_write_conditions(target, existing)
     if existing is None:
@@ -98,6 +106,7 @@ def _check_md5(target: Target, body: bytes) -> str:
 
 
 def _set_properties(target: Target, blob: content.Blob) -> None:
+    """Replace a blob's content headers and metadata with those of the request."""
     blob["headers"] = {}
     for name in CONTENT_HEADERS:
         header_value = target.header(f"x-ms-blob-{name}")
@@ -111,6 +120,7 @@ def _set_properties(target: Target, blob: content.Blob) -> None:
 
 
 def _set_worm_headers(target: Target, blob: content.Blob) -> None:
+    """Set a blob's immutability policy and legal hold if the request's headers have them."""
     until = target.header("x-ms-immutability-policy-until-date")
     if until:
         blob["immutability"] = {
@@ -134,6 +144,7 @@ def put_block(target: Target) -> Response:
 
 
 def _validate_block_id(text: str) -> str:
+    """Return a block id; raise a 400 unless it is base64 of 1 to 64 bytes."""
     try:
         if 0 < len(base64.b64decode(text, validate=True)) <= 64:  # noqa: PLR2004 - REST: Put Block
             return text
@@ -160,7 +171,10 @@ def put_block_list(target: Target) -> Response:
 
 
 def _parse_block_list(body: bytes) -> list[tuple[str, str]]:
-    """Return, for each listed block, the list to take it from and its id."""
+    """Return source (`committed`, `uncommitted` or `latest`) and id of each listed block.
+
+    Raise a 400 if the XML is invalid or names another source.
+    """
     blocks = [(child.tag.lower(), (child.text or "").strip()) for child in read_xml(body)]
     if any(source not in ("committed", "uncommitted", "latest") for source, _ in blocks):
         raise fault("InvalidXmlDocument")
@@ -195,7 +209,11 @@ def _add_blocks(root: ET.Element, tag: str, blocks: list[dict[str, Any]]) -> Non
 
 
 def append_block(target: Target) -> Response:
-    """Append to an append blob, at the position the caller expects."""
+    """Append the request's body to an append blob.
+
+    Raise a `LabFault` if the blob is sealed, immutable or full, or if a permission, lease, MD5 or
+    condition such as the append position doesn't fit.
+    """
     blob = _require_changeable_blob(target, "aw", "AppendBlob")
     content.check_mutable(blob, target.tx.now_ms)
     _check_append_position(target, blob)
@@ -212,6 +230,10 @@ def append_block(target: Target) -> Response:
 
 
 def _check_append_position(target: Target, blob: content.Blob) -> None:
+    """Raise a 409 if an append blob is sealed or full, a 412 if an append condition isn't met.
+
+    The request's conditions are the blob's current length and its maximum size.
+    """
     if blob["sealed"]:
         raise fault("BlobIsSealed")
     if blob["block_count"] >= _MAX_APPEND_BLOCKS:
@@ -232,7 +254,7 @@ def seal(target: Target) -> Response:
 
 
 def get_blob(target: Target) -> Response:
-    """Return a blob's bytes, all or a range."""
+    """Respond with a blob's bytes or a range, if the sender may read it; 409 if it is archived."""
     blob = target.existing_blob("r")
     check_read_conditions(target, blob)
     if blob.get("tier") == "Archive":
@@ -302,6 +324,7 @@ def property_headers(target: Target, blob: content.Blob) -> dict[str, str]:
 
 
 def _worm_headers(blob: content.Blob) -> dict[str, str]:
+    """Return the headers for a blob's immutability policy and legal hold, if it has them."""
     headers = {}
     policy = blob.get("immutability")
     if policy:
@@ -313,7 +336,10 @@ def _worm_headers(blob: content.Blob) -> dict[str, str]:
 
 
 def delete_blob(target: Target) -> Response:
-    """Delete a blob permanently; the lab has no soft delete for blobs."""
+    """Delete a blob permanently; the lab has no soft delete for blobs.
+
+    Permissions, conditional headers, a lease or immutability may refuse the deletion.
+    """
     blob = _require_changeable_blob(target, "d")
     content.check_mutable(blob, target.tx.now_ms)
     content.remove(target.tx, target.key, blob)
@@ -322,7 +348,10 @@ def delete_blob(target: Target) -> Response:
 
 
 def set_metadata(target: Target) -> Response:
-    """Replace a blob's metadata."""
+    """Replace a blob's metadata.
+
+    Permissions, conditional headers, a lease or immutability may refuse the change.
+    """
     blob = _require_changeable_blob(target, "w")
     content.check_mutable(blob, target.tx.now_ms)
     blob["metadata"] = metadata_of(target.request)
@@ -331,7 +360,10 @@ def set_metadata(target: Target) -> Response:
 
 
 def set_properties(target: Target) -> Response:
-    """Replace a blob's content headers."""
+    """Replace a blob's content headers and keep its metadata.
+
+    Permissions, conditional headers, a lease or immutability may refuse the change.
+    """
     blob = _require_changeable_blob(target, "w")
     content.check_mutable(blob, target.tx.now_ms)
     metadata = blob["metadata"]
@@ -355,7 +387,8 @@ def set_tier(target: Target) -> Response:
 def _require_changeable_blob(target: Target, any_of: str, kind: str = "") -> content.Blob:
     """Return a blob after checking permissions, blob type, conditional headers and lease.
 
-    The sender needs one of the SAS letters in `any_of`. An empty `kind` accepts every blob type.
+    Raise a `LabFault` if a check fails or the blob doesn't exist. Immutability isn't checked. The
+    sender needs one of the SAS letters in `any_of`. An empty `kind` accepts every blob type.
     """
     blob = target.existing_blob(any_of)
     if kind:
@@ -366,7 +399,7 @@ def _require_changeable_blob(target: Target, any_of: str, kind: str = "") -> con
 
 
 def lease_blob(target: Target) -> Response:
-    """Perform a lease action on a blob."""
+    """Acquire, renew, change, release or break a blob's lease, as `x-ms-lease-action` says."""
     blob = target.existing_blob("w")
     check_write_conditions(target, blob)
     response = change_lease(target, blob)
@@ -377,7 +410,11 @@ def lease_blob(target: Target) -> Response:
 
 
 def set_immutability(target: Target) -> Response:
-    """Set or extend a blob's time-based policy; a locked policy can only be extended."""
+    """Set or change a blob's time-based immutability policy.
+
+    Raise a 400 if its end isn't in the future, and a 409 if it would shorten or unlock a locked
+    policy.
+    """
     blob = target.existing_blob("i")
     until = parse_http_date(target.header("x-ms-immutability-policy-until-date"))
     mode = (target.header("x-ms-immutability-policy-mode") or "Unlocked").capitalize()
@@ -394,7 +431,10 @@ def set_immutability(target: Target) -> Response:
 
 
 def delete_immutability(target: Target) -> Response:
-    """Remove an unlocked policy from a blob."""
+    """Remove a blob's immutability policy; raise a 409 if it is locked.
+
+    If the container has a policy, the blob inherits that one again.
+    """
     blob = target.existing_blob("i")
     policy = blob.get("immutability")
     if policy is not None and policy["mode"].lower() == "locked":
@@ -418,7 +458,11 @@ _ZONE = ".blob.core.windows.net"
 
 
 def copy_blob(target: Target) -> Response:
-    """Write a blob with the content of the blob that `x-ms-copy-source` names."""
+    """Write a blob with the content of the blob that `x-ms-copy-source` names.
+
+    The copy completes at once. Raise a `LabFault` if the source can't be read, or if permissions,
+    conditional headers or immutability refuse the write. A lease on the destination isn't checked.
+    """
     existing = target.find_blob("cw")
     check_write_conditions(target, existing)
     source = _find_copy_source(target)
@@ -433,7 +477,11 @@ def copy_blob(target: Target) -> Response:
 
 
 def _find_copy_source(target: Target) -> content.Blob:
-    """Return the source blob of a copy; raise a 404 if it is missing or may not be read."""
+    """Return the source blob of a copy; raise a 404 if it is missing or may not be read.
+
+    A SAS in the source's URL decides access. Without one, the sender's own permissions count,
+    within the same account only. Raise a 400 for an invalid URL, and a 403 for an invalid SAS.
+    """
     parts = urlsplit(target.header("x-ms-copy-source"))
     host = (parts.hostname or "").lower()
     account = host.removesuffix(_ZONE)

@@ -44,7 +44,7 @@ _MAX_RETENTION_DAYS: Final = 146_000
 
 
 def create(target: Target) -> Response:
-    """Create a container."""
+    """Create a container; raise a 403 without the permission, and a 409 if it exists."""
     target.require("cw")
     if target.tx.get(content.CONTAINERS, target.container_key) is not None:
         raise LabFault(409, "ContainerAlreadyExists", "The specified container already exists.")
@@ -100,7 +100,7 @@ def set_metadata(target: Target) -> Response:
 
 
 def lease(target: Target) -> Response:
-    """Perform a lease action on a container."""
+    """Acquire, renew, change, release or break a container's lease, as `x-ms-lease-action` says."""
     container = target.find_container("w")
     response = change_lease(target, container)
     target.tx.put(content.CONTAINERS, target.container_key, container)
@@ -153,6 +153,7 @@ def _group_by_delimiter(
 
 
 def _add_entry(target: Target, group: ET.Element, name: str, blob: content.Blob | None) -> None:
+    """Add a blob with its properties to a listing, or a folder (`BlobPrefix`) if `blob` is None."""
     if blob is None:
         folder = ET.SubElement(group, "BlobPrefix")
         ET.SubElement(folder, "Name").text = name
@@ -220,7 +221,11 @@ def list_containers(target: Target) -> Response:
 
 
 def user_delegation_key(target: Target) -> Response:
-    """Return a key with which the caller signs tokens in its own name."""
+    """Respond with a key with which the caller signs user-delegation SAS tokens.
+
+    Raise a 403 unless the caller has a bearer token and some permission on the account, or if the
+    requested expiry is malformed.
+    """
     principal = target.request.principal
     if principal is None or not target.rights:
         raise fault("AuthorizationPermissionMismatch")
@@ -274,6 +279,7 @@ def _add_text_elements(parent: ET.Element, texts_by_tag: dict[str, str]) -> None
 
 
 def _page_size(text: str) -> int:
+    """Return `maxresults`, at most 5,000; raise a 400 unless it is empty or a positive number."""
     if not text:
         return _MAX_PAGE_SIZE
     size = whole_number(text)
@@ -287,6 +293,7 @@ def _encode_marker(name: str) -> str:
 
 
 def _decode_marker(text: str) -> str:
+    """Return the name at which a page starts, empty for the first; raise a 400 for a bad marker."""
     if not text:
         return ""
     try:
@@ -322,13 +329,15 @@ def get_immutability_policy(call: LabCall) -> Response:
 def put_immutability_policy(call: LabCall) -> Response:
     """Give a container a policy that protects each blob for some days after its creation.
 
-    The policy also applies to the blobs that already exist.
+    It also replaces the policies of the blobs that already exist. Raise a 400 for an invalid
+    period.
     """
     key, container = _requested_container(call)
     requested = call.request.json_object().get("properties") or {}
     days = requested.get("immutabilityPeriodSinceCreationInDays")
     if not isinstance(days, int) or not 1 <= days <= _MAX_RETENTION_DAYS:
         raise LabFault(400, "InvalidRequestPropertyValue", "The period must be 1 to 146000 days.")
+    # A blob without a policy inherits the container's when it is saved.
     _update_container_and_blobs(
         call, key, container | {"immutable_days": days}, {"immutability": None}
     )

@@ -60,7 +60,7 @@ def iterate_blobs(tx: Tx, container_prefix: str, prefix: str) -> Iterator[tuple[
 
 
 def new_blob(tx: Tx, kind: str, previous: Blob | None) -> Blob:
-    """Return the document of an empty blob; a lease survives an overwrite."""
+    """Return the document of an empty blob, with the lease of the `previous` blob, if any."""
     return {
         "type": kind,
         "length": 0,
@@ -207,6 +207,10 @@ def commit_blocks(
 def _find_block(
     source: str, block_id: str, staged: dict[str, Any], committed: dict[str, Any]
 ) -> dict[str, Any]:
+    """Return id, storage key and size of a block of a block list; raise a 400 if there is none.
+
+    With the source `latest`, a staged block is preferred to a committed one.
+    """
     for kind, blocks in (("uncommitted", staged), ("committed", committed)):
         if source in (kind, "latest") and block_id in blocks:
             return {
@@ -218,7 +222,7 @@ def _find_block(
 
 
 def check_mutable(blob: Blob, now_ms: int) -> None:
-    """Refuse a change to a blob under a legal hold or an unexpired policy."""
+    """Raise a 409 if a blob has a legal hold or an unexpired immutability policy."""
     policy = blob.get("immutability")
     if blob.get("legal_hold") or (policy and policy["until_ms"] > now_ms):
         raise fault("BlobImmutableDueToPolicy")

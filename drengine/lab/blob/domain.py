@@ -121,7 +121,10 @@ def is_immutable(tx: Tx, account: str, container: str) -> bool:
 
 
 def write_blob(tx: Tx, account: str, container: str, name: str, data: bytes) -> None:
-    """Write a complete block blob, replacing one of that name."""
+    """Write a complete block blob, replacing one of that name, without checking permissions.
+
+    Raise a 404 if the container doesn't exist, and a 409 if the existing blob is immutable.
+    """
     if tx.get(content.CONTAINERS, content.container_key(account, container)) is None:
         raise fault("ContainerNotFound")
     key = content.blob_key(account, container, name)

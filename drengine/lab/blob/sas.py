@@ -67,7 +67,7 @@ def failed_authentication(detail: str) -> LabFault:
 
 
 def parse_time(text: str) -> int:
-    """Return a SAS time as epoch milliseconds."""
+    """Return a SAS time as epoch milliseconds; raise a 403 if it is malformed."""
     for time_format in _TIME_FORMATS:
         try:
             moment = datetime.strptime(text, time_format).replace(tzinfo=UTC)
@@ -94,7 +94,11 @@ def is_signed_by(token: SasToken, key: str, text: str) -> bool:
 
 
 def check_window(token: SasToken, now_ms: int) -> None:
-    """Check start, expiry, key times and protocol against the lab's clock."""
+    """Raise a 403 if a SAS or its delegation key has expired or isn't valid yet.
+
+    Also raise it if the token has neither an expiry (`se`) nor a stored policy (`si`), or if its
+    protocols (`spr`) are invalid.
+    """
     if not token.get("se") and not token.get("si"):
         raise failed_authentication("se is mandatory. Cannot be empty")
     has_expired = any(
@@ -146,6 +150,10 @@ def delegation_texts(token: SasToken, account: str, resource: str) -> tuple[str,
 
 
 def _resource_text(token: SasToken, account: str, resource: str, names: list[str]) -> str:
+    """Return the string to sign of a SAS for a container or blob.
+
+    `names` are the fields between the resource and the overrides of response headers.
+    """
     head = [token.get("sp"), token.get("st"), token.get("se"), f"/blob/{account}/{resource}"]
     return "\n".join(head + [token.get(name) for name in (*names, *_OVERRIDES)])
 

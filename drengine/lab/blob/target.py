@@ -90,17 +90,27 @@ class Target:
         self.call.target = "/".join(filter(None, (self.account, self.container, self.name)))
 
     def find_container(self, any_of: str) -> dict[str, Any]:
-        """Check permissions as `require` does; return the container's document or raise a 404."""
+        """Return the container's document, or raise a 404.
+
+        First raise a 403 unless the sender has one of the SAS letters in `any_of`.
+        """
         self.require(any_of)
         return self.tx.require(content.CONTAINERS, self.container_key, fault("ContainerNotFound"))
 
     def find_blob(self, any_of: str) -> content.Blob | None:
-        """Check as `find_container` does; return the blob's document, None if there is none."""
+        """Return the blob's document; None if there is none.
+
+        Raise a 403 unless the sender has one of the SAS letters in `any_of`, and a 404 if the
+        container doesn't exist.
+        """
         self.find_container(any_of)
         return self.tx.get(content.BLOBS, self.key)
 
     def existing_blob(self, any_of: str) -> content.Blob:
-        """Check as `find_container` does; return the blob's document or raise a 404."""
+        """Return the blob's document; raise a 404 if it or its container doesn't exist.
+
+        First raise a 403 unless the sender has one of the SAS letters in `any_of`.
+        """
         doc = self.find_blob(any_of)
         if doc is None:
             raise fault("BlobNotFound")
@@ -133,7 +143,7 @@ def http_date(at_ms: int) -> str:
 
 
 def parse_http_date(text: str) -> int:
-    """Return an HTTP date as epoch milliseconds."""
+    """Return an HTTP date as epoch milliseconds; raise a 400 if it is malformed."""
     try:
         return int(parsedate_to_datetime(text).timestamp() * 1000)
     except ValueError:
@@ -177,6 +187,7 @@ def check_read_conditions(target: Target, doc: dict[str, Any]) -> None:
 
 
 def _are_conditions_met(target: Target, doc: dict[str, Any] | None) -> bool:
+    """Return whether a request's `If-…` headers hold for a blob; `doc` is None for a new one."""
     if_match = target.header("if-match")
     if doc is None:
         return not if_match  # only If-Match needs the resource to exist
@@ -245,6 +256,10 @@ def check_lease(target: Target, doc: dict[str, Any] | None) -> None:
 
 
 def _inactive_lease_fault(doc: dict[str, Any], lease_id: str) -> LabFault:
+    """Return the 412 for a write that names a lease although none is active.
+
+    It is `LeaseLost` if the id is that of the expired or broken lease.
+    """
     lease = doc.get("lease")
     if lease is not None and lease["id"] == lease_id.lower():
         return fault("LeaseLost")
@@ -261,6 +276,10 @@ def change_lease(target: Target, doc: dict[str, Any]) -> Response:
 
 
 def _acquire_lease(target: Target, doc: dict[str, Any]) -> Response:
+    """Give `doc` a lease with the proposed id or a new one; the same id may acquire it again.
+
+    Raise a 409 if another lease is active or the lease is breaking, and a 400 for a bad duration.
+    """
     seconds = _parse_lease_duration(target.header("x-ms-lease-duration"))
     proposed = (target.header("x-ms-proposed-lease-id") or str(uuid.uuid4())).lower()
     if is_lease_active(doc, target.tx.now_ms) and doc["lease"]["id"] != proposed:
@@ -272,6 +291,7 @@ def _acquire_lease(target: Target, doc: dict[str, Any]) -> Response:
 
 
 def _renew_lease(target: Target, doc: dict[str, Any]) -> Response:
+    """Restart the request's lease, even if it has expired; 409 for another id or after a break."""
     lease = _require_matching_lease(target, doc)
     if lease["break_ms"] is not None:
         raise fault("LeaseIsBrokenAndCannotBeRenewed")
@@ -280,6 +300,7 @@ def _renew_lease(target: Target, doc: dict[str, Any]) -> Response:
 
 
 def _change_lease_id(target: Target, doc: dict[str, Any]) -> Response:
+    """Give the request's lease the proposed id; 409 for another lease id, 400 without a new one."""
     lease = _require_matching_lease(target, doc)
     proposed = target.header("x-ms-proposed-lease-id").lower()
     if not proposed:
@@ -295,6 +316,11 @@ def _release_lease(target: Target, doc: dict[str, Any]) -> Response:
 
 
 def _break_lease(target: Target, doc: dict[str, Any]) -> Response:
+    """Set the time at which a lease ends, and respond with the seconds until then; 409 if none.
+
+    The request's break period can shorten a fixed lease but not extend it. Without a period, an
+    infinite lease ends at once and a fixed one runs out. No lease id is needed.
+    """
     lease = doc.get("lease")
     if lease is None:
         raise fault("LeaseNotPresentWithLeaseOperation")
@@ -313,6 +339,7 @@ def _break_lease(target: Target, doc: dict[str, Any]) -> Response:
 
 
 def _require_matching_lease(target: Target, doc: dict[str, Any]) -> dict[str, Any]:
+    """Return the lease, active or not; raise a 409 unless the request names an existing lease."""
     lease: dict[str, Any] | None = doc.get("lease")
     if lease is None:
         raise fault("LeaseNotPresentWithLeaseOperation")
@@ -322,6 +349,7 @@ def _require_matching_lease(target: Target, doc: dict[str, Any]) -> dict[str, An
 
 
 def _parse_lease_duration(text: str) -> int:
+    """Return a lease duration of 15 to 60 seconds, or `INFINITE`; raise a 400 for any other."""
     if text == str(INFINITE):
         return INFINITE
     seconds = whole_number(text)
@@ -349,7 +377,7 @@ _LEASE_ACTIONS: Final = {
 
 
 def read_xml(body: bytes) -> ET.Element:
-    """Return the root of a request's XML."""
+    """Return the root of a request's XML; raise a 400 if it is malformed or contains `<!`."""
     if b"<!" in body:  # a document type: no request has entities
         raise fault("InvalidXmlDocument")
     try:

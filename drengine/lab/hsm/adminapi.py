@@ -20,6 +20,7 @@ SETTING_VALUES: Final = ("true", "false")
 
 
 def _requested_scope(call: LabCall) -> str:
+    """Return the scope in a request's path: `/`, `/keys` or `/keys/{name}`."""
     return "/" + (call.match["scope"] or "").strip("/")
 
 
@@ -31,6 +32,7 @@ def _definition_body(
     description: str = "",
     scopes: Sequence[str] = ("/",),
 ) -> dict[str, Any]:
+    """Return the JSON of a role definition; `name` is its GUID and `role` its display name."""
     return {
         "id": roles.DEFINITION_PREFIX + name,
         "name": name,
@@ -52,6 +54,7 @@ def _built_in_role_body(name: str) -> dict[str, Any]:
 
 
 def _permission_body(granted: dict[str, Any]) -> dict[str, Any]:
+    """Return a permission with all four lists of actions; a missing list becomes empty."""
     kinds = ("actions", "dataActions", "notActions", "notDataActions")
     return {kind: granted.get(kind) or [] for kind in kinds}
 
@@ -81,6 +84,7 @@ def _assignment_body(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _list_definitions(call: LabCall) -> Response:
+    """List the built-in roles and the HSM's custom roles, if the caller may read them."""
     hsm = state.load_active(call, "/roleDefinitions/read/action", scope=_requested_scope(call))
     custom = [
         _custom_role_body(definition)
@@ -90,6 +94,7 @@ def _list_definitions(call: LabCall) -> Response:
 
 
 def _get_definition(call: LabCall) -> Response:
+    """Respond with a built-in or custom role, if the caller may read it; 404 if it is unknown."""
     hsm = state.load_active(call, "/roleDefinitions/read/action", scope=_requested_scope(call))
     name = call.match["name"].lower()
     if name in roles.BUILT_IN:
@@ -103,6 +108,7 @@ def _custom_or_404(call: LabCall, hsm: str, name: str) -> dict[str, Any]:
 
 
 def _put_definition(call: LabCall) -> Response:
+    """Create or replace a custom role, if the caller may; 400 for a built-in role."""
     hsm = state.load_active(call, "/roleDefinitions/write/action", scope=_requested_scope(call))
     name = call.match["name"].lower()
     if name in roles.BUILT_IN:
@@ -123,6 +129,7 @@ def _put_definition(call: LabCall) -> Response:
 
 
 def _delete_definition(call: LabCall) -> Response:
+    """Delete a custom role, if the caller may; 404 for a built-in or unknown role."""
     hsm = state.load_active(call, "/roleDefinitions/delete/action", scope=_requested_scope(call))
     name = call.match["name"].lower()
     definition = _custom_or_404(call, hsm["name"], name)
@@ -132,6 +139,10 @@ def _delete_definition(call: LabCall) -> Response:
 
 
 def _list_assignments(call: LabCall) -> Response:
+    """List the role assignments at a scope and above it, if the caller may read them.
+
+    A `$filter` on `principalId` limits the list to one principal.
+    """
     scope = _requested_scope(call)
     hsm = state.load_active(call, "/roleAssignments/read/action", scope=scope)
     principal_filter = _PRINCIPAL_FILTER.search(call.request.query.get("$filter", ""))
@@ -157,6 +168,11 @@ def _assignment_or_404(call: LabCall, hsm: str) -> dict[str, Any]:
 
 
 def _put_assignment(call: LabCall) -> Response:
+    """Create a role assignment, if the caller may.
+
+    Raise a 400 for an unknown role or an invalid principal id, and a 409 if an assignment has the
+    same name, or the same principal, role and scope.
+    """
     scope = _requested_scope(call)
     hsm = state.load_active(call, "/roleAssignments/write/action", scope=scope)
     properties = call.request.json_object().get("properties") or {}
@@ -190,6 +206,7 @@ def _requested_definition(call: LabCall, hsm: str, requested_id: object) -> str:
 
 
 def _delete_assignment(call: LabCall) -> Response:
+    """Delete a role assignment by its name, if the caller may; 404 if there is none."""
     scope = _requested_scope(call)
     hsm = state.load_active(call, "/roleAssignments/delete/action", scope=scope)
     assignment = _assignment_or_404(call, hsm["name"])
@@ -219,6 +236,7 @@ def _get_setting(call: LabCall) -> Response:
 
 
 def _update_setting(call: LabCall) -> Response:
+    """Set the HSM's only setting, if the caller may; 404 for another name, 400 for a bad value."""
     hsm = state.load_active(call, "/settings/write/action")
     _require_known_setting(call)
     value = str(call.request.json_object().get("value")).lower()

@@ -70,7 +70,7 @@ def new_domain() -> dict[str, bytes]:
 
 
 def fingerprint(domain: Mapping[str, bytes]) -> str:
-    """Return the identity of a domain; equal if and only if the plaintexts are."""
+    """Return a SHA-256 of a security domain's plaintexts, which identifies the domain."""
     inner = b"".join(hashlib.sha256(domain[tag]).digest() for tag in TAGS)
     return hashlib.sha256(inner).hexdigest()
 
@@ -84,7 +84,11 @@ def protection_key(domain: Mapping[str, bytes], purpose: str) -> bytes:
 def wrap_domain(
     domain: Mapping[str, bytes], certificates: Sequence[x509.Certificate], required: int
 ) -> str:
-    """Return the security-domain file for a set of custodians and a quorum."""
+    """Return the security-domain file, which any `required` custodians can decrypt together.
+
+    The plaintexts are encrypted under a new master key. That key is split into shares, and each
+    share is encrypted to one of the certificates.
+    """
     master = secrets.token_bytes(MASTER_BYTES)
     encrypted = [
         {"compact_jwe": jose.seal_direct(jose.derive(master, tag), domain[tag], tag), "tag": tag}
@@ -212,6 +216,7 @@ def open_upload(
 
 
 def _parse_restore_blob(text: str) -> dict[str, Any]:
+    """Parse a restore blob without decrypting it; raise `UploadError` if its structure is wrong."""
     try:
         blob = json.loads(text)
         wrapped, encrypted = blob["WrappedKey"], blob["EncData"]
@@ -244,6 +249,7 @@ def certificate_der(certificate: x509.Certificate) -> bytes:
 
 
 def _write_bson(fields: Mapping[str, bytes]) -> bytes:
+    """Return a BSON document of binary fields."""
     body = b"".join(
         bytes([_BSON_BINARY])
         + name.encode()

@@ -82,6 +82,7 @@ def open_with(private_key: rsa.RSAPrivateKey, compact: str) -> bytes:
 
 
 def _encrypt(header: dict[str, str], encrypted_key: bytes, cek: bytes, plaintext: bytes) -> str:
+    """Return a compact JWE with A256CBC-HS512; the first half of `cek` is the MAC key."""
     head = b64(json.dumps(header, separators=(",", ":")).encode())
     iv = secrets.token_bytes(_IV_BYTES)
     padder = padding.PKCS7(128).padder()
@@ -115,6 +116,7 @@ def _split_jwe(compact: str, alg: str) -> list[str]:
 
 
 def _decrypt(parts: list[str], cek: bytes) -> bytes:
+    """Return the plaintext of a JWE's five parts; raise `JoseError` for a wrong key or damage."""
     iv, body, tag = (unb64(part) for part in parts[2:])
     if len(cek) != CEK_BYTES or len(iv) != _IV_BYTES or not body or len(body) % _IV_BYTES:
         raise JoseError("the JWE has parts of a wrong length")

@@ -50,7 +50,11 @@ _NEEDS_VALID_DATES: Final = frozenset({"encrypt", "wrapKey", "sign"})
 
 
 def _use_key(call: LabCall) -> Response:
-    """Handle a cryptographic operation with a key; the path names the operation."""
+    """Handle a cryptographic operation with a key; the path names the operation.
+
+    Raise a `LabFault` if the HSM isn't active, the caller lacks the permission, the key doesn't
+    exist or may not be used for this, or the request's algorithm or values are invalid.
+    """
     action, operation = _OPERATIONS[call.match["operation"].lower()]
     name = call.match["name"]
     hsm = state.load_active(call, action, scope=f"/keys/{name}")
@@ -100,6 +104,7 @@ def _algorithm_fault(body: Fields) -> LabFault:
 
 
 def _encrypt(version: keystore.Version, body: Fields) -> Fields:
+    """Encrypt a request's `value` with an RSA or AES key; raise a 400 for a bad `alg` or value."""
     if version["kty"] == "oct-HSM":
         return _oct_encrypt(version, body)
     key, scheme = _rsa_key_and_padding(version, body)
@@ -110,6 +115,7 @@ def _encrypt(version: keystore.Version, body: Fields) -> Fields:
 
 
 def _decrypt(version: keystore.Version, body: Fields) -> Fields:
+    """Decrypt a request's `value` with an RSA or AES key; raise a 400 if that fails."""
     if version["kty"] == "oct-HSM":
         return _oct_decrypt(version, body)
     key, scheme = _rsa_key_and_padding(version, body)
@@ -122,6 +128,7 @@ def _decrypt(version: keystore.Version, body: Fields) -> Fields:
 def _rsa_key_and_padding(
     version: keystore.Version, body: Fields
 ) -> tuple[rsa.RSAPrivateKey, padding.AsymmetricPadding]:
+    """Return the private key and the padding that `alg` names; raise a 400 unless both are RSA."""
     scheme = _RSA_PADDINGS.get(str(body.get("alg")))
     if version["kty"] != "RSA-HSM" or scheme is None:
         raise _algorithm_fault(body)
@@ -140,6 +147,11 @@ def _oct_key(version: keystore.Version, body: Fields, suffix: str) -> bytes:
 
 
 def _oct_encrypt(version: keystore.Version, body: Fields) -> Fields:
+    """Encrypt with AES-GCM, AES-CBC or padded AES-CBC, and return the response's members.
+
+    GCM always gets a random IV; CBC only if the request has none. Raise a 400 if `alg` doesn't fit
+    the key, or if a value is invalid.
+    """
     plaintext = _decode_member(body, "value")
     if str(body.get("alg")).endswith("GCM"):
         key = _oct_key(version, body, "GCM")
@@ -164,6 +176,7 @@ def _oct_encrypt(version: keystore.Version, body: Fields) -> Fields:
 
 
 def _oct_decrypt(version: keystore.Version, body: Fields) -> Fields:
+    """Decrypt with AES-GCM, AES-CBC or padded AES-CBC; raise a 400 if that fails."""
     sealed, iv = _decode_member(body, "value"), _decode_member(body, "iv")
     try:
         if str(body.get("alg")).endswith("GCM"):
@@ -185,6 +198,7 @@ def _oct_decrypt(version: keystore.Version, body: Fields) -> Fields:
 
 
 def _wrap(version: keystore.Version, body: Fields) -> Fields:
+    """Wrap a request's `value` by RSA encryption or AES key wrap; raise a 400 if that fails."""
     if version["kty"] != "oct-HSM":
         return _encrypt(version, body)
     try:
@@ -196,6 +210,7 @@ def _wrap(version: keystore.Version, body: Fields) -> Fields:
 
 
 def _unwrap(version: keystore.Version, body: Fields) -> Fields:
+    """Unwrap a request's `value` by RSA decryption or AES key wrap; raise a 400 if that fails."""
     if version["kty"] != "oct-HSM":
         return _decrypt(version, body)
     try:
@@ -230,6 +245,7 @@ def _signing_parameters(
 
 
 def _compute_mac(version: keystore.Version, body: Fields, value: bytes) -> bytes:
+    """Return the HMAC of `value`; raise a 400 unless `alg` is HS256, HS384 or HS512."""
     algorithm = _HASHES.get(str(body.get("alg")).removeprefix("HS"))
     if algorithm is None or not str(body["alg"]).startswith("HS"):
         raise _algorithm_fault(body)
@@ -237,6 +253,11 @@ def _compute_mac(version: keystore.Version, body: Fields, value: bytes) -> bytes
 
 
 def _sign(version: keystore.Version, body: Fields) -> Fields:
+    """Sign the digest in a request's `value`; a symmetric key gives an HMAC.
+
+    An ECDSA signature is `r` followed by `s`, not DER. Raise a 400 if `alg` doesn't fit the key or
+    the digest.
+    """
     digest = _decode_member(body, "value")
     if version["kty"] == "oct-HSM":
         return {"value": b64(_compute_mac(version, body, digest))}
@@ -249,6 +270,10 @@ def _sign(version: keystore.Version, body: Fields) -> Fields:
 
 
 def _verify(version: keystore.Version, body: Fields) -> bool:
+    """Return whether a request's `value` is a valid signature or HMAC of its `digest`.
+
+    Raise a 400 if one of them is missing, or if `alg` doesn't fit the key or the digest.
+    """
     digest, signature = _decode_member(body, "digest"), _decode_member(body, "value")
     if version["kty"] == "oct-HSM":
         return hmac.compare_digest(_compute_mac(version, body, digest), signature)

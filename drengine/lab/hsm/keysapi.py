@@ -40,7 +40,11 @@ def _key_name(call: LabCall) -> str:
 
 
 def _load_hsm(call: LabCall, action: str) -> dict[str, Any]:
-    """Return the active HSM after checking the permission on the named key, or on all keys."""
+    """Return the request's HSM or vault, if the caller may perform `action` on its key or keys.
+
+    Raise a `LabFault` if it may not, or if the HSM is missing, isn't activated or is being
+    restored.
+    """
     has_key_name = "name" in call.match.re.groupindex
     return state.load_active(
         call, action, scope=f"/keys/{_key_name(call)}" if has_key_name else "/keys"
@@ -50,7 +54,11 @@ def _load_hsm(call: LabCall, action: str) -> dict[str, Any]:
 def _find_key(
     call: LabCall, action: str
 ) -> tuple[dict[str, Any], keystore.KeyDocument, keystore.Version]:
-    """Return the HSM, and the key and version that a request names; the newest by default."""
+    """Return the HSM, and the key and version that a request names; the newest by default.
+
+    Raise a `LabFault` if the HSM isn't usable or the caller may not perform `action`, and a 404 if
+    the key or version doesn't exist.
+    """
     hsm = _load_hsm(call, action)
     version = call.match.groupdict().get("version") or ""
     return hsm, *keystore.find(call.tx, hsm["name"], _key_name(call), version)
@@ -66,7 +74,7 @@ def _record_write(call: LabCall, effect: str, hsm: dict[str, Any], changed_path:
     """Record a write for the call log.
 
     Raise a 503 instead if the HSM's primary region is down and the settings say that only the
-    primary accepts writes.
+    primary accepts writes. The error rolls back the request's transaction, and so the write.
     """
     needs_primary = call.lab.settings.writes_when_primary_lost == "refuse"
     if needs_primary and regions.is_down(call.tx, hsm["location"]):
@@ -75,6 +83,10 @@ def _record_write(call: LabCall, effect: str, hsm: dict[str, Any], changed_path:
 
 
 def _create(call: LabCall) -> Response:
+    """Create a key, or a new version of an existing key, if the caller may.
+
+    Raise a 400 for an unsupported type, size or curve, or for an HSM key in a Standard vault.
+    """
     hsm = _load_hsm(call, "/keys/create")
     body = call.request.json_object()
     kty = keystore.KINDS.get(str(body.get("kty")))
@@ -114,6 +126,11 @@ def _refuse_hsm_key_in_standard_vault(
 
 
 def _add_version(call: LabCall, hsm: dict[str, Any], version: dict[str, Any]) -> Response:
+    """Store a new version of the request's key, schedule its rotation, and respond with it.
+
+    Raise a 409 if a deleted key has the name or a limit is reached, and a 503 if the write needs a
+    primary region that is down.
+    """
     document = keystore.add_version(call.tx, hsm["name"], _key_name(call), version)
     rotation.schedule_rotation(call.tx, hsm, document)
     _record_write(call, "hsm.key.create", hsm, f"{document['name']}/{version['version']}")
@@ -121,6 +138,7 @@ def _add_version(call: LabCall, hsm: dict[str, Any], version: dict[str, Any]) ->
 
 
 def _import(call: LabCall) -> Response:
+    """Import a JWK as a key or a new version, if the caller may; 400 without its private parts."""
     hsm = _load_hsm(call, "/keys/import/action")
     body = call.request.json_object()
     jwk = body.get("key") or {}
@@ -163,6 +181,7 @@ def _material_from_jwk(jwk: dict[str, Any], kty: str | None) -> bytes:
 
 
 def _get(call: LabCall) -> Response:
+    """Respond with a key's newest or requested version; 403 without permission, 404 if missing."""
     hsm, document, version = _find_key(call, "/keys/read/action")
     bundle = keystore.bundle(call.tx, hsm, document["name"], version)
     if not _API_VERSIONS_WITH_EXTERNAL_KEY.match(call.request.query.get("api-version", "")):
@@ -171,6 +190,7 @@ def _get(call: LabCall) -> Response:
 
 
 def _page_size(call: LabCall) -> int:
+    """Return `maxresults`, at most `PAGE`; raise a 400 unless it is absent or a positive number."""
     text = call.request.query.get("maxresults") or str(PAGE)
     size = whole_number(text)
     if not size:
@@ -211,6 +231,7 @@ def _newest_list_item(
 
 
 def _list(call: LabCall) -> Response:
+    """Respond with a page of the keys, each with its newest version's attributes."""
     hsm = _load_hsm(call, "/keys/read/action")
     documents = _read_page(call, hsm, keystore.KEY)
     return _respond_with_page(
@@ -219,6 +240,7 @@ def _list(call: LabCall) -> Response:
 
 
 def _list_versions(call: LabCall) -> Response:
+    """Respond with a page of a key's versions, oldest first; the skip token is the position."""
     hsm, document, _ = _find_key(call, "/keys/read/action")
     after = call.request.query.get("$skiptoken", "")
     items = []
@@ -231,6 +253,10 @@ def _list_versions(call: LabCall) -> Response:
 
 
 def _update(call: LabCall) -> Response:
+    """Change a key version's attributes, release policy, operations or tags, if the caller may.
+
+    Raise a 400 if the request would replace an immutable release policy.
+    """
     hsm, document, version = _find_key(call, "/keys/write/action")
     body = call.request.json_object()
     requested = body.get("attributes") or {}
@@ -251,6 +277,10 @@ def _update(call: LabCall) -> Response:
 
 
 def _rotate(call: LabCall) -> Response:
+    """Add a new version to a key, if the caller may.
+
+    An HSM, unlike a vault, responds with 400 if the key has no rotation policy.
+    """
     hsm, document, _ = _find_key(call, "/keys/rotate/action")
     if not state.is_vault(hsm) and "rotation_policy" not in document:
         text = f"The key {document['name']} has no rotation policy: set one before it is rotated."
@@ -270,6 +300,7 @@ def _respond_with_policy(call: LabCall, document: keystore.KeyDocument) -> Respo
 
 
 def _set_rotation_policy(call: LabCall) -> Response:
+    """Replace a key's rotation policy and schedule the next rotation; 400 for an invalid policy."""
     hsm, document, _ = _find_key(call, "/keys/write/action")
     body = call.request.json_object()
     rotation.validate_policy(body)
@@ -286,12 +317,14 @@ def _set_rotation_policy(call: LabCall) -> Response:
 
 
 def _deleted_bundle(call: LabCall, hsm: dict[str, Any], document: dict[str, Any]) -> dict[str, Any]:
+    """Return the JSON of a deleted key: its newest version, recovery id and deletion dates."""
     newest = document["versions"][-1]
     bundle = keystore.bundle(call.tx, hsm, document["name"], newest)
     return {**bundle, **keystore.deleted_members(call.tx, hsm, document)}
 
 
 def _delete(call: LabCall) -> Response:
+    """Soft-delete a key with all its versions, if the caller may; it can still be recovered."""
     hsm, document, _ = _find_key(call, "/keys/delete")
     document["deleted"] = call.tx.now_ms // 1000
     key = keystore.key_id(hsm["name"], _key_name(call))
@@ -302,6 +335,7 @@ def _delete(call: LabCall) -> Response:
 
 
 def _find_deleted(call: LabCall, hsm: dict[str, Any]) -> dict[str, Any]:
+    """Return the soft-deleted key that a request names, or raise a 404."""
     name = _key_name(call)
     missing = LabFault(404, "KeyNotFound", f"Deleted Key not found: {name}")
     return call.tx.require(keystore.DELETED_KEY, keystore.key_id(hsm["name"], name), missing)
@@ -328,6 +362,7 @@ def _list_deleted(call: LabCall) -> Response:
 
 
 def _recover(call: LabCall) -> Response:
+    """Undo the soft deletion of a key, if the caller may; 404 if there is no such deleted key."""
     hsm = _load_hsm(call, "/keys/deletedKeys/recover/action")
     document = _find_deleted(call, hsm)
     del document["deleted"]
@@ -339,6 +374,7 @@ def _recover(call: LabCall) -> Response:
 
 
 def _purge(call: LabCall) -> Response:
+    """Permanently remove a soft-deleted key, if the caller may; 403 with purge protection."""
     hsm = _load_hsm(call, "/keys/deletedKeys/delete")
     document = _find_deleted(call, hsm)
     _, protected = state.deletion_policy(call.tx, hsm)
@@ -350,6 +386,7 @@ def _purge(call: LabCall) -> Response:
 
 
 def _backup(call: LabCall) -> Response:
+    """Respond with an encrypted backup of one key and all its versions, if the caller may."""
     hsm, document, _ = _find_key(call, "/keys/backup/action")
     compact = seal_direct(
         _backup_protection_key(call, hsm), json.dumps(document).encode(), BACKUP_KID
@@ -365,6 +402,7 @@ def _backup_protection_key(call: LabCall, hsm: dict[str, Any]) -> bytes:
     """
     if not state.is_vault(hsm):
         return protection_key(state.domain_of(call.tx, hsm), BACKUP_KID)
+    # All vaults of the lab share one secret, which is created on first use.
     secret = call.tx.get(BINDING, "") or {"value": secrets.token_hex(32)}
     call.tx.put(BINDING, "", secret)
     subscription = hsm["arm_id"].split("/")[2].lower()
@@ -372,6 +410,11 @@ def _backup_protection_key(call: LabCall, hsm: dict[str, Any]) -> bytes:
 
 
 def _restore(call: LabCall) -> Response:
+    """Restore a key with all its versions from the backup of a single key, if the caller may.
+
+    Raise a 400 if the backup can't be decrypted here or has an HSM key for a Standard vault, and a
+    409 if a key or a deleted key has its name.
+    """
     hsm = _load_hsm(call, "/keys/restore/action")
     try:
         compact = unb64(str(call.request.json_object().get("value"))).decode()

@@ -52,12 +52,16 @@ KeyDocument: TypeAlias = dict[str, Any]
 
 
 def key_id(hsm: str, name: str) -> str:
-    """Return the document key of an HSM's key."""
+    """Return the key under which the lab's store keeps the document of an HSM's key."""
     return f"{hsm}/{name.lower()}"
 
 
 def generate_material(lab: Lab, kty: str, size: int, crv: str) -> bytes:
-    """Return fresh private key material."""
+    """Return a new private key as DER, or random bytes for a symmetric key.
+
+    Raise a 400 for an unsupported size or curve. For RSA, raise `NotReadyYet` if the key pool has
+    no key of that size.
+    """
     if kty == "RSA-HSM":
         if size not in RSA_SIZES:
             raise LabFault(400, "BadParameter", f"RSA keys have {RSA_SIZES} bits, not {size}.")
@@ -195,7 +199,7 @@ def find(tx: Tx, hsm: str, name: str, version: str = "") -> tuple[KeyDocument, V
 
 
 def wire_attributes(version: Version, retention_days: int, *, protected: bool) -> dict[str, Any]:
-    """Return the attributes as the service shows them."""
+    """Return a version's attributes as the service sends them; `protected` is purge protection."""
     level = "Recoverable" if retention_days >= LONGEST_RETENTION_DAYS else "CustomizedRecoverable"
     return {
         **version["attributes"],
@@ -206,7 +210,7 @@ def wire_attributes(version: Version, retention_days: int, *, protected: bool) -
 
 
 def bundle(tx: Tx, hsm: dict[str, Any], name: str, version: Version) -> dict[str, Any]:
-    """Return the key bundle of a version."""
+    """Return a key version as the service sends it: attributes, public JWK, policy and tags."""
     retention, protected = state.deletion_policy(tx, hsm)
     attributes = wire_attributes(version, retention, protected=protected)
     if state.is_vault(hsm) and not attributes["exportable"]:

@@ -65,7 +65,11 @@ class NoRoute(Exception):
 
 
 def operator_origin(tx: Tx, host: str, settings: Settings) -> Origin:
-    """Return where the operator's requests to a host come from; raise `NoRoute` if none arrive."""
+    """Return where the operator's requests to a host come from, as its firewall sees them.
+
+    If the estate gives the operator a virtual network, raise `NoRoute` if that network can't
+    resolve or reach the host.
+    """
     layout = tx.get(*LAYOUT) or {}
     if not layout.get("network"):
         return Origin(settings.client_address, settings.client_region)
@@ -74,7 +78,11 @@ def operator_origin(tx: Tx, host: str, settings: Settings) -> Origin:
 
 
 def origin_of(tx: Tx, request: Request, settings: Settings) -> Origin:
-    """Return where a request comes from."""
+    """Return where a request comes from, as a firewall sees it.
+
+    A simulated resource with a managed identity reports its origin in a header. Any other request
+    is the operator's; raise `Unreachable` if the operator has no route to the host.
+    """
     principal = request.principal
     if principal is None or principal.kind != "identity":
         try:
@@ -121,6 +129,7 @@ def require_access(tx: Tx, hsm: dict[str, Any], origin: Origin) -> None:
 def _matches_firewall_rule(
     rules: dict[str, Any], subnets: Sequence[dict[str, Any]], origin: Origin
 ) -> bool:
+    """Return whether an IP rule covers the origin, or one of `subnets` is in its network."""
     address = ipaddress.ip_address(origin.address)
     for rule in rules.get("ipRules") or ():
         if address in ipaddress.ip_network(rule["value"], strict=False):
@@ -132,7 +141,10 @@ def _matches_firewall_rule(
 
 
 def log_if_open(tx: Tx, name: str) -> None:
-    """Record in the call log that an activated HSM of a private estate accepts every address."""
+    """Add an entry to the call log if the HSM `name` is activated and accepts every address.
+
+    This applies only to an estate with private networking; otherwise nothing is logged.
+    """
     hsm = tx.get("hsm", name.lower()) or {}
     stored = tx.get("arm.hsm", hsm["arm_id"].lower()) if hsm.get("phase") == "active" else None
     if stored is None or tx.get(*LAYOUT) is None:
@@ -152,7 +164,10 @@ def log_if_open(tx: Tx, name: str) -> None:
 def route(tx: Tx, vnet: str, host: str, *, can_be_cut: bool = True) -> bool:
     """Return True if a virtual network reaches a host privately, False if publicly.
 
-    Raise `NoRoute` if the name does not resolve, or the address is not reachable.
+    The route is public if the host has no ready private endpoint, or if the network isn't linked to
+    the private DNS zone. Otherwise raise `NoRoute` if the zone has no record for the host, or no
+    endpoint at that address is reachable. With `can_be_cut`, also raise it during a simulated
+    network outage.
     """
     if can_be_cut and (tx.get(CUT, vnet) is not None or tx.get(CUT, "*") is not None):
         raise NoRoute(NO_ROUTE)

@@ -107,10 +107,11 @@ def storage_of(parameters: dict[str, Any]) -> dict[str, Any]:
 def begin(
     tx: Tx, settings: Settings, hsm: dict[str, Any], kind: str, **payload: Any
 ) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Store and schedule a job of the kind `backup` or `restore`; return document and payload.
+    """Store and schedule a job of the kind `backup` or `restore`, and mark the HSM as busy.
 
-    `payload` has `verb`, `storage` and the verb's own parameters. Raise a `LabFault` if the HSM
-    is running another operation.
+    Return the job's document and the payload that `run` will get. `payload` has `verb` (a key of
+    `_VERBS`), `storage` and the verb's own parameters. Raise a `LabFault` if the HSM is running
+    another operation.
     """
     verb = payload["verb"]
     if hsm.get("busy") is not None:
@@ -151,7 +152,11 @@ def _new_job(kind: str, verb: str, now_ms: int) -> dict[str, Any]:
 def _begin_requested_job(
     call: LabCall, hsm: dict[str, Any], kind: str, **payload: Any
 ) -> dict[str, Any]:
-    """Begin a request's job, apply an injected fault to it, and record it for the call log."""
+    """Begin a request's job, record it for the call log, and return the job's document.
+
+    If an injected fault matches, the job will fail when it runs. Raise a `LabFault` if the HSM is
+    running another operation.
+    """
     job, _ = begin(call.tx, call.lab.settings, hsm, kind, **payload)
     rule = call.lab.faults.job_rule(payload["verb"])
     if rule is not None:
@@ -175,6 +180,10 @@ def _job_body(job: dict[str, Any]) -> dict[str, Any]:
 
 
 def _start_backup(call: LabCall) -> Response:
+    """Start a full backup, if the caller may and no other job runs; respond with 202.
+
+    Access to the storage is checked only when the job runs.
+    """
     hsm = state.load_active(call, "/backup/start/action")
     storage = storage_of(call.request.json_object())
     folder = folder_name(hsm["display_name"], call.tx.now_ms, call.lab.settings)
@@ -192,6 +201,7 @@ def _require_precheck_support(call: LabCall) -> None:
 
 
 def _start_prebackup(call: LabCall) -> Response:
+    """Start a job that only checks the storage access that a backup needs; respond with 202."""
     _require_precheck_support(call)
     hsm = state.load_active(call, "/backup/start/action")
     storage = storage_of(call.request.json_object())
@@ -208,6 +218,10 @@ def folder_name(hsm: str, now_ms: int, settings: Settings) -> str:
 
 
 def _parse_restore_request(call: LabCall, folder_member: str) -> dict[str, Any]:
+    """Return the `storage` and `folder` of a restore request; raise a 400 if one is invalid.
+
+    `folder_member` is the name under which the request's body has the folder.
+    """
     body = call.request.json_object()
     folder = str(body.get(folder_member) or "").strip("/")
     if not folder:
@@ -219,6 +233,11 @@ def _parse_restore_request(call: LabCall, folder_member: str) -> dict[str, Any]:
 
 
 def _start_restore(call: LabCall) -> Response:
+    """Start a full restore, if the caller may and no other job runs; respond with 202.
+
+    Depending on the settings, raise a 400 if the HSM has a second region, or lacks a suitable
+    backup of its own.
+    """
     hsm = state.load_active(call, "/restore/start/action")
     request = _parse_restore_request(call, "folderToRestore")
     settings = call.lab.settings
@@ -233,6 +252,7 @@ def _start_restore(call: LabCall) -> Response:
 
 
 def _start_prerestore(call: LabCall) -> Response:
+    """Start a job that only checks that a backup can be read and decrypted; respond with 202."""
     _require_precheck_support(call)
     hsm = state.load_active(call, "/restore/start/action")
     request = _parse_restore_request(call, "folderToRestore")
@@ -242,6 +262,7 @@ def _start_prerestore(call: LabCall) -> Response:
 
 
 def _start_selective_restore(call: LabCall) -> Response:
+    """Start the restore of one key from a full backup, if the caller may; respond with 202."""
     name = call.match["name"]
     hsm = state.load_active(call, "/restore/start/action")
     request = _parse_restore_request(call, "folder")
@@ -251,6 +272,10 @@ def _start_selective_restore(call: LabCall) -> Response:
 
 
 def _get_job_status(call: LabCall) -> Response:
+    """Respond with the status of a backup or restore job, if the caller may; 404 if it is unknown.
+
+    While a full restore runs, only the status of restore jobs can be read.
+    """
     kind = call.match["kind"].lower()
     hsm = state.load(call)
     roles.require(call, hsm["name"], f"/{kind}/status/action")
@@ -277,7 +302,11 @@ def check_backup_prerequisite(settings: Settings, hsm: dict[str, Any], now_ms: i
 
 
 def run(lab: Lab, payload: dict[str, Any]) -> None:
-    """Run a scheduled backup or restore job and store its outcome."""
+    """Run a scheduled backup or restore job, store its outcome, and mark the HSM as not busy.
+
+    An error ends the job as Failed and isn't raised. Nothing happens if the HSM or the job no
+    longer exists, or if the job has already ended.
+    """
     with lab.store.transaction() as tx:
         hsm = tx.get(state.HSM, payload["hsm"])
         key = f"{payload['hsm']}/{payload['kind']}/{payload['job']}"
@@ -302,6 +331,11 @@ def run(lab: Lab, payload: dict[str, Any]) -> None:
 def _perform(
     lab: Lab, tx: Tx, hsm: dict[str, Any], job: dict[str, Any], payload: dict[str, Any]
 ) -> None:
+    """Do the work of a job; raise `BackupError` or `LabFault` if it fails.
+
+    It fails at once if a fault was injected, or if the settings refuse a restore from an immutable
+    container.
+    """
     verb = payload["verb"]
     injected = tx.get(INJECTED, payload["job"])
     if injected is not None:
@@ -316,6 +350,7 @@ def _perform(
 
 
 def _mark_failed(lab: Lab, job: dict[str, Any], error: Exception) -> None:
+    """Mark a job as failed. Its `error` stays null if the settings ask for that."""
     job["status"] = "Failed"
     job["statusDetails"] = f"{job['kind'].capitalize()} failed."
     if lab.settings.restore_failed_error == "null":
@@ -338,6 +373,10 @@ def identity_of(tx: Tx, hsm: dict[str, Any]) -> str | None:
 
 
 def _authorize_storage(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any], need: str) -> None:
+    """Raise a `LabFault` unless a job may use its container, by its SAS or the HSM's identity.
+
+    `need` has the required SAS permission letters.
+    """
     storage = payload["storage"]
     principal = None if storage["token"] else identity_of(tx, hsm)
     blob.authorize_hsm_storage(
@@ -348,6 +387,10 @@ def _authorize_storage(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any], nee
 def _do_backup(
     _lab: Lab, tx: Tx, hsm: dict[str, Any], job: dict[str, Any], payload: dict[str, Any]
 ) -> None:
+    """Write an encrypted full backup to the job's folder, and record its time and URI.
+
+    Raise a `LabFault` if the storage refuses access.
+    """
     _authorize_storage(tx, hsm, payload, _BACKUP_PERMISSIONS)
     storage, folder = payload["storage"], payload["folder"]
     blobs = seal_backup(
@@ -372,6 +415,11 @@ def snapshot(tx: Tx, hsm: str) -> BackupContents:
 
 
 def _read_backup(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any]) -> BackupContents:
+    """Read and decrypt the backup in a job's folder.
+
+    Raise a `LabFault` if the storage refuses access, and `BackupError` if the backup is missing,
+    incomplete, damaged or of another security domain.
+    """
     _authorize_storage(tx, hsm, payload, _RESTORE_PERMISSIONS)
     storage, folder = payload["storage"], payload["folder"]
 
@@ -384,7 +432,11 @@ def _read_backup(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any]) -> Backup
 def _do_restore(
     lab: Lab, tx: Tx, hsm: dict[str, Any], _job: dict[str, Any], payload: dict[str, Any]
 ) -> None:
-    """Replace all keys, deleted keys, role assignments and custom roles with the backup's."""
+    """Replace all keys, deleted keys, role assignments and custom roles with the backup's.
+
+    Raise `BackupError` or `LabFault`, before any change, if the HSM lacks a required backup of its
+    own, or if the backup to restore can't be read.
+    """
     reason = check_backup_prerequisite(lab.settings, hsm, tx.now_ms)
     if reason is not None:
         raise BackupError(reason)
@@ -403,7 +455,11 @@ def _do_restore(
 def _do_selective_restore(
     lab: Lab, tx: Tx, hsm: dict[str, Any], job: dict[str, Any], payload: dict[str, Any]
 ) -> None:
-    """Restore the versions of one key that the HSM doesn't have; existing versions stay."""
+    """Restore the versions of one key that the HSM doesn't have; existing versions stay.
+
+    Raise `BackupError` or `LabFault` if the backup can't be read or lacks the key, or if the key is
+    soft-deleted in the HSM.
+    """
     contents = _read_backup(tx, hsm, payload)
     tx = regions.region_view(tx, hsm, regions.writing_region(tx, hsm), lab.settings)
     name = payload["key"].lower()
@@ -437,6 +493,7 @@ def _do_selective_restore(
 def _check_backup(
     _lab: Lab, tx: Tx, hsm: dict[str, Any], job: dict[str, Any], payload: dict[str, Any]
 ) -> None:
+    """Run a pre-backup check: raise a `LabFault` if the HSM can't write to the container."""
     _authorize_storage(tx, hsm, payload, _BACKUP_PERMISSIONS)
     job["statusDetails"] = None
 
@@ -444,6 +501,7 @@ def _check_backup(
 def _check_restore(
     _lab: Lab, tx: Tx, hsm: dict[str, Any], job: dict[str, Any], payload: dict[str, Any]
 ) -> None:
+    """Run a pre-restore check: raise if the backup can't be read and decrypted; restore nothing."""
     _read_backup(tx, hsm, payload)
     job["statusDetails"] = None
 
@@ -451,7 +509,10 @@ def _check_restore(
 def seal_backup(
     contents: BackupContents, domain: Mapping[str, bytes], *, hsm: str, created_ms: int
 ) -> dict[str, bytes]:
-    """Return the blobs of a backup by name, in the order in which to write them."""
+    """Encrypt a backup with a key from the security domain; return its blobs by name.
+
+    The blobs are in the order in which to write them: the parts, the manifest, and `complete`.
+    """
     backup_id = secrets.token_hex(16)
     parts: dict[str, Any] = {
         f"keys-{number:04}.bin": dict(chunk)
@@ -504,6 +565,11 @@ def domain_mark(domain: Mapping[str, bytes]) -> str:
 
 
 def _read_manifest(read: Callable[[str], bytes | None]) -> dict[str, Any]:
+    """Return the manifest of a backup; `read` returns a blob of its folder by name.
+
+    Raise `BackupError` if the manifest or the `complete` blob is missing, if they don't match, or
+    if the format is unknown.
+    """
     manifest_bytes, complete = read(MANIFEST), read(COMPLETE)
     if manifest_bytes is None and complete is None:
         raise BackupError("The folder holds no backup.")
@@ -535,6 +601,11 @@ def _encrypt_part(part: object, domain: Mapping[str, bytes], backup_id: str, nam
 def _decrypt_part(
     blob: bytes | None, digest: str, domain: Mapping[str, bytes], backup_id: str, name: str
 ) -> dict[str, Any]:
+    """Return the JSON in one blob of a backup.
+
+    Raise `BackupError` if the blob is missing (None), doesn't have the manifest's `digest`, or
+    can't be decrypted.
+    """
     if blob is None:
         raise BackupError(f"The backup is incomplete: {name} is missing.")
     if not hmac.compare_digest(hashlib.sha256(blob).hexdigest(), digest):

@@ -47,9 +47,11 @@ def regions_of(hsm: dict[str, Any]) -> list[str]:
 
 
 def serving_region(tx: Tx, host: str, caller_region: str = "") -> str | None:
-    """Return the region that serves a host name, None if no region can.
+    """Return the region that handles requests to a host name; None if no region can.
 
-    For the global name of an HSM that does not exist, return an empty string.
+    A regional name is served only by its region. The global name is served by the caller's region
+    if the HSM is there and it is up, otherwise by the first region that is up. For the global name
+    of an HSM that doesn't exist, return an empty string.
     """
     name, region = split_host(host)
     hsm = tx.get("hsm", name)
@@ -68,7 +70,7 @@ def serving_region(tx: Tx, host: str, caller_region: str = "") -> str | None:
 
 
 def writing_region(tx: Tx, hsm: dict[str, Any]) -> str:
-    """Return the region in which an HSM's own jobs write: the first that is up."""
+    """Return the region in which an HSM's jobs write: the first that is up, else the primary."""
     available = [region for region in regions_of(hsm) if not is_down(tx, region)]
     return str(available[0] if available else hsm["location"])
 
@@ -83,7 +85,7 @@ class RegionTx(Tx):
         self._lag_ms = lag_ms
 
     def get(self, kind: str, key: str) -> dict[str, Any] | None:
-        """Return the document as this region knows it."""
+        """Return a document as this region sees it, without writes that haven't replicated yet."""
         if kind in REPLICATED:
             pending_write = self._first_pending_write(self._inner.get(LAG, f"{kind} {key}"))
             if pending_write is not None:
@@ -140,6 +142,7 @@ class RegionTx(Tx):
         return next((write for write in history if write["at_ms"] > replicated_until_ms), None)
 
     def _record_write(self, kind: str, key: str) -> None:
+        """Save a replicated document's state before a write, for other regions during the lag."""
         if kind not in REPLICATED:
             return
         lag_key = f"{kind} {key}"
@@ -153,7 +156,10 @@ class RegionTx(Tx):
 
 
 def region_view(tx: Tx, hsm: dict[str, Any], region: str, settings: Settings) -> Tx:
-    """Return the transaction as a region of an HSM sees it."""
+    """Return a transaction in which other regions' writes appear only after the replication lag.
+
+    For an HSM with only one region, return `tx` itself.
+    """
     if not hsm.get("regions"):
         return tx
     return RegionTx(tx, region, int(settings.replication_lag * 1000))

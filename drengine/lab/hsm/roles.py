@@ -95,7 +95,8 @@ BUILT_IN: Final = {role: (name, tuple(text.split())) for role, (name, text) in _
 def require(call: LabCall, hsm: str, action: str, scope: str = "/") -> None:
     """Raise a 403 unless the caller may perform a data action, such as `/keys/wrap/action`.
 
-    `hsm` is the HSM's lower-cased name, `scope` is `/`, `/keys` or `/keys/{name}`.
+    `hsm` is the HSM's lower-cased name, `scope` is `/`, `/keys` or `/keys/{name}`. For a vault, the
+    scope is ignored. Nothing is checked if the setting `enforce_roles` is off.
     """
     if not call.lab.settings.enforce_roles:
         return
@@ -113,6 +114,7 @@ def require(call: LabCall, hsm: str, action: str, scope: str = "/") -> None:
 
 
 def _require_on_vault(call: LabCall, name: str, caller: str, action: str) -> None:
+    """Raise a 403 unless a vault's access policies or Azure roles allow the caller the action."""
     vault = call.tx.get("hsm", name)
     if vault is None or not vault_access.is_allowed(call.tx, vault, caller, action):
         permissions = "/".join(vault_access.PERMISSIONS.get(action, (action,)))
@@ -150,12 +152,12 @@ def scopes_above(scope: str) -> list[str]:
 
 
 def assignments(tx: Tx, hsm: str) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the HSM's role assignments."""
+    """Yield the store's key and the document of each role assignment of an HSM."""
     return tx.find(ASSIGNMENT, f"{hsm}/")
 
 
 def data_actions(tx: Tx, hsm: str, definition: str) -> frozenset[str]:
-    """Return the data actions of a role, without their prefix."""
+    """Return the data actions of a role, without their prefix; empty if its GUID is unknown."""
     if definition in BUILT_IN:
         return frozenset(BUILT_IN[definition][1])
     custom = tx.get(DEFINITION, f"{hsm}/{definition}")
@@ -178,7 +180,10 @@ def assign(
     name: str = "",
     immediate: bool = False,
 ) -> dict[str, Any]:
-    """Write a role assignment and return its document."""
+    """Write a role assignment and return its document.
+
+    With `immediate`, it takes effect without the propagation delay. `name` defaults to a new GUID.
+    """
     document = {
         "name": (name or str(uuid.uuid4())).lower(),
         "principal": principal_id.lower(),

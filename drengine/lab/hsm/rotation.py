@@ -81,7 +81,7 @@ def _due_seconds(document: dict[str, Any]) -> int | None:
 
 
 def schedule_rotation(tx: Tx, hsm: dict[str, Any], document: dict[str, Any]) -> None:
-    """Store when a key rotates next and schedule the job, or clear the time if it doesn't."""
+    """Store when a key rotates next and schedule the job; clear that time if it never rotates."""
     seconds = _due_seconds(document)
     key = keystore.key_id(hsm["name"], document["name"])
     if seconds is None:
@@ -94,7 +94,10 @@ def schedule_rotation(tx: Tx, hsm: dict[str, Any], document: dict[str, Any]) -> 
 
 
 def next_version(lab: Lab, now_ms: int, document: dict[str, Any]) -> keystore.Version:
-    """Return a new version with the type, operations and tags of the key's newest version."""
+    """Return a new version with the type, operations and tags of the key's newest version.
+
+    It has new key material and the expiry of the rotation policy. It isn't stored yet.
+    """
     newest = document["versions"][-1]
     kty, public = newest["kty"], newest["public"]
     size = len(unb64(public["n"])) * 8 if kty == "RSA-HSM" else 256
@@ -113,10 +116,16 @@ def rotate_job(lab: Lab, payload: dict[str, Any]) -> None:
                 _rotate(lab, tx, payload)
                 return
         except NotReadyYet as wait:
+            # The key pool was empty: generate a key outside the transaction, then try again.
             wait.work()
 
 
 def _rotate(lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
+    """Add a new version to the key of a rotation job, and schedule the next rotation.
+
+    Do nothing if the key is gone, was rescheduled or has the maximum number of versions, or if its
+    HSM is gone or isn't active.
+    """
     document = tx.get(keystore.KEY, payload["key"])
     hsm = tx.get(state.HSM, payload["key"].partition("/")[0])
     if document is None or hsm is None or document.get("rotate_ms") != payload["due_ms"]:

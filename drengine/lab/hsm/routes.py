@@ -10,6 +10,7 @@ from drengine.lab.service import LabCall, Route, hsm_routes
 
 
 def _get_root(call: LabCall) -> Response:
+    """Respond with OK if the HSM exists and is reachable, even if it isn't activated."""
     state.load(call)
     return Response(200, {"content-type": "text/plain"}, b"OK")
 

@@ -38,6 +38,11 @@ _RESTORING_TEXT: Final = "The Security Domain is being restored."
 
 
 def _load_hsm(call: LabCall, action: str) -> dict[str, Any]:
+    """Return the request's HSM, which need not be activated.
+
+    Raise a `LabFault` if it is missing or a full restore is running, or if the caller may not
+    perform `action`.
+    """
     hsm = state.load(call)
     state.refuse_while_restoring(call, hsm)
     roles.require(call, hsm["name"], action)
@@ -50,6 +55,11 @@ def _polling_headers(call: LabCall, operation: str) -> dict[str, str]:
 
 
 def _download(call: LabCall) -> Response:
+    """Respond with the HSM's security domain, encrypted for the request's certificates.
+
+    On an HSM that isn't activated, this creates the domain and starts the activation. Raise a 409
+    while an upload is in progress, and a 400 for invalid certificates or an invalid quorum.
+    """
     hsm = _load_hsm(call, "/securitydomain/download/action")
     phase = state.phase(hsm, call.tx.now_ms)
     if phase == state.RESTORING_DOMAIN:
@@ -81,6 +91,10 @@ def _parse_custodians(body: dict[str, Any]) -> tuple[list[x509.Certificate], int
 
 
 def _parse_certificate(jwk: Any) -> x509.Certificate:
+    """Return the certificate in a JWK's `x5c`.
+
+    Raise a 400 unless it has an RSA key of at least 2048 bits that matches the JWK's `n`, if given.
+    """
     try:
         certificate = x509.load_der_x509_certificate(base64.b64decode(jwk["x5c"][0]))
         key = certificate.public_key()
@@ -102,6 +116,11 @@ def _decode_integer(text: Any) -> int:
 
 
 def _get_exchange_key(call: LabCall) -> Response:
+    """Respond with the public key to which a restore blob for this HSM must be encrypted.
+
+    The key is created on the first request, or on every request if the settings say so. Raise a
+    `LabFault` if the HSM is activated or being activated.
+    """
     hsm = _load_hsm(call, "/securitydomain/transferkey/read")
     _require_not_active(call, hsm)
     renews_key = call.lab.settings.transfer_key_on_reget == "new"
@@ -116,6 +135,7 @@ def _get_exchange_key(call: LabCall) -> Response:
 
 
 def _require_not_active(call: LabCall, hsm: dict[str, Any]) -> None:
+    """Raise a `LabFault` if the HSM is activated, or a security-domain operation is in progress."""
     phase = state.phase(hsm, call.tx.now_ms)
     if phase == state.NOT_ACTIVATED:
         return
@@ -127,6 +147,12 @@ def _require_not_active(call: LabCall, hsm: dict[str, Any]) -> None:
 
 
 def _upload(call: LabCall) -> Response:
+    """Accept a restore blob and start to activate the HSM with its domain; respond with 202.
+
+    Raise a `LabFault` if the HSM is activated or being activated, if its exchange key was never
+    read, or if the blob is malformed or for another key. A blob that can't be decrypted is
+    accepted, and the operation fails later.
+    """
     hsm = _load_hsm(call, "/securitydomain/upload/action")
     _require_not_active(call, hsm)
     restore_blob = call.request.json_object().get("value")
@@ -152,6 +178,7 @@ def _upload(call: LabCall) -> Response:
 
 
 def _get_operation_status(call: LabCall) -> Response:
+    """Respond with the status of the last download or upload, whichever it was; 404 if none."""
     operation = call.match["operation"].lower()
     hsm = _load_hsm(call, f"/securitydomain/{operation}/read")
     operation_status = hsm.get("pending")
@@ -162,7 +189,10 @@ def _get_operation_status(call: LabCall) -> Response:
 
 
 def finish(lab: Lab, payload: dict[str, Any]) -> None:
-    """Complete an HSM's security-domain operation: activate the HSM, or record the failure."""
+    """Complete an HSM's security-domain operation: activate the HSM, or record the failure.
+
+    Do nothing if the HSM is gone, or is no longer in the phase that the job expects.
+    """
     with lab.store.transaction() as tx:
         hsm = tx.get(state.HSM, payload["hsm"])
         if hsm is None or hsm["phase"] != payload["expect"]:

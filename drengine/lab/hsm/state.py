@@ -36,7 +36,7 @@ DELETED: Final = "deleted"
 
 
 def hsm_name(call: LabCall) -> str:
-    """Return the lower-cased name from the host of the request."""
+    """Return the stored name of the HSM in a request's host; a vault's ends in `VAULT_MARK`."""
     host = call.request.host
     if host.endswith(f".{VAULT_ZONE}"):
         return host.removesuffix(f".{VAULT_ZONE}") + VAULT_MARK
@@ -56,7 +56,10 @@ def host_of(name: str) -> str:
 
 
 def phase(hsm: dict[str, Any], now_ms: int) -> str:
-    """Return the phase; an HSM being provisioned becomes reachable before it is ready."""
+    """Return an HSM's lifecycle phase, such as `ACTIVE`.
+
+    An HSM that is still being provisioned counts as `NOT_ACTIVATED` once it is reachable.
+    """
     stored_phase = str(hsm["phase"])
     if stored_phase == PROVISIONING and now_ms >= hsm["reachable_ms"]:
         return NOT_ACTIVATED
@@ -106,7 +109,7 @@ def load_active(call: LabCall, action: str, *, scope: str = "/") -> dict[str, An
 
 
 def refuse_while_restoring(call: LabCall, hsm: dict[str, Any]) -> None:
-    """Refuse a data-plane call during a restore."""
+    """Raise a `LabFault`, with the status from the settings, while a full restore is running."""
     if hsm.get("restoring") is None:
         return
     status = call.lab.settings.restoring_refusal
@@ -126,14 +129,14 @@ def domain_of(tx: Tx, hsm: dict[str, Any]) -> dict[str, bytes]:
 
 
 def set_domain(tx: Tx, hsm: dict[str, Any], domain: Mapping[str, bytes]) -> None:
-    """Give the HSM a security domain; its fingerprint is not written until `store`."""
+    """Store an HSM's security domain, and set `hsm["fingerprint"]`; the caller stores `hsm`."""
     plain = {tag: base64.b64encode(domain[tag]).decode() for tag in TAGS}
     tx.put(DOMAIN, hsm["name"], plain)
     hsm["fingerprint"] = fingerprint(domain)
 
 
 def deletion_policy(tx: Tx, hsm: dict[str, Any]) -> tuple[int, bool]:
-    """Return retention in days and whether purge protection is on."""
+    """Return the soft-delete retention in days, and whether purge protection is on."""
     resource = tx.get(hsm.get("arm_kind", "arm.hsm"), hsm["arm_id"].lower())
     if resource is None:
         return DEFAULT_RETENTION_DAYS, False

@@ -50,7 +50,10 @@ ROLE_ACTIONS: Final = {
 
 
 def is_allowed(tx: Tx, vault: dict[str, Any], principal: str, action: str) -> bool:
-    """Return whether a principal may perform a data action on a vault."""
+    """Return whether a principal may perform a data action on a vault.
+
+    Azure roles decide if the vault uses RBAC; otherwise the principal's first access policy does.
+    """
     stored = tx.get(VAULT, vault["arm_id"].lower())
     if stored is None:
         return False
