@@ -37,7 +37,10 @@ def read_actions(home: Path) -> list[dict[str, Any]]:
 
 
 def read_acceptances(home: Path) -> dict[str, Acceptance]:
-    """Return the findings accepted without a kit, by key. Reopening an action withdraws one.
+    """Return the readiness findings that people accepted, by the key of the acceptance.
+
+    Without a recovery kit, an acceptance is stored as a closed corrective action. Reopening that
+    action withdraws it.
 
     Raises:
         JournalDamaged: the file cannot be read.
@@ -63,7 +66,13 @@ def changed_tasks(home: Path) -> list[dict[str, Any]]:
 
 
 def _read(home: Path) -> dict[str, list[dict[str, Any]]]:
-    """Return the file's lists by name; they are empty if the file doesn't exist yet."""
+    """Return the lists `actions`, `reviews` and, if present, `tasks` of `corrective.json`.
+
+    They are empty if the file doesn't exist yet.
+
+    Raises:
+        JournalDamaged: the file cannot be read, or is malformed.
+    """
     file = home / FILE
     if not file.exists():
         return {"actions": [], "reviews": []}
@@ -78,10 +87,11 @@ def _read(home: Path) -> dict[str, list[dict[str, Any]]]:
 
 
 def open_action(home: Path, fields: Mapping[str, str], at: str) -> dict[str, Any]:
-    """Open an action and return it.
+    """Store a new corrective action with the next id, such as `CA-3`, and return it.
 
     Raises:
         InputFileError: the file cannot be written.
+        JournalDamaged: the file cannot be read.
     """
     with _edit_file(home) as sections:
         actions = sections["actions"]
@@ -96,7 +106,9 @@ def open_action(home: Path, fields: Mapping[str, str], at: str) -> dict[str, Any
 
 
 def change_action(home: Path, name: str, status: str, note: str, at: str) -> dict[str, Any]:
-    """Change an action's status, add the change to its history, and return the action.
+    """Change the status of the corrective action with the id `name`, and return the action.
+
+    The change is also added to its history.
 
     Raises:
         InputError: the status or the action is unknown, or the action has that status already.
@@ -114,6 +126,8 @@ def change_action(home: Path, name: str, status: str, note: str, at: str) -> dic
 
 def change_task(home: Path, task: Mapping[str, str], change: Mapping[str, str]) -> None:
     """Change the status of a manual task, which is given by its `id`, `title` and `run`.
+
+    The task is added to the file with its first change. The status isn't validated.
 
     Parameters:
         change: the entry for its history, with `at`, `status` and `note`.
@@ -167,7 +181,12 @@ def read_actions_document(home: Path) -> dict[str, Any]:
 
 @contextmanager
 def _edit_file(home: Path) -> Iterator[dict[str, list[dict[str, Any]]]]:
-    """Lock the file and yield its lists; they are written back unless the block raises."""
+    """Lock `corrective.json` and yield its lists; they are written back unless the block raises.
+
+    Raises:
+        InputFileError: the file cannot be locked or written.
+        JournalDamaged: the file cannot be read.
+    """
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         with waiting_lock(home / f".{FILE}.lock"):

@@ -51,37 +51,41 @@ def minute(ms: int) -> str:
 
 
 def join_names(names: Sequence[str]) -> str:
-    """Join names as `a, b and c`. Beyond `MOST_NAMES`, only their number is given.
+    """Join names as `a, b and c`; more than six as `a, b, c, d, e, f and 2 more`.
 
     Raises:
         ValueError: `names` is empty.
     """
     shown = [*names[:MOST_NAMES]]
-    if more := len(names) - len(shown):
-        shown.append(f"{more} more")
+    if omitted_count := len(names) - len(shown):
+        shown.append(f"{omitted_count} more")
     *others, last = shown
     return f"{', '.join(others)} and {last}" if others else last
 
 
 def hsm_names(inputs: Any) -> str:
-    """Return the names of a run's HSMs, which distinguish runs with the same title."""
+    """Return the HSMs in a run's inputs as `source → target`, to tell similar runs apart."""
     names = (inputs.get(name) for name in ("hsm", "source_hsm", "standby_hsm", "target_hsm"))
     return " → ".join(dict.fromkeys(name for name in names if name and isinstance(name, str)))
 
 
 def split_task(task: str) -> tuple[str, str]:
     """Split a manual task into its description and its command; the command may be empty."""
-    words, *rest = _COMMAND.split(task, maxsplit=1)
-    return words, "".join(rest)
+    description, *command_part = _COMMAND.split(task, maxsplit=1)
+    return description, "".join(command_part)
 
 
 def without_lead_in(words: str) -> str:
-    """Return a task's words without an ending that introduces its command, such as `Run:`."""
+    """Return a task's description without the ending that introduces its command, like `Run:`."""
     return _LEAD_IN.sub("", words)
 
 
 def instructions_file(task: str) -> str:
-    """Return the name for a copy of the stored instructions that a task names; empty if none."""
+    """Return the file name under which a manual task's instructions are copied.
+
+    A task with stored instructions ends with `cat PATH`, where the path ends in their SHA-256. For
+    any other task the result is empty.
+    """
     stored = STORED_INSTRUCTIONS.search(task)
     return f"instructions-{stored['sha256'][:8]}.txt" if stored else ""
 
@@ -105,8 +109,8 @@ def duration(ms: int | None) -> str:
         (_MINUTE, "m", _SECOND, "s"),
     ):
         if ms >= unit:
-            rest = ms % unit // lower
-            return f"{ms // unit}{name}" + (f"{rest:02d}{lower_name}" if rest else "")
+            remainder = ms % unit // lower
+            return f"{ms // unit}{name}" + (f"{remainder:02d}{lower_name}" if remainder else "")
     return f"{ms // _SECOND}s"
 
 
@@ -152,7 +156,10 @@ NOT_COMPARED: Final = "Not protected yet"
 
 
 def protected_as_of(protection: ProtectionFacts) -> str:
-    """Return the result of a comparison that confirms an earlier one."""
+    """Return "Protected as of TIME.", for a comparison that confirms an earlier result.
+
+    The caller must know that the comparison of the estate with its inventory found nothing missing.
+    """
     if protection.at_ms is None:
         return "Protected."
     return f"Protected as of {minute(protection.at_ms)}."
@@ -181,7 +188,11 @@ def format_database_count(online: int, total: int) -> str:
 
 
 def protection_details(protection: ProtectionFacts) -> list[str]:
-    """Return the count of databases, and a sentence for all that is missing or was not checked."""
+    """Return the lines that detail a comparison of the estate with its inventory.
+
+    They give the count of online databases, each missing item and how to accept it, the accepted
+    items, and what was not checked.
+    """
     missing = () if protection.at_ms is None else protection.missing
     lines = []
     if protection.databases:

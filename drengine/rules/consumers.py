@@ -36,6 +36,10 @@ _WHILE_ALIVE: Final = (
 
 def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The target is another HSM, active, with purge protection and the keys of the consumers."""
+    # Blocks if the target HSM is the source, isn't active, or has no purge protection. A key that
+    # is absent or unusable only warns, unless no consumer has its key and the run has nothing else
+    # to do. `missing` maps "KEY PROBLEM" to the names of consumers; it is also empty if this
+    # principal may not list the target's keys.
     keys, rule = facts["consumer-keys"], "consumer-keys"
     target, missing = keys["target"], keys["missing"]
     if keys["is_source"]:
@@ -59,7 +63,8 @@ def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
         warn(rule, f"{format_names(names)}: {key}", advice)
         for key, names in sorted(missing.items())
     )
-    # A recovery has verified the keys, and must reach its end even if no consumer can use them.
+    # `groups` are the SQL Managed Instances to switch. `own_target` means that this run is part of
+    # a recovery, which has verified the keys and must finish even if no consumer can use them.
     has_other_work = ctx.plan.get("groups") or ctx.inputs.get("own_target")
     if len(without_key) == keys["consumers"] > 0 and not has_other_work:
         text = f"{target} has no key that one of the {len(without_key)} consumers could use"
@@ -74,6 +79,8 @@ def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def consumers_can_switch(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Consumers that no run can switch, or perhaps not after a loss, are known beforehand."""
+    # Only warns. `switched` are the consumers that the run will switch to the target HSM, `people`
+    # those that are left as manual tasks, and `unread` the scopes that the search couldn't read.
     planned, rule = facts["planned-consumers"], "consumers"
     switched = planned["switched"]
     findings = [
@@ -102,6 +109,8 @@ def consumers_can_switch(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def new_address(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Some consumers take no key at a new address; under the old name, they need no change."""
+    # Warns if the new HSM has another name than the lost one, and some consumer is of a kind that
+    # Azure is documented or reported to refuse another key. Otherwise there is no finding at all.
     del facts
     source, target = str(ctx.inputs["source_hsm"]), str(ctx.inputs["target_hsm"])
     if source.lower() == target.lower():
@@ -122,7 +131,7 @@ def new_address(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _list_consumers(ctx: RuleContext) -> list[tuple[str, str]]:
-    """Return the name and kind of each consumer: from the plan's search, else the inventory."""
+    """Return (name, title of its kind) for each consumer: from the plan, else the inventory."""
     if searched := ctx.plan.get("consumers"):
         switched = [(row["name"], kind_of(row["type"]).title) for row in searched["switched"]]
         return [*switched, *((row["name"], row["kind"]) for row in searched["people"])]
@@ -134,6 +143,9 @@ def switch_after_loss_warnings(
     rule: str, kinds: Mapping[str, Sequence[str]], advice: str = ""
 ) -> list[Finding]:
     """Return a warning for each kind of consumer that may not be switchable after a loss.
+
+    To switch a consumer is to give it a key of another HSM. Only the kinds that are known to accept
+    that once their own HSM is lost get no warning.
 
     Parameters:
         kinds: title of a kind -> names of its consumers.
@@ -163,6 +175,9 @@ def _names_by(rows: Sequence[Mapping[str, Any]], column: str) -> dict[str, list[
 
 def ekm_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM must be active and have the keys of all instances, under their old names."""
+    # The instances are SQL Servers that reach the HSM through an EKM (Extensible Key Management)
+    # provider. An inactive HSM or a missing key blocks. If the keys can't be listed, `unread` has
+    # the error, and that only warns.
     del ctx
     servers, rule = facts["sqlservers"], "ekm-keys"
     hsm = servers["hsm"]

@@ -40,8 +40,12 @@ class RuleContext:
         root: the id of the root run. The target HSM is tagged with it.
         step: the step's id, empty for an observation made for a plan.
         values: the step's `with`, resolved.
-        inputs: the runbook's inputs; `plan`: its frozen discovery; `outputs`: step -> outputs.
+        inputs: the runbook's inputs.
+        plan: what the runbook's discoveries read when the plan was created.
+        outputs: step id -> outputs. In a run, every step has an entry from the start, so this is
+            empty only while a plan is being created.
         now_ms: the engine's clock when the call was made.
+        where: the tenant, subscription and principal of the sign-in.
         steps: the runbook's steps. Find a step by what it does, because its author chooses its id.
         signed: what the kit's owners had signed when the plan was created.
     """
@@ -59,7 +63,7 @@ class RuleContext:
     signed: SignedEstate = field(default_factory=SignedEstate)
 
     def first_outputs(self, action: str) -> JsonObject:
-        """Return the outputs of the first step that has run an action; empty if none has."""
+        """Return the first non-empty outputs of a step with this action; else an empty dict."""
         outputs = (self.outputs.get(step.id) for step in self.steps if step.action == action)
         return next(filter(None, outputs), {})
 
@@ -100,7 +104,8 @@ def rule_of(
 ) -> Rule:
     """Return a rule whose advice is the docstring of its check.
 
-    Users read that docstring, so notes for developers belong in comments.
+    Users read that docstring, so notes for developers belong in comments. `rule` is the rule's id;
+    the other parameters are described in `Rule`.
     """
     advice = " ".join(str(check.__doc__).split())
     return Rule(rule, title, needs, source, advice, check, needs_inputs=needs_inputs, reads=reads)

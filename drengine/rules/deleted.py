@@ -18,6 +18,8 @@ _READY: Final = ("succeeded", "activated")
 
 def recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A soft-deleted HSM can be brought back until its scheduled purge; then its keys are gone."""
+    # Passes if the HSM isn't deleted (only then has it a provisioning `state`). Blocks if it was
+    # purged, if its state can't be read, or if its resource group was deleted with it.
     hsm, rule = facts["deleted-hsm"], "recoverable"
     name, deleted = hsm["name"], hsm["soft_deleted"]
     if deleted is None and hsm["state"]:
@@ -35,7 +37,11 @@ def recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _soft_delete_findings(hsm: JsonObject, now_ms: int) -> Iterator[Finding]:
-    """Yield how long a soft-deleted HSM can be recovered, and what to check before that."""
+    """Yield how long a soft-deleted HSM can be recovered, and what to check before that.
+
+    A purge in less than 7 days warns, and so does not knowing who deleted the HSM. A deleted
+    resource group (`lost_group`) blocks.
+    """
     rule, name, deleted = "recoverable", hsm["name"], hsm["soft_deleted"]
     purge_date = deleted["scheduled_purge_date"]
     purge_ms = instant_ms(purge_date)
@@ -63,6 +69,7 @@ def _soft_delete_findings(hsm: JsonObject, now_ms: int) -> Iterator[Finding]:
 
 def is_recovered(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM is back, and active."""
+    # Blocks until the undeleted HSM is both provisioned and activated.
     del ctx
     hsm, rule = facts["deleted-hsm"], "recovered"
     if str(hsm["state"]).lower() in _READY and hsm["activation"] == "Active":

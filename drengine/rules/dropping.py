@@ -1,4 +1,7 @@
-"""Decide what comes next for the inaccessible copies of a secondary. Dropping is the last resort.
+"""Decide whether the inaccessible databases of a failover group's secondary may be dropped.
+
+These databases are called copies here. Dropping them, so that they can be seeded again from the
+primary, is the last resort.
 
 Source: "Transparent data encryption with customer-managed key": a database whose key returns within
 30 minutes heals within the next hour. Later it needs a revalidation, and a secondary may stay lost.
@@ -112,7 +115,13 @@ class DropDecision:
 
 
 def decide_drop(facts: DropFacts) -> DropDecision:
-    """Return whether the copies may be dropped now, or what must happen first."""
+    """Return whether the copies may be dropped now, or what must happen first.
+
+    The copies are the inaccessible databases of a failover group's secondary. `DROP` requires that
+    there is no obstacle, that the secondary has just proved that it can use the key, and that a
+    revalidation which began after Azure's auto-heal could have finished has not helped. `DONE`
+    means that no copy is left.
+    """
     if not facts.copies:
         return DropDecision(Move.DONE, "no lost copy is left")
     if any(not obstacle.is_healing for obstacle in facts.obstacles):
@@ -150,7 +159,10 @@ def decide_drop(facts: DropFacts) -> DropDecision:
 
 
 def healing_ends_ms(copy: LostCopy, key_proved_ms: int) -> int:
-    """Return the time after which Azure no longer heals a copy by itself.
+    """Return the time after which Azure's auto-heal can no longer bring a database online.
+
+    Auto-heal takes up to `HEALING_MS`, and happens only if the key returns within `WINDOW_MS` of
+    its loss. Where the records leave a doubt, the later time is returned.
 
     Parameters:
         key_proved_ms: a time by which the key had returned.
@@ -172,12 +184,14 @@ def healing_ends_ms(copy: LostCopy, key_proved_ms: int) -> int:
 
 def _has_key_returned_late(copy: LostCopy) -> bool:
     """Whether the records prove that the key was still absent when the auto-heal window closed."""
+    # `key_absent_ms` is a time at which the recovery had not yet made the key available again.
     if copy.key_absent_ms is None:
         return False
     if copy.lost_ms is not None and copy.lost_ms > copy.key_absent_ms:
         return False  # the recovery was about an earlier loss
     if copy.seen_lost_ms is not None:
-        # A loss that is logged after the recovery's reading has opened a new window.
+        # `seen_lost_ms` is when the recovery found the database inaccessible. A loss that is logged
+        # after that has opened a new window.
         opened_by_ms = max(copy.seen_lost_ms, copy.lost_ms or 0)
         if opened_by_ms + WINDOW_MS < copy.key_absent_ms:
             return True
@@ -200,5 +214,5 @@ def _logged_window_end_ms(copy: LostCopy) -> int | None:
 def format_reasons(obstacles: Sequence[Obstacle]) -> str:
     """Return the reasons of the first three obstacles as one clause, and how many more exist."""
     limit = 3
-    more = f"; and {len(obstacles) - limit} more" if len(obstacles) > limit else ""
-    return "; ".join(obstacle.why for obstacle in obstacles[:limit]) + more
+    suffix = f"; and {len(obstacles) - limit} more" if len(obstacles) > limit else ""
+    return "; ".join(obstacle.why for obstacle in obstacles[:limit]) + suffix

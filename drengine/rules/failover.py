@@ -27,6 +27,8 @@ _EARLIER_FAILOVER: Final = "earlier-failover"
 
 def has_access(facts: JsonObject, ctx: RuleContext) -> Findings:
     """G06: no database is inaccessible where the group fails over: give it back its key first."""
+    # Blocks a failover while the group has inaccessible databases. For a forced failover, only the
+    # instance that is to become the primary was read.
     del ctx
     failover = facts["failover"]
     inaccessible = failover["inaccessible"]
@@ -47,6 +49,7 @@ def has_access(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def has_failed_over(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The region that was named has the group's primary."""
+    # `role` is the group's role in the region `to`. Anything but primary blocks.
     del ctx
     failover = facts["failover"]
     if failover["role"].lower() == "primary":
@@ -57,6 +60,9 @@ def has_failed_over(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def sides_are_apart(facts: JsonObject, ctx: RuleContext) -> Findings:
     """No data is lost while both sides are in sync: a planned failover then loses none."""
+    # Blocks a forced failover (`data_loss`) if the two instances are in sync now, but were not when
+    # the plan was created (`group` is the plan's record). A planned failover would then lose
+    # nothing. Every other case passes.
     failover, group = facts["failover"], ctx.values["group"]
     if failover["data_loss"] and failover["in_sync"] and not group.get("in_sync"):
         return (
@@ -73,6 +79,10 @@ def sides_are_apart(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def region_is_lost(facts: JsonObject, ctx: RuleContext) -> Findings:
     """An HSM that lives on in another region is not rebuilt, and one that does not is."""
+    # Checks a plan for the loss of a region, and blocks if nothing of the estate is in that region.
+    # A plan that names a new target HSM is blocked if the old HSM has another region or still
+    # responds, or if the new one would be in the lost region. A plan that keeps the HSM is blocked
+    # if it has no other region.
     lost, rule = facts["lost-region"], "region-lost"
     region, name = lost["region"], lost["hsm"]
     other_regions = [hsm_region for hsm_region in lost["hsm_regions"] if hsm_region != region]
@@ -111,6 +121,7 @@ def region_is_lost(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def warn_of_data_loss(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Who approves a forced failover knows what may be lost with it."""
+    # Warns for each failover group that the plan fails over by force. Never blocks.
     incident_ms = instant_ms(ctx.inputs.get("incident_at"))
     when = "the region was lost"
     if incident_ms is not None:  # this is the time of the plan, unless someone named another
@@ -131,12 +142,15 @@ def warn_of_data_loss(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def may_fail_over(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A person who may not fail a group over learns it before the HSM is rebuilt, and not after."""
+    # Only warns: of missing permissions, locks and deny assignments, and of unreadable scopes.
     del ctx
     return permission_findings(facts["failover-rights"], "failover-rights")
 
 
 def warn_of_dropped_copies(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Check that no one needs these copies: a secondary has no backups to restore them from."""
+    # Shows approvers what reseeding does to each failover group: which databases of the secondary
+    # ("copies") it drops, and that the listener is down meanwhile. Never blocks.
     del ctx
     findings = []
     only_if = (
@@ -181,12 +195,14 @@ def warn_of_dropped_copies(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _short_database_name(database_id: str) -> str:
-    """Return a database's name as INSTANCE/DATABASE."""
+    """Return INSTANCE/DATABASE for the resource id of a database."""
     return "/".join(database_id.split("/")[-3::2])
 
 
 def originals_are_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The primary must keep every database whose copy is reseeded."""
+    # Blocks if a database that is to be dropped on the secondary is absent or inaccessible on the
+    # primary.
     del ctx
     originals = facts["originals"]
     if originals["missing"]:
@@ -197,14 +213,16 @@ def originals_are_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def check_earlier_failovers(facts: JsonObject, ctx: RuleContext) -> Findings:
     """No failover group was forced over since the inventory. This only warns; it never blocks."""
+    # Warns for each group that had a forced failover, or whose roles changed or may be wrong, with
+    # advice on failing back. One more warning names the groups whose history couldn't be read.
     del ctx
     rows: Any = facts["group-history"]
     groups = [_as_history(row) for row in rows]
     failed_over = [group for group in groups if _needs_warning(group)]
     findings = [_warn_of_failover(group) for group in failed_over]
-    unread = [group for group in groups if group.unread and group not in failed_over]
-    if unread:
-        findings.append(_warn_of_unread(unread))
+    unreadable_groups = [group for group in groups if group.unread and group not in failed_over]
+    if unreadable_groups:
+        findings.append(_warn_of_unread(unreadable_groups))
     if findings:
         return tuple(findings)
     if not groups:
@@ -215,15 +233,18 @@ def check_earlier_failovers(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _as_history(row: Any) -> GroupHistory:
+    """Rebuild a `GroupHistory` from its JSON form in the fact `group-history`."""
     logged = tuple(LoggedFailover(*failover) for failover in row["logged"])
     return GroupHistory(**{**row, "lost_at": tuple(row["lost_at"]), "logged": logged})
 
 
 def _needs_warning(group: GroupHistory) -> bool:
+    """Whether the group had a forced failover, has swapped roles, or may need a failback."""
     return bool(group.forced_at) or decide_fail_back(group) is not FailBack.NOT_NEEDED
 
 
 def _warn_of_unread(groups: Sequence[GroupHistory]) -> Finding:
+    """Return one warning for the groups whose history is unreadable, with the first's error."""
     names = format_names([group.name for group in groups])
     return warn(
         _EARLIER_FAILOVER,
@@ -234,13 +255,18 @@ def _warn_of_unread(groups: Sequence[GroupHistory]) -> Finding:
 
 
 def _warn_of_failover(group: GroupHistory) -> Finding:
-    """Return the warning about a group that has failed over, with whether to fail it back."""
+    """Return the warning about a group that has failed over, with whether to fail it back.
+
+    A failback makes the present secondary the primary again. It may be needed because Azure brings
+    an inaccessible database online only in the role in which it lost its key.
+    """
     old_primary = group.present_secondary.rpartition("/")[2]
     new_primary = group.present_primary.rpartition("/")[2]
     target = group.name, group.present_secondary, group.fail_back_location
     event = _describe_failover(group)
     roles_changed = f"{event}. Its primary is now {new_primary}, not {old_primary}"
     match decide_fail_back(group):
+        # A forced failover is logged, but the roles are those of the inventory.
         case FailBack.NOT_NEEDED:
             advice = (
                 f"Don't drop the databases of {old_primary}: they may have writes that"
@@ -265,6 +291,7 @@ def _warn_of_failover(group: GroupHistory) -> Finding:
                 advice += " To restore the roles after the recovery, when the group is in sync:"
                 advice += f" {set_primary_command(*target)}"
             return warn(_EARLIER_FAILOVER, roles_changed, advice)
+        # The plan lacks the old primary, so its region, which the command needs, is unknown.
         case _ if not group.fail_back_location:
             advice = (
                 f"It may have to be failed back, but {old_primary} can't be read. Ask its owner."
@@ -288,6 +315,7 @@ def _warn_of_failover(group: GroupHistory) -> Finding:
 
 
 def _describe_failover(group: GroupHistory) -> str:
+    """Return a clause on when the group failed over; a forced failover takes precedence."""
     name = f"failover group {group.name}"
     if group.forced_at:
         return f"{name} had a forced failover at {group.forced_at}"

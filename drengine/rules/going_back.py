@@ -23,6 +23,10 @@ _REGIONS: Final = f"{DOCS}key-vault/managed-hsm/multi-region-replication"
 
 def failback_target(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM to return to is the original one, alive and as planned, or it is gone for good."""
+    # Checks the HSM that a failback restores into. It passes if that HSM is as the plan found it,
+    # or is permanently lost, so that the run creates a new one. It blocks in any other state, and
+    # if either HSM lacks the identity for the backup storage. `source` is the present production
+    # HSM; `planned` says whether the target existed at planning, and `alive` whether it does now.
     hsm, rule = facts["original-hsm"], "failback-target"
     name = hsm["name"]
     if name.lower() == hsm["source"].lower():
@@ -73,6 +77,10 @@ def failback_target(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The restore replaces all keys of the target: none that only it has may be lost unseen."""
+    # Compares the two HSMs before the source's backup is restored over the target. Blocks if they
+    # can't be compared, if the target has keys but none of the source's, if it has a key version of
+    # its own that the input `give_up_keys` doesn't name, or if a consumer needs a version that
+    # would be lost. Other differences warn. A key version is [key name, version].
     difference, rule = facts["key-difference"], "keys-kept"
     source, target = difference["source"], difference["target"]
     if difference["unread"]:
@@ -124,6 +132,7 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def keys_complete(facts: JsonObject, ctx: RuleContext) -> Findings:
     """After the restore the target has every key version of the source, later ones too."""
+    # Blocks if the source has a key version that the target lacks, or if they can't be compared.
     difference, rule = facts["key-difference"], "keys-complete"
     source, target = difference["source"], difference["target"]
     if difference["unread"]:
@@ -142,6 +151,7 @@ def keys_complete(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _format_versions(versions: Iterable[Sequence[str]]) -> str:
+    """Format [key name, version] pairs as `name/version`, with 8 characters of each version."""
     return format_names([f"{name}/{version[:8]}" for name, version in versions])
 
 
@@ -162,6 +172,7 @@ def _rescue_advice(difference: JsonObject, lost: Sequence[Sequence[str]]) -> str
 
     A whole key can be copied to the other HSM, but a single version of a key can't.
     """
+    # `target` is the HSM that would be overwritten, and `names` are the key names of the other.
     names_on_source = set(difference["names"])
     whole_keys = sorted({name for name, _ in lost if name not in names_on_source})
     parts = []
@@ -190,6 +201,8 @@ def _rescue_advice(difference: JsonObject, lost: Sequence[Sequence[str]]) -> str
 
 def can_restore_earlier_backup(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM is active, and its earlier backup is as it was when the plan was made."""
+    # For restoring an HSM's own earlier backup into it. Blocks if the HSM isn't active, or if rule
+    # H04 refuses the backup folder.
     return (*_earlier_hsm_findings(facts["earlier"], ctx), *_earlier_backup_findings(facts, ctx))
 
 
@@ -217,7 +230,10 @@ def _earlier_hsm_findings(hsm: JsonObject, ctx: RuleContext) -> Iterator[Finding
 
 
 def _earlier_backup_findings(facts: JsonObject, ctx: RuleContext) -> Findings:
-    """Apply the rule H04 to the earlier backup, with the target as its own source."""
+    """Check the earlier backup's folder as rule H04 does, under the rule id `earlier-backup`.
+
+    The HSM is restored from its own backup, so the target also takes the place of the source.
+    """
     as_own_source = replace(ctx, inputs={**ctx.inputs, "source_hsm": ctx.inputs["target_hsm"]})
     return tuple(
         replace(finding, rule="earlier-backup") for finding in backup_fits(facts, as_own_source)
@@ -226,13 +242,23 @@ def _earlier_backup_findings(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def keys_lost(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A restore replaces all keys: those that the earlier backup lacks are gone."""
+    # Blocks if restoring the earlier backup would remove a key version that a consumer or a TDE
+    # protector needs. Losing other versions, or not knowing what would be lost, warns.
     del ctx
     users = facts["earlier-users"]
     return (*users_of_lost_keys("keys-lost", users), *_lost_key_findings(facts["earlier"], users))
 
 
 def _lost_key_findings(hsm: JsonObject, users: JsonObject) -> Iterator[Finding]:
-    """Yield which key versions the restore would remove, and which it would bring back."""
+    """Yield which key versions the restore would remove, and which it would bring back.
+
+    Only the loss of a version that is a TDE protector blocks.
+
+    Parameters:
+        hsm: the fact `earlier`. `keys_then` is the number of versions in the backup, or None if no
+            inventory shows it.
+        users: the fact `earlier-users`. `partly_lost` are the keys that lose only some versions.
+    """
     rule, name = "keys-lost", hsm["name"]
     if "would_be_lost" not in hsm:
         why = hsm.get("unread") or "it is not active"

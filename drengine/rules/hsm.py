@@ -30,6 +30,9 @@ def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
 
     Azure lists an HSM whose region is gone: `written_off` names one that is not waited for.
     """
+    # Blocks a rebuild if the source HSM is soft-deleted, or still exists. If the input
+    # `written_off` names an existing HSM as lost, that only warns, unless the HSM has a second
+    # region and still responds. A state that can't be read warns, too.
     source = facts["source-hsm"]
     rule, name = "source-not-recoverable", source["name"]
     if deleted := source["soft_deleted"]:
@@ -108,6 +111,7 @@ def _plan_recovery_command(name: str, ctx: RuleContext) -> str:
 
 def hsm_provisioned(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The new HSM is ready and waits for a domain."""
+    # Blocks until the target exists and is provisioned. Its activation isn't checked.
     del ctx
     target, rule = facts["target-hsm"], "hsm-provisioned"
     if target["exists"] and target["provisioned"]:
@@ -118,6 +122,7 @@ def hsm_provisioned(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def hsm_active(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM has a security domain."""
+    # Blocks unless the target exists and is activated.
     del ctx
     target, rule = facts["target-hsm"], "hsm-active"
     if target["exists"] and target["activation"] == "Active":
@@ -127,6 +132,7 @@ def hsm_active(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def source_active(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM that is checked from day to day is alive."""
+    # Blocks unless the source HSM exists and is active, also if its state can't be read.
     del ctx
     source, rule = facts["source-hsm"], "source-active"
     if source["exists"] and source["activation"] == "Active":
@@ -153,6 +159,8 @@ def source_active(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def purge_protection_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     """K09: a target that will hold a protector needs purge protection; a drill must not have it."""
+    # Purge protection is needed unless `protects_sql` is false and the plan has no consumers. Its
+    # absence then blocks, as does a missing target. Having it without need only warns.
     target = facts["target-hsm"]
     if not target["exists"]:
         text = f"{target['name']} was not found, so its purge protection can't be checked"
@@ -185,6 +193,9 @@ def purge_protection_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H01: security domain, quorum and inventory belong together, before anything is created."""
+    # Compares the plan's security-domain file with the inventory's record of it. Blocks if their
+    # custodians or quorum differ, or if the input `custodians` names fewer of the file's custodians
+    # than the quorum. A missing record, or another file with the same custodians, warns.
     recorded: SecurityDomainEntry | None = facts["inventory"].get("security_domain")
     rule = "H01"
     domain: Mapping[str, Any] = ctx.plan["domain"]
@@ -220,20 +231,25 @@ def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     # The input is either thumbprints, or a document that describes the new custodians.
     thumbprints = ctx.inputs.get("custodians")
     if isinstance(thumbprints, (list, tuple, str)):
-        reachable = [custodian for custodian in domain["custodians"] if custodian in thumbprints]
-        if len(reachable) < domain["required"]:
+        named_custodians = [
+            custodian for custodian in domain["custodians"] if custodian in thumbprints
+        ]
+        if len(named_custodians) < domain["required"]:
             text = (
-                f"{len(reachable)} of the domain's custodians are named,"
+                f"{len(named_custodians)} of the domain's custodians are named,"
                 f" {domain['required']} needed"
             )
             return (block(rule, text, "Without a quorum nothing can be recovered. Do not begin."),)
-    required, holders = domain["required"], len(domain["custodians"])
-    findings.append(ok(rule, f"the domain needs {required} of {holders} custodians"))
+    required, custodian_count = domain["required"], len(domain["custodians"])
+    findings.append(ok(rule, f"the domain needs {required} of {custodian_count} custodians"))
     return tuple(findings)
 
 
 def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H04: the folder is the source's, is as it was planned, and is not empty."""
+    # Blocks if the backup folder is not one that may be restored for the source HSM, is empty, has
+    # changed since the plan, or holds external keys. `listing` is the folder as it is now, and
+    # `planned` what the plan recorded. `UNLISTED` means that this machine couldn't list it.
     listing, planned = facts["backup-folder"], ctx.plan["backup"]
     source = str(ctx.inputs["source_hsm"])
     if not is_restorable(source, str(listing["folder"]), lineage_of(planned)):
@@ -253,8 +269,10 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             advice = "Someone changed the backup. Find out who, then plan again."
         return (block("H04", text, advice),)
     taken_ms = listing.get("taken_at_ms") or ctx.now_ms
-    external = [key for key in facts.get("external-keys") or () if key["created_ms"] <= taken_ms]
-    if names := sorted({str(key["name"]) for key in external}):
+    external_keys = [
+        key for key in facts.get("external-keys") or () if key["created_ms"] <= taken_ms
+    ]
+    if names := sorted({str(key["name"]) for key in external_keys}):
         text = (
             f"the backup holds {format_count(len(names), 'external key')}"
             f" ({', '.join(names[:5])}): such keys cannot be restored, and trying can"
@@ -269,6 +287,7 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
         text = f"{listing['folder']} has the names and sizes of the one in {original}: it is a copy"
         advice = "What it holds is checked by the HSM when it is restored."
         findings.append(warn("H04", text, advice))
+    # Despite its name, this says that it is unknown whether there are external keys.
     if planned.get("external_keys"):
         text = (
             "whether the backup holds external keys is not known: the inventory was taken with an"
@@ -302,9 +321,10 @@ def _was_listed_twice(listing: Mapping[str, Any], planned: Mapping[str, Any]) ->
 def _listing_findings(
     source: str, listing: Mapping[str, Any], planned: Mapping[str, Any]
 ) -> list[Finding]:
-    """Return the findings of H04 about the listing of a backup folder.
+    """Warn if a backup folder wasn't listed, may have no keys, or is archived; else return OK.
 
-    The caller has already refused a folder that is empty or has changed since the plan.
+    `listing` is the folder as it is now, and `planned` what the plan recorded. The caller, rule
+    H04, has already refused a folder that is empty or has changed since the plan.
     """
     folder = str(listing["folder"])
     findings = []
@@ -336,7 +356,11 @@ def _listing_findings(
 
 
 def _backup_origin_warnings(source: str, planned: Mapping[str, Any]) -> Findings:
-    """Warn if the planned backup is of another HSM, or is a restore point that a person named."""
+    """Warn if the planned backup is of another HSM, or is a restore point that a person named.
+
+    A restore point is the backup that was taken of an HSM before a restore into it. A predecessor
+    is an HSM that `source` has replaced.
+    """
     folder = str(planned["folder"])
     if evidence := planned.get(SHARED_KEY):
         text = f"{folder} is not a backup of {source}, but of an HSM that shares key material with"
@@ -356,6 +380,7 @@ def _backup_origin_warnings(source: str, planned: Mapping[str, Any]) -> Findings
 
 def _small_backup_warnings(planned: Mapping[str, Any]) -> Findings:
     """Warn of the newest backups that are so small that they may be incomplete."""
+    # `broken_off` are those backups. The plan may have chosen one of them, or an older one.
     folders = planned.get("broken_off")
     if not folders:
         return ()
@@ -399,6 +424,8 @@ def _old_inventory_warnings(ctx: RuleContext) -> list[Finding]:
 
 def recovery_point(facts: JsonObject, ctx: RuleContext) -> Findings:
     """RPO: how much is lost between the backup and the incident."""
+    # Reports how much older the backup is than the incident. Warns if that exceeds the input
+    # `rpo_ms`, is unknown, or is negative. Never blocks.
     backup_ms = facts["backup-folder"]["taken_at_ms"]
     incident_ms = instant_ms(ctx.inputs.get("incident_at"))
     if not isinstance(backup_ms, int) or incident_ms is None:
@@ -422,6 +449,7 @@ def recovery_point(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _format_age(ms: int) -> str:
+    """Return a duration as `45m`, as `3h05m`, or from 48 hours on as `2 days`."""
     minutes = ms // 60_000
     if minutes < 60:  # noqa: PLR2004 - an hour
         return f"{minutes}m"
@@ -432,6 +460,7 @@ def _format_age(ms: int) -> str:
 
 def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H03: a full restore replaces everything, so the target must hold nothing."""
+    # Blocks if the target has any key. If the input `overwrite` names the target, it only warns.
     names = facts["target-keys"]["names"]
     overwritable = hsm_name(str(ctx.inputs.get("overwrite") or ""))
     if not names:
@@ -450,6 +479,9 @@ def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def blob_origin(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Who made the blob and how: it becomes the domain for ever."""
+    # The blob is the security domain, encrypted for upload to the new HSM; `made` describes the
+    # ceremony that created it. Warns of a missing transcript, of custodians' keys that were used on
+    # one machine (`combine`), of unsigned contributions, and of deviations. Never blocks.
     del ctx
     ceremony, rule = facts["restore-blob"].get("made") or {}, "CEREMONY"
     if not ceremony.get("transcript"):
@@ -478,14 +510,16 @@ def blob_origin(facts: JsonObject, ctx: RuleContext) -> Findings:
     # A deviation begins with who noted it, which only matters if that was a person.
     deviations = (text.removeprefix("drengine: ") for text in ceremony["deviations"])
     findings += [warn(rule, f"deviation of the ceremony: {text}") for text in deviations]
-    more = ceremony["deviation_count"] - len(ceremony["deviations"])
-    if more > 0:
-        findings.append(warn(rule, f"and {more} deviations more: read the transcript"))
+    unlisted_count = ceremony["deviation_count"] - len(ceremony["deviations"])
+    if unlisted_count > 0:
+        findings.append(warn(rule, f"and {unlisted_count} deviations more: read the transcript"))
     return tuple(findings)
 
 
 def target_backed_up(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H02: a backup of the target comes before any restore, even when it is empty."""
+    # Blocks if this run has no backup of the target, or its folder is empty. A folder that this
+    # machine can't list only warns.
     del ctx
     listing = facts["target-backup"]
     if listing.get(UNLISTED):
@@ -503,6 +537,9 @@ def _unlisted_restore_point(listing: Mapping[str, Any]) -> Finding:
 
 def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The restore replaces role assignments: who keeps a way in?"""
+    # Predicts access after the restore from the inventory's role assignments. Blocks only if they
+    # have no administrator at all. Warns if there is no inventory, or if this principal and its
+    # groups would not be an administrator or a Crypto User.
     roles: list[RoleEntry] | None = facts["inventory"].get("roles")
     principal, rule = ctx.where.principal, "LOCKOUT"
     if roles is None:
@@ -555,15 +592,17 @@ def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def rights_to_verify(facts: JsonObject, ctx: RuleContext) -> Findings:
     """After the restore: may this principal still read?"""
+    # Blocks unless this principal can list both the keys and the role assignments of the target.
+    # Each entry of `access` is True, or the message of the error.
     del ctx
     access = facts["target-access"]
-    refused = [
+    errors = [
         f"{resource}: {access[resource]}"
         for resource in ("keys", "roles")
         if access[resource] is not True
     ]
-    if refused:
-        text = f"principal {access['principal']} may not read {'; '.join(refused)}"
+    if errors:
+        text = f"principal {access['principal']} may not read {'; '.join(errors)}"
         advice = (
             "An administrator in the backup's role assignments must grant Managed HSM Crypto"
             f" User ({CRYPTO_USER}) at /keys, then resume."

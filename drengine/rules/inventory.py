@@ -18,6 +18,7 @@ _LIKE_SOURCE: Final = "like-source"
 
 def has_inventory(facts: JsonObject, ctx: RuleContext) -> Findings:
     """An inventory lists what there was before; without one the keys are only proved by use."""
+    # Warns if the plan has no inventory, and names what can't be compared as a result.
     del facts
     if ctx.inputs.get("inventory"):
         return (ok("compared", "an inventory lists what there was before"),)
@@ -32,6 +33,7 @@ def has_inventory(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def _uncompared_settings(ctx: RuleContext) -> Iterator[str]:
     """Yield what can't be compared without an inventory; the HSM's part only if it is rebuilt."""
+    # Only a run that rebuilds the HSM has a security-domain file.
     if ctx.inputs.get("sd_file"):
         yield "security domain"
         yield "keys (external ones cannot be restored)"
@@ -46,6 +48,8 @@ def _uncompared_settings(ctx: RuleContext) -> Iterator[str]:
 
 def kept_values(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The inventory's values were read when it was taken. This only warns; it never blocks."""
+    # Warns of the values that couldn't be read when the inventory was taken, and were copied
+    # ("kept") from an earlier one. Without such values there is no finding.
     del ctx
     summary = facts["kept-values"]["summary"]
     if not summary:
@@ -55,20 +59,25 @@ def kept_values(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def like_source(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A new HSM gets the retention, the identities and the audit log of its source."""
+    # Only reports and warns. The plan's `like` has the settings to copy from the lost HSM, and its
+    # `abandoned` is an HSM that an earlier run left behind and this run adopts.
     planned, name = ctx.plan.get("like") or {}, str(ctx.inputs["target_hsm"])
     # An adopted HSM exists already, so it gets nothing at creation.
     creation = () if ctx.plan.get("abandoned") else _creation_findings(planned, name, ctx)
     diagnostics = facts["planned-diagnostics"]
-    ids = (*(planned.get("identities") or ()), *diagnostics.get("new", ()))
+    ids_to_check = (*(planned.get("identities") or ()), *diagnostics.get("new", ()))
     return (
         *creation,
         *_diagnostics_findings(diagnostics, name),
-        *unsigned_warnings(_LIKE_SOURCE, ids, ctx),
+        *unsigned_warnings(_LIKE_SOURCE, ids_to_check, ctx),
     )
 
 
 def _creation_findings(planned: JsonObject, name: str, ctx: RuleContext) -> Iterator[Finding]:
-    """Yield which of its source's retention and identities the new HSM is created with."""
+    """Yield which of its source's retention and identities the new HSM is created with.
+
+    A different retention and each identity that is left out are warnings; the rest is OK.
+    """
     if recorded := planned.get("retention"):
         days = ctx.inputs.get("soft_delete_days") or recorded
         text = f"{name} gets a soft-delete retention of {days} days"
@@ -85,7 +94,10 @@ def _creation_findings(planned: JsonObject, name: str, ctx: RuleContext) -> Iter
 
 
 def _diagnostics_findings(diagnostics: JsonObject, name: str) -> Iterator[Finding]:
-    """Yield a finding for each diagnostic setting that the new HSM needs."""
+    """Yield a finding for each diagnostic setting that the new HSM needs.
+
+    It is a warning if the run can't create the setting (`why` has the reason), and else OK.
+    """
     for setting in diagnostics["missing"]:
         if why := setting["why"]:
             advice = (
@@ -102,7 +114,8 @@ def _diagnostics_findings(diagnostics: JsonObject, name: str) -> Iterator[Findin
 def unsigned_warnings(rule: str, ids: Iterable[str], ctx: RuleContext) -> Iterator[Finding]:
     """Warn of each principal, subnet, zone or log destination that the kit's owners didn't sign.
 
-    An intruder may have added it to the inventory.
+    An intruder may have added it to the inventory. `ids` are principal ids or resource ids. Without
+    a recovery kit nothing is signed, and nothing is yielded.
     """
     for new_id in ctx.signed.new_among(ids):
         subject = new_id if new_id.startswith("/") else f"the principal {new_id}"

@@ -81,6 +81,10 @@ def causes_of(facts: JsonObject) -> tuple[AccessCause, ...]:
 
 
 def _inactive_hsm_cause(hsm: JsonObject) -> AccessCause:
+    """Return the cause for an HSM that is soft-deleted, unreadable, purged or not yet active.
+
+    The run can remove none of these: the remedy is another runbook, or a manual task.
+    """
     name, state = hsm["name"], str(hsm["state"])
     cause_id = f"hsm:{name}"
     if state == DELETED:
@@ -102,6 +106,11 @@ def _inactive_hsm_cause(hsm: JsonObject) -> AccessCause:
 
 
 def _active_hsm_causes(facts: JsonObject) -> Iterator[AccessCause]:
+    """Yield why instances can't use the keys of an active HSM, the most basic cause first.
+
+    The order is: its firewall, unreadable keys or roles, identities, keys, and the network. A cause
+    with `holds_all` must be removed before anything can be done for any instance.
+    """
     hsm = str(facts["hsm"]["name"])
     if not facts["hsm"]["lets_in"]:
         yield AccessCause(
@@ -157,7 +166,12 @@ def _identity_causes(instance: JsonObject) -> Iterator[AccessCause]:
 
 
 def _key_cause(hsm: str, key: JsonObject) -> AccessCause:
-    """Return the cause for a key that is deleted, missing, disabled or outside its validity."""
+    """Return the cause for a key that is deleted, missing, disabled or outside its validity.
+
+    The run itself recovers a soft-deleted key, and changes the attributes of a disabled, expired or
+    not yet valid version. A purged key (`GONE`), or one that may be deleted or purged (`MISSING`),
+    is a manual task.
+    """
     name, problem, kid = key["name"], str(key["problem"]), key["kid"]
     is_missing = problem in (DELETED, GONE, MISSING)
     cause_id = f"key:{name}:{MISSING if is_missing else problem}"
@@ -198,6 +212,7 @@ def _network_causes(facts: JsonObject) -> Iterator[AccessCause]:
     """Yield a cause for each instance whose databases report that they can't reach the HSM."""
     host = facts["hsm"]["host"]
     for instance in facts["instances"]:
+        # `reasons` counts the instance's inaccessible databases by SQL's reason code.
         if codes := sorted(NETWORK_CODES & instance["reasons"].keys()):
             yield AccessCause(
                 f"network:{instance['name']}",
@@ -212,6 +227,8 @@ def _network_causes(facts: JsonObject) -> Iterator[AccessCause]:
 
 def key_access(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Each cause is named, with what removes it. A lost HSM needs another runbook."""
+    # Blocks if a cause needs another runbook, and also if there is nothing to repair: no instance
+    # uses the HSM, or there is neither a cause nor an inaccessible database. Other causes warn.
     access = facts["key-access"]
     causes = causes_of(access)
     if not access["instances"]:
@@ -227,7 +244,10 @@ def key_access(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _cause_findings(causes: Sequence[AccessCause], ctx: RuleContext) -> Iterator[Finding]:
-    """Yield one finding for each cause; instances that share one are named together."""
+    """Yield one finding for each cause; instances that share one are named together.
+
+    A cause that needs another runbook blocks. One that the run or people remove is a warning.
+    """
     instances_by_cause: dict[tuple[str, Fix, str], list[str]] = {}
     for cause in causes:
         instances_by_cause.setdefault((cause.what, cause.fix, cause.how), []).append(cause.who)
@@ -242,6 +262,7 @@ def _cause_findings(causes: Sequence[AccessCause], ctx: RuleContext) -> Iterator
 
 
 def _inaccessible_instances(instances: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return the names of the instances that have an inaccessible database."""
     return [str(instance["name"]) for instance in instances if instance["reasons"]]
 
 

@@ -22,7 +22,11 @@ def gap_warnings(rule: str, gaps: Iterable[str]) -> Iterator[Finding]:
 
 
 def application_advice(users: Iterable[str]) -> str:
-    """Return how to release a key from a named application; empty if `users` has no application."""
+    """Return advice for the case that one of the consumers in `users` is an application.
+
+    Applications are the consumers that `drengine.yaml` names. The advice begins with a space, so
+    that it can be appended, and is empty if `users` has no application.
+    """
     if not any(user.startswith(f"{APPLICATION} ") for user in users):
         return ""
     return (
@@ -33,9 +37,10 @@ def application_advice(users: Iterable[str]) -> str:
 
 
 def stranded_findings(rule: str, search: JsonObject, *, blocks: bool = True) -> Iterator[Finding]:
-    """Yield a finding for each consumer that needs the key under the address of a lost HSM.
+    """Yield a finding for each consumer that is still configured with a lost HSM's key URI.
 
-    The findings are only warnings if `blocks` is false.
+    Such a consumer is called stranded: it has not been switched to the HSM that replaced the lost
+    one, but will need the key there. The findings block, or only warn if `blocks` is false.
     """
     report = block if blocks else warn
     for consumer in search.get("stranded") or ():
@@ -47,7 +52,12 @@ def stranded_findings(rule: str, search: JsonObject, *, blocks: bool = True) -> 
 
 
 def users_of_lost_keys(rule: str, search: JsonObject) -> Iterator[Finding]:
-    """Block a restore that takes a key from a consumer, and warn of unchecked scopes."""
+    """Block a restore that takes a key from a consumer, and warn of unchecked scopes.
+
+    `search` describes the key versions that the restore would remove: `users` are their consumers,
+    `stranded` those that will need them once they are switched from a lost HSM, and `gaps` the
+    scopes that couldn't be searched. Nothing is yielded if all are empty.
+    """
     if users := search["users"]:
         text = f"the restore would take away key versions that are in use: {format_names(users)}"
         advice = (

@@ -30,10 +30,13 @@ def pause_pipelines(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def all_is_restorable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Remove the cause and plan again, or do it manually: the run's end lists the commands."""
+    # For the follow-up run of a recovery. Warns of each missing item that the run can't restore
+    # itself, of earlier recoveries whose follow-up never succeeded, and of ids that the kit's
+    # owners didn't sign. Never blocks.
     tasks = facts["planned-changes"]["left_to_people"]
     listed = list(tasks[:_MAX_TASKS_SHOWN])
-    if more := len(tasks[_MAX_TASKS_SHOWN:]):
-        listed.append(format_count(more, "further item"))
+    if unlisted_count := len(tasks[_MAX_TASKS_SHOWN:]):
+        listed.append(format_count(unlisted_count, "further item"))
     # The brief is empty, because the run's result names each of these as missing or not checked.
     findings = [
         warn(_LEFT_TO_PEOPLE, f"the run can't restore {task}", **{BRIEF: ""}) for task in listed

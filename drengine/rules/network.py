@@ -24,6 +24,9 @@ _FIREWALL_OPTION: Final = (
 
 def endpoints_prepared(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Private endpoints belong to one HSM: a new or recovered one needs new ones."""
+    # Shows how the target HSM will be reached; never blocks. There are three cases: the plan has no
+    # network discovery; it has one, but no step creates endpoints; or the run creates them.
+    # `needs_endpoint` is None if there is no inventory.
     network = ctx.plan.get("network")
     if not isinstance(network, Mapping) or "endpoints" not in network:
         return _findings_without_network_plan(facts["network-before"], ctx)
@@ -60,7 +63,12 @@ def _firewall_advice(ctx: RuleContext) -> str:
 def _firewall_warnings(
     network: JsonObject, before: JsonObject, ctx: RuleContext
 ) -> Iterator[Finding]:
-    """Warn if the HSM is public during the run, or if this machine may not reach it."""
+    """Warn if the HSM is public during the run, or if this machine may not reach it.
+
+    Parameters:
+        network: the plan's firewall rules and private endpoints for the target.
+        before: the fact `network-before`, which says whether instances need a private endpoint.
+    """
     name = ctx.inputs["target_hsm"]
     if ctx.inputs.get("allow_all_networks") and ctx.inputs.get("public_access") is not False:
         if not ctx.inputs.get("operator_addresses"):
@@ -79,13 +87,15 @@ def _firewall_warnings(
     if firewall is None and ctx.inputs.get("public_access") is not False:
         return
     if firewall is None or str(firewall["publicNetworkAccess"]).lower() == "disabled":
-        allowed = []
+        allowed_addresses = []
     else:
-        allowed = [ip_rule["value"] for ip_rule in firewall["networkAcls"].get("ipRules", ())]
+        allowed_addresses = [
+            ip_rule["value"] for ip_rule in firewall["networkAcls"].get("ipRules", ())
+        ]
     routes = []
-    if allowed:
-        routes.append(f"from {format_names(allowed)}")
-    if network["endpoints"] or not allowed:
+    if allowed_addresses:
+        routes.append(f"from {format_names(allowed_addresses)}")
+    if network["endpoints"] or not allowed_addresses:
         routes.append("through a private endpoint")
     text = f"{name} is private: this machine must reach it {' or '.join(routes)}"
     if network["endpoints"]:
@@ -94,7 +104,7 @@ def _firewall_warnings(
         )
         brief = f"The run waits unless this machine reaches {name} {' or '.join(routes)}."
         yield warn(_RULE, f"{text} (in {places})", "If it can't, the run waits.", **{BRIEF: brief})
-    elif allowed:
+    elif allowed_addresses:
         yield warn(_RULE, text, f"If it can't, the run waits. {_firewall_advice(ctx)}".strip())
     else:
         yield warn(
@@ -103,7 +113,11 @@ def _firewall_warnings(
 
 
 def _endpoint_findings(planned: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
-    """Yield which endpoints the run creates or, if it can't create any, the commands for people."""
+    """Yield which endpoints the run creates or, if it can't create any, the commands for people.
+
+    `planned` is the fact `planned-endpoints`. Its `obstacles` say why the run can create no
+    endpoint at all, such as a missing permission. Nothing here blocks.
+    """
     missing = planned["missing"]
     if not missing:
         return
@@ -127,7 +141,11 @@ def _endpoint_findings(planned: JsonObject, ctx: RuleContext) -> Iterator[Findin
 
 
 def _creation_finding(endpoint: JsonObject) -> Finding:
-    """Return how the run creates a missing endpoint, or why it can't."""
+    """Return how the run creates a missing endpoint, or why it can't.
+
+    It is a warning if the run can't create it, or must first delete a disconnected endpoint that is
+    another resource (`deletes`). Replacing a disconnected one in place is OK.
+    """
     title = endpoint["title"]
     if endpoint["why"]:
         text = f"the run can't create {title}: {endpoint['why']}"
@@ -141,6 +159,7 @@ def _creation_finding(endpoint: JsonObject) -> Finding:
 
 
 def _target_lock_warnings(planned: JsonObject) -> Iterator[Finding]:
+    """Warn of each Azure resource lock that may prevent deleting a disconnected endpoint."""
     for lock in planned.get("target_locks") or ():
         text = (
             f"the {lock['kind']} '{lock['name']}' on {lock['scope']} covers the HSM of a"
@@ -171,7 +190,11 @@ def _manual_task_warnings(network: JsonObject, ctx: RuleContext) -> Iterator[Fin
 
 
 def _findings_without_network_plan(before: JsonObject, ctx: RuleContext) -> Findings:
-    """Return the findings for a runbook without the discovery `hsm.network`."""
+    """Return the findings for a runbook without the discovery `hsm.network`.
+
+    Such a run creates no private endpoint, so this warns if the target will need one. `before` is
+    the fact `network-before`, which describes how instances reached the lost HSM.
+    """
     name = ctx.inputs["target_hsm"]
     if ctx.inputs.get("public_access") is False:
         text = (

@@ -48,6 +48,9 @@ _ROLES: Final = {
 
 def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H05: the way to the storage will do, before anything is created."""
+    # Checks the backup container and the HSM's credential for it, a SAS or a managed identity. Only
+    # the first problem is reported. Blocks on an unusable credential, or a container that no backup
+    # can be written to; what is merely doubtful warns.
     access = facts["storage-access"]
     if problems := access["problems"]:
         subject = "the SAS" if access["by"] == "sas" else "the way to the storage"
@@ -110,6 +113,9 @@ def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The documented way to the storage is a managed identity; a SAS is deprecated."""
+    # Only warns, and of the first problem: a storage firewall that denies trusted services
+    # (`shuts_out`), a network security perimeter, an identity that can't write, or a SAS. `writes`
+    # is None if it is unknown, which passes.
     rule = "storage-identity"
     account = facts["storage-role"].get("account") or {}
     if account.get("shuts_out"):
@@ -151,6 +157,8 @@ def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def placeable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H06: the target can be placed, before anybody is woken up to approve."""
+    # Blocks if the provider Microsoft.KeyVault isn't usable, the resource group is missing, or the
+    # region doesn't offer Managed HSM. An unreadable provider or a possibly full quota warns.
     del ctx
     place, rule = facts["target-place"], "H06"
     group, location = place["group"], place["location"]
@@ -189,6 +197,8 @@ def placeable(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def settings_are_accepted(facts: JsonObject, ctx: RuleContext) -> Findings:
     """What the new HSM is asked to be is something that the service takes."""
+    # Blocks on inputs that Azure would refuse for the new HSM: tags, retention, administrators and
+    # firewall addresses. An Azure Policy that would deny the HSM only warns.
     rule, days = "new-hsm", ctx.inputs.get("soft_delete_days")
     findings = [*_policy_findings(facts["policies"], ctx), *_tag_findings(facts["policies"])]
     if isinstance(days, int) and days not in _RETENTION_DAYS:
@@ -204,7 +214,12 @@ def settings_are_accepted(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _policy_findings(policies: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
-    """Yield how Azure Policy has changed the plan, and which policies would still deny the HSM."""
+    """Yield how Azure Policy has changed the plan, and which policies would still deny the HSM.
+
+    All findings are warnings. `policies` is the fact of that name: `denying` has the policy
+    assignments that would deny the HSM, and `for_purge_protection` those that purge protection
+    would satisfy.
+    """
     rule, name = "new-hsm", ctx.inputs.get("target_hsm")
     planned = ctx.plan.get("policy")  # another runbook may have its own discovery of this name
     required_by = planned.get("required_by") if isinstance(planned, Mapping) else None
@@ -262,6 +277,7 @@ def _denial_advice(ctx: RuleContext, assignment: str) -> str:
 
 
 def _exemption_command(ctx: RuleContext, assignment: str) -> str:
+    """Return the command that exempts the target's resource group from a policy assignment."""
     return command(
         "az policy exemption create -n {} -g {} --exemption-category Waiver --policy-assignment {}",
         ctx.inputs["target_hsm"],
@@ -271,6 +287,7 @@ def _exemption_command(ctx: RuleContext, assignment: str) -> str:
 
 
 def _tag_findings(policies: JsonObject) -> Iterator[Finding]:
+    """Block on each invalid tag in the input `tags`; warn of source tags that are left out."""
     for problem in policies.get("refused_tags") or ():
         yield block("new-hsm", f"the input tags has {problem}", "Plan again with other tags.")
     if left_out := policies.get("left_out_tags"):
@@ -279,7 +296,7 @@ def _tag_findings(policies: JsonObject) -> Iterator[Finding]:
 
 
 def _address_findings(ctx: RuleContext) -> Iterator[Finding]:
-    """Yield why the HSM's firewall would refuse the input `operator_addresses`."""
+    """Block on each entry of `operator_addresses` that the firewall refuses, and on too many."""
     addresses = ctx.inputs.get("operator_addresses") or ()
     for address in addresses:
         try:
@@ -293,6 +310,8 @@ def _address_findings(ctx: RuleContext) -> Iterator[Finding]:
 
 def same_geography(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Whether the service takes a domain and backup of another geography is not known."""
+    # Warns if the target's Azure geography differs from the source's, or if either is unknown.
+    # Never blocks.
     places, rule = facts["geography"], "geography"
     source, target = places["source"], places["target"]
     if not (source["location"] or ctx.inputs.get("inventory")):
@@ -318,6 +337,8 @@ def same_geography(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def rights_to_change(facts: JsonObject, ctx: RuleContext) -> Findings:
     """What the operator may not do is better learnt now than in the second hour."""
+    # Only warns: of the permissions that the run needs and this principal lacks, of locks and deny
+    # assignments, and of unreadable scopes.
     del ctx
     return permission_findings(facts["operator-rights"], "rights")
 
@@ -333,10 +354,12 @@ def permission_findings(rights: JsonObject, rule: str) -> Findings:
     for scope, action in rights["lacking"]:
         scopes_by_action.setdefault(action, []).append(scope.rsplit("/", 1)[-1])
     for action, names in scopes_by_action.items():
-        more = (
+        more_names = (
             f" and {len(names) - _MAX_SCOPES_SHOWN} more" if len(names) > _MAX_SCOPES_SHOWN else ""
         )
-        text = f"{principal} may not do {action} on {', '.join(names[:_MAX_SCOPES_SHOWN])}{more}"
+        text = (
+            f"{principal} may not do {action} on {', '.join(names[:_MAX_SCOPES_SHOWN])}{more_names}"
+        )
         advice = f"{_name_roles(scopes_by_action)}; a grant takes minutes."
         findings.append(warn(rule, text, advice).refusing())
     if rights["unread"]:
@@ -358,7 +381,10 @@ def role_allowing(action: str) -> str:
 
 
 def _name_roles(actions: Collection[str]) -> str:
-    """Name the roles for all missing permissions, because a summary shows only the first advice."""
+    """Return advice that names the built-in roles which allow these Resource Manager actions.
+
+    It covers all of them at once, because a summary shows only the first finding's advice.
+    """
     roles = {action: role_allowing(action) for action in actions}
     if len(roles) == 1:
         (role,) = roles.values()

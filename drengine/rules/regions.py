@@ -23,6 +23,8 @@ EXCLUDED_REGIONS: Final = (
 
 def extendable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """An active HSM has one further region at most, and not every region can be that."""
+    # Checks adding a second region to an HSM (multi-region replication). Returns the blocking
+    # findings if there are any; else warnings on cost and geography, or OK if it has the region.
     hsm = facts["extension"]
     return tuple(_extension_obstacles(hsm, ctx)) or _extension_warnings(hsm)
 
@@ -86,6 +88,7 @@ def _extension_warnings(hsm: JsonObject) -> Findings:
 
 def is_extended(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM has its second region."""
+    # Blocks until the HSM lists the requested `region` among its additional `regions`.
     del ctx
     hsm, rule = facts["extension"], "extended"
     if hsm["region"] in hsm.get("regions", ()):

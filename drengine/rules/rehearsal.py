@@ -17,6 +17,7 @@ from drengine.shell import command
 
 def own_group(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The copy has another resource group than the source, so that rights and locks do not mix."""
+    # Blocks if the resource group for the new HSM, given by name or id, is that of the source HSM.
     source, rule = facts["source-hsm"], "own-group"
     group = str(ctx.inputs["resource_group"])
     group_path = group if group.startswith("/") else f"/resourcegroups/{group}"
@@ -32,6 +33,9 @@ def own_group(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def removable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A copy contains every key until the person who made it deletes and purges it."""
+    # Blocks if this principal lacks a permission to delete and purge the HSM that the run creates.
+    # A lock or deny assignment blocks only if it certainly applies and the run always deletes its
+    # HSM; otherwise it warns, as do unreadable permissions.
     rights, rule = facts["removal-rights"], "removable"
     principal = f"principal {rights['principal']}"
     if rights["lacking"]:
@@ -39,13 +43,13 @@ def removable(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = "On the subscription, Managed HSM contributor and Reader allow it; then resume."
         text = f"{principal} could not remove the HSM again: no {missing}"
         return (block(rule, text, advice),)
-    certain = [
+    certain_restrictions = [
         restriction for restriction in rights["restricted"] if not restriction["may_be_excluded"]
     ]
-    if certain and _always_removes(ctx):
+    if certain_restrictions and _always_removes(ctx):
         return tuple(
             block(rule, f"the HSM could not be removed again: {text}", advice)
-            for text, advice in map(restriction_text, certain)
+            for text, advice in map(restriction_text, certain_restrictions)
         )
     if warnings := restriction_warnings(rights, rule):
         prefix = "if the HSM has to be removed again: "
@@ -62,11 +66,13 @@ def _always_removes(ctx: RuleContext) -> bool:
 
     The HSM of a recovery or a standby is meant to stay, so a lock on it is no reason to block.
     """
+    # With `clean_up_until`, the HSM is deleted only if the run ends before that step.
     return any(step.action == "hsm.delete_copy" and not step.clean_up_until for step in ctx.steps)
 
 
 def no_external_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A backup with keys that are outside Azure is not restored: it can damage the copy."""
+    # Blocks if the inventory lists an external key. Also passes if there is no inventory.
     del ctx
     rule = "external-keys"
     if names := sorted({str(key["name"]) for key in facts["external-keys"]}):
@@ -80,6 +86,8 @@ def no_external_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def copy_deleted(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The copy is no longer alive, unless a person keeps it in place of its lost source."""
+    # The copy is the HSM that a rehearsal created. Blocks while it exists with this run's tag
+    # (`alive`); soft-deleted is enough. It only warns if a person enabled its purge protection.
     del ctx
     copy, rule = facts["copy"], "copy-deleted"
     if copy.get("kept"):
@@ -91,6 +99,8 @@ def copy_deleted(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def copy_purged(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The copy is neither alive nor soft-deleted: it no longer contains a key."""
+    # The copy is the HSM that a rehearsal created. Blocks while it exists or is soft-deleted, or if
+    # that can't be read. One that a person keeps, with purge protection, only warns.
     copy, rule = facts["copy"], "copy-purged"
     if copy["alive"]:
         return copy_deleted(facts, ctx)
@@ -104,6 +114,8 @@ def copy_purged(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def practice_names(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Neither HSM of a practice has a protected name, and they are two."""
+    # A practice run creates both its source and its target HSM. Blocks if their names are equal, or
+    # if one is in the input `protected_names`.
     del facts
     names = [str(ctx.inputs["source_hsm"]).lower(), str(ctx.inputs["target_hsm"]).lower()]
     protected = [hsm_name(name).lower() for name in as_names(ctx.inputs.get("protected_names"))]
@@ -118,6 +130,7 @@ def practice_names(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def practice_exists(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM to practise with exists, and is this run's."""
+    # Blocks unless the source HSM that a practice run creates exists and has this run's tag.
     del ctx
     hsm, rule = facts["practice"], "practice-made"
     if not hsm["alive"]:
@@ -127,12 +140,14 @@ def practice_exists(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def practice_deleted(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM to practise with is no longer alive."""
+    # Blocks while the source HSM that a practice run created still exists; see `copy_deleted`.
     findings = copy_deleted({"copy": facts["practice"]}, ctx)
     return tuple(replace(finding, rule="practice-deleted") for finding in findings)
 
 
 def practice_purged(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Nothing is left of the HSM to practise with."""
+    # Blocks until the source HSM that a practice run created is purged; see `copy_purged`.
     findings = copy_purged({"copy": facts["practice"]}, ctx)
     return tuple(replace(finding, rule="practice-purged") for finding in findings)
 

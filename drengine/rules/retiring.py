@@ -29,10 +29,17 @@ def _format_new_version(ctx: RuleContext, key: str) -> str:
 
 def key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
     """No instance, failover partner or other consumer needs what is retired."""
+    # Blocks the retirement of key versions while something may need them. In the fact, `protects`
+    # are the instances with such a version as their own or their partner's TDE protector,
+    # `consumers` the other resources that use one, and `newer` the versions that the plan lacks
+    # although the whole key is retired. `newest_goes` says that the newest version is retired and
+    # the key stays, which only warns.
     use, rule = facts["key-use"], "key-unused"
     findings: list[Finding] = []
     instances = use["protects"]
     text = f"what goes of the key {use['key']} is still needed by {format_names(instances)}"
+    # `ctx.outputs` is empty only during planning. A run for a compromised key first switches the
+    # instances to a new version, so the present use of the key doesn't block its plan.
     is_before_new_version = ctx.inputs.get("compromised") and not ctx.outputs
     if instances and is_before_new_version:
         findings.append(ok(rule, f"{text}: the run gives it a new version first"))
@@ -76,6 +83,7 @@ def key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def other_users(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Everything that may use the key was read; an approval accepts each gap that is shown."""
+    # Warns of each scope that the search for the key's consumers couldn't check. Never blocks.
     del ctx
     rule = "other-users"
     text = "every readable subscription was searched, and no unknown principal may use the key"
@@ -84,6 +92,7 @@ def other_users(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def standby_key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Nothing needs the standbys' copies of the retired versions."""
+    # Blocks if a consumer uses a retiring version on a standby HSM. Unchecked scopes warn.
     del ctx
     rule = "standby-key-unused"
     findings: list[Finding] = []
@@ -97,6 +106,7 @@ def standby_key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _describe_backups(backups: JsonObject) -> str:
+    """Return a phrase that names an instance's database backups, and when the last one expires."""
     databases = format_names([f"{backups['instance']}/{name}" for name in backups["databases"]])
     return (
         f"backups of {databases} with data from before {backups['changed_at']}, the last of which"
@@ -125,6 +135,8 @@ def backups_known(facts: JsonObject, ctx: RuleContext) -> Findings:
 
     Enable it again, and link it to the instance, for such a restore.
     """
+    # Only warns: of the database backups that need the retiring versions (`instances`), and of the
+    # first 20 entries for backups that may need them.
     del ctx
     search, rule = facts["key-backups"], "backups-known"
     findings = [
@@ -142,6 +154,8 @@ def backups_expired(facts: JsonObject, ctx: RuleContext) -> Findings:
     Wait until Azure has deleted them, or delete those that no one needs. Backups that might need
     the key block, too, unless the input `abandon_backups` names them.
     """
+    # `instances` are the database backups that certainly need the key; `abandon_backups` doesn't
+    # cover those. If nothing blocks, a warning still says which backups can't be checked.
     search, rule = facts["key-backups"], "backups-expired"
     wait = "Leave the key disabled, cancel this run, and plan again after that day."
     findings = [
@@ -186,9 +200,13 @@ def logs_rewritten(facts: JsonObject, ctx: RuleContext) -> Findings:
 
     They go as the log is used. Deliver the query's output again later.
     """
+    # Judges the output of `sys.dm_db_log_info` that a DBA submits; `given` says whether they have.
+    # Blocks if it is incomplete, or shows transaction logs that are still encrypted under a
+    # retiring version (`against`). Without the output it only warns.
     logs, rule = facts["old-logs"], "old-logs"
     if not logs["needed"]:
         return (ok(rule, "no instance has it linked: no log can need it"),)
+    # `ctx.outputs` is empty only during planning, when no output can have been submitted yet.
     if not (logs["given"] or ctx.outputs or ctx.inputs.get("compromised")):
         return (ok(rule, "the logs are read once the run has begun"),)
     if not logs["given"]:
@@ -217,6 +235,8 @@ def logs_rewritten(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def key_state_is_known(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM answers, says of each version whether it is enabled, and can make one that fits."""
+    # Reports how many retiring versions are enabled. Blocks only if the key is compromised, and its
+    # new version would get a size that SQL refuses (`unfit_bits`, else 0).
     key = facts["key-versions"]
     if ctx.inputs.get("compromised") and key["unfit_bits"]:
         text = (

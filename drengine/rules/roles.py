@@ -38,7 +38,11 @@ def removal_command(hsm: str, scope: str, role: str, principal: str) -> str:
 
 
 def restriction_text(restriction: JsonObject) -> tuple[str, str]:
-    """Return a message on what a lock or deny assignment refuses, and the advice for it."""
+    """Return a message on what a lock or deny assignment refuses, and the advice for it.
+
+    `restriction` is an Azure resource lock or a deny assignment; its `refuses` lists the [scope,
+    action] pairs of the run that it prevents.
+    """
     places = format_names(sorted({scope.rsplit("/", 1)[-1] for scope, _ in restriction["refuses"]}))
     actions = format_names(list(dict.fromkeys(action for _, action in restriction["refuses"])))
     text = (
@@ -60,15 +64,18 @@ def restriction_text(restriction: JsonObject) -> tuple[str, str]:
 
 
 def restriction_warnings(rights: JsonObject, rule: str) -> list[Finding]:
-    """Warn of the locks and deny assignments in `rights`, and of any that could not be read."""
+    """Warn of the locks and deny assignments in `rights`, and of any that could not be read.
+
+    `rights` is the result of a permission check, such as the fact `operator-rights`.
+    """
     restricted = rights.get("restricted") or ()
     warnings = []
     for restriction in restricted[:MAX_ROLES_SHOWN]:
         refusal = Refusal.POSSIBLE if restriction.get("may_be_excluded") else Refusal.CERTAIN
         warnings.append(warn(rule, *restriction_text(restriction)).refusing(refusal))
-    more = len(restricted) - MAX_ROLES_SHOWN
-    if more > 0:
-        text = f"{more} more locks or deny assignments refuse a step"
+    unlisted_count = len(restricted) - MAX_ROLES_SHOWN
+    if unlisted_count > 0:
+        text = f"{unlisted_count} more locks or deny assignments refuse a step"
         warnings.append(warn(rule, text, "List the locks of each subscription: az lock list"))
     if unread := rights.get("restrictions_unread"):
         subscriptions = format_names(sorted({subscription for subscription, _ in unread}))
@@ -80,6 +87,8 @@ def restriction_warnings(rights: JsonObject, rule: str) -> list[Finding]:
 
 def unknown_roles(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Only principals in the inventory administer the restored HSM or use its keys."""
+    # Warns of each role assignment on the restored HSM that the inventory lacks; never blocks.
+    # `roles` is also empty if this run didn't create the HSM, because nothing is read then.
     del ctx
     rule, comparison = "unknown-roles", facts["unknown-roles"]
     if comparison.get("no_inventory"):
@@ -102,9 +111,9 @@ def unknown_roles(facts: JsonObject, ctx: RuleContext) -> Findings:
         )
         for scope, role, principal in roles[:MAX_ROLES_SHOWN]
     ]
-    more = len(roles) - MAX_ROLES_SHOWN
-    if more > 0:
-        text = f"and {more} more role assignments that the inventory does not know"
+    unlisted_count = len(roles) - MAX_ROLES_SHOWN
+    if unlisted_count > 0:
+        text = f"and {unlisted_count} more role assignments that the inventory does not know"
         advice = command("az keyvault role assignment list --hsm-name {}", comparison["hsm"])
         warnings.append(warn(rule, text, f"List them: {advice}"))
     return tuple(warnings)

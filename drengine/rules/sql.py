@@ -49,6 +49,8 @@ def _instance_name(member: JsonObject) -> str:
 
 def instances_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
     """S01: every member is ready and has nothing under way."""
+    # The members are the SQL Managed Instances of one failover group, or one standalone instance.
+    # Blocks for each that isn't ready, or has a running operation (`busy`).
     findings: list[Finding] = []
     for member in facts["group-state"]["members"]:
         if str(member["state"]).lower() not in _READY:
@@ -61,6 +63,7 @@ def instances_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _advise_start(member: JsonObject, ctx: RuleContext) -> str:
+    """Return the advice for an instance that isn't ready: start it if stopped, else wait."""
     if not is_stopped(str(member["state"])):
         return "Resume when the instance is ready."
     start = start_command(str(member["id"]))
@@ -74,8 +77,10 @@ def instances_run(facts: JsonObject, ctx: RuleContext) -> Findings:
     Of many, one only warns: its own group's run ends there, and the others continue. The
     retirement of a key that is not compromised changes all of them in one step.
     """
-    # With a compromised key, the run first switches the running instances, so a stopped one blocks
-    # only once a step has outputs.
+    # Reports each stopped, stopping or starting instance. That blocks in the run of a single group,
+    # and in the retirement of a key; otherwise it warns. The plan for a compromised key only warns,
+    # too (`ctx.outputs` is empty only during planning), because its run first switches the running
+    # instances.
     is_retiring = "retiring" in ctx.plan
     needs_all_instances = is_retiring and bool(ctx.outputs or not ctx.inputs.get("compromised"))
     report = block if needs_all_instances or given_object(ctx.inputs, "group") else warn
@@ -95,11 +100,14 @@ def _stopped_at_plan_findings(
 ) -> Findings:
     """Return a finding for each consumer that the plan leaves out because it was stopped.
 
+    `current` is a fact whose `started` lists those of the instances that are running now.
+
     The findings are only warnings unless `blocks` is true.
     """
     findings = []
     stopped: Any = ctx.plan.get("stopped") or ()
     after_cancel = ""
+    # In a run, as opposed to planning, the run must be cancelled before a new plan.
     if stopped and ctx.outputs:
         after_cancel = command(", after: drengine cancel {} --reason 'planned again'", ctx.root)
     for consumer in stopped:
@@ -133,6 +141,8 @@ def _stopped_at_plan_findings(
 
 def roles_as_planned(facts: JsonObject, ctx: RuleContext) -> Findings:
     """G01: secondary first, then primary; the roles are those that this run began with."""
+    # Blocks if the failover group's primary or secondary is not the instance that this run's
+    # `sql.roles` step recorded. Passes if no roles were recorded.
     roles_at_start = ctx.first_outputs(READ_ROLES)
     current = {role: instance.lower() for role, instance in facts["roles"].items()}
     for role in ("Primary", "Secondary"):
@@ -146,6 +156,9 @@ def roles_as_planned(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def same_material_on_secondary(facts: JsonObject, ctx: RuleContext) -> Findings:
     """G02: the secondary has the same key linked before the primary's protector changes."""
+    # Blocks unless the secondary has, for each member's present TDE protector, a key of the target
+    # HSM with the same thumbprint linked. A protector that is on neither the lost nor the target
+    # HSM (`elsewhere`) is ignored.
     del ctx
     group = facts["group-keys"]
     secondaries = [member for member in group["members"] if member["role"] == "Secondary"]
@@ -174,6 +187,7 @@ def same_material_on_secondary(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def identities_may_use_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     """I02: every member has an identity that could use a key."""
+    # Blocks if an instance has no managed identity. The identity's roles aren't checked.
     del ctx
     members = facts["group-state"]["members"]
     without_identity = [_instance_name(member) for member in members if not member["principals"]]
@@ -188,6 +202,9 @@ def auto_heal(facts: JsonObject, ctx: RuleContext) -> Findings:
 
     The window begins when SQL first lost the key, not when someone declared the incident.
     """
+    # Only warns. Azure brings an inaccessible database online by itself if its key returns within
+    # the auto-heal window. `past_window` are databases that are inaccessible from an earlier
+    # outage, and `unchecked` the instances whose databases couldn't be listed.
     findings = _auto_heal_findings(facts["key-losses"], ctx)
     unchecked = facts["key-losses"].get("unchecked")
     # Without a loss there is no deadline. The daily check reports such an instance as a gap.
@@ -196,8 +213,10 @@ def auto_heal(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = "If they are, their auto-heal window has already begun."
         warnings = [finding for finding in findings if finding.severity is not Severity.OK]
         findings = (*warnings, warn("T02", text, advice))
-    if earlier := facts["key-losses"].get("past_window"):
-        text = f"also inaccessible, and already past the auto-heal window: {format_names(earlier)}"
+    if past_window := facts["key-losses"].get("past_window"):
+        text = (
+            f"also inaccessible, and already past the auto-heal window: {format_names(past_window)}"
+        )
         findings = (*findings, warn("T02", text, "These databases must be revalidated."))
     return findings
 
@@ -219,7 +238,12 @@ def window_start_ms(
 
 
 def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
-    """Return whether databases are inaccessible, and until when they can still auto-heal."""
+    """Return whether databases are inaccessible, and until when they can still auto-heal.
+
+    The result is one finding, which never blocks. In the fact `losses`, `first` is when the first
+    database lost its key by the activity log, `undated` how many have no entry there, and `ended`
+    whether the window has ended for any of them.
+    """
     inaccessible, window_ms = losses["inaccessible"], ctx.inputs.get("autoheal_window")
     if not inaccessible:
         if cached := losses["cached"]:
@@ -270,6 +294,8 @@ def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
 
     It warns and does not stop: the other instances, and the HSM itself, are recovered all the same.
     """
+    # The switch changes the instances' TDE protectors to keys of the target HSM. An instance is
+    # `unplanned` if it couldn't be read for the plan, and `unread` if it can't be read now.
     switch = facts["switch"]
     instances = switch["instances"]
     unplanned = [instance for instance in instances if "unplanned" in instance]
@@ -296,6 +322,7 @@ def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
     findings += _coverage_warnings(switch)
     findings += _stopped_at_plan_findings(ctx, switch)
     findings += _role_limit_warnings(switch)
+    # This cloud's SQL API can neither validate a key nor revalidate databases.
     if switch.get("tries_nothing"):
         text = (
             "this cloud offers an older API version of SQL: no instance can be asked to try its"
@@ -331,7 +358,7 @@ def _role_limit_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def _partner_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield the manual tasks for members of a failover group whose partner is out of reach."""
+    """Warn of instances whose failover partner is in an unread subscription, or declared lost."""
     for member in switch["partners"]:
         text = (
             f"{member['name']} is the {member['role'].lower()} of {member['failover_group']}, and"
@@ -343,6 +370,7 @@ def _partner_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
             " partner's own protector: az sql mi tde-key set"
         )
         yield warn("switch", text, advice)
+    # `copies` are the secondaries whose primary the operator has declared permanently lost.
     for secondary in switch.get("copies") or ():
         primary = _instance_name({"id": secondary["partner"]})
         text = (
@@ -369,6 +397,7 @@ def _coverage_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
         text = f"{_format_names(in_lost_region)} are in the region of the HSM that was written off"
         advice = "If they are lost, too, the run waits for them: name them in written_off_instances"
         yield warn("switch", text, advice)
+    # `unrecorded`: in the plan, but not in the inventory. `inventory` is the inventory's date.
     if missing := switch["unrecorded"]:
         text = f"the inventory of {switch['inventory']} lacks {_format_names(missing)}"
         advice = "Their databases are switched, and not compared with what they held before."
@@ -377,6 +406,7 @@ def _coverage_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
         text = f"the backup may have no role assignment for {role['name']}, and this run adds none"
         advice = f"After the restore, an HSM administrator runs: {role['command']}"
         yield warn("switch", text, advice)
+    # `gone`: in the inventory, but not in the plan.
     if gone := switch["gone"]:
         text = f"{_format_names(gone)} of the inventory use no key of the lost HSM now, or are gone"
         text += "; one that is still on an earlier HSM has no key, and needs a switch of its own"
@@ -412,6 +442,8 @@ def _describe_unplanned(instance: Mapping[str, Any]) -> tuple[str, str]:
 
 def target_has_needed_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The target has the key version that the databases of each member are encrypted under."""
+    # Blocks if the key of an instance's TDE protector is absent or unusable on the target HSM, or
+    # if an instance couldn't be read completely for the plan (`unplanned`).
     del ctx
     instances = facts["switch"]["instances"]
     if unplanned := [instance for instance in instances if "unplanned" in instance]:
@@ -428,7 +460,11 @@ def target_has_needed_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _switch_obstacles(instance: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield (problem, advice) for everything that may stop the switch of an instance."""
+    """Yield (problem, advice) for everything that may stop the switch of an instance.
+
+    The switch changes its TDE protector to a key of the target HSM. `instance` is a row of the fact
+    `switch`.
+    """
     if is_stopped(str(instance["state"])):
         advice = "Unless it is running by its turn, it stays a manual task"
         yield f"state {instance['state']}", advice
@@ -439,6 +475,7 @@ def _switch_obstacles(instance: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield "no managed identity that could use a key", advice
     if problem := instance.get("problem"):
         yield f"the protector is {instance['key']}, which {problem}", instance["remedy"].rstrip(".")
+    # `newer` describes the key's newest version, and is present only if that is unusable.
     if newer := instance.get("newer"):
         advice = "SQL takes only the newest version, and may refuse any other: make that one usable"
         yield f"the protector is {instance['key']}; the newest version is {newer}", advice
@@ -455,6 +492,7 @@ def _switch_obstacles(instance: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def _format_names(names: Sequence[str]) -> str:
+    """Join the first five names, and say how many more there are."""
     more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
     return f"{', '.join(names[:_MAX_NAMES])}{more}"
 
@@ -470,6 +508,7 @@ def _rotation_warnings(instances: Sequence[Mapping[str, Any]]) -> Iterator[Findi
             groups.setdefault(instance["group"], []).append(instance)
     for group, members in groups.items():
         rotating_now = [str(instance["name"]) for instance in members if instance["rotates"]]
+        # The switch turns automatic rotation off for each protector that it changes (`moves`).
         rotating_later = [
             str(instance["name"])
             for instance in members

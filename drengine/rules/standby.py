@@ -24,6 +24,9 @@ _WAITS_FOR_RESTORE: Final = (
 
 def standby_place(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A standby in another region survives the loss of the first, and can't serve everything."""
+    # The input `against` says which loss the standby is for: `region` or `hsm`. Blocks on another
+    # value, and on a standby against `region` in the source's own region. Warns of consumers that
+    # can't use an HSM in another region (`left_behind`).
     place, rule = facts["standby-place"], "standby-place"
     loss = str(ctx.inputs["against"]).lower()
     source, source_region = place["source"], place["source_location"]
@@ -56,6 +59,9 @@ def standby_place(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def refresh_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
     """No one may use the standby, and the living HSM answers as it did in the last hour."""
+    # A refresh restores the production HSM's backup into its standby, which replaces all keys
+    # there. Blocks unless the target is that HSM's standby, is unused and has not begun a takeover,
+    # and the production HSM responds and had no outage in the last hour. Unchecked scopes warn.
     standby, rule = facts["refresh"], "refresh-allowed"
     name, source = standby["standby"], standby["source"]
     rebuild = "A refresh would replace the keys that they use. Build a new standby."
@@ -92,6 +98,8 @@ def refresh_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def refresh_changes(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A person looks first where keys were lost or administrators added."""
+    # Warns of what a refresh would carry over from the production HSM to its standby: removed key
+    # versions, versions that allow less than before, and new administrators. Never blocks.
     del ctx
     changes, rule = facts["refresh-changes"], "refresh-changes"
     source, standby = changes["source"], changes["target"]
@@ -121,6 +129,9 @@ def refresh_changes(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def catch_up_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM is the standby of the lost one, and the backup is not older than its keys."""
+    # A catch-up restores a backup of the lost HSM into its standby before the takeover. Blocks if
+    # the target isn't that HSM's standby, or has newer keys than the backup: by the time of its
+    # last refresh, or by the versions' creation times (`younger`). The times are UTC text.
     standby, rule = facts["catch-up"], "catch-up-allowed"
     name, source, backup_at = standby["standby"], standby["source"], standby["backup_at"]
     if not standby["exists"]:
@@ -155,6 +166,7 @@ def catch_up_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def standby_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Nothing takes its key from the standby; an approval accepts what could not be read."""
+    # Blocks a restore into the standby if a consumer uses it. Unchecked scopes only warn.
     search, rule = facts["standby-users"], "standby-unused"
     name = ctx.inputs["target_hsm"]
     if users := search["users"]:
@@ -172,6 +184,9 @@ def standby_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def standby_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The standby lives, has purge protection, and holds the keys of the lost HSM."""
+    # Checked before a takeover. Blocks unless the target exists, is the standby of the lost HSM or
+    # of an HSM that the lost one had replaced (`of_predecessor`), is active, has purge protection,
+    # and was refreshed at least once. Key versions created since that refresh only warn.
     standby, rule = facts["standby"], "standby-ready"
     name, source = standby["name"], standby["source"]
     if not standby["exists"]:
@@ -222,6 +237,7 @@ def _rebuild_advice(source: str) -> str:
 
 def standby_responds(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The standby's keys can be used now: no restore into it is under way."""
+    # Only warns if the standby doesn't respond.
     del ctx
     response, rule = facts["standby-answer"], "standby-answers"
     if response["answers"]:
@@ -232,6 +248,7 @@ def standby_responds(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def standby_needed(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A takeover is for a lost HSM: one that lives, or can be undeleted, may need none."""
+    # Warns if the HSM to be replaced is soft-deleted, still exists, or can't be read. Never blocks.
     source, rule = facts["source-hsm"], "standby-needed"
     if deleted := source["soft_deleted"]:
         text = f"{source['name']} is only soft-deleted, until {deleted['scheduled_purge_date']}"
@@ -252,7 +269,11 @@ def standby_needed(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def why_not_attachable(comparison: JsonObject) -> str:
-    """Return why the keys of an old standby must not be replaced; empty if they may."""
+    """Return why the keys of an old standby must not be replaced; empty if they may.
+
+    Attaching makes an existing standby that of the present production HSM (`serving`), whose
+    backups then overwrite it. `comparison` is the fact `old-standby`.
+    """
     if users := comparison["users"]:
         return f"it is in use by {format_names(users)}"
     # Only a backup copies a key version, and it can be restored only in its own security domain.
@@ -267,6 +288,9 @@ def why_not_attachable(comparison: JsonObject) -> str:
 
 def standby_attachable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A refresh of the old standby destroys nothing, and people have accepted every gap."""
+    # Blocks making an existing standby that of the present production HSM (`serving`) if it is in
+    # use, shares no key version with that HSM, or has versions of its own. An unchecked scope
+    # blocks, too, unless the input `accepted_gaps` lists it.
     comparison, rule = facts["old-standby"], "standby-attachable"
     name = comparison["standby"]
     if why := why_not_attachable(comparison):

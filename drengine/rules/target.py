@@ -23,6 +23,9 @@ INSTEAD_OF_ADOPTING: Final = (
 
 def name_available(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The target's name must be free everywhere."""
+    # Blocks if another HSM, even a soft-deleted one, has the target's name. The HSM that this run
+    # created or adopts doesn't count. `live` is the id of an existing HSM of that name, and `free`
+    # the result of Azure's name check: None if that failed, which only warns.
     check, rule = facts["target-name"], "name-available"
     if check["name"].lower() == str(ctx.inputs["source_hsm"]).lower():
         return (_old_name_available(facts, check),)
@@ -52,9 +55,11 @@ def name_available(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def _old_name_available(facts: JsonObject, check: JsonObject) -> Finding:
-    """Return whether the new HSM may have the source's name.
+    """Return the finding for a target that is to get the lost source HSM's name.
 
-    It may if the name is free, or if this principal isn't permitted to check the name.
+    It blocks if the name can't be used, and is OK if this run has already created the HSM. If the
+    name is free, or this principal isn't permitted to check it, the finding is a warning. `check`
+    is the fact `target-name`.
     """
     rule, name = "name-available", check["name"]
     if why := _why_not_old_name(facts):
@@ -86,12 +91,18 @@ def _old_name_available(facts: JsonObject, check: JsonObject) -> Finding:
 
 
 def _why_not_old_name(facts: JsonObject) -> str:
-    """Return why the target may not have the source's name; empty if it may."""
+    """Return why the target may not have the source's name; empty if it may.
+
+    The result is not empty either if the fact `old-name` is empty, as it is for a target with
+    another name.
+    """
     return str((facts.get("old-name") or {}).get("refused", "whether it is free is not known"))
 
 
 def target_is_ours(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The run's tag is read again before each send that cannot be undone."""
+    # Blocks unless the target exists and is tagged with the id of the root run. A target with the
+    # source's name must also be the new HSM that this run created under that name.
     target, rule = facts["target-hsm"], "target-is-ours"
     if not target["exists"]:
         return (block(rule, f"{target['name']} does not exist", "Check the step that creates it."),)
@@ -107,6 +118,7 @@ def target_is_ours(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def target_in_tenant(facts: JsonObject, ctx: RuleContext) -> Findings:
     """SQL takes no key from an HSM of another tenant."""
+    # Blocks if the target is in another tenant than the sign-in. A missing target passes.
     target, rule, tenant = facts["target-hsm"], "tenant", ctx.where.tenant
     if not target["exists"] or target["tenant"].lower() == tenant.lower():
         return (ok(rule, f"the tenant of the instances is {tenant}"),)
@@ -116,6 +128,7 @@ def target_in_tenant(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def target_not_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Names that the inventory or the operator protects are never a target."""
+    # Blocks if the target is in the input `protected_names`, or is the source HSM.
     target = str(ctx.inputs["target_hsm"]).lower()
     protected = [hsm_name(name).lower() for name in as_names(ctx.inputs.get("protected_names"))]
     recorded: HsmEntry | None = facts["inventory"].get("hsm")
@@ -132,6 +145,8 @@ def target_not_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def adoptable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Only an HSM whose security domain and administrators are known is taken over."""
+    # To adopt is to reuse the HSM that an earlier, abandoned run created. Blocks if that HSM has
+    # any of the `problems` that the fact lists. There is no finding if the plan adopts none.
     del ctx
     hsm = facts["abandoned-hsm"]
     if not hsm:

@@ -23,13 +23,15 @@ _ROTATE: Final = "No backup can be restored over a key that exists: use keyvault
 
 def vaults_fit(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Both vaults are in one geography and tenant, and each instance has one in its region."""
+    # Also blocks if a vault's firewall admits no instance, or if an HSM-protected key meets a vault
+    # of the Standard tier.
     pair = facts[_FACT]
     findings = (*_placement_findings(pair, ctx.where.tenant), *_tier_findings(pair, ctx))
     return findings or (ok("vault-pair", "the vaults fit the group's instances"),)
 
 
 def _placement_findings(pair: JsonObject, tenant: str) -> Iterator[Finding]:
-    """Yield what is wrong with the vaults' geography, tenant, regions and firewalls.
+    """Yield a blocking finding for each wrong geography, tenant, region or firewall.
 
     Also warn of each instance whose automatic rotation ends with the switch.
     """
@@ -86,6 +88,7 @@ def _tier_findings(pair: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
 
 def vaults_are_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Both vaults have purge protection, without which SQL takes no key."""
+    # Blocks for each vault without it.
     del ctx
     findings = tuple(
         block(
@@ -102,6 +105,7 @@ def vaults_are_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def keys_are_usable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Each key is RSA with 2048 or 3072 bits, enabled, not expired, and in the first vault."""
+    # Blocks for each key that fails. Only its newest version in the first vault is checked.
     first = facts[_FACT]["vaults"][0]["name"]
     findings = []
     for key in facts[_FACT]["keys"]:
@@ -129,6 +133,9 @@ def keys_are_usable(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def names_are_free(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The second vault has each key already, or its name is free there; so is the new name."""
+    # With a new key, blocks if either vault has a deleted key of its name, or one that this run
+    # didn't create. Otherwise blocks for each key that can't be copied to the second vault, because
+    # that has a deleted, a different or an outdated key of the name.
     pair = facts[_FACT]
     second = pair["vaults"][1]["name"]
     if new_key := pair["new_key"]:

@@ -76,6 +76,11 @@ def all_controls() -> tuple[Control, ...]:
 
 
 def _read_controls(file: Path) -> list[Control]:
+    """Return the controls in the YAML file of one framework.
+
+    Raises:
+        InternalError: a control needs a predicate that does not exist.
+    """
     document: Any = parse_yaml(file.read_bytes(), file.name).value
     controls = [
         Control(
@@ -95,7 +100,11 @@ def _read_controls(file: Path) -> list[Control]:
 
 
 def supports_of(facts: EvidenceFacts, follow_up: FollowUp | None = None) -> tuple[Support, ...]:
-    """Return how far a run, with what people did after it, supports each control."""
+    """Return how far a run, with what people did after it, supports each control.
+
+    A control is supported if all of its conditions hold (`SIMULATED` for a run in a lab), partly
+    supported if some do, and else not supported. `follow_up` has the corrective actions.
+    """
     if follow_up is None:
         follow_up = FollowUp()
     verdicts = {name: predicate(facts) for name, predicate in PREDICATES.items()}

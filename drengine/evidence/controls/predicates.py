@@ -73,7 +73,7 @@ def _except_in_tabletop(
 def _only_for_recovery(
     predicate: Callable[[EvidenceFacts], Condition],
 ) -> Callable[[EvidenceFacts], Condition]:
-    """Wrap a predicate on the recovery time so that it never holds if nothing was recovered."""
+    """Wrap a predicate so that it never holds for a runbook that has nothing to recover."""
 
     def guarded_predicate(facts: EvidenceFacts) -> Condition:
         if any(criterion.detail == NOTHING_RECOVERED for criterion in facts.criteria):
@@ -101,6 +101,7 @@ def _check_run_finished(facts: EvidenceFacts) -> Condition:
 
 
 def _check_criteria(facts: EvidenceFacts) -> Condition:
+    """Hold unless one of the run's success criteria has failed, or lacks its evidence."""
     failed = [criterion.id for criterion in facts.criteria if criterion.holds.counts_against]
     if failed:
         return _no(f"criteria not borne out: {', '.join(failed)}")
@@ -108,6 +109,7 @@ def _check_criteria(facts: EvidenceFacts) -> Condition:
 
 
 def _check_plan_frozen(facts: EvidenceFacts) -> Condition:
+    """Always hold: every run has a frozen plan. The reason cites its digest."""
     return _yes(f"plan {short(facts.plan_digest)} of {facts.plan_created_at}, frozen and hashed")
 
 
@@ -126,6 +128,7 @@ def _check_rto(facts: EvidenceFacts) -> Condition:
 
 
 def _check_four_hours(facts: EvidenceFacts) -> Condition:
+    """Hold if the recovery took at most four hours, and no counted consumer lacks its key."""
     actual = facts.rto.actual_ms
     if actual is None:
         return _no(f"no recovery time is shown: {facts.rto.why or 'service was not seen back'}")
@@ -137,6 +140,7 @@ def _check_four_hours(facts: EvidenceFacts) -> Condition:
 
 
 def _check_backup_restored(facts: EvidenceFacts) -> Condition:
+    """Hold if a step of the run or its children has restored a backup successfully."""
     for run in facts.runs:
         for step in run.steps:
             if step.action in _RESTORES and step.status == "succeeded":
@@ -145,11 +149,13 @@ def _check_backup_restored(facts: EvidenceFacts) -> Condition:
 
 
 def _check_backup_age(facts: EvidenceFacts) -> Condition:
+    """Hold if the recovery point objective (RPO) was met."""
     reason = f"RPO {facts.rpo.reached}: {facts.rpo.why or duration(facts.rpo.actual_ms)}"
     return _yes(reason) if facts.rpo.reached is Reached.MET else _no(reason)
 
 
 def _check_gates_decided(facts: EvidenceFacts) -> Condition:
+    """Hold if the run has approval gates and none is still open. A rejection counts as decided."""
     if not facts.gates:
         return _no("the run asked for no approval")
     undecided = [gate.step for gate in facts.gates if gate.outcome == "open"]
@@ -161,6 +167,7 @@ def _check_gates_decided(facts: EvidenceFacts) -> Condition:
 
 
 def _check_decisions_signed(facts: EvidenceFacts) -> Condition:
+    """Hold if there is at least one decision at a gate, and all decisions are signed."""
     decisions = [decision for gate in facts.gates for decision in gate.decisions]
     unsigned = [decision for decision in decisions if not decision.signer]
     if not decisions or unsigned:
@@ -186,7 +193,11 @@ def _check_two_people(facts: EvidenceFacts) -> Condition:
 
 
 def _check_approvers_independent(facts: EvidenceFacts) -> Condition:
-    """Hold if the register of accounts shows that no approver began the run."""
+    """Hold if the register of accounts shows that no approver began the run.
+
+    It doesn't hold without any approval, after a break-glass approval, or if the operator was
+    unverified.
+    """
     approvals = [
         (gate, decision)
         for gate in facts.gates
@@ -221,6 +232,7 @@ def _check_custodians_apart(facts: EvidenceFacts) -> Condition:
     """Hold if transcripts show that each custodian used their key on a separate machine."""
     forms = {blob.ceremony for blob in facts.restore_blobs}
     ceremonies = facts.custody.ceremonies if facts.custody else ()
+    # In the form "contribute", each custodian decrypts only their own share.
     if forms != {"contribute"} or not ceremonies:
         return _no("no transcript shows that the blob was made of contributions; keys may have met")
     if any(ceremony.form != "contribute" or ceremony.apart is False for ceremony in ceremonies):
@@ -231,6 +243,7 @@ def _check_custodians_apart(facts: EvidenceFacts) -> Condition:
 
 
 def _check_custody_recorded(facts: EvidenceFacts) -> Condition:
+    """Hold if the plan read a security domain, which shows its custodians and quorum."""
     custody = facts.custody
     if custody is None:
         return _no("the plan did not read a security domain")
@@ -239,6 +252,7 @@ def _check_custody_recorded(facts: EvidenceFacts) -> Condition:
 
 
 def _check_journal(facts: EvidenceFacts) -> Condition:
+    """Always hold. The reason counts the journal's records; nothing is verified here."""
     records = sum(run.records for run in facts.runs)
     return _yes(f"{records} records in {format_count(len(facts.runs), 'hash chain')}")
 
@@ -251,6 +265,7 @@ def _check_clock_steady(facts: EvidenceFacts) -> Condition:
 
 
 def _check_clock_compared(facts: EvidenceFacts) -> Condition:
+    """Hold if the host's clock was compared with Azure's, and always within `CLOCK_LIMIT_MS`."""
     if not facts.clocks:
         return _no("the host's clock was not compared with a source of time")
     worst_ms = max((clock.ahead_ms for clock in facts.clocks), key=abs)
@@ -260,11 +275,13 @@ def _check_clock_compared(facts: EvidenceFacts) -> Condition:
 
 
 def _check_deviations_recorded(facts: EvidenceFacts) -> Condition:
+    """Always hold. The reason counts the recorded deviations."""
     repeats = ", each repeat counted" if count_real_deviations(facts) > 1 else ""
     return _yes(f"{format_count(count_real_deviations(facts), 'deviation')} recorded{repeats}")
 
 
 def _check_other_region(facts: EvidenceFacts) -> Condition:
+    """Hold if the target is another HSM than the source, and in another region."""
     source = text(facts.inputs.get("source_hsm"))
     target = text(facts.inputs.get("target_hsm"))
     target_region = text(facts.inputs.get("location"))
@@ -279,12 +296,14 @@ def _check_other_region(facts: EvidenceFacts) -> Condition:
 
 
 def _check_copies_kept(facts: EvidenceFacts) -> Condition:
+    """Hold unless databases of a failover group's secondary were lost and need reseeding."""
     if has_lost_copies(facts.criteria):
         return _no("copies of databases in a secondary are still to be seeded")
     return _yes("no copy of a database was lost")
 
 
 def _check_automated(facts: EvidenceFacts) -> Condition:
+    """Always hold. The reason counts the action steps that were not skipped."""
     steps = [
         step
         for run in facts.runs
@@ -343,6 +362,10 @@ PREDICATES: Final[Mapping[str, Callable[[EvidenceFacts], Condition]]] = {
 
 
 def _check_actions_tracked(facts: EvidenceFacts, follow_up: FollowUp) -> Condition:
+    """Hold if the run has corrective actions, or has no deviation and a review that needs none.
+
+    It never holds while any corrective action is overdue, even one of an earlier run.
+    """
     if follow_up.overdue:
         overdue = ", ".join(f"{action.id} of {action.owner}" for action in follow_up.overdue)
         return _no(f"corrective actions are overdue: {overdue}")

@@ -136,7 +136,7 @@ class Scale:
 
 
 def chart_of(facts: EvidenceFacts) -> Chart:
-    """Return the drawing of a run and its children."""
+    """Return the timeline of a run and its child runs."""
     left = _label_column_width(_timeline_rows(facts, _timeline_scale(facts, LABELS)))
     scale = _timeline_scale(facts, left)  # with as much room for the labels as they need
     return _assemble_chart(
@@ -176,8 +176,12 @@ def incident_chart(
 def _assemble_chart(
     rows: Sequence[ChartRow], scale: Scale, lines: Sequence[ChartLine], notes: Sequence[NoteFacts]
 ) -> Chart:
-    uprights = [line.x for line in lines]
-    placed = tuple(_place_note(_fit_label(row, scale.left), uprights) for row in rows)
+    """Return the timeline of these rows, with labels shortened and notes placed to fit.
+
+    `notes` are what people noted during the run; each becomes a mark on the time axis.
+    """
+    line_positions = [line.x for line in lines]
+    placed = tuple(_place_note(_fit_label(row, scale.left), line_positions) for row in rows)
     marks = tuple(
         ChartMark(scale.inside(note.at_ms), "note", cut(note.words, _MAX_NOTE_LENGTH))
         for note in notes
@@ -192,6 +196,7 @@ def _timeline_rows(facts: EvidenceFacts, scale: Scale) -> list[ChartRow]:
 
 
 def _label_column_width(rows: Iterable[ChartRow]) -> float:
+    """Return the width that the longest label needs, between `LABELS` and `_WIDEST_LABELS`."""
     needed = max((_label_width(row) for row in rows), default=0.0) + 2 * _GAP
     return round(min(max(needed, float(LABELS)), _WIDEST_LABELS), 1)
 
@@ -223,6 +228,10 @@ _WIDE_SIGN_EXTRA: Final = 3.2
 
 
 def _timeline_scale(facts: EvidenceFacts, left: float) -> Scale:
+    """Return the timeline's period, from the incident or the run's start to the run's end.
+
+    It is extended to the RTO target if that is near. `left` is where the time axis begins.
+    """
     begin = min(facts.created.at_ms, facts.rto.from_ms or facts.created.at_ms)
     end = max(_end_ms(facts), begin + MINUTE_MS)
     target = _target_ms(facts)
@@ -260,6 +269,11 @@ def _is_child(child: RunFacts, run: RunFacts, step: StepFacts) -> bool:
 def _step_row(
     facts: EvidenceFacts, run: RunFacts, step: StepFacts, scale: Scale, index: int, depth: int
 ) -> ChartRow:
+    """Return the timeline row of a step, with its planned and actual time as bars.
+
+    Its marks are the requests and decisions of its gate, and its irreversible requests. `index` is
+    the row's number, and `depth` its indentation.
+    """
     gates = [gate for gate in facts.gates if (gate.run, gate.step) == (run.run, step.id)]
     marks = [mark for gate in gates for mark in _gate_marks(gate, scale)]
     points = [
@@ -286,6 +300,7 @@ def _planned_bar(from_ms: int, expected_ms: int, scale: Scale) -> Bar:
 
 
 def _run_row(run: RunFacts, label: str, scale: Scale, index: int, depth: int) -> ChartRow:
+    """Return the timeline row of a run: one bar from its start to its end or last record."""
     end = run.finished or run.last
     whole = (Stretch(Share.CHILDREN, run.created.at_ms, end.at_ms),)
     note = duration(end.at_ms - run.created.at_ms)
@@ -303,6 +318,10 @@ def _row(
     index: int,
     depth: int,
 ) -> ChartRow:
+    """Return row number `index` of the timeline, with a bar for each period in `stretches`.
+
+    The note's position is provisional; `_place_note` sets the final one.
+    """
     bars = tuple(_bar(stretch, scale) for stretch in stretches)
     return ChartRow(
         y=TOP + ROW * index,
@@ -321,27 +340,31 @@ def _row(
 def _place_note(row: ChartRow, uprights: Sequence[float]) -> ChartRow:
     """Return the row with its note at the first position that no vertical line crosses.
 
+    The note is the short text beside the bars, such as the duration. `uprights` are the x positions
+    of the vertical lines.
+
     The candidates are: after the last bar, after each later line, and before the first bar. If
     lines cross them all, the first that fits into the drawing is taken, else after the last bar.
     """
     ends = [bar.x + bar.width for bar in row.bars] + [mark.x + 6 for mark in row.marks]
     begins = [bar.x for bar in row.bars] + [mark.x - 6 for mark in row.marks]
     width = len(row.note) * _NOTE_LETTER_WIDTH
-    behind = max(ends, default=row.note_x - 5) + 5
-    before = min(begins, default=float(WIDTH)) - 5 - width
-    after_lines = [line_x + _GAP + 1 for line_x in sorted(uprights) if line_x > behind]
-    candidates = [behind, *after_lines, before]
+    after_bars = max(ends, default=row.note_x - 5) + 5
+    before_bars = min(begins, default=float(WIDTH)) - 5 - width
+    after_lines = [line_x + _GAP + 1 for line_x in sorted(uprights) if line_x > after_bars]
+    candidates = [after_bars, *after_lines, before_bars]
     inside = [left for left in candidates if row.note_x <= left + 5 and left + width <= WIDTH]
-    free = [
+    uncrossed = [
         left for left in inside if not any(left - 2 < line_x < left + width for line_x in uprights)
     ]
-    best = (free or inside or [behind])[0]
-    if best == before:
-        return replace(row, note_x=round(before + width, 1), note_anchor="end")
+    best = (uncrossed or inside or [after_bars])[0]
+    if best == before_bars:
+        return replace(row, note_x=round(before_bars + width, 1), note_anchor="end")
     return replace(row, note_x=round(best, 1), note_anchor="start")
 
 
 def _bar(stretch: Stretch, scale: Scale) -> Bar:
+    """Return the bar for a period of a step; its `share` says what the time was spent on."""
     left = scale.x(stretch.from_ms)
     spent = duration(stretch.to_ms - stretch.from_ms)
     title = f"{stretch.share}: {spent}, {utc(stretch.from_ms)} to {utc(stretch.to_ms)}"
@@ -358,6 +381,7 @@ def _gate_marks(gate: GateFacts, scale: Scale) -> list[ChartMark]:
 
 
 def _ticks(scale: Scale) -> tuple[Tick, ...]:
+    """Return the ticks of the time axis, at round times; only a day's first tick has the date."""
     span = scale.to_ms - scale.from_ms
     fitting = (interval for interval in _TICK_INTERVALS_MS if span / interval <= _MAX_TICKS)
     step = next(fitting, _TICK_INTERVALS_MS[-1] * (span // _TICK_INTERVALS_MS[-1]))
@@ -372,6 +396,11 @@ def _ticks(scale: Scale) -> tuple[Tick, ...]:
 
 
 def _milestone_lines(facts: EvidenceFacts, scale: Scale) -> tuple[ChartLine, ...]:
+    """Return the vertical lines for the incident, the return of service and the RTO target.
+
+    Each is left out if its time is unknown, the incident also if it doesn't precede the run, and
+    the target if it is outside the timeline.
+    """
     rto, target = facts.rto, _target_ms(facts)
     lines = []
     if rto.from_ms is not None and rto.from_ms < facts.created.at_ms:
@@ -494,10 +523,12 @@ def _end_ms(facts: EvidenceFacts) -> int:
 
 
 def _start_ms(facts: EvidenceFacts) -> int:
+    """Return when the RTO began to count, usually the incident; else when the run was created."""
     return facts.created.at_ms if facts.rto.from_ms is None else facts.rto.from_ms
 
 
 def _chart_scale(facts: EvidenceFacts) -> Scale:
+    """Return the period of the burn-down and database charts, with the RTO target if it's near."""
     start, end = _start_ms(facts), _end_ms(facts)
     target = facts.rto.target_ms
     if target is not None and start + target <= start + (end - start) * _MAX_CHART_STRETCH:
@@ -551,6 +582,11 @@ def heal_window(facts: EvidenceFacts) -> tuple[int, int] | None:
 def _uprights(
     facts: EvidenceFacts, span: Scale, window: tuple[int, int] | None
 ) -> Iterable[Upright]:
+    """Yield the burn-down chart's vertical lines: RTO target, service back, end of auto-heal.
+
+    `window` is the start and end of the auto-heal window. A line is left out if its time is
+    unknown; the target and the window's end also if they are after the chart's end.
+    """
     target = facts.rto.target_ms
     if target is not None and span.from_ms + target <= span.to_ms:
         yield Upright(
@@ -559,11 +595,11 @@ def _uprights(
     # The template draws each label one line higher than the last, because they are often close.
     if facts.rto.to_ms is not None:
         what = "service back" if facts.incident else "all done"  # no incident, no service lost
-        words = f"{what}, {duration(facts.rto.actual_ms)}"
-        yield Upright(span.inside(facts.rto.to_ms), "back", words)
+        label = f"{what}, {duration(facts.rto.actual_ms)}"
+        yield Upright(span.inside(facts.rto.to_ms), "back", label)
     if window is not None and window[1] <= span.to_ms:
-        words = f"auto-heal window ends, {duration(window[1] - window[0])}"
-        yield Upright(span.inside(window[1]), "heal", words)
+        label = f"auto-heal window ends, {duration(window[1] - window[0])}"
+        yield Upright(span.inside(window[1]), "heal", label)
 
 
 _ONLINE: Final = "Online"
@@ -591,6 +627,7 @@ def database_groups(facts: EvidenceFacts) -> StateChart:
     for history, names in names_by_history.items():
         databases = names[0] if len(names) == 1 else f"{len(names)} databases"
         labelled.append((f"{history[0]}: {databases}", looks_by_history[history]))
+    # An instance or group that was excluded from the run, and never read, gets a row, too.
     observed = {look.instance for look in facts.database_looks}
     unobserved = [name for name in left_out(facts) if name not in observed]
     labelled += [(name, [DatabaseLook(name, "", None, "given up")]) for name in unobserved]
@@ -599,6 +636,7 @@ def database_groups(facts: EvidenceFacts) -> StateChart:
 
 
 def _looks_by_database(facts: EvidenceFacts) -> dict[tuple[str, str], list[DatabaseLook]]:
+    """Return (instance, database) -> its observed changes of status, in the recorded order."""
     looks: dict[tuple[str, str], list[DatabaseLook]] = {}
     for look in facts.database_looks:
         looks.setdefault((look.instance, look.name), []).append(look)
@@ -615,6 +653,8 @@ def _state_rows(
     for number, (name, looks) in enumerate(labelled[:_MOST_ROWS]):
         strokes = []
         for look, next_look in zip(looks, [*looks[1:], None], strict=True):
+            # An observation without a time is the status before the run. If that isn't online, it
+            # is drawn from the loss of the key.
             default_ms = span.from_ms if look.status == _ONLINE else lost_ms
             begin = span.inside(default_ms if look.at is None else look.at.at_ms)
             stop_ms = (
@@ -653,7 +693,7 @@ def key_rows(facts: EvidenceFacts) -> StateChart:
 
 
 def _compare_key(key: KeyFacts) -> tuple[str, str]:
-    """Return the style and the label that say how a key version compares with the inventory."""
+    """Return the style and the label for a recovered key version, compared with the inventory."""
     if key.status != "present":
         return "bad", key.status
     if key.public_key_equal is None:

@@ -38,14 +38,21 @@ class Covered:
     missing: tuple[str, ...]
 
     def is_overdue(self, now_ms: int, every_ms: int, *, lab_counts: bool = False) -> bool:
-        """Whether the last test is too long ago; tests in a lab count only with `lab_counts`."""
+        """Whether no run has fully supported the control within the last `every_ms`.
+
+        A run in a lab counts only with `lab_counts`.
+        """
         if self.ms is None or (self.is_lab and not lab_counts):
             return True
         return now_ms - self.ms > every_ms
 
 
 def coverage_of(runs: Iterable[EvidenceFacts], actions: JsonObject | None = None) -> list[Covered]:
-    """Return every control with the newest run that supports it; without runs, as never tested."""
+    """Return every control with the run that supports it best.
+
+    Full support counts first, then a real run over one in a lab, then the newer run. Without runs,
+    every control is "never tested". `actions` is the document of corrective actions.
+    """
     best = {
         (control.framework, control.id): Covered(
             control.framework_title, control.id, control.title, "", NEVER, None, False, ()
@@ -78,7 +85,7 @@ def _scenario(facts: EvidenceFacts) -> tuple[str, str, bool]:
 
 
 def scenarios_of(runs: Iterable[EvidenceFacts]) -> list[dict[str, Any]]:
-    """Return each runbook and class with its newest run."""
+    """Return the newest run for each combination of runbook, run class, and lab or real Azure."""
     newest: dict[tuple[str, str, bool], EvidenceFacts] = {}
     for facts in sorted(runs, key=lambda facts: facts.last.at_ms):
         newest[_scenario(facts)] = facts
@@ -96,6 +103,7 @@ def scenarios_of(runs: Iterable[EvidenceFacts]) -> list[dict[str, Any]]:
 
 
 def _steps_by_path(facts: EvidenceFacts) -> dict[str, Any]:
+    """Return the steps of a run and its children by id; a child's are prefixed with its path."""
     steps = {}
     for run in facts.runs:
         child_path = run.run.partition("/")[2]
@@ -105,7 +113,11 @@ def _steps_by_path(facts: EvidenceFacts) -> dict[str, Any]:
 
 
 def difference(first: EvidenceFacts, second: EvidenceFacts) -> dict[str, Any]:
-    """Return how two runs differ in verdict, objectives, criteria and steps."""
+    """Return how two runs differ in verdict, objectives, criteria and steps.
+
+    Each pair is [first run, second run]. `criteria` has only those that differ; `steps` has all,
+    with `was` for the first run and `is` for the second.
+    """
     first_steps, second_steps = _steps_by_path(first), _steps_by_path(second)
     steps = []
     for name in dict.fromkeys([*first_steps, *second_steps]):

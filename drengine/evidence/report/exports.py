@@ -57,6 +57,10 @@ def _assessment_results(facts: EvidenceFacts, follow_up: FollowUp) -> dict[str, 
 
 
 def _run_result(facts: EvidenceFacts, last_modified: str, follow_up: FollowUp) -> dict[str, Any]:
+    """Return the run's OSCAL result, with observations for its criteria and objectives.
+
+    Only the controls of NIST 800-53 get findings.
+    """
     supports = supports_of(facts, follow_up)
     nist = [support for support in supports if support.control.framework == "nist-800-53-r5"]
     controls = [{"control-id": support.control.oscal} for support in nist]
@@ -143,6 +147,7 @@ def _result_text(objective: ObjectiveFacts) -> str:
 
 
 def _finding(facts: EvidenceFacts, support: Support) -> dict[str, Any]:
+    """Return the OSCAL finding for a control; only full support outside a lab satisfies it."""
     control = support.control
     state = "satisfied" if support.is_supported else "not-satisfied"
     status = {"state": state, "remarks": "supported by this run, or not"}
@@ -200,6 +205,10 @@ def junit_of(facts: EvidenceFacts) -> bytes:
 
 
 def _add_objective(suite: ET.Element, objective: ObjectiveFacts, *, is_tabletop: bool) -> None:
+    """Add a JUnit test case for the RTO or RPO, which fails unless the objective was met.
+
+    It is skipped in a tabletop, without a target, or if the result is not known.
+    """
     case = ET.SubElement(suite, "testcase", classname="objectives", name=_xml_text(objective.name))
     if is_tabletop or objective.reached in (Reached.NO_TARGET, Reached.NOT_KNOWN):
         ET.SubElement(case, "skipped", message=_xml_text(_result_text(objective)))

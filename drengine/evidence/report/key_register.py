@@ -64,7 +64,11 @@ class KeyRow:
 
 
 def key_register(inventory: Inventory, named_consumers: Mapping[str, str]) -> list[KeyRow]:
-    """Return the keys by name. `named_consumers` maps applications to their principal ids."""
+    """Return one row for each key of the inventory, sorted by name.
+
+    `named_consumers` maps the names of applications to their principal ids. A consumer whose key is
+    unknown, or whose role covers all keys, appears in every row.
+    """
     versions = defaultdict(list)
     consumers = defaultdict(set)
     for version in inventory["keys"]:
@@ -87,8 +91,10 @@ def key_register(inventory: Inventory, named_consumers: Mapping[str, str]) -> li
 def _key_row(
     inventory: Inventory, versions: Sequence[KeyEntry], consumers: Sequence[str]
 ) -> KeyRow:
+    """Return the row for one key: `created` is of its oldest version, the rest of its newest."""
     ordered = sorted(versions, key=lambda version: version.get("created") or 0)
     newest, hsm = ordered[-1], inventory["hsm"]
+    # A placeholder version, only to compute the size from the RSA modulus.
     bits = KeyVersion("", "", "", "", (), enabled=True, n=newest.get("n", "")).bits
     last_rotation = "never"
     if len(ordered) > 1:
@@ -124,6 +130,11 @@ def _resource_consumers(inventory: Inventory) -> Iterator[tuple[str, str]]:
     def uses(
         name: str, uri: str, linked: Sequence[str], rotates: object
     ) -> Iterator[tuple[str, str]]:
+        """Yield (key name, label) for the HSM's keys that the resource `name` uses.
+
+        `uri` is its current key, `linked` are the keys that it has linked, and `rotates` is true if
+        it follows new versions. Keys of other HSMs are ignored.
+        """
         current = key_and_version(uri)[0] if is_on_host(uri, host) else None
         if current == _EVERY_KEY:
             yield current, f"{name} (its key is unknown)"
@@ -147,7 +158,10 @@ def _resource_consumers(inventory: Inventory) -> Iterator[tuple[str, str]]:
 def _application_consumers(
     inventory: Inventory, principals: Mapping[str, str]
 ) -> Iterator[tuple[str, str]]:
-    """Yield (key name, consumer) for each role of an application in `principals`."""
+    """Yield (key name, consumer) for each role of an application in `principals`.
+
+    `principals` maps names to principal ids. The key name is empty if the role covers all keys.
+    """
     for role in inventory.get("roles") or ():
         key = key_of_role(RoleAssignment("", role["scope"], role["role"], role["principal"]))
         for name, principal in principals.items():

@@ -119,7 +119,10 @@ class IncidentLosses(NamedTuple):
 
 
 def _removed_by_azure(facts: EvidenceFacts) -> Iterator[Lost]:
-    """Yield what Azure removed from databases that were without their key for too long."""
+    """Yield what Azure removed from databases that were without their key for too long.
+
+    There is one entry for each kind: restore history, failover groups, retention policies and tags.
+    """
     for kind, (text, summary, noun) in _LOSS_TEXTS.items():
         if names := [loss.name for loss in facts.losses if loss.kind == kind]:
             count = format_count(len(names), noun)
@@ -145,14 +148,22 @@ def losses_of(facts: EvidenceFacts) -> Iterator[Lost]:
 def incident_losses(
     runs: Sequence[EvidenceFacts], comparison: ProtectionFacts | None
 ) -> IncidentLosses:
-    """Return the losses of an incident's runs, according to its newest comparison."""
+    """Return the losses of an incident's runs, split into lasting and restored ones.
+
+    `comparison` is the newest comparison of the estate with its inventory. Without one, all losses
+    count as lasting.
+    """
     recorded = dict.fromkeys(loss for facts in runs for loss in losses_of(facts))
     restored = [loss for loss in recorded if _is_restored(loss, comparison)]
     return IncidentLosses([loss for loss in recorded if loss not in restored], restored)
 
 
 def _is_restored(loss: Lost, comparison: ProtectionFacts | None) -> bool:
-    """Whether the comparison misses nothing of the loss's kind. An accepted loss stays a loss."""
+    """Whether a comparison of the estate with its inventory shows that a loss was restored.
+
+    That needs a restorable kind of loss, and a complete comparison in which no item of that kind is
+    missing. An item that was accepted as missing is still missing.
+    """
     if comparison is None or loss.kind not in _COMPARED_AS:
         return False
     kinds = (_COMPARED_AS[loss.kind], *_UNLISTED)
@@ -172,13 +183,19 @@ def loss_lines(losses: IncidentLosses, recovery: EvidenceFacts) -> Iterator[str]
 
 
 def count_databases(facts: EvidenceFacts) -> DatabaseCount:
-    """Count the databases that were proved, the lost copies, and all others seen inaccessible."""
-    proved = {
+    """Count a run's databases, and those of them that are online.
+
+    The total has the databases that the run verified, the secondary databases that need reseeding
+    (`lost_copies`), and all others last seen inaccessible. Only verified ones count as online.
+    """
+    verified_statuses = {
         f"{database.instance}/{database.name}": database.status for database in facts.databases
     }
-    lost = set(facts.lost_copies)
-    online = sum(status == "Online" and name not in lost for name, status in proved.items())
-    databases = {*proved, *lost, *inaccessible_databases(facts)}
+    to_reseed = set(facts.lost_copies)
+    online = sum(
+        status == "Online" and name not in to_reseed for name, status in verified_statuses.items()
+    )
+    databases = {*verified_statuses, *to_reseed, *inaccessible_databases(facts)}
     counted_instances = {name.partition("/")[0] for name in databases}
     without_key = facts.users.without_key if facts.users else ()
     uncounted = [
@@ -187,11 +204,14 @@ def count_databases(facts: EvidenceFacts) -> DatabaseCount:
         if consumer.type == _INSTANCE and consumer.name not in counted_instances
     ]
     without = tuple(dict.fromkeys((*left_out(facts), *uncounted, *facts.missing_instances)))
-    return DatabaseCount(online, len(databases), len(lost), without)
+    return DatabaseCount(online, len(databases), len(to_reseed), without)
 
 
 def listener_lines(listeners: Sequence[LostListener]) -> list[str]:
-    """Return the lines that say which listeners are dead. They follow the count of consumers."""
+    """Return a line for each failover group whose listener is gone, with what to use instead.
+
+    Only three groups get a line of their own; one more line names the others.
+    """
     by_group = list({listener.group: listener for listener in listeners}.values())
     lines = [_describe_listener(listener) for listener in by_group[:_MOST_LISTENERS]]
     if others := [listener.group for listener in by_group[_MOST_LISTENERS:]]:
@@ -216,7 +236,7 @@ def _describe_listener(listener: LostListener) -> str:
 
 
 def open_listeners(facts: EvidenceFacts) -> list[LostListener]:
-    """Return the lost listeners of a run whose tasks are still open."""
+    """Return the listeners of lost failover groups whose manual task isn't marked as done."""
     open_tasks = {task for task, done in work_of(facts) if done is None}
     return [listener for listener in facts.lost_listeners if listener.task in open_tasks]
 
@@ -231,12 +251,16 @@ def key_count_of(facts: EvidenceFacts) -> KeyCount | None:
 
 
 def count_lines(count: KeyCount | None) -> tuple[str, ...]:
-    """Return the first line of a result, if the run has counted the consumers."""
+    """Return the sentence on how many consumers have their key, as a tuple; empty for None."""
     return () if count is None else (str(count),)
 
 
 def headline(facts: EvidenceFacts) -> Iterator[str]:
-    """Yield the sentence that names the consumers and groups that can't work yet, if any."""
+    """Yield the sentence that names the consumers and groups that can't work yet, if any.
+
+    It names the consumers that lack their key or couldn't be checked, and the failover groups
+    without a writable primary. Nothing is yielded if the run didn't search for consumers.
+    """
     if facts.users is None:
         return
     parts = []
@@ -262,7 +286,7 @@ def headline(facts: EvidenceFacts) -> Iterator[str]:
 
 
 def _remedy_lines(facts: EvidenceFacts) -> Iterator[str]:
-    """Yield why consumers lack their key and what would help: one sentence for each cause."""
+    """Yield why consumers lack their key and what would help, for at most three causes."""
     by_cause: dict[tuple[str, str], list[str]] = {}
     for consumer in facts.users.without_key if facts.users else ():
         if consumer.why:
@@ -274,6 +298,7 @@ def _remedy_lines(facts: EvidenceFacts) -> Iterator[str]:
 
 
 def _database_lines(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield the count of online databases, and the names of those last seen inaccessible."""
     if facts.databases or facts.lost_copies:
         yield f"{count_databases(facts)}."
     if inaccessible := inaccessible_databases(facts):
@@ -289,7 +314,10 @@ def _missed_auto_heal(facts: EvidenceFacts) -> bool:
 
 
 def failed_commands(facts: EvidenceFacts) -> Iterator[str]:
-    """Yield the sentence that names the company's commands that began and didn't succeed."""
+    """Yield one sentence that names the `command` steps which were tried and didn't succeed.
+
+    These steps run an organization's own programs. Nothing is yielded if none has failed.
+    """
     failed = [
         step
         for run in facts.runs
@@ -318,8 +346,8 @@ def details(facts: EvidenceFacts) -> Iterator[str]:
     if facts.users and facts.users.gaps:
         gaps = facts.users.gaps
         shown = [cut(gap, _LONGEST_GAP).rstrip(".") for gap in gaps[:_MOST_GAPS]]
-        more = f"; and {len(gaps) - len(shown)} more" if gaps[_MOST_GAPS:] else ""
-        yield f"The search may have missed users of the keys: {'; '.join(shown)}{more}."
+        suffix = f"; and {len(gaps) - len(shown)} more" if gaps[_MOST_GAPS:] else ""
+        yield f"The search may have missed users of the keys: {'; '.join(shown)}{suffix}."
 
 
 def _stopped_consumer_lines(facts: EvidenceFacts) -> Iterator[str]:
@@ -328,7 +356,11 @@ def _stopped_consumer_lines(facts: EvidenceFacts) -> Iterator[str]:
 
 
 def lasting_lines(facts: EvidenceFacts) -> Iterator[str]:
-    """Yield the details that still hold once a follow-up has compared the estate."""
+    """Yield the lines of a recovery's result that a later follow-up run doesn't make obsolete.
+
+    These are its `details` without the state of databases and consumers and without restorable
+    losses, then the criteria that it didn't prove, except those on the keys of consumers.
+    """
     losses = tuple(loss for loss in facts.losses if loss.kind == Loss.HISTORY)
     outdated = {*_database_lines(facts), *_remedy_lines(facts), *_stopped_consumer_lines(facts)}
     yield from (line for line in details(replace(facts, losses=losses)) if line not in outdated)
@@ -346,13 +378,18 @@ def protection_lines(facts: EvidenceFacts) -> Iterator[str]:
 
 
 def outcome_lines(facts: EvidenceFacts) -> tuple[str, ...]:
-    """Return the result of a recovery or its follow-up, from the count of consumers on."""
+    """Return a run's result: the count of consumers with a key, lost listeners, and details."""
     listeners = listener_lines(open_listeners(facts))
     return (*count_lines(key_count_of(facts)), *listeners, *lines_at_end(facts))
 
 
 def lines_at_end(facts: EvidenceFacts) -> tuple[str, ...]:
-    """Return what was true when a recovery or its follow-up finished; it names every consumer."""
+    """Return the lines on what was true when a recovery or its follow-up run finished.
+
+    For a follow-up run, they say whether the estate is protected. For a recovery, they name every
+    consumer without its key, and add the `details`. The result is empty for an unfinished run, and
+    for one that has nothing to recover.
+    """
     if facts.status == "finished" and facts.protection and facts.run_class != "tabletop":
         return tuple(protection_lines(facts))
     if facts.status != "finished" or not recovers(facts):
@@ -391,7 +428,11 @@ def reservation(facts: EvidenceFacts, *, is_protected: bool = False) -> str:
 
 
 def _has_open_tasks(facts: EvidenceFacts, *, is_protected: bool) -> bool:
-    """Whether a run has left work to do. `is_protected` is as in `reservation`."""
+    """Whether a run has left work: an open manual task, or an instance that it didn't verify.
+
+    Databases that aren't online, consumers without their key and unchecked scopes count, too,
+    unless `is_protected` says that a later run has found all databases and consumers in order.
+    """
     count = count_databases(facts)
     if not is_protected:
         if count.online < count.total:
@@ -406,7 +447,7 @@ def _has_open_tasks(facts: EvidenceFacts, *, is_protected: bool) -> bool:
 
 
 def recovered_sentence(facts: EvidenceFacts) -> str:
-    """Return when a recovery reached its first result, or why it did not."""
+    """Return a sentence on when a recovery restored service, or on why it isn't recovered."""
     rto = facts.rto
     if facts.verdict not in (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED):
         consumers = facts.users.without_key if facts.users else ()
@@ -421,10 +462,12 @@ def recovered_sentence(facts: EvidenceFacts) -> str:
 
 
 def as_confirmation(wording: str, facts: EvidenceFacts, results: Sequence[str]) -> str:
-    """Reword a follow-up's text as a confirmation if `results` state the time of protection.
+    """Return `wording` with a follow-up run's "Protected again on …" sentence corrected.
 
-    A run's facts don't show that an earlier run had found the estate protected already, or that
-    the protection had to wait for an operator's signature.
+    The run's own facts can't show when the protection began, but `results`, the lines on the
+    present state, do. If they say that it depends on an operator's signature, the sentence only
+    reports the comparison. If they have their own "Protected again on", it becomes "Protected as
+    of". In any other case, `wording` is returned unchanged.
     """
     protection = facts.protection
     if not (protection and protection.is_protected and protection.at_ms is not None):
@@ -438,7 +481,11 @@ def as_confirmation(wording: str, facts: EvidenceFacts, results: Sequence[str]) 
 
 
 def summary_then(summary: str, facts: EvidenceFacts, since: RecoveryAftermath | None) -> str:
-    """Return a run's summary, marked as past if the report shows a later state beside it."""
+    """Return a run's summary, marked as past if the report shows a later state beside it.
+
+    `since` is the estate's state when the report was written. Its first line is about the recovery,
+    so only further lines describe a later state.
+    """
     if since is None or not since.lines[1:]:
         return summary
     summary = summary.replace(_AT_THE_END, ".")  # the beginning says that
@@ -446,9 +493,10 @@ def summary_then(summary: str, facts: EvidenceFacts, since: RecoveryAftermath | 
 
 
 def _without_unchecked_claim(since: RecoveryAftermath) -> RecoveryAftermath:
-    """Return a state that says "not protected" only if a comparison found something missing.
+    """Return `since` with its "Not protected yet" replaced by "this run doesn't check that".
 
-    A recovery is sealed before its follow-up run begins, and its pages are read long after that.
+    "Not protected yet" only means that no follow-up run had compared the estate with its inventory.
+    A recovery's evidence is sealed before that run begins, and is read long after it.
     """
     if not any(line.startswith(NOT_COMPARED) for line in since.lines):
         return since
@@ -460,8 +508,11 @@ def _without_unchecked_claim(since: RecoveryAftermath) -> RecoveryAftermath:
 def both_results(facts: EvidenceFacts, since: RecoveryAftermath | None) -> RecoveryAftermath:
     """Return the state of protection that a report shows beside the verdict; it may be empty.
 
+    It combines a follow-up run's own result with `since`. The own result is left out if a later
+    recovery has superseded it.
+
     Parameters:
-        since: the state when the report was written; a follow-up's own result needs none.
+        since: the estate's state when the report was written; if None, only `facts` are used.
     """
     own_lines = lines_at_end(facts) if facts.protection else ()
     key_count = "".join(count_lines(key_count_of(facts)))

@@ -59,7 +59,11 @@ def pdf_of(page: str, at_ms: int) -> bytes:
 # with spaces. Text that may break anywhere is measured letter by letter, which takes minutes for a
 # complete report.
 def for_print(page: str) -> str:
-    """Return a page with the colours of its print style written out where they are used."""
+    """Return an HTML page adapted to WeasyPrint.
+
+    CSS variables are replaced with their print values, the rules for drawings are copied into each
+    SVG, and CSS that WeasyPrint can't handle is rewritten.
+    """
     style = page.partition("<style>")[2].partition("</style>")[0]
     colours: dict[str, str] = {}
     for block in (*_ROOT.findall(style)[:1], *_PRINT.findall(style)):
@@ -83,6 +87,11 @@ def _style_of_drawings(page: str) -> str:
 
 def _import_weasyprint() -> Any:
     # On import, WeasyPrint logs to the screen which of its optional libraries are missing.
+    """Import and return WeasyPrint.
+
+    Raises:
+        InputError: it or a system library that it needs is missing.
+    """
     logging.getLogger("weasyprint").setLevel(logging.CRITICAL)
     try:
         import weasyprint  # noqa: PLC0415 - an extra, and slow to load
@@ -94,4 +103,5 @@ def _import_weasyprint() -> Any:
 
 
 def _fetch_nothing(url: str, *_: object, **__: object) -> dict[str, object]:
+    """Refuse every URL, so that creating a PDF reads no file and sends no request."""
     raise ValueError(f"a report fetches nothing: {url[:60]}")

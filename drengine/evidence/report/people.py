@@ -106,21 +106,26 @@ def _decision_parts(facts: EvidenceFacts) -> Iterator[Participation]:
 
 
 def _marked_done_parts(facts: EvidenceFacts) -> Iterator[Participation]:
-    """Yield who marked a step as done; the same step of many instances counts once."""
+    """Yield who marked steps as done with `drengine mark-done`.
+
+    There is one entry for each person and step title, at the earliest time. It names the instances
+    or groups of all child runs in which they marked that step.
+    """
     marked: dict[tuple[str, str], list[tuple[int, str]]] = {}
     for run in facts.runs:
         for step in run.steps:
             for mark in step.marks:
-                times = marked.setdefault((mark.named_by, step.title), [])
-                times.append((mark.at_ms, run.item))
-    for (actor, title), times in marked.items():
-        subjects = [subject for _, subject in times if subject]
+                marks = marked.setdefault((mark.named_by, step.title), [])
+                marks.append((mark.at_ms, run.item))
+    for (actor, title), marks in marked.items():
+        subjects = [subject for _, subject in marks if subject]
         where = f", at {join_names(subjects)}" if subjects else ""
         did = f"said that it is done: {title}{where}"
-        yield _part(actor, "operator", did, min(times)[0])
+        yield _part(actor, "operator", did, min(marks)[0])
 
 
 def _part(actor: str, function: str, did: str, at_ms: int | None) -> Participation:
+    """Return that `actor`, in the role `function`, did what `did` describes."""
     return Participation(person(actor), is_simulated(actor), function, did, at_ms)
 
 
@@ -141,6 +146,7 @@ def _ceremony_parts(facts: EvidenceFacts) -> list[Participation]:
 
 def _custodian_parts(facts: EvidenceFacts) -> Iterator[Participation]:
     """Yield the custodians of a run without a transcript, as far as its deliveries name them."""
+    # A tabletop exercise that sent nothing has no real custodians.
     if facts.is_talk:
         return
     for delivery in facts.restore_blobs:

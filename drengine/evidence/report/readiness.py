@@ -72,7 +72,10 @@ class Todo:
 
     @property
     def is_unknown(self) -> bool:
-        """Whether the finding is a missing check, so that a recovery's success is not known."""
+        """Whether the finding leaves it unknown if a recovery would succeed.
+
+        That is so if a check stopped early, is overdue or missing, or if a recovery has not ended.
+        """
         return self.stops and self.rule in (_CHECK, INCIDENT)
 
     @property
@@ -161,7 +164,7 @@ class Gap:
         since_ms: the first known check of this period.
         seen_ms: the last check that had the gap.
         absent_ms: the check before this period; 0 if none is known.
-        hidden: the ids of the recorded resources that are behind it, as `hidden_by` finds them.
+        hidden: the ids of the inventory's resources that it may keep from being read.
         former_id: the id of its first message, by which earlier versions have accepted it.
     """
 
@@ -182,7 +185,11 @@ class Gap:
 
     @property
     def key(self) -> str:
-        """What an acceptance records: the gap, the check that had it, and what it hid then."""
+        """The key under which an acceptance of this gap is stored.
+
+        It joins the id, the HSM, the time of the last check that had the gap, and a digest of each
+        resource that the gap then kept from being read.
+        """
         return " ".join((self.id, self.hsm, str(self.seen_ms), *sorted(self._hidden_digests)))
 
     @property
@@ -195,11 +202,12 @@ class Gap:
         return format_names(sorted(resource.rpartition("/")[2] for resource in self.hidden))
 
     def accepting_key(self, keys: Collection[str]) -> str | None:
-        """Return the key among `keys` that accepts this gap; None if no acceptance covers it.
+        """Return the one of the stored acceptance `keys` that covers this gap; None if none does.
 
-        An acceptance counts only if it is from this period and lists every resource hidden now.
-        The period's start isn't compared, because it moves when older checks are removed, and a
-        machine knows only some of the checks that the kit knows.
+        An acceptance counts only if it was given since the last check without this gap
+        (`absent_ms`), and lists every resource that the gap keeps from being read now. `since_ms`
+        isn't compared, because it moves when older checks are removed, and a machine knows only
+        some of the checks that the kit knows.
         """
         for key in keys:
             if not key.startswith((f"{self.id} {self.hsm} ", f"{self.former_id} {self.hsm} ")):
@@ -224,7 +232,8 @@ class ReadinessCheck:
         protected: SHA-256 of the resources that the check found; empty if it recorded none.
         is_recovery: whether this is a recovery, which stands in for a check until the next one.
         has_unknowns: whether a remark or an accepted finding says that something is unchecked.
-        kept: the recorded resources that could not be read, with when each was last read.
+        kept: id -> time of the last read, for each resource that could not be read, so that the
+            inventory has its data from an earlier one.
         unsearched: the recorded consumers in subscriptions that could not be searched completely.
         open_gaps: what can't be read, accepted or not, as `compare_with_previous` has tracked it.
             None until a check has shown what that is.
@@ -258,7 +267,10 @@ class ReadinessCheck:
         return any(todo.rule == _CHECK for todo in self.todo)
 
     def id_of(self, gap: Todo) -> str:
-        """Return a gap's id, derived from its subject or, if it has none, from its message."""
+        """Return the id by which people accept `gap`, a finding that something can't be read.
+
+        It is derived from the data that identifies the gap or, if there is none, from its message.
+        """
         return gap_id(self.subjects.get(gap.message, gap.message))
 
 
@@ -293,7 +305,7 @@ class HsmReadiness:
 
     @property
     def known(self) -> tuple[str, ...]:
-        """The notes that are reported but don't count as findings."""
+        """The lines that are shown but aren't findings: unreadable kit, acceptances and remarks."""
         return (*self.unknown, *(accepted.sentence for accepted in self.accepted), *self.remarks)
 
     @property
@@ -351,6 +363,7 @@ class HsmReadiness:
 
     @property
     def _symbol(self) -> str:
+        """✗ if a recovery might fail, ⚠ for other findings or an unreadable kit, else ✓."""
         if any(todo.stops for todo in self.todo):
             return "✗"
         if self.todo or self.unknown:
@@ -373,6 +386,11 @@ class HsmReadiness:
 
     @property
     def _reservation(self) -> str:
+        """The text that qualifies "ready", beginning with a comma; empty if nothing does.
+
+        It mentions unchecked scopes, accepted findings, and the losses that no recovery fully
+        covers.
+        """
         text = ", as far as it could be checked" if self.last.has_unknowns else ""
         if self.accepted:
             text += f", with {format_count(len(self.accepted), 'accepted finding')}"
@@ -409,7 +427,9 @@ class HsmReadiness:
         return f"ready for a recovery{self._reservation}"
 
     def days(self, now_ms: int, most: int = 90) -> list[Day]:
-        """Return the last days, also those without a check; the oldest first.
+        """Return a summary for each of the last `most` days since the first check, oldest first.
+
+        Days without a check are included.
 
         Today is left out until it has a check, because that may still run.
         """
@@ -440,7 +460,7 @@ class HsmReadiness:
 
 
 def is_check(records: Iterable[Record]) -> bool:
-    """Whether a run is a readiness check, by its first record. A tabletop checks nothing."""
+    """Whether a journal is that of a readiness check. A tabletop exercise doesn't count."""
     (first,) = islice(records, 1)
     first_record = as_first_record(first)
     is_tabletop = first_record["class"] == str(RunClass.TABLETOP)
@@ -448,16 +468,17 @@ def is_check(records: Iterable[Record]) -> bool:
 
 
 def read_check(records: Iterable[Record]) -> ReadinessCheck:
-    """Return the result of a check from its journal.
+    """Return the result of a readiness check from its journal.
 
-    A check that didn't reach its end gets a finding that says why it stopped.
+    Warnings and failures become findings (`todo`), and informational findings become remarks. A
+    check that didn't reach its end gets a finding that says why it stopped.
     """
-    first, *others = records
+    first, *later_records = records
     todo: list[Todo] = []
-    fine: dict[str, None] = {}
-    known: list[str] = []
+    ok_messages: dict[str, None] = {}
+    remarks: list[str] = []
     gaps: list[Todo] = []
-    kept: dict[str, str] = {}
+    unreadable_resources: dict[str, str] = {}
     unsearched: list[str] = []
     subjects: dict[str, str] = {}
     resume = command("drengine resume {}   # or check again", first.run)
@@ -467,21 +488,21 @@ def read_check(records: Iterable[Record]) -> ReadinessCheck:
     has_unknowns = False
     ended_ms = first.at_ms
     inventory_steps = steps_that(as_first_record(first), TAKES_INVENTORY)
-    for record in others:
+    for record in later_records:
         ended_ms = record.at_ms
         if record.type is R.STEP_SUCCEEDED:
             findings = record.body["findings"]
             outputs = record.body.get("outputs") or {}
             protected = str(outputs.get(PROTECTED, protected))
-            kept |= outputs.get(KEPT_RESOURCES) or {}
+            unreadable_resources |= outputs.get(KEPT_RESOURCES) or {}
             unsearched += outputs.get(UNSEARCHED_USERS) or ()
             for finding in findings:
                 if subject := (finding.get("facts") or {}).get(SUBJECT):
                     subjects[finding["message"]] = subject
                 if finding["severity"] == "ok":
-                    fine[str(finding["message"])] = None
+                    ok_messages[str(finding["message"])] = None
                 elif finding["severity"] == "info":
-                    known.append(f"{finding['message']}. {finding['advice']}")
+                    remarks.append(f"{finding['message']}. {finding['advice']}")
                     if finding["rule"] == GAP:
                         gaps.append(_as_todo(finding))
                     if finding["rule"] in _UNKNOWN_IF_INFO:
@@ -504,20 +525,23 @@ def read_check(records: Iterable[Record]) -> ReadinessCheck:
         at_ms=first.at_ms,
         todo=tuple(todo),
         inventory=inventory,
-        fine=tuple(fine),
-        known=tuple(known),
+        fine=tuple(ok_messages),
+        known=tuple(remarks),
         ended_ms=ended_ms,
         gaps=None if stop_reason else tuple(gaps),
         protected=protected,
         has_unknowns=has_unknowns,
-        kept=kept,
+        kept=unreadable_resources,
         unsearched=tuple(unsearched),
         subjects=subjects,
     )
 
 
 def until_checked(run: str, hsm: str, advice: str, *, is_lab: bool, at_ms: int) -> ReadinessCheck:
-    """Return the placeholder for the first daily check of an HSM after its recovery."""
+    """Return a stand-in for the readiness check of a recovered HSM, until a real one has run.
+
+    Its only finding says that the HSM has not been checked. `run` is the recovery's id.
+    """
     text = f"{hsm} has not been checked since its recovery"
     todo = Todo(_CHECK, text, advice, stops=True, since_ms=at_ms)
     return ReadinessCheck(run, hsm, is_lab, at_ms, (todo,), ended_ms=at_ms, is_recovery=True)
@@ -534,12 +558,17 @@ def stopped_check(why: str, advice: str) -> Todo:
 
 
 def _as_todo(finding: Any) -> Todo:
+    """Convert a finding, as the journal stores it, to a `Todo`."""
     stops = bool((finding.get("facts") or {}).get(STOPS))
     return Todo(finding["rule"], finding["message"], finding.get("advice", ""), stops)
 
 
 def compare_with_previous(check: ReadinessCheck, previous: ReadinessCheck | None) -> ReadinessCheck:
-    """Return the check with its new gaps as findings, and each finding dated by its first day."""
+    """Return the check, completed with what follows from the previous check of the HSM.
+
+    Each unchecked scope (gap) that is new becomes a finding, each finding gets the time since which
+    it has been found without interruption, and `open_gaps` is filled in.
+    """
     check = replace(check, todo=(*check.todo, *_new_gaps(check, previous)))
     check = replace(check, open_gaps=_open_gaps(check, previous))
     since = {todo.identity: todo.since_ms for todo in previous.todo} if previous else {}
@@ -552,7 +581,7 @@ def compare_with_previous(check: ReadinessCheck, previous: ReadinessCheck | None
 
 
 def _open_gaps(check: ReadinessCheck, previous: ReadinessCheck | None) -> tuple[Gap, ...] | None:
-    """Return a check's gaps, each with the period for which it has been open.
+    """Return what a check can't read (its gaps), each with the time since which that is so.
 
     None means that the gaps are unknown: this check stopped early without finding any, and no
     earlier check knew them.
@@ -582,7 +611,10 @@ def _open_gaps(check: ReadinessCheck, previous: ReadinessCheck | None) -> tuple[
 
 
 def _new_gaps(check: ReadinessCheck, previous: ReadinessCheck | None) -> list[Todo]:
-    """Return the gaps that the last complete check didn't have. The first check is the baseline."""
+    """Return the unchecked scopes (gaps) of this check that the last complete check didn't have.
+
+    The result is empty without such an earlier check, because the first one is the baseline.
+    """
     if previous is None or previous.gaps is None:
         return []
     earlier_ids = {previous.id_of(gap) for gap in previous.gaps}
@@ -594,22 +626,27 @@ def _new_gaps(check: ReadinessCheck, previous: ReadinessCheck | None) -> list[To
 
 
 def gap_id(subject: str) -> str:
-    """Return the id by which people accept the gap with this subject."""
+    """Return the id by which people accept the gap with this subject.
+
+    A gap is a scope that a check couldn't read; `subject` is the text that identifies it.
+    """
     return f"gap-{sha256_hex(subject.lower().encode())[:10]}"
 
 
 def hidden_by(
     messages: Mapping[str, str], kept: Collection[str], unsearched: Collection[str]
 ) -> dict[str, tuple[str, ...]]:
-    """Return the recorded resources behind each gap.
+    """Return, for each gap's id, the ids of the resources that the gap may keep from being read.
 
-    A resource is behind the gaps of its subscription. A gap of the resource itself needs no entry,
-    because its id depends on the resource. An unreadable resource that no gap explains may be
-    behind any gap that isn't about another subscription or a principal.
+    A gap is something that a check couldn't read. A resource is assigned to the gaps whose text
+    names its subscription. If there is none, an unreadable resource is assigned to every gap whose
+    text has no GUID, that is, names no other subscription or principal. That doesn't apply if a gap
+    names the resource itself: accepting that gap is already specific to the resource.
 
     Parameters:
         messages: the text of each gap, by its id.
-        kept, unsearched: as in `ReadinessCheck`.
+        kept: the ids of the inventory's resources that could not be read.
+        unsearched: the ids of its consumers in subscriptions that were not searched completely.
     """
     texts = {gap: text.lower() for gap, text in messages.items()}
     words = set(re.findall(r"[\w.-]*\w", " ".join(texts.values())))

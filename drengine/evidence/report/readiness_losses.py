@@ -18,9 +18,11 @@ class LostResource:
         hsm: in lower case.
         run, since_ms: the first check that did not find it.
         seen_ms: when a check last found it.
-        harmless: the gaps of the check that last found it; these can't be what hides it.
-        is_certain: false while a gap in each search since then may have hidden it.
-        moved_to: the host of its protector, where that is known.
+        harmless: the unchecked scopes of the check that last found it; these can't explain its
+            absence.
+        is_certain: false while an unchecked scope in each search since then may explain its
+            absence.
+        moved_to: the host of an instance's new TDE protector, where that is known.
     """
 
     hsm: str
@@ -34,7 +36,11 @@ class LostResource:
 
     @property
     def key(self) -> str:
-        """The key of an acceptance, so that none counts for a later loss, or another HSM's."""
+        """The key under which an acceptance of this loss is stored.
+
+        It includes the check that first missed the resource, so that the acceptance counts neither
+        for a later loss nor for another HSM's.
+        """
         return f"{self.run} {self.resource.id}"
 
     @property
@@ -117,7 +123,11 @@ class ResourceTracker:
         return cls(present, frozenset(doc["unread"]), doc["at_ms"], missing)
 
     def compare(self, check: ReadinessCheck, current: Protected) -> None:
-        """Update the state with the next check, which has found the resources in `current`."""
+        """Update the state with the next check, which has found the resources in `current`.
+
+        A resource that is no longer found becomes missing, and one that is found again stops being
+        so. A loss is certain once a search would have found the resource if it were still there.
+        """
         for resource in self.present - current.resources:
             hsm = check.hsm.lower()
             self.missing[resource] = LostResource(
@@ -141,9 +151,11 @@ class ResourceTracker:
         self.present = frozenset(resource for resource in self.present if resource.id not in ids)
 
     def handed_to(self, hsm: str) -> ResourceTracker:
-        """Return the state with which the successor `hsm` starts.
+        """Return the tracker with which `hsm`, which replaces this HSM, starts.
 
         Only consumers carry over as present: the follow-up run's result covers everything else.
+        Missing resources carry over, except for the old HSM's locks, diagnostic settings and
+        private endpoints.
         """
         present = frozenset(resource for resource in self.present if resource.is_consumer)
         # A safeguard of the old HSM can never come back.
@@ -155,7 +167,11 @@ class ResourceTracker:
         return ResourceTracker(present, self.unread, self.at_ms, missing)
 
     def excuse(self, other: ResourceTracker) -> None:
-        """Drop the losses that another HSM's check has found since: that check backs them up."""
+        """Stop reporting the missing resources that another HSM's checks have found more recently.
+
+        Such a resource has moved to that HSM, whose daily check backs up its keys. A missing
+        standby is still reported.
+        """
         self.missing = {
             resource: loss
             for resource, loss in self.missing.items()

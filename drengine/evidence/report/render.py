@@ -117,6 +117,7 @@ def render_script(script: object, *, html: bool) -> str:
 
 @cache
 def _script_environment(*, html: bool) -> jinja2.Environment:
+    """Return the Jinja environment for the ceremony's paper script, with its extra filters."""
     environment = _environment(is_html=html).overlay(autoescape=html)
     environment.filters.update(in_order=_sort_by_first_step, fold=_fold, css=_css_text)
     return environment
@@ -157,10 +158,17 @@ def _render(
     standalone: bool = False,
     incident: object = None,
 ) -> str:
+    """Render a report template with everything that is derived from a run's facts.
+
+    Parameters:
+        actions: the document of corrective actions, which may also have the estate's later state.
+        standalone: whether the timeline is an SVG file of its own.
+        incident: the summary of all runs of an incident, for the page for managers.
+    """
     follow_up = follow_up_of(actions, facts)
-    since = both_results(facts, follow_up.since)
+    protection = both_results(facts, follow_up.since)
     missed = {objective.name: objective for objective in missed_objectives_of(facts)}
-    tasks = sorted(work_of(facts), key=lambda task: task[0] in since.closed)
+    tasks = sorted(work_of(facts), key=lambda task: task[0] in protection.closed)
     excluded = left_out(facts)
     break_glass = sum(decision.break_glass for gate in facts.gates for decision in gate.decisions)
     page = _environment(is_html=not template.endswith(".md.j2")).get_template(template)
@@ -184,8 +192,8 @@ def _render(
         state_rows=database_rows(facts),
         state_groups=database_groups(facts),
         summary=summary_then(summary_of(facts), facts, follow_up.since),
-        reservation=since.reservation,
-        protection=since,
+        reservation=protection.reservation,
+        protection=protection,
         database_count=count_databases(facts),
         recovers=recovers(facts),
         results=() if recovers(facts) else results_of(facts),
@@ -240,7 +248,7 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
 
 
 def _without_command(task: str) -> str:
-    """Return a text without its command, and without words such as `To list them:` before it."""
+    """Return a manual task's text without its command, or a lead-in such as `To list them:`."""
     sentence = words.STORED_INSTRUCTIONS.sub("", words.split_task(task)[0]).removesuffix(" cat ")
     return words.without_lead_in(sentence)
 
@@ -301,7 +309,7 @@ def _objective_numbers(name: str, objective: ObjectiveFacts) -> dict[str, str]:
 
 
 def read_numbers(page: str) -> dict[str, str] | None:
-    """Return the numbers in a report, None if it does not hold them exactly once."""
+    """Return the `numbers_of` that an HTML report embeds; None unless it has them exactly once."""
     reader = _NumbersReader()
     reader.feed(page)
     reader.close()

@@ -29,7 +29,7 @@ class StepResult:
 
 
 def recovers(facts: EvidenceFacts) -> bool:
-    """Whether the runbook recovers something, as far as the criteria say."""
+    """Whether the run's runbook has something to recover, whether or not the run succeeded."""
     return all(criterion.detail != NOTHING_RECOVERED for criterion in facts.criteria)
 
 
@@ -43,7 +43,10 @@ def subject_of(facts: EvidenceFacts) -> str:
 
 
 def results_of(facts: EvidenceFacts) -> tuple[StepResult, ...]:
-    """Return what each action read back, those of the run itself before those of its children."""
+    """Return the message with which each successful action verified its effect.
+
+    The steps of the run itself come before those of its child runs.
+    """
     runs = sorted(facts.runs, key=lambda run: run.run != facts.run)
     messages = ((run, step, _read_back(step)) for run in runs for step in run.steps)
     return tuple(
@@ -67,7 +70,11 @@ class ConsumerRow:
 
 
 def consumers_of(facts: EvidenceFacts) -> tuple[ConsumerRow, ...]:
-    """Return every consumer that the approvers were shown, those that are not switched first."""
+    """Return the planned consumers other than SQL Managed Instances, unswitched ones first.
+
+    They are those that the approvers were shown. One counts as switched to the new key only if a
+    step has verified that.
+    """
     planned = mapping(shown_of(facts).get("planned-consumers"))
     proofs = {}
     for run in facts.runs:
@@ -91,6 +98,7 @@ def consumers_of(facts: EvidenceFacts) -> tuple[ConsumerRow, ...]:
 
 def work_of(facts: EvidenceFacts) -> tuple[tuple[str, NoteFacts | None], ...]:
     """Return each manual task with the note that marks it done, or None; open tasks come first."""
+    # A task is done if the first line of a note is its `done_text`.
     last_notes = {note.words.partition("\n")[0]: note for note in facts.notes}
     tasks = listeners_first(facts.work_left, facts.lost_listeners)
     pairs = [(task, last_notes.get(done_text(task))) for task in tasks]
@@ -98,7 +106,11 @@ def work_of(facts: EvidenceFacts) -> tuple[tuple[str, NoteFacts | None], ...]:
 
 
 def left_out(facts: EvidenceFacts) -> tuple[str, ...]:
-    """Return the instances and failover groups that people excluded from a run that continued."""
+    """Return the names of the instances and failover groups that a run did not cover.
+
+    These are the subjects of cancelled child runs, the instances that the operator declared lost,
+    and those that were lost with their region and had no failover partner.
+    """
     cancelled = [run.item for run in facts.runs if run.item and run.status == "cancelled"]
     written_off = as_names(facts.inputs.get("written_off_instances"))
     return (*cancelled, *(name.rpartition("/")[2] for name in written_off), *facts.without_partner)
@@ -121,7 +133,10 @@ def last_statuses(facts: EvidenceFacts) -> dict[str, str]:
 
 
 def found_by(facts: EvidenceFacts, action: str) -> str:
-    """Return what a step of this action read back; empty if no such step succeeded."""
+    """Return the message with which a successful step of this action verified its effect.
+
+    It is that of the first such step in the run or its children, or empty if there is none.
+    """
     steps = (step for step in facts.steps if step.action == action)
     return next(filter(None, map(_read_back, steps)), "")
 

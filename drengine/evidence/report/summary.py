@@ -84,21 +84,22 @@ def summary_of(facts: EvidenceFacts) -> str:
 
 
 def _summary_sentences(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield the sentences of a run's summary: what happened, the result, approvals, deviations."""
     source, target = text(facts.inputs.get("source_hsm")), text(facts.inputs.get("target_hsm"))
     # A rehearsal copies an HSM that isn't lost, so its runbook has no input `incident_at`.
-    lost = source if "incident_at" in facts.inputs and not _uses_existing_hsm(facts) else ""
+    lost_hsm = source if "incident_at" in facts.inputs and not _uses_existing_hsm(facts) else ""
     if facts.run_class == "tabletop":
         yield from _tabletop_sentences(facts)
         yield from _approval_sentences(facts)
         return
     yield from headline(facts)
-    yield _opening_sentence(facts, lost)
+    yield _opening_sentence(facts, lost_hsm)
     if facts.protection is not None and facts.status == "finished":
         yield f"It follows up the recovery {facts.protection.recovery}."
         yield protection_sentence(facts.protection)
         yield from details(facts)
     elif facts.verdict in _RECOVERED:
-        yield _recovery_sentence(facts, source if not lost else "", target or "a new HSM")
+        yield _recovery_sentence(facts, source if not lost_hsm else "", target or "a new HSM")
         yield _service_sentence(facts)
         yield from details(facts)
         if not _took_over(facts):
@@ -164,6 +165,7 @@ def _why_ended(facts: EvidenceFacts) -> str:
 
 
 def _standby_built(facts: EvidenceFacts) -> str:
+    """Return the sentence that says where the run built a standby HSM, and with which keys."""
     standby = text(facts.inputs.get("target_hsm"))
     source = text(facts.inputs.get("source_hsm"))
     region = text(facts.inputs.get("location"))
@@ -192,6 +194,7 @@ def _engine_cancel_reason(facts: EvidenceFacts) -> str:
 
 
 def _tabletop_sentences(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield what a tabletop exercise was about, or that it really sent requests."""
     if sends := facts.sends:
         yield f"This was planned as a tabletop, but requests were really sent, {sends} times."
         return
@@ -267,7 +270,10 @@ def _opening_sentence(facts: EvidenceFacts, lost: str) -> str:
 
 
 def _recovery_sentence(facts: EvidenceFacts, source: str, target: str) -> str:
-    """Return how the HSM was recovered. `source` is empty if the summary has named it already."""
+    """Return the sentence on how the HSM was recovered, judging by the actions of the run.
+
+    `source` is empty if the summary has named it already.
+    """
     content = _content_clause(facts)
     old_hsm = text(facts.inputs.get("source_hsm")) or "another HSM"
     if _has_done(facts, "hsm.recover_deleted"):
@@ -276,8 +282,10 @@ def _recovery_sentence(facts: EvidenceFacts, source: str, target: str) -> str:
         return f"{target} went back to its own earlier backup{content}."
     if _uses_existing_hsm(facts):
         return f"The Managed HSM {target} lives on{content}."
+    # This action claims the original HSM in a failback.
     if _has_done(facts, "hsm.claim"):
         return f"The keys returned to the Managed HSM {target}{content}."
+    # The run diagnosed and repaired the access to a key of an HSM that wasn't lost.
     if cause := found_by(facts, "sql.key_access"):
         return (
             f"Found before anything was changed: {cut(cause, _MAX_CAUSE_LENGTH)}. The instances use"
@@ -296,17 +304,18 @@ def _recovery_sentence(facts: EvidenceFacts, source: str, target: str) -> str:
 
 
 def _uses_existing_hsm(facts: EvidenceFacts) -> bool:
-    """Whether the run used the existing HSM: nothing was restored into it."""
+    """Whether source and target are the same HSM, and the runbook has no `hsm.restore` step."""
     source, target = text(facts.inputs.get("source_hsm")), text(facts.inputs.get("target_hsm"))
     return source != "" and source == target and not _has_step(facts, "hsm.restore")
 
 
 def _took_over(facts: EvidenceFacts) -> bool:
-    """Whether a standby replaced the lost HSM: it was there before, with its keys."""
+    """Whether the runbook is a takeover by a standby: it tags a standby, and creates no HSM."""
     return _has_step(facts, "standby.mark") and not _has_step(facts, "hsm.create")
 
 
 def _has_step(facts: EvidenceFacts, action: str) -> bool:
+    """Whether the run or a child run has a step with this action, even one that never ran."""
     return any(step.action == action for step in facts.steps)
 
 
@@ -327,6 +336,7 @@ def purged_of(facts: EvidenceFacts) -> str:
     if not names:
         return ""
     restores = (step.sends for step in facts.steps if step.action == "hsm.restore")
+    # A practice run's source HSM had keys of its own; a target gets them only by a restore.
     if not (_has_done(facts, "practice.purge") or any(restores)):
         return f"{names[0]} was purged; it never held a key."
     were, their = ("were", "their") if len(names) > 1 else ("was", "its")
@@ -361,7 +371,7 @@ def _content_clause(facts: EvidenceFacts) -> str:
 
 
 def _service_sentence(facts: EvidenceFacts) -> str:
-    """Return when service was restored, and how that compares with the RTO."""
+    """Return the sentence on when service was restored, and how that compares with the RTO."""
     rto = facts.rto
     if rto.to_ms is None or rto.actual_ms is None:
         return "When service was back is not shown."
@@ -376,9 +386,9 @@ def _service_sentence(facts: EvidenceFacts) -> str:
         event = "The run ended"
     else:
         event = "The proofs ended"
-    is_open = rto.reached in (Reached.NOT_KNOWN, Reached.NOT_YET)
-    is_unnamed = facts.incident is not None and not facts.incident.is_named
-    start = "the plan was made" if is_unnamed and is_open else rto.from_what
+    is_undecided = rto.reached in (Reached.NOT_KNOWN, Reached.NOT_YET)
+    is_time_assumed = facts.incident is not None and not facts.incident.is_named
+    start = "the plan was made" if is_time_assumed and is_undecided else rto.from_what
     when = f"on {minute(rto.to_ms)}, {duration(rto.actual_ms)} after {start}"
     return f"{event} {when}{_objective_clause(rto)}."
 
@@ -398,6 +408,7 @@ def _objective_clause(objective: ObjectiveFacts) -> str:
 
 
 def _backup_sentences(rpo: ObjectiveFacts) -> Iterator[str]:
+    """Yield the backup's age at the incident, compared with the RPO; nothing if it is unknown."""
     if rpo.actual_ms is None:
         return
     if rpo.actual_ms < 0:
@@ -409,7 +420,7 @@ def _backup_sentences(rpo: ObjectiveFacts) -> Iterator[str]:
 
 
 def _takeover_sentences(facts: EvidenceFacts) -> Iterator[str]:
-    """Yield how old the standby's keys are, and what the databases have kept."""
+    """Yield the age of the standby's keys, and the check of failover groups and SQL backups."""
     taken_ms = instant_ms(mapping(shown_of(facts).get("standby")).get("refreshed_at"))
     if taken_ms is not None and facts.incident is not None:
         age_ms = facts.incident.at_ms - taken_ms
@@ -427,12 +438,13 @@ def _consumer_sentences(facts: EvidenceFacts) -> Iterator[str]:
     """Yield how many consumers use the other HSM now, and name the rest."""
     if rows := consumers_of(facts):
         unswitched = [row.name for row in rows if not row.is_switched]
-        rest = f"; not switched: {join_names(unswitched)}" if unswitched else ""
+        remark = f"; not switched: {join_names(unswitched)}" if unswitched else ""
         count = f"{len(rows) - len(unswitched)} of {format_count(len(rows), 'consumer')}"
-        yield f"Beside SQL Managed Instances, {count} switched{rest}."
+        yield f"Beside SQL Managed Instances, {count} switched{remark}."
 
 
 def _deviations_sentence(facts: EvidenceFacts) -> str:
+    """Return the sentence that counts the deviations by kind; repeats count once."""
     counts = Counter(happening.kind for happening in happenings_of(facts))
     if not counts:
         return "Everything went as planned."
@@ -497,7 +509,10 @@ def _limits(facts: EvidenceFacts) -> Iterator[str]:
 
 
 def _old_hsm_limit(facts: EvidenceFacts) -> Iterator[str]:
-    """Yield what a switch did not prove if the old HSM still existed at the time."""
+    """Yield a caveat if consumers were switched while the old HSM still existed.
+
+    Such a run doesn't prove that they can be switched after its loss.
+    """
     source = mapping(shown_of(facts).get("source-hsm"))
     if source.get("exists") and any(row.is_switched for row in consumers_of(facts)):
         name = text(source.get("name"))
@@ -526,7 +541,8 @@ def left_behind(facts: EvidenceFacts) -> tuple[str, ...]:
 def irreversible_requests(facts: EvidenceFacts) -> int:
     """Return how many requests were sent that can't be undone.
 
-    If a parent step is the point of no return, the facts have one point for all its child runs.
+    A point of no return is the record of such a request. A step that starts child runs has one
+    point for all of them, so their irreversible requests are counted instead, if there are any.
     """
     total = 0
     points = Counter((point.run, point.step) for point in facts.points_of_no_return)
@@ -545,7 +561,13 @@ def irreversible_requests(facts: EvidenceFacts) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Happening:
-    """Something that did not go as planned, shown once however often it was recorded."""
+    """Something that did not go as planned, shown once however often it was recorded.
+
+    Attributes:
+        where, at_ms, told: the step or run, the time and the text of its first occurrence.
+        resolution: how it was resolved; empty if it was not.
+        times: how often it was recorded.
+    """
 
     severity: str
     kind: str
@@ -579,10 +601,14 @@ def happenings_of(facts: EvidenceFacts) -> tuple[Happening, ...]:
         if kind == "process ended" and deviation.run != facts.run:
             continue  # one process drives a run and its children
         # All warnings that count inaccessible databases are combined, whatever their number.
-        is_progress = kind == "warning" and counts_inaccessible(deviation.text)
-        key = (kind, "inaccessible" if is_progress else deviation.text)
-        recovery = online_again if is_progress and TOO_LATE not in deviation.text else ""
-        level = "low" if recovery else level_of(deviation)
+        is_inaccessible_count = kind == "warning" and counts_inaccessible(deviation.text)
+        key = (kind, "inaccessible" if is_inaccessible_count else deviation.text)
+        # Such a warning is resolved, and of low severity, if the databases are online again and it
+        # doesn't say that the auto-heal window was missed.
+        resolved_text = (
+            online_again if is_inaccessible_count and TOO_LATE not in deviation.text else ""
+        )
+        level = "low" if resolved_text else level_of(deviation)
         happening = happenings.get(key)
         if happening is None:
             where = _deviation_place(deviation, titles, names)
@@ -593,7 +619,7 @@ def happenings_of(facts: EvidenceFacts) -> tuple[Happening, ...]:
         happenings[key] = replace(
             happening,
             severity=min(happening.severity, level, key=LEVELS.index),
-            resolution=resolution or recovery or happening.resolution,
+            resolution=resolution or resolved_text or happening.resolution,
             times=happening.times + 1,
         )
     return tuple(
