@@ -63,10 +63,14 @@ def read_domain_file(
 
 
 def domain_reference(path: str, hsm: str) -> str:
-    """Return `FILE#NAME` for a Terraform file, and any other path unchanged.
+    """Return the path that a plan records for a security domain.
+
+    That is `FILE#NAME` for a Terraform file, where `hsm` chooses the domain unless the path names
+    one. Any other path, also that of an unreadable file, is returned unchanged.
 
     Raises:
-        DomainError: as `read_domain_file`, or the file is a saved plan or Terraform's text output.
+        DomainError: a Terraform file has no domain, it is unclear which one is meant, or the file
+            is a saved plan or Terraform's text output.
     """
     file, name = split_reference(Path(path))
     try:
@@ -100,6 +104,11 @@ def read_input_file(path: Path, what: str, *, max_bytes: int) -> bytes:
 
 
 def _choose_domain(file: Path, data: bytes, name: str, hsm: str, sha256: str) -> EmbeddedDomain:
+    """Return the domain called `name` in a Terraform file, or else choose one by digest or HSM.
+
+    Raises:
+        DomainError: the file has no security domain, none that fits, or several that fit.
+    """
     domains = embedded_domains(data) if is_terraform(data) else []
     if not domains:
         raise DomainError(

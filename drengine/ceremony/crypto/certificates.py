@@ -76,6 +76,10 @@ def thumbprint_of(certificate: x509.Certificate) -> str:
 
 
 def listed_thumbprint(certificate: x509.Certificate, custodians: Container[str]) -> str:
-    """Return the certificate's thumbprint as `custodians` lists it; empty if it isn't listed."""
+    """Return the certificate's thumbprint as `custodians` lists it; empty if it isn't listed.
+
+    `custodians` has thumbprints. A certificate has two possible ones: the standard x5t#S256, and
+    the variant that Terraform's provider computes.
+    """
     thumbprints = thumbprints_of(certificate.public_bytes(Encoding.DER))
     return next((thumbprint for thumbprint in thumbprints if thumbprint in custodians), "")

@@ -71,6 +71,9 @@ def open_direct(jwe: CompactJwe, content_key: bytes) -> bytes:
     """Verify a JWE's authentication tag and return its plaintext.
 
     The tag is compared in constant time, before anything is decrypted.
+
+    Raises:
+        CeremonyError: the key is wrong or has the wrong length, or the JWE is damaged.
     """
     _require_content_key(content_key)
     expected = _authentication_tag(
@@ -88,7 +91,11 @@ def open_direct(jwe: CompactJwe, content_key: bytes) -> bytes:
 
 
 def open_with(jwe: CompactJwe, holder: Unwrapper) -> bytes:
-    """Unwrap the content key with the holder's RSA key, then verify and decrypt the JWE."""
+    """Decrypt the content key with the RSA private key `holder`, and return the JWE's plaintext.
+
+    Raises:
+        CeremonyError: the JWE is for another key, or it is damaged.
+    """
     key_bits = holder.public_key.key_size
     if len(jwe.wrapped_key) != (key_bits + 7) // 8:
         raise CeremonyError(
@@ -99,7 +106,7 @@ def open_with(jwe: CompactJwe, holder: Unwrapper) -> bytes:
 
 
 def seal_direct(plaintext: bytes, content_key: bytes, kid: str, entropy: Entropy) -> CompactJwe:
-    """Seal bytes under a content key that both sides can derive."""
+    """Encrypt bytes with a content key that both sides can derive, so the JWE doesn't carry it."""
     header = encoding.write_header(KeyAgreement.DIRECT, kid)
     return _seal(plaintext, content_key, entropy(encoding.IV_BYTES), header, kid)
 
@@ -111,7 +118,11 @@ def seal_to_key(
     entropy: Entropy,
     extra: Mapping[str, str] | None = None,
 ) -> CompactJwe:
-    """Seal bytes to the holder of one RSA key; the tag covers `extra` header members too."""
+    """Encrypt bytes with a random content key, and that key with an RSA public key.
+
+    `extra` has additional header members, which the authentication tag also covers. An invalid
+    public key is a `CeremonyError`.
+    """
     content_key = entropy(CONTENT_KEY_BYTES)
     try:
         wrapped_key = public_key.encrypt(content_key, _OAEP)
@@ -130,6 +141,7 @@ def seal_to_key(
 def _seal(
     plaintext: bytes, content_key: bytes, iv: bytes, header_text: str, kid: str
 ) -> CompactJwe:
+    """Encrypt and authenticate bytes; return a JWE whose wrapped key is empty."""
     _require_content_key(content_key)
     padder = PKCS7(encoding.BLOCK_BYTES * 8).padder()
     encryptor = Cipher(algorithms.AES(content_key[_MAC_KEY_BYTES:]), modes.CBC(iv)).encryptor()
@@ -156,7 +168,7 @@ def _require_content_key(content_key: bytes) -> None:
 # SP 800-108 in counter mode with HMAC-SHA-512; the domain calls it `sp108_kdf`. The part's tag is
 # the label, the context is empty, and one block is enough.
 def derive_content_key(master_key: bytes, tag: str) -> bytes:
-    """Derive the content key of the part that has this tag."""
+    """Derive the key that encrypts one part of a security domain; `tag` is the part's name."""
     length_bits = (8 * CONTENT_KEY_BYTES).to_bytes(4, "big")
     block = b"\0\0\0\1" + tag.encode() + b"\0" + length_bits
     return hmac.digest(master_key, block, hashlib.sha512)

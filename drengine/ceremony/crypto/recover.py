@@ -42,7 +42,11 @@ class PlainPart:
 def open_share(
     domain: SecurityDomain, certificate: Certificate | None, holder: jwe.Unwrapper
 ) -> ShamirShare:
-    """Decrypt one custodian's share. The share's `holder` is its x5t#S256 in the domain file.
+    """Find and decrypt the share that belongs to a custodian's private key, `holder`.
+
+    The certificate's thumbprint selects the share. If there is no certificate, or the domain
+    doesn't list it, the key is tried on every share. The `holder` attribute of the result is the
+    custodian's x5t#S256 in the domain file.
 
     Raises:
         ShareError: the key is not the certificate's, fits no share, or the share is damaged.
@@ -65,6 +69,7 @@ def open_share(
 
 
 def _open_named_share(sealed: SealedShare, holder: jwe.Unwrapper) -> ShamirShare:
+    """Decrypt the share that is listed for the key's certificate; `ShareError` if it is damaged."""
     try:
         return ShamirShare.from_bytes(jwe.open_with(sealed.jwe, holder), sealed.x5t_256)
     except ShareError:
@@ -81,6 +86,10 @@ def _open_named_share(sealed: SealedShare, holder: jwe.Unwrapper) -> ShamirShare
 # Without a certificate, or with a renewed one, no thumbprint leads to the share. The key is then
 # tried on every share.
 def _open_any_share(domain: SecurityDomain, x5t_256: str, holder: jwe.Unwrapper) -> ShamirShare:
+    """Return the first share that the key decrypts; raise `ShareError` if there is none.
+
+    `x5t_256` is used only in the error message.
+    """
     for sealed in domain.shares:
         try:
             plaintext = jwe.open_with(sealed.jwe, holder)
@@ -116,7 +125,8 @@ def open_domain(domain: SecurityDomain, shares: Sequence[ShamirShare]) -> tuple[
     """Decrypt every part of the domain; refuse if any of the shares is wrong.
 
     Raises:
-        QuorumError: too few shares, one custodian twice, or shares that give no key.
+        QuorumError: too few shares, two custodians gave the same share, or no quorum gives the
+            master key.
         ShareError: names the custodian whose share is not of this domain.
         DomainError: names the part that does not authenticate.
     """
@@ -149,10 +159,12 @@ def open_with_quorum(domain: SecurityDomain, shares: Sequence[ShamirShare]) -> O
         raise _no_key_error(domain, shares)
     valid_shares = [share for share in shares if share.holder not in recovered.wrong_holders]
     parts = tuple(_open_part(part, recovered.secret) for part in domain.parts)
-    twins = [
+    same_share_groups = [
         tuple(share.holder for share in group) for group in groups_with_same_number(valid_shares)
     ]
-    return OpenedDomain(parts=parts, wrong_holders=recovered.wrong_holders, twins=tuple(twins))
+    return OpenedDomain(
+        parts=parts, wrong_holders=recovered.wrong_holders, twins=tuple(same_share_groups)
+    )
 
 
 def require_quorum(domain: SecurityDomain, offered: int) -> None:
@@ -178,6 +190,7 @@ def _authenticates_any_part(domain: SecurityDomain, master_key: bytes) -> bool:
 
 
 def _open_part(part: SealedPart, master_key: bytes) -> PlainPart:
+    """Decrypt one part with a master key that is known to be right; `DomainError` if it fails."""
     try:
         plaintext = jwe.open_direct(part.jwe, jwe.derive_content_key(master_key, part.tag))
     except CeremonyError as error:
@@ -190,6 +203,7 @@ def _open_part(part: SealedPart, master_key: bytes) -> PlainPart:
 
 
 def _no_key_error(domain: SecurityDomain, shares: Sequence[ShamirShare]) -> CeremonyError:
+    """Return the error for shares of which no quorum gives the domain's master key."""
     holders = ", ".join(share.holder for share in shares)
     return QuorumError(
         f"the {len(shares)} shares opened, but no {domain.required} of them give a key that "
@@ -207,7 +221,11 @@ _EXCHANGE_HINT: Final = (
 
 
 def load_exchange_certificate(data: bytes) -> Certificate:
-    """Read the exchange certificate, PEM or DER, and check that its key can be used."""
+    """Read the exchange certificate, which has the new HSM's public key for the restore blob.
+
+    Raises:
+        InputFileError: it is not a certificate in PEM or DER for an RSA key of at least 2048 bits.
+    """
     try:
         certificate = load_certificate(data)
     except CeremonyError as error:
@@ -238,7 +256,11 @@ def refuse_custodian_certificate(exchange: Certificate, custodians: Sequence[str
 def make_restore_blob(
     parts: Sequence[PlainPart], exchange_certificate: Certificate, entropy: Entropy
 ) -> bytes:
-    """Seal the parts under a new master key, and that key to the exchange certificate."""
+    """Return the content of a restore blob, which only the exchange certificate's key decrypts.
+
+    The domain's parts are encrypted with a new master key, and that key with the certificate's
+    public key.
+    """
     exchange_key = _exchange_key(exchange_certificate)
     master_key = entropy(SECRET_BYTES)
     sealed = []
@@ -251,6 +273,7 @@ def make_restore_blob(
 
 
 def _exchange_key(certificate: Certificate) -> RSAPublicKey:
+    """Return a certificate's public key; `InputFileError` unless it is RSA-2048 or larger."""
     key = certificate.public_key()
     if not isinstance(key, RSAPublicKey):
         raise InputFileError(

@@ -57,13 +57,18 @@ def combiner_key_of(request: CeremonyRequest) -> RSAPublicKey:
 def seal_share(
     share: ShamirShare, request: CeremonyRequest, statement: Statement, entropy: Entropy
 ) -> str:
-    """Seal a share to the request's combiner; return the compact JWE."""
+    """Encrypt a share with the combiner's one-time public key; return the compact JWE.
+
+    The authenticated header ties the share to the request, the statement and the custodian. An
+    unusable key in the request is refused.
+    """
     key = combiner_key_of(request)
     kid = _key_id(request.combiner_key)
     return seal_to_key(share.to_bytes(), key, kid, entropy, _binding_headers(statement)).to_text()
 
 
 def _binding_headers(statement: Statement) -> dict[str, str]:
+    """Return the JWE header members that tie a share to its request, statement and custodian."""
     return {"req": statement.request, "att": statement.digest, "x5t#S256": statement.x5t_256}
 
 
@@ -74,14 +79,27 @@ def _key_id(combiner_key: bytes) -> str:
 def check_contribution(
     contribution: Contribution, request: CeremonyRequest, *, now_ms: int
 ) -> None:
-    """Refuse a contribution unless it belongs to this request and the request hasn't expired."""
+    """Refuse a contribution unless it belongs to this request and the request hasn't expired.
+
+    The custodian's name, role and signature are checked too, and so is the header of the encrypted
+    share. The share is not decrypted.
+    """
     require_valid(request, now_ms)
     check_attestation(contribution.attestation, request)
     check_binding(contribution, request)
 
 
 def check_attestation(attestation: Attestation, request: CeremonyRequest) -> None:
-    """Check a statement against the request, and its signature against the enrolled key."""
+    """Check that a custodian's statement is for this request, and verify its signature.
+
+    An unsigned statement passes if the request lists no signing key for the custodian.
+
+    Raises:
+        CeremonyError: the statement is for another class (drill or incident), or the custodian is
+            also the combiner or a witness.
+        ShareError: it is for another request, the custodian isn't invited under this name, or the
+            signature is missing, invalid or not by the enrolled key.
+    """
     statement = attestation.statement
     who = f"the contribution of {statement.custodian!r} ({statement.x5t_256})"
     if statement.run_class != request.run_class:
@@ -224,7 +242,7 @@ def find_duplicate(contribution: _Stated, others: Iterable[_Stated]) -> tuple[_S
 
 
 def check_distinct(contributions: Sequence[Contribution]) -> None:
-    """Check that no custodian contributes twice."""
+    """Raise `QuorumError` if two contributions have the same certificate, name or signing key."""
     for index, contribution in enumerate(contributions):
         if duplicate := find_duplicate(contribution, contributions[:index]):
             raise duplicate_error(*duplicate, contribution)
@@ -233,7 +251,7 @@ def check_distinct(contributions: Sequence[Contribution]) -> None:
 def duplicate_error(
     earlier: Contribution, common: str, later: Contribution, *, hint: str = ""
 ) -> QuorumError:
-    """Return the error for two contributions that have a custodian in common."""
+    """Return the error for two contributions of one custodian; `common` says what is the same."""
     return QuorumError(
         "two contributions are of the same custodian, or signed by the same key: they have "
         f"{common} in common; {_describe_contributor(earlier)} came first, "
@@ -261,7 +279,15 @@ def drop_command(folder: str, x5t_256: str) -> str:
 def open_sealed_share(
     contribution: Contribution, request: CeremonyRequest, private_key: RSAPrivateKey
 ) -> ShamirShare:
-    """Decrypt a contribution's share with the one-time key, which also authenticates its header."""
+    """Decrypt a contribution's share with the one-time key, which also authenticates its header.
+
+    The `holder` of the result is "NAME (x5t#S256)". Whether the share belongs to the domain is not
+    checked.
+
+    Raises:
+        ShareError: the header doesn't match the request and the statement, the share can't be
+            decrypted, or its content is malformed.
+    """
     check_binding(contribution, request)
     statement = contribution.statement
     who = f"{statement.custodian} ({statement.x5t_256})"

@@ -75,11 +75,13 @@ def recover(
 ) -> Recovered | None:
     """Find the secret that `check` accepts, trying every quorum among the shares.
 
-    At most C(10, 5) = 252 quorums exist. Return None if no quorum gives an accepted secret; it is
-    then unknown whose share is wrong.
+    The result also names the custodians whose shares are inconsistent with that quorum. At most
+    C(10, 5) = 252 quorums exist. Return None if no quorum gives an accepted secret; it is then
+    unknown whose share is wrong.
 
     Raises:
-        QuorumError: too few shares, or too few different numbers among them.
+        QuorumError: too few shares, or too few different numbers (x values) among them.
+        ShareError: a share's number is out of range.
     """
     _require_distinct_numbers(shares, required)
     for quorum in combinations(shares, required):
@@ -102,6 +104,7 @@ def groups_with_same_number(shares: Sequence[ShamirShare]) -> list[tuple[ShamirS
 
 
 def _require_distinct_numbers(shares: Sequence[ShamirShare], required: int) -> None:
+    """Refuse shares unless their numbers (x) are valid and at least `required` are different."""
     if len(shares) < required:
         raise QuorumError(f"{len(shares)} shares were given, {required} are needed")
     for share in shares:

@@ -102,6 +102,8 @@ class Statement:
         """The protections that the custodian's machine reported as missing or unknown.
 
         An empty string doesn't prove that all protections were in place.
+
+        They are taken from the prefix in square brackets that `host_with_gaps` adds to `host`.
         """
         match = re.match(r"\[(.+?)\] ", self.host)
         return match[1] if match else ""
@@ -111,7 +113,11 @@ class Statement:
 # which would refuse the share. Machines are compared by the last word of `host`, so a long name is
 # cut at its beginning.
 def host_with_gaps(host: str, system: str, gaps: Sequence[str]) -> str:
-    """Return a statement's `host`, beginning with the protections that the machine lacks."""
+    """Return the text for a statement's `host`: "[MISSING PROTECTIONS (SYSTEM)] HOST".
+
+    `gaps` are the missing protections, such as "swap active"; without any, there is no prefix. The
+    host name is shortened so that the text has at most `MAX_TEXT` characters.
+    """
     report = f"[{', '.join(gaps)} ({system})] " if gaps else ""
     return report + host[len(report) - MAX_TEXT :]
 

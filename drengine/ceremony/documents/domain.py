@@ -69,7 +69,11 @@ class SecurityDomain:
 
 
 def parse_security_domain(data: bytes) -> SecurityDomain:
-    """Read a security-domain file."""
+    """Parse a security-domain file and check its structure. Nothing is decrypted.
+
+    Raises:
+        DomainError: the file is malformed, or is only the public description of a domain.
+    """
     if DESCRIPTION_SCHEMA.encode() in data:
         raise DomainError(
             "this is only the public description of the security domain",
@@ -87,6 +91,9 @@ def describe_domain(data: bytes) -> dict[str, Any]:
     """Return digest, quorum and thumbprints of a security domain, from its file or description.
 
     The description is public, and is enough to plan a recovery.
+
+    Raises:
+        DomainError: the file or description is malformed.
     """
     if DESCRIPTION_SCHEMA.encode() not in data:
         domain = parse_security_domain(data)
@@ -147,6 +154,7 @@ def _parse_domain(data: bytes) -> SecurityDomain:
 
 
 def _parse_required(value: object, custodians: int) -> int:
+    """Return the quorum size; refuse one that isn't between 2 and the number of custodians."""
     required = encoding.integer(value, "'SharedKeys.required'")
     if not MIN_REQUIRED <= required <= custodians:
         raise CeremonyError(
@@ -157,6 +165,7 @@ def _parse_required(value: object, custodians: int) -> int:
 
 
 def _parse_shares(value: object) -> tuple[SealedShare, ...]:
+    """Parse the 3 to 10 encrypted shares of a domain; refuse a custodian who is listed twice."""
     raw_shares = encoding.elements(
         value, "'SharedKeys.enc_shares'", least=MIN_CUSTODIANS, most=MAX_CUSTODIANS
     )
@@ -170,6 +179,7 @@ def _parse_shares(value: object) -> tuple[SealedShare, ...]:
 
 
 def _parse_share(value: object, number: int) -> SealedShare:
+    """Parse one encrypted share; `number` is its index in the file, for error messages."""
     where = f"'SharedKeys.enc_shares[{number}]'"
     members = encoding.members(value, ("enc_key", "x5t_256"), where)
     # Terraform's provider sends thumbprints with padding, which the HSM may repeat here.
@@ -206,6 +216,10 @@ def parse_parts(value: object) -> tuple[SealedPart, ...]:
 
 
 def _parse_part(value: object, number: int) -> SealedPart:
+    """Parse one encrypted part, whose JWE must have the part's name (`tag`) as its key id.
+
+    `number` is the part's index in the file, for error messages.
+    """
     where = f"'EncData.data[{number}]'"
     members = encoding.members(value, ("compact_jwe", "tag"), where)
     tag = encoding.text(members["tag"], f"the tag of {where}")
@@ -221,6 +235,7 @@ def _parse_part(value: object, number: int) -> SealedPart:
 # The parts that Managed HSM writes must be there. Any other part is kept and goes into the restore
 # blob like the rest.
 def _require_tags(parts: Sequence[SealedPart]) -> None:
+    """Refuse the parts if a name (`tag`) is repeated, or one of `REQUIRED_TAGS` is missing."""
     tags = [part.tag for part in parts]
     repeated = sorted({tag for tag in tags if tags.count(tag) > 1})
     if repeated:

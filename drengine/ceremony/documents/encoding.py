@@ -88,6 +88,7 @@ def count_brackets(data: bytes) -> int:
 
 
 def _unique_members(pairs: Sequence[tuple[str, object]]) -> dict[str, object]:
+    """Build a JSON object for `json.loads`; refuse one that has the same member twice."""
     by_name: dict[str, object] = {}
     for name, value in pairs:
         if name in by_name:
@@ -97,11 +98,15 @@ def _unique_members(pairs: Sequence[tuple[str, object]]) -> dict[str, object]:
 
 
 def _refuse_number(text: str) -> NoReturn:
+    """Refuse a float, NaN or Infinity that `json.loads` has found; only integers are allowed."""
     raise CeremonyError(f"the number {text[:32]!r} is not an integer")
 
 
 def members(value: object, names: Sequence[str], where: str) -> Mapping[str, object]:
-    """Return `value` if it is an object with exactly these members; `where` names it in errors."""
+    """Return `value` if it is an object with exactly these members; otherwise refuse it.
+
+    `where` is what the error message calls the value.
+    """
     if not isinstance(value, dict):
         raise CeremonyError(f"{where} is not an object")
     for name in names:
@@ -194,7 +199,7 @@ class CompactJwe:
 
 
 def write_header(agreement: KeyAgreement, kid: str, extra: Mapping[str, str] | None = None) -> str:
-    """Return the first segment, with its members in the order that Azure writes."""
+    """Return a JWE's header in base64url, with its members in the order that Azure writes."""
     header = {"alg": agreement.value, "enc": CONTENT_ENCRYPTION, "kid": kid, **(extra or {})}
     header_json = json.dumps(header, separators=(",", ":"))
     return encode_base64url(header_json.encode("ascii"))

@@ -117,7 +117,7 @@ class Fields:
         self.names_read: set[str] = set()
 
     def raw(self, name: str) -> object:
-        """Return a member without checking its type."""
+        """Return a member without checking its type, and mark it as read; refuse a missing one."""
         if name not in self._members:
             raise CeremonyError(f"{self._where} has no member {name!r}")
         self.names_read.add(name)
@@ -175,7 +175,7 @@ class Fields:
         return encoding.thumbprint(self.raw(name), self._quote_name(name))
 
     def binary(self, name: str, *, sizes: Sequence[int]) -> bytes:
-        """Return base64url bytes of one of the given sizes."""
+        """Decode a base64url member; refuse it unless its length in bytes is one of `sizes`."""
         value = encoding.text(self.raw(name), self._quote_name(name))
         decoded = encoding.decode_base64url(value, self._quote_name(name))
         if len(decoded) not in sizes:
@@ -197,13 +197,13 @@ class Fields:
             )
 
     def nested(self, name: str, read: Callable[[Fields], _T]) -> _T:
-        """Read a nested object."""
+        """Parse a member that is an object with `read`; refuse members that `read` didn't read."""
         return read_object(self.raw(name), self._quote_name(name), read, f"{self._inside}{name}.")
 
     def objects(
         self, name: str, read: Callable[[Fields], _T], *, least: int, most: int
     ) -> list[_T]:
-        """Read a list of objects."""
+        """Parse a list of `least` to `most` objects, each with `read`; refuse unknown members."""
         raw_objects = encoding.elements(
             self.raw(name), self._quote_name(name), least=least, most=most
         )
@@ -213,7 +213,7 @@ class Fields:
         ]
 
     def texts(self, name: str, *, most: int) -> tuple[str, ...]:
-        """Return a list of printable texts."""
+        """Return a list of at most `most` texts, each of them non-empty and printable."""
         raw_texts = encoding.elements(self.raw(name), self._quote_name(name), least=0, most=most)
         reader = Fields(
             {str(index): text for index, text in enumerate(raw_texts)}, "it", f"{name}."

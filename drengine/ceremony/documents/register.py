@@ -70,7 +70,10 @@ class Enrolment:
         return _bytes_to_sign(self.to_json())
 
     def consent_bytes(self) -> bytes:
-        """Return the bytes that the consent covers: everything except the two signatures."""
+        """Return the bytes that the previous signing key signs to consent to its replacement.
+
+        They cover the whole entry except `consent` and `signature`.
+        """
         document = {**self.to_json(), "consent": "", "signature": ""}
         return _CONSENT_TYPE.encode() + b"\n" + canonical(document)
 
@@ -147,6 +150,7 @@ def parse_challenge(data: bytes) -> Challenge:
 
 
 def _bytes_to_sign(document: dict[str, Any]) -> bytes:
+    """Return a document's type and its canonical JSON, with an empty `signature` member."""
     kind = str(document["type"])
     return kind.encode() + b"\n" + canonical({**document, "signature": ""})
 
@@ -211,13 +215,17 @@ class CustodianRegister:
         return [enrolment for enrolment in self.enrolments if enrolment.is_among({x5t_256})]
 
     def current_enrolment(self, x5t_256: str, at_ms: int) -> Enrolment | None:
-        """Return the valid enrolment of a certificate at a time; None if there is none."""
+        """Return the valid enrolment of a certificate at a time; None if there is none.
+
+        There is none if the certificate isn't enrolled yet, or if its enrolments conflict.
+        """
         return self.history(x5t_256, at_ms).current
 
     def challenge_of(self, proof: PossessionProof) -> Challenge | None:
         """Return the earliest challenge in the register that a proof answers.
 
-        Return None if the proof answers its own challenge, or one that isn't in the register.
+        Return None if the custodian's own machine generated the challenge, or if the register
+        doesn't have it.
         """
         if proof.challenger != "register":
             return None
@@ -242,7 +250,7 @@ class CustodianRegister:
         return None if challenge is None else challenge.at_ms
 
     def is_proof_ahead(self, proof: PossessionProof, now_ms: int) -> bool:
-        """Return whether a proof, or the challenge that it answers, is dated after now."""
+        """Return whether a proof or its challenge is dated in the future, beyond the clock skew."""
         return is_ahead(max(proof.at_ms, self.proved_ms(proof) or 0), now_ms)
 
     def proofs_by(self, enrolment: Enrolment) -> list[PossessionProof]:
@@ -251,7 +259,11 @@ class CustodianRegister:
         return [proof for proof in self.proofs if (proof.x5t_256, proof.key) == prover]
 
     def last_proof(self, enrolment: Enrolment, now_ms: int) -> PossessionProof | None:
-        """Return the newest valid proof by an enrolment's signing key; None if there is none."""
+        """Return the newest valid proof by an enrolment's signing key; None if there is none.
+
+        A proof is not valid if it is dated in the future, or if it claims a challenge that the
+        register doesn't have.
+        """
         valid_proofs = [
             proof
             for proof in self.proofs_by(enrolment)
@@ -283,15 +295,18 @@ class CustodianRegister:
         )
 
     def _histories(self, now_ms: int) -> Iterator[tuple[str, EnrolmentHistory]]:
+        """Yield each enrolled certificate's x5t#S256 once, with the history of its enrolments."""
         for x5t_256 in dict.fromkeys(enrolment.x5t_256 for enrolment in self.enrolments):
             yield x5t_256, self.history(x5t_256, now_ms)
 
     def _describe_conflicts(self, now_ms: int) -> Iterator[str]:
+        """Yield a warning for each certificate whose signing key changed without consent."""
         for x5t_256, history in self._histories(now_ms):
             if history.conflicting:
                 yield describe_conflict(x5t_256, history)
 
     def _describe_name_changes(self, now_ms: int) -> Iterator[str]:
+        """Yield a warning for each accepted enrolment that changed the custodian's name."""
         for x5t_256, history in self._histories(now_ms):
             for before, after in history.name_changes:
                 yield (
@@ -351,7 +366,11 @@ class EnrolmentHistory:
         )
 
     def keys_at(self, at_ms: int) -> frozenset[bytes]:
-        """Return the signing keys that were valid at a time, allowing for clock skew."""
+        """Return the signing keys that were valid at a time, allowing for clock skew.
+
+        These are the newest accepted key, and each earlier one that was replaced after `at_ms`
+        minus the skew. The history must have been built for the same time.
+        """
         keys = [
             before.key for before, after in pairwise(self.accepted) if after.at_ms > at_ms - SKEW_MS
         ]
@@ -363,7 +382,9 @@ class EnrolmentHistory:
 def history_of(entries: Iterable[Enrolment], *, at_ms: int) -> EnrolmentHistory:
     """Sort one certificate's enrolments into accepted and conflicting ones.
 
-    Enrolments dated after `at_ms` are ignored.
+    The oldest is accepted. A later one is accepted if it has the signing key of the last accepted
+    one, or replaces that key. Enrolments dated after `at_ms`, by more than the allowed clock skew,
+    are ignored. Signatures are not verified here.
     """
     existing = [enrolment for enrolment in entries if not is_ahead(enrolment.at_ms, at_ms)]
     existing.sort(key=lambda enrolment: (enrolment.at_ms, enrolment.signature))

@@ -78,12 +78,12 @@ class CeremonyRequest:
 
     @property
     def code(self) -> str:
-        """The request code in hex digits."""
+        """The first 96 bits of the request's digest in hex digits, which people compare."""
         return code_of(self.digest)
 
     @property
     def words(self) -> str:
-        """The request code in words."""
+        """The first 96 bits of the request's digest as twelve words, for reading aloud."""
         return words_of(self.digest)
 
     @property
@@ -115,7 +115,13 @@ class CeremonyRequest:
 
 
 def parse_request(data: bytes) -> CeremonyRequest:
-    """Read a request, and check it against the rules of dual control."""
+    """Parse a ceremony request and check its roles. Whether it has expired is not checked.
+
+    Raises:
+        InputFileError: the request is malformed.
+        CeremonyError: someone has two roles or is listed twice, an incident has no witness, or the
+            period of validity is empty or longer than seven days.
+    """
     request = read_document(
         data,
         REQUEST_TYPE,
@@ -154,6 +160,7 @@ def _read_request(fields: Fields) -> CeremonyRequest:
 
 
 def _read_combiner(fields: Fields) -> dict[str, Any]:
+    """Read the `combiner` object, and return it as keyword arguments for `CeremonyRequest`."""
     return {
         "combiner": fields.text("name"),
         "combiner_host": fields.text("host"),
@@ -217,6 +224,7 @@ def shared_identity(first: InvitedCustodian, second: InvitedCustodian) -> str | 
 
 
 def _check_witnesses(request: CeremonyRequest) -> None:
+    """Refuse an incident without a witness, and a witness with another role or named twice."""
     witnesses = [comparable(name) for name in request.witnesses]
     if request.run_class == "incident" and not witnesses:
         raise CeremonyError(

@@ -123,6 +123,7 @@ def _find_blob_delivery(runbook: Runbook) -> Step:
 def _roles(
     names: Sequence[str], custodians: int, request: CeremonyRequest | None, run_class: str
 ) -> Iterator[Role]:
+    """Yield the participants to print; a name that isn't known yet is empty."""
     yield Role("Combiner", request.combiner if request else "", "offline machine, its own medium")
     yield Role("Operator", "", "networked machine; never in the combiner's room with a share")
     witnesses = request.witnesses if request else ()
@@ -197,6 +198,11 @@ _ScriptLine = tuple[str, str, str, str]
 def _script_lines(
     runbook: Runbook, delivery: Step, required: int, run_class: str
 ) -> Iterator[_ScriptLine]:
+    """Yield the lines of the printed script: preparation, the run's steps, and cleanup.
+
+    The run's steps are those in the group of `delivery`, the step that waits for the restore blob.
+    That step is expanded into opening, `required` contributions and combining.
+    """
     yield from _parse_lines("Before", _BEFORE)
     if run_class == "incident":
         yield from _parse_lines("Before", _INCIDENT)
@@ -226,6 +232,7 @@ def _parse_lines(part: str, text: str) -> Iterator[_ScriptLine]:
 
 
 def _describe_run_step(step: Step) -> str:
+    """Return the script's sentence for a runbook step other than the delivery of the blob."""
     match step.kind:
         case StepKind.GATE:
             question = step.gate.ask if step.gate else ""

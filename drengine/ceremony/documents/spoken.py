@@ -68,7 +68,9 @@ class WordComparison:
     def describe_mistake(self, attempt: int = 1) -> str:
         """Return a sentence that says where the mistake is; empty if that isn't known.
 
-        Only the first attempts get a position, so that trying words doesn't replace hearing them.
+        Only the first three attempts are told which words differ from the expected ones, so that
+        trying words doesn't replace hearing them. Later attempts get only `typo`, or a request not
+        to guess.
         """
         if attempt <= _ATTEMPTS_WITH_POSITION:
             return self.difference or self.typo
@@ -76,7 +78,7 @@ class WordComparison:
 
 
 def words_of(digest: str) -> str:
-    """Return the twelve words of a digest."""
+    """Return the first 96 bits of a hex digest as twelve words, one for each byte."""
     return " ".join(_WORDS[byte] for byte in _code_bytes(digest))
 
 
@@ -91,12 +93,15 @@ def exchange_digest(x5t_256: str) -> str:
 
 
 def exchange_words(x5t_256: str) -> str:
-    """Return the words of an exchange certificate, which the operator reads to the combiner."""
+    """Return an exchange certificate's thumbprint as twelve words.
+
+    The operator reads them aloud, so that the combiner can confirm the certificate.
+    """
     return words_of(exchange_digest(x5t_256))
 
 
 def blob_words(sha256: str) -> str:
-    """Return the words of a restore blob, which the combiner reads to the approver."""
+    """Return a restore blob's SHA-256 as twelve words, which the combiner reads to the approver."""
     return words_of(sha256)
 
 
@@ -141,10 +146,12 @@ def _plain_text(typed: str) -> str:
 
 
 def _word_prefixes(text: str) -> list[str]:
+    """Return the first four letters of each word in a text; digits and punctuation are skipped."""
     return [word[:_LETTERS] for word in re.findall(r"[^\W\d_]+", text)]
 
 
 def _describe_typo(heard: Sequence[str]) -> str:
+    """Describe a wrong number of words, or words that aren't in the word list; else empty."""
     if len(heard) != CODE_BYTES:
         return f"Expected twelve words, but got {len(heard)}."
     unknown = [position for position, word in enumerate(heard, 1) if word not in _PREFIXES]
@@ -152,7 +159,11 @@ def _describe_typo(heard: Sequence[str]) -> str:
 
 
 def _describe_difference(heard: list[str], expected: list[str]) -> str:
-    """Return where the words differ; empty if they differ too much to be a typing mistake."""
+    """Return where the words differ; empty if they differ too much to be a typing mistake.
+
+    A typing mistake is one missing word, one extra word, or at most two wrong or swapped words. The
+    lists must not be equal.
+    """
     if len(heard) != len(expected):
         if missing := _position_of_extra_word(expected, heard):
             return f"Word {missing} is missing."
@@ -177,5 +188,6 @@ def _position_of_extra_word(longer: list[str], shorter: list[str]) -> int:
 
 
 def _format_positions(positions: Sequence[int]) -> str:
+    """Return the start of a sentence, such as "Word 3 is" or "Words 3 and 7 are"."""
     *others, last = map(str, positions)
     return f"Words {', '.join(others)} and {last} are" if others else f"Word {last} is"

@@ -56,6 +56,9 @@ def is_terraform(data: bytes) -> bool:
 def embedded_domains(data: bytes) -> list[EmbeddedDomain]:
     """Return the different security domains in a state, `show -json` or `output -json`.
 
+    Identical domains are returned once. If different ones have the same name, the start of each
+    one's SHA-256 is appended to it.
+
     Raises:
         DomainError: the file is damaged or encrypted.
     """
@@ -112,6 +115,7 @@ def select_embedded_domain(
 
 
 def _domains_in_resources(node: object) -> Iterator[EmbeddedDomain]:
+    """Search JSON recursively, and yield the security domain of each named resource with one."""
     if isinstance(node, dict):
         if data := _domain_bytes(node.get(_ATTRIBUTE)):
             name = node.get("name")
@@ -135,6 +139,10 @@ def _find_outputs(document: object) -> object:
 
 
 def _domains_in_outputs(node: object, path: tuple[str, ...]) -> Iterator[EmbeddedDomain]:
+    """Search Terraform's outputs recursively, and yield each string that is a security domain.
+
+    A domain is named after `path`, the keys that lead to it, without the key "value".
+    """
     if data := _domain_bytes(node):
         yield EmbeddedDomain(_sanitize_name(".".join(path)) or "output", "", data)
     elif isinstance(node, dict | list):
@@ -228,7 +236,11 @@ def _resources_in_state(resources: Any) -> Iterator[tuple[str, str, Any]]:
 
 
 def _to_azure_resource(address: str, kind: str, attributes: Any) -> ManagedResource | None:
-    """Return a resource if it is an Azure resource with a printable Azure id; otherwise None."""
+    """Return a resource if it is an Azure resource with a printable Azure id; otherwise None.
+
+    `kind` is Terraform's resource type. For a role assignment, `grant` is set to the GUIDs of the
+    principal and the role.
+    """
     resource_id = attributes.get("id")
     if not _AZURE_RESOURCE_TYPE.fullmatch(kind):
         # The id of another provider's resource may be its secret, as in random_string.

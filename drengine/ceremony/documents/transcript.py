@@ -96,7 +96,7 @@ class Transcript:
 
     @property
     def head(self) -> str:
-        """The hash of the last entry."""
+        """The hash of the last entry, which covers all earlier ones; zeros if there is none."""
         return self.entries[-1].sha256 if self.entries else FIRST_PREV
 
     def append(self, kind: str, actor: str, body: Mapping[str, Any], at_ms: int) -> TranscriptEntry:
@@ -116,12 +116,15 @@ class Transcript:
 
 
 def transcript_beside(blob: Path) -> Path:
-    """Return the path of the transcript that shows 'deliver' how the blob next to it was made."""
+    """Return `BLOB.transcript`, where 'drengine deliver' looks for a restore blob's transcript."""
     return blob.with_name(f"{blob.name}.transcript")
 
 
 def has_room(content: bytes, entries: int, *, spare: Room) -> bool:
-    """Return whether a transcript could grow by `spare` and stay within the reader's limits."""
+    """Return whether a transcript could grow by `spare` and stay within the reader's limits.
+
+    `content` is the serialized transcript, and `entries` is its number of entries.
+    """
     return (
         entries + spare.entries <= MAX_ENTRIES
         and len(content) + spare.size <= MAX_TRANSCRIPT_BYTES
@@ -142,6 +145,7 @@ def read_transcript(data: bytes) -> Transcript:
 
 
 def _parse_transcript(data: bytes) -> Transcript:
+    """Parse a transcript and verify its hash chain; refuse any layout but that of `to_bytes`."""
     if len(data) > MAX_TRANSCRIPT_BYTES:
         raise CeremonyError(f"it has more than {MAX_TRANSCRIPT_BYTES} bytes")
     try:
@@ -260,10 +264,12 @@ def _read_provenance(fields: Fields) -> BlobProvenance:
 
 
 def _read_misfit(fields: Fields) -> tuple[str, str]:
+    """Return the custodian's x5t#S256 and the reason for one share that was not used."""
     return fields.thumbprint("x5t_256"), encoding.text(fields.raw("why"), "'made.misfits.why'")
 
 
 def _read_twins(value: object) -> tuple[tuple[str, ...], ...]:
+    """Read the groups of two or more custodians who gave the same share."""
     groups = encoding.elements(value, "'made.twins'", least=0, most=MAX_CUSTODIANS)
     return tuple(
         tuple(
@@ -285,9 +291,15 @@ def describe_exposure(provenance: BlobProvenance, request: CeremonyRequest) -> s
 def combining_entries(
     provenance: BlobProvenance, signature: bytes, request: CeremonyRequest
 ) -> list[DraftEntry]:
-    """Return the entries between the signed head and the end of combining."""
-    misfits = [remark(f"{reason}; the blob is made without it") for _, reason in provenance.misfits]
-    twins = [
+    """Return the transcript entries that record the creation of a restore blob.
+
+    There is a deviation for each share that was not used, and for each group of custodians who gave
+    the same share. The last entry is `combined`, with the record and its signature.
+    """
+    unused_share_remarks = [
+        remark(f"{reason}; the blob is made without it") for _, reason in provenance.misfits
+    ]
+    same_share_remarks = [
         remark(f"{' and '.join(group)} gave the same share: it is not the own of them all")
         for group in provenance.twins
     ]
@@ -296,4 +308,8 @@ def combining_entries(
         "sentence": describe_exposure(provenance, request),
         "signature": encode_base64(signature),
     }
-    return [*misfits, *twins, DraftEntry("combined", request.combiner, body)]
+    return [
+        *unused_share_remarks,
+        *same_share_remarks,
+        DraftEntry("combined", request.combiner, body),
+    ]

@@ -87,7 +87,11 @@ def public_signing_key(signing: KeySource) -> bytes:
 def enroll(
     keys: Keys, *, name: str, location: str, contact: str, at_ms: int
 ) -> tuple[Enrolment, PossessionProof]:
-    """Have a worker process decrypt a challenge and sign; return the enrolment and the proof."""
+    """Have a worker process test the custodian's key and sign an enrolment.
+
+    The enrolment and the proof of possession are returned with their signatures verified. Neither
+    is written to the register.
+    """
     order = {
         "do": "enroll",
         "name": require_text(name, "the name"),
@@ -102,7 +106,14 @@ def enroll(
 
 
 def prove_possession(keys: Keys, *, at_ms: int, challenge: bytes | None = None) -> PossessionProof:
-    """Have a worker process prove that the custodian has the key. No share is opened."""
+    """Have a worker process decrypt a challenge with the custodian's key; return a signed proof.
+
+    Without `challenge`, the worker generates one itself. No share is decrypted, and nothing is
+    written to the register.
+
+    Raises:
+        ShareError: a key can't be opened, or doesn't match the certificate or the challenge.
+    """
     response = _ask_for_proof(keys, {"do": "check"}, at_ms=at_ms, challenge=challenge)
     return verified_proof(decode_base64(response["proof"]))
 
@@ -110,6 +121,10 @@ def prove_possession(keys: Keys, *, at_ms: int, challenge: bytes | None = None) 
 def _ask_for_proof(
     keys: Keys, order: dict[str, Any], *, at_ms: int, challenge: bytes | None
 ) -> dict[str, Any]:
+    """Send `order` to a worker process, with the key sources, the time and the challenge.
+
+    The response has `proof` and, for an order to enroll, `enrolment`, both in base64.
+    """
     full_order = {
         **order,
         "holder": keys.holder.absolute(),
@@ -122,4 +137,5 @@ def _ask_for_proof(
 
 
 def _ask_worker(order: dict[str, Any], *, with_token: bool) -> dict[str, Any]:
+    """Run the enrolment worker for one order; return its response, or raise its error."""
     return ask_holder(_WORKER, write_order(order), with_token=with_token, doing="checking keys")[0]

@@ -67,14 +67,17 @@ def check_custodians(
 
 
 def _custodian_in_subject(der: bytes) -> InvitedCustodian:
-    """Return the custodian that a certificate names; without a common name, the name is empty."""
+    """Return a certificate's custodian, named after its subject; unnamed if that has no CN."""
     certificate = load_certificate(der)
     subject = subject_of(certificate)
     return InvitedCustodian(thumbprint_of(certificate), subject if "CN=" in subject else "")
 
 
 def check_people(custodians: Sequence[InvitedCustodian]) -> None:
-    """Refuse a domain of which one person would hold two shares."""
+    """Refuse a domain of which one person would hold two shares.
+
+    Two custodians are one person if they have the same certificate, name or signing key.
+    """
     for first, second in combinations(custodians, 2):
         if common := shared_identity(first, second):
             raise QuorumError(
@@ -87,7 +90,13 @@ def check_people(custodians: Sequence[InvitedCustodian]) -> None:
 
 
 def _load_rsa_certificate(data: bytes, number: int) -> tuple[bytes, tuple[int, int]]:
-    """Return a certificate as DER, and the modulus and exponent of its key."""
+    """Return a certificate as DER, and the modulus and exponent of its key.
+
+    `number` is the certificate's position, for error messages.
+
+    Raises:
+        InputFileError: it is unreadable, or not for an RSA key of at least 2048 bits.
+    """
     try:
         certificate = load_certificate(data)
     except CeremonyError as error:

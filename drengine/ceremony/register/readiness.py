@@ -32,6 +32,7 @@ class CustodianStatus:
             `same person` (this custodian also holds an earlier share).
         days_since_proof: age of the last valid proof, None if there is none.
         challenged_by_register: whether someone else issued the challenge for that proof.
+        holder: where the key is stored, "PEM file" or "token …"; empty without a valid enrolment.
     """
 
     x5t_256: str
@@ -72,12 +73,12 @@ class Readiness:
 
     @property
     def reached(self) -> bool:
-        """Whether a quorum can be reached."""
+        """Whether enough custodians are ready, and no one has more than one share."""
         return self.ready >= self.required and not self.twice
 
     @property
     def spare(self) -> int:
-        """How many more custodians may become unavailable before the quorum is lost."""
+        """How many ready custodians there are beyond the quorum; negative if there are too few."""
         return self.ready - self.required
 
 
@@ -89,7 +90,12 @@ def judge_readiness(
     now_ms: int,
     max_days: int,
 ) -> Readiness:
-    """Return whether a domain's quorum can be reached."""
+    """Return the status of each custodian, and whether they can form a quorum today.
+
+    `custodians` has the thumbprints in the domain. A custodian is ready if they are enrolled and
+    have proved possession of their key within `max_days`. A second certificate of the same person
+    is not counted.
+    """
     statuses: list[CustodianStatus] = []
     people: list[InvitedCustodian] = []
     for x5t_256 in custodians:
@@ -107,6 +113,7 @@ def judge_readiness(
 def _custodian_status(
     x5t_256: str, register: CustodianRegister, *, now_ms: int, max_days: int
 ) -> CustodianStatus:
+    """Return one custodian's status, from their enrolment and their newest valid proof."""
     history = register.history(x5t_256, now_ms)
     enrolment = history.current
     if enrolment is None:
@@ -114,21 +121,21 @@ def _custodian_status(
     proof = register.last_proof(enrolment, now_ms)
     if proof is None:
         days = None
-        holder = enrolment.holder
+        key_storage = enrolment.holder
     else:
         days = _age_in_days(register, proof, now_ms)
-        holder = proof.holder
-    if holder.kind == "pkcs11":
-        kind = f"token {holder.token_serial or holder.token_label}"
+        key_storage = proof.holder
+    if key_storage.kind == "pkcs11":
+        storage_text = f"token {key_storage.token_serial or key_storage.token_label}"
     else:
-        kind = "PEM file"
+        storage_text = "PEM file"
     return CustodianStatus(
         x5t_256=x5t_256,
         name=enrolment.name,
         standing=_standing(enrolment, register, days, now_ms=now_ms, max_days=max_days),
         days_since_proof=days,
         challenged_by_register=proof is not None and register.challenge_of(proof) is not None,
-        holder=kind,
+        holder=storage_text,
         location=enrolment.location,
         contact=enrolment.contact,
     )
@@ -171,6 +178,7 @@ def _standing(
     now_ms: int,
     max_days: int,
 ) -> str:
+    """Return an enrolled custodian's status; `days` is the age of their last valid proof."""
     if days is not None and days <= max_days:
         return "ready"
     if any(register.is_proof_ahead(proof, now_ms) for proof in register.proofs_by(enrolment)):

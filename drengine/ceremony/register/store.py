@@ -76,6 +76,10 @@ def read_register(folder: Path, *, may_be_empty: bool = False) -> CustodianRegis
 
 
 def _list_documents(folder: Path, *, may_be_empty: bool) -> list[Path]:
+    """Return the JSON files in a register's folder; refuse it if unreadable or too large.
+
+    A missing folder is refused too, unless `may_be_empty` is set.
+    """
     if not folder.is_dir():
         if may_be_empty and not os.path.lexists(folder):
             return []
@@ -96,6 +100,7 @@ def _list_documents(folder: Path, *, may_be_empty: bool) -> list[Path]:
 
 
 def _empty_register_error(folder: Path) -> InputFileError:
+    """Return the error for a folder without enrolments; its hint names nearby folders with some."""
     registers = [candidate for candidate in _nearby_folders(folder) if _has_enrolments(candidate)]
     if registers:
         hint = f"Entries are in {', '.join(map(str, registers))}: give that with --register."
@@ -109,6 +114,7 @@ def _empty_register_error(folder: Path) -> InputFileError:
 
 
 def _nearby_folders(folder: Path) -> list[Path]:
+    """Return a folder's parent and its subfolders, which the user may have meant instead."""
     try:
         subfolders = sorted(path for path in folder.iterdir() if path.is_dir())
     except OSError:
@@ -124,7 +130,15 @@ def _has_enrolments(folder: Path) -> bool:
 
 
 def verified_enrolment(data: bytes) -> Enrolment:
-    """Read an enrolment and check its signature and its certificate."""
+    """Read an enrolment and check its signature and its certificate.
+
+    If it replaces a signing key, the previous key's signature is verified too. It is not compared
+    with the register's other enrolments.
+
+    Raises:
+        InputFileError: it is malformed, a signature is invalid, or its x5t#S256 is not that of its
+            certificate.
+    """
     enrolment = parse_enrolment(data)
     if not is_signed_by(enrolment.key, enrolment.signature, enrolment.signed_bytes()):
         raise InputFileError("the enrolment's signature does not verify: it was changed")
@@ -179,9 +193,10 @@ def add_to_register(folder: Path, document: Enrolment | PossessionProof | Challe
 
 
 def next_enrolment_ms(register: CustodianRegister, now_ms: int) -> int:
-    """Return the time for a new enrolment, which must be after all valid ones.
+    """Return the time for a new enrolment: `now_ms`, or just after the newest enrolment if later.
 
-    That is `now_ms`, or slightly later if a machine with a faster clock wrote an enrolment.
+    An enrolment can be later if a machine with a faster clock wrote it. Those that are ahead by
+    more than the allowed clock skew are ignored.
     """
     valid_times = [
         enrolment.at_ms
@@ -223,7 +238,12 @@ def require_replaceable(register: CustodianRegister, x5t_256: str, key: bytes, n
 
 
 def require_valid_successor(register: CustodianRegister, enrolment: Enrolment) -> None:
-    """Refuse an enrolment unless it is the first, keeps the signing key, or has its consent."""
+    """Refuse a new enrolment that would conflict with the certificate's enrolments so far.
+
+    It must be the first one, have the enrolled signing key, or replace that key with that key's
+    signature. It is also refused if the enrolments already conflict, or if it claims to replace a
+    key although none is enrolled.
+    """
     history = _history_without_conflict(register, enrolment.x5t_256, enrolment.at_ms, "enrolling")
     if history.current is None:
         if enrolment.replaced_key:
@@ -235,6 +255,11 @@ def require_valid_successor(register: CustodianRegister, enrolment: Enrolment) -
 def _history_without_conflict(
     register: CustodianRegister, x5t_256: str, at_ms: int, activity: str
 ) -> EnrolmentHistory:
+    """Return a certificate's enrolment history; raise `CeremonyError` if its enrolments conflict.
+
+    They conflict if the signing key changed without the previous key's signature. `activity` starts
+    the error message.
+    """
     history = register.history(x5t_256, at_ms)
     if history.conflicting:
         raise CeremonyError(
@@ -252,6 +277,7 @@ def _nothing_to_replace_error(x5t_256: str) -> CeremonyError:
 
 
 def _missing_consent_error(current: Enrolment) -> CeremonyError:
+    """Return the error for a new signing key that the enrolled key has not signed for."""
     return CeremonyError(
         f"enrolling: {current.name} ({current.x5t_256}) is enrolled with another signing key since "
         f"{utc_seconds(current.at_ms)}, and that key has not signed for this one; nothing was "

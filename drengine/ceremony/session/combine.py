@@ -37,6 +37,9 @@ def combine(
     """Create the restore blob for one exchange certificate from a quorum of key files.
 
     The blob is written to `out`, which must not exist.
+
+    The keys are opened in a worker process, whose errors are raised here: too few keys, a wrong key
+    or passphrase, a damaged domain, or an unusable exchange certificate.
     """
     require_new(out, "the restore blob")
     request = CombineRequest(

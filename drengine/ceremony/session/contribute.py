@@ -47,9 +47,9 @@ class ContributionReport:
 
 
 def match_requested_format(request_bytes: bytes, domain_bytes: bytes) -> bytes:
-    """Return a domain file in the text format that gives it the digest in the request.
+    """Return a domain file in the encoding and line ends that give it the request's SHA-256.
 
-    The file is returned unchanged if no format does.
+    The file is returned unchanged if no combination does. An invalid request is refused.
     """
     return reformat_to_digest(domain_bytes, parse_request(request_bytes).domain_sha256)
 
@@ -61,9 +61,9 @@ def reformat_to_digest(domain_bytes: bytes, expected: str) -> bytes:
     """
     unix = utf8_bytes(domain_bytes).replace(b"\r\n", b"\n").strip()
     windows = unix.replace(b"\n", b"\r\n")
-    plain = (unix, unix + b"\n", windows, windows + b"\r\n")
-    forms = list(plain)
-    for form in plain:
+    without_bom = (unix, unix + b"\n", windows, windows + b"\r\n")
+    forms = list(without_bom)
+    for form in without_bom:
         with_bom = "\ufeff" + form.decode(errors="replace")
         forms += [with_bom.encode("utf-8"), with_bom.encode("utf-16-le")]
     return next((form for form in forms if sha256_hex(form) == expected), domain_bytes)
@@ -72,9 +72,16 @@ def reformat_to_digest(domain_bytes: bytes, expected: str) -> bytes:
 def check_request_and_domain(
     request_bytes: bytes, domain_bytes: bytes, *, now_ms: int
 ) -> CeremonyRequest:
-    """Parse a request, and check that it is valid and matches the domain. No key is needed."""
+    """Parse a request, and check that it is valid and matches the domain. No key is needed.
+
+    Raises:
+        InputFileError: the request is malformed, or the combiner's key in it is unusable.
+        CeremonyError: the request has expired or gives someone two roles, or the domain's SHA-256,
+            quorum or custodians are not those in the request.
+    """
     request = parse_request(request_bytes)
     require_valid(request, now_ms)
+    # Called only to refuse an unusable key.
     combiner_key_of(request)
     domain_sha256 = sha256_hex(domain_bytes)
     if domain_sha256 != request.domain_sha256:
@@ -107,16 +114,22 @@ def require_code(request: CeremonyRequest, typed: str) -> None:
 
 
 def contribute(order: ContributeOrder) -> ContributionReport:
-    """Have a worker process open and seal the custodian's share, then check its contribution."""
+    """Have a worker process decrypt the custodian's share and encrypt it for the combiner.
+
+    The request, the domain and, as far as possible, the custodian's name and role are checked
+    before any key is opened. The worker's contribution is checked too. It is returned, not saved or
+    sent.
+    """
     require_text(order.custodian, "the custodian's name")
     request = check_request_and_domain(order.request, order.domain, now_ms=order.at_ms)
-    holder = order.holder.absolute()
+    key_source = order.holder.absolute()
     signing = None if order.signing is None else order.signing.absolute()
-    x5t_256 = _check_certificate(request, holder, order.custodian)
+    x5t_256 = _check_certificate(request, key_source, order.custodian)
     if signing is None:
+        # Refuses if the custodian is enrolled with a signing key.
         check_signing_key(request, order.custodian, x5t_256, b"")
-    encoded_order = write_order(replace(order, holder=holder, signing=signing))
-    with_token = isinstance(holder, TokenSource)
+    encoded_order = write_order(replace(order, holder=key_source, signing=signing))
+    with_token = isinstance(key_source, TokenSource)
     response, ended_ns = ask_holder(
         _WORKER, encoded_order, with_token=with_token, doing="contributing"
     )
@@ -131,7 +144,12 @@ def contribute(order: ContributeOrder) -> ContributionReport:
 def _check_certificate(request: CeremonyRequest, holder: KeySource | TokenSource, name: str) -> str:
     """Check the custodian's name and role before a key is opened, if a certificate is available.
 
-    Return the invited certificate's x5t#S256; empty if only the key can identify the custodian.
+    Return the certificate's x5t#S256 as the request lists it. If there is no certificate, or the
+    request doesn't list it, nothing is checked and the result is empty.
+
+    Raises:
+        CeremonyError: name and certificate aren't enrolled together, the custodian is also the
+            combiner or a witness, or the certificate is unusable.
     """
     certificate: Certificate | None
     if isinstance(holder, TokenSource):

@@ -66,18 +66,18 @@ class Contributions:
 
     @property
     def messages(self) -> list[bytes]:
-        """The contributions, as they were submitted."""
+        """The accepted contributions, each as canonical JSON."""
         return [contribution.to_bytes() for contribution in self._accepted.values()]
 
     def add(self, data: bytes, now_ms: int) -> str:
-        """Accept a contribution.
+        """Check a contribution, record it in the transcript, and count it toward the quorum.
 
-        Return the custodian's name if exactly this contribution was accepted before; otherwise an
-        empty string.
+        Return an empty string for a new contribution. If exactly this one is already accepted,
+        nothing changes and the custodian's name is returned.
 
         Raises:
-            DrError: the contribution is refused, which is noted in the transcript, or the
-                transcript could not be written.
+            DrError: the contribution is invalid or its custodian already has another one, which is
+                noted in the transcript; or the transcript could not be written.
         """
         try:
             contribution = parse_contribution(data)
@@ -96,6 +96,10 @@ class Contributions:
         """Remove the contribution of a custodian, given by name or x5t#S256; return its statement.
 
         The custodian can then contribute again.
+
+        Raises:
+            CeremonyError: the custodian has no contribution, or the transcript could not be
+                written.
         """
         contribution = self._find(custodian)
         statement = contribution.statement
@@ -113,6 +117,7 @@ class Contributions:
         return statement
 
     def _require_distinct(self, contribution: Contribution) -> None:
+        """Refuse a contribution with the certificate, name or signing key of an accepted one."""
         if duplicate := find_duplicate(contribution, self._accepted.values()):
             earlier, common = duplicate
             command = drop_command(str(self._folder), earlier.statement.x5t_256)
@@ -125,7 +130,12 @@ class Contributions:
             )
 
     def _take(self, contribution: Contribution, now_ms: int) -> None:
-        """Record a contribution in the transcript, with a remark for each irregularity."""
+        """Accept a checked contribution: record it in the transcript, and save its attestation.
+
+        Each irregularity adds a remark to the transcript, but doesn't refuse the contribution. If
+        the transcript can't be written, `CeremonyError` is raised and the contribution isn't
+        accepted.
+        """
         attestation = contribution.attestation
         statement = contribution.statement
         body = {"attestation": attestation.to_json()}
@@ -136,6 +146,7 @@ class Contributions:
             drafts.append(remark(f"the custodian key of {statement.custodian} had no passphrase"))
         if gaps := statement.gaps:
             drafts.append(remark(f"the machine of {statement.custodian} reported: {gaps}"))
+        # Only the last word is compared, because `host` may start with missing protections.
         if statement.host.split()[-1:] == self._request.combiner_host.split()[-1:]:
             drafts.append(
                 remark(f"{statement.custodian} contributed on the combiner's own machine")
@@ -199,13 +210,13 @@ class TranscriptWriter:
         return not has_room(self._content, len(self._transcript.entries), spare=_RESERVED_ROOM)
 
     def note(self, *drafts: DraftEntry, at_ms: int) -> None:
-        """Write entries durably: either all of them or none.
+        """Append entries to the transcript file, either all or none, and show them on the screen.
 
         If the file was written but could not be synced, readers already see it. The entries are
         then valid, and the screen shows a warning.
 
         Raises:
-            CeremonyError: the transcript could not be written.
+            CeremonyError: the transcript could not be written, or would be too large.
         """
         entries = self._transcript.entries
         previous_count = len(entries)
@@ -235,7 +246,11 @@ class TranscriptWriter:
             )
 
     def refuse(self, what: str, error: DrError, *, at_ms: int, sha256: str = "") -> None:
-        """Record a refusal; if that fails, show it on the screen only."""
+        """Record in the transcript that the action `what` was refused with `error`; don't raise it.
+
+        If the transcript is full or can't be written, the refusal is only shown on the screen.
+        `sha256` identifies the refused message.
+        """
         message = error.message.encode("utf-8", "replace").decode()[:_MAX_REFUSAL]
         body = {"what": what, "code": error.code, "message": message, "sha256": sha256}
         if self.is_full:  # the remaining room is reserved for the closing entries
@@ -248,7 +263,7 @@ class TranscriptWriter:
             self.show("warning", write_error.message)
 
     def show(self, kind: str, words: str) -> None:
-        """Show a message on the combiner's screen, if there is one."""
+        """Pass a message to the listener, for the combiner's screen; ignore a closed terminal."""
         with suppress(OSError, ValueError):
             self._listener(kind, words)
 

@@ -107,9 +107,15 @@ def make_request(
 ) -> CeremonyRequest:
     """Build the request for a new ceremony.
 
+    All custodians of the domain are invited, with their names and signing keys if they are
+    enrolled.
+
     Raises:
-        CeremonyError: a rule of dual control is broken, or a name or text is invalid.
-        QuorumError: the register has conflicting enrolments, or lacks the domain's custodians.
+        InputFileError: the exchange certificate is unusable.
+        CeremonyError: the domain, a name or a text is invalid, someone has two roles, an incident
+            has no witness, or the exchange certificate is a custodian's.
+        QuorumError: the register has conflicting enrolments or is another domain's, or an incident
+            has unenrolled custodians who were not accepted.
     """
     for name in (occasion.target, occasion.purpose, occasion.combiner, *occasion.witnesses):
         require_text(name, "target, purpose or a name")
@@ -146,7 +152,11 @@ def make_request(
 
 
 def _check_new_request(request: CeremonyRequest, register: CustodianRegister, now_ms: int) -> None:
-    """Refuse a request that custodians would refuse, before its code can be read aloud."""
+    """Refuse a request that custodians would refuse, before its code can be read aloud.
+
+    The request must obey the rules of dual control, and be readable after it is serialized.
+    `register` and `now_ms` serve only to name the register's files in the hint.
+    """
     try:
         check_request(request)
         parse_request(request.to_bytes())
@@ -181,6 +191,11 @@ def _register_files_hint(
 
 
 def _invite(x5t_256: str, register: CustodianRegister, now_ms: int) -> InvitedCustodian:
+    """Return a custodian's entry for the request, with name and signing key if they are enrolled.
+
+    Raises:
+        QuorumError: the certificate has conflicting enrolments.
+    """
     history = register.history(x5t_256, now_ms)
     if history.conflicting:
         raise QuorumError(
@@ -197,7 +212,8 @@ def _require_enrolled(
 ) -> None:
     """Refuse another domain's register, and an incident with custodians who aren't enrolled.
 
-    `accept_unenrolled` lifts only the second refusal.
+    A register is another domain's if it has enrolments, but none of this domain's custodians.
+    `accept_unenrolled` lifts only the second refusal. An empty register means that none was given.
     """
     missing = request.unenrolled
     if not register.enrolments:
@@ -217,7 +233,7 @@ def _require_enrolled(
 
 
 def _require_register(request: CeremonyRequest, *, accept_unenrolled: bool) -> None:
-    """Refuse an incident without a register, unless unenrolled custodians are accepted."""
+    """Refuse an incident unless unenrolled custodians are accepted; called without a register."""
     if request.run_class != "incident" or accept_unenrolled:
         return
     raise QuorumError(
@@ -281,7 +297,7 @@ class CeremonySession:
 
     @property
     def outcome(self) -> str:
-        """Why the ceremony is closed; empty while it is open."""
+        """`combined`, `cancelled`, `expired` or `interrupted`; empty while the ceremony is open."""
         return self._outcome
 
     @property
@@ -303,11 +319,13 @@ class CeremonySession:
         }
 
     def _record_opening(self, channel: str, *, swap_accepted: bool) -> None:
+        """Write the transcript's first entry, with a remark if the key may be swapped to disk."""
         body = {"request": self.request.to_json(), "digest": self.request.digest, **self.memory}
         if channel:
             body["channel"] = channel
         drafts = [DraftEntry("opened", self.request.combiner, body)]
         if self.may_be_swapped:
+            # Only the guided ceremony has a channel; it asks the combiner and has no such option.
             how = "by the combiner" if channel else "with --accept-swap"
             accepted = f"; accepted {how}" if swap_accepted else ""
             drafts.append(remark(f"{SWAP_TEXT}{accepted}"))
@@ -319,6 +337,9 @@ class CeremonySession:
         """Answer messages until the ceremony is closed; return its outcome.
 
         `announce` is called as soon as the socket is listening. `poll` is called between messages.
+
+        However this method ends, the one-time key is destroyed and the socket is removed, provided
+        that the socket could be created.
         """
         with bind_in(self._folder) as listening:
             listening.settimeout(_POLL_SECONDS)
@@ -352,11 +373,15 @@ class CeremonySession:
             self._close("interrupted", reason, now_ms)
 
     def _note_clock_change(self, now_ms: int) -> None:
-        """Record that someone set this machine's clock. The ceremony's own clock is unaffected."""
+        """Record that someone set this machine's clock. The ceremony's own clock is unaffected.
+
+        A remark is written if the difference between the two clocks has changed by more than five
+        minutes since the last such remark, or since the opening.
+        """
         if self._outcome:
             return
-        shown_ms = self._shown_ms()
-        offset_ms = 0 if shown_ms is None else shown_ms - now_ms
+        machine_clock_ms = self._shown_ms()
+        offset_ms = 0 if machine_clock_ms is None else machine_clock_ms - now_ms
         if abs(offset_ms - self._clock_offset_ms) <= _UNNOTED_CHANGE_MS:
             return
         self._clock_offset_ms = offset_ms
@@ -371,6 +396,11 @@ class CeremonySession:
             self._transcript.show("warning", f"{draft.body['text']}; {write_error.message}")
 
     def _answer_one(self, listening: socket.socket) -> None:
+        """Accept one connection and answer its message; return if none arrives before the timeout.
+
+        A connection from another user, or one with a malformed message, is closed without a
+        response.
+        """
         try:
             connection, _ = listening.accept()
         except TimeoutError:
@@ -396,6 +426,7 @@ class CeremonySession:
                     )
 
     def _answer_or_refuse(self, message: dict[str, Any]) -> dict[str, Any]:
+        """Return the response to a message; any exception becomes a response with `error`."""
         try:
             return self.answer(message)
         except DrError as error:
@@ -411,7 +442,10 @@ class CeremonySession:
         }
 
     def _record_unexpected_error(self, message: dict[str, Any], error: Exception) -> DrError:
-        """Record an unexpected exception by its type and location, never by its text."""
+        """Record an unexpected exception in the transcript, and return the error for the client.
+
+        Only the exception's type and location are recorded, never its text.
+        """
         action = message.get("do")
         subject = action if isinstance(action, str) and action in self._handlers else "a message"
         refusal = InternalError(
@@ -429,6 +463,10 @@ class CeremonySession:
         The clock is read once, before the message is checked, and that time goes into the
         transcript: a message that was in time must also be in time for every later verifier. Each
         event is in the transcript before its response is sent.
+
+        `message["do"]` names the action. It is refused if it is unknown, or if the ceremony is
+        closed or has just expired. With a full transcript, only `status`, `combine` and `cancel`
+        are handled.
         """
         now_ms = self._now_ms()
         self._close_if_over(now_ms)
@@ -469,6 +507,10 @@ class CeremonySession:
         }
 
     def _add(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
+        """Add the message's contribution, or raise its refusal; return the ceremony's progress.
+
+        If exactly this contribution is already accepted, `again` has the custodian's name.
+        """
         repeated_by = self._contributions.add(decode_base64(message["contribution"]), now_ms)
         progress = self._progress()
         if repeated_by:
@@ -476,6 +518,10 @@ class CeremonySession:
         return progress
 
     def _drop(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
+        """Remove the named custodian's contribution; return the progress and whose it was.
+
+        The message is refused without a name and a reason, or if there is no such contribution.
+        """
         by = require_text(str(message["by"]), "the name")
         reason = require_text(str(message["reason"]), "the reason")
         dropped = self._contributions.drop(str(message["custodian"]), by, reason, now_ms)
@@ -484,6 +530,11 @@ class CeremonySession:
 
     # A refused attempt leaves the ceremony open, so that one more custodian can contribute.
     def _combine(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
+        """Create and save the restore blob, close the ceremony, and return the blob and its record.
+
+        Too few contributions, shares that don't decrypt the domain, and a failure to save are
+        recorded in the transcript and raised.
+        """
         del message
         try:
             self._require_quorum()
@@ -499,6 +550,7 @@ class CeremonySession:
             raise
 
     def _join_order(self, now_ms: int) -> JoinOrder:
+        """Return the order that makes the key process combine the accepted contributions."""
         return JoinOrder(
             request=self.request.to_bytes(),
             domain=self._domain,
@@ -512,7 +564,15 @@ class CeremonySession:
     def _finish(
         self, blob: bytes, provenance: BlobProvenance, signature: bytes, now_ms: int
     ) -> dict[str, Any]:
-        """Save the blob, record it in the transcript, and only then destroy the one-time key."""
+        """Save the blob, record it in the transcript, and only then destroy the one-time key.
+
+        Return the response for the client: the signed record's members, the `blob` in base64, and
+        in `kept` the path of the saved blob.
+
+        Raises:
+            CeremonyError: the blob or the transcript could not be written. The blob file is
+                removed, and the ceremony stays open.
+        """
         try:
             if not replace_file(self.blob_path, blob):
                 self._transcript.show(
@@ -551,19 +611,25 @@ class CeremonySession:
             )
 
     def _record_deviation(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
+        """Record a person's note about a deviation from the script; return the progress."""
         text = require_text(str(message["text"]), "the deviation")
         by = require_text(str(message["by"]), "the name")
         self._transcript.note(DraftEntry("deviation", by, {"text": text}), at_ms=now_ms)
         return self._progress()
 
     def _cancel(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
+        """Close the ceremony as cancelled; `noted` says whether the transcript records that."""
         reason = require_text(str(message["reason"]), "the reason")
         by = require_text(str(message["by"]), "the name")
         noted = self._close("cancelled", reason, now_ms, actor=by)
         return {"head": self._transcript.head, "noted": noted}
 
     def _close(self, outcome: str, reason: str, now_ms: int, *, actor: str = "") -> bool:
-        """Destroy the one-time key and record that; return False if it could not be recorded."""
+        """Close the ceremony: set its outcome, destroy the one-time key, and record that.
+
+        Return False if the transcript could not be written; the ceremony is closed even then. If it
+        was already closed, do nothing and return True.
+        """
         if self._outcome:
             return True
         self._outcome = outcome

@@ -78,7 +78,11 @@ def _short_path(folder: Path) -> Iterator[str]:
 
 
 def is_listening(folder: Path) -> bool:
-    """Return whether a session accepts connections in a folder. If none does, its key is gone."""
+    """Return whether a session accepts connections in a folder. If none does, its key is gone.
+
+    Raises:
+        CeremonyError: that can't be determined, as after a timeout or a denied permission.
+    """
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
             connection.settimeout(_CONNECT_SECONDS)
@@ -156,7 +160,10 @@ def is_own_user(connection: socket.socket) -> bool:
 
 
 def _require_own_user(connection: socket.socket, folder: Path) -> None:
-    """Refuse a socket on which another user listens, before anything is sent."""
+    """Refuse a socket on which another user listens, before anything is sent.
+
+    If the system doesn't report the peer's user, the folder must be private to this user instead.
+    """
     uid = peer_user(connection)
     if uid is None:
         require_private(folder)
@@ -170,7 +177,7 @@ def _require_own_user(connection: socket.socket, folder: Path) -> None:
 
 
 def receive_message(connection: socket.socket) -> dict[str, Any]:
-    """Read one message."""
+    """Read one line of JSON; raise `ValueError` or `TypeError` unless it is an object."""
     message = json.loads(_read_line(connection))
     if not isinstance(message, dict):
         raise TypeError("a message is an object")

@@ -137,6 +137,9 @@ def require_enrolled_quorum(
     """Refuse a transcript unless a quorum of currently enrolled custodians has signed it.
 
     `prove` also accepts unenrolled custodians and keys on one machine, which anyone can claim.
+
+    The quorum is the largest of `required`, the transcript's own quorum, and 2. A signature counts
+    only if its key is the one that is enrolled at `now_ms`.
     """
     signers = []
     for attestation in verified.attestations:
@@ -158,6 +161,12 @@ def _verification_error(problem: str) -> VerificationError:
 
 
 def _verify_entries(transcript: Transcript) -> VerifiedTranscript:
+    """Check the entries of a transcript whose hash chain is valid, and return its facts.
+
+    This checks the request, each contribution, the order of events and, if a blob was created, its
+    signed record. A transcript of a ceremony that is still open, or ended without a blob, is valid
+    too. Any failed check raises an error.
+    """
     entries = transcript.entries
     if entries[0].kind == "combined_on_one_machine":
         return _verify_one_machine(transcript)
@@ -167,12 +176,12 @@ def _verify_entries(transcript: Transcript) -> VerifiedTranscript:
     if entries[0].body["digest"] != request.digest:
         raise _verification_error("the request is not the one whose digest entry 0 names")
     attestations = _verify_attestations(entries, request)
-    combined = [entry for entry in entries if entry.kind == "combined"]
-    outcome = _verify_outcome(entries, combined)
+    combined_entries = [entry for entry in entries if entry.kind == "combined"]
+    outcome = _verify_outcome(entries, combined_entries)
     blob_sha256 = ""
     plain_ms = 0
-    if combined:
-        provenance = _verify_provenance(entries, combined[0], request)
+    if combined_entries:
+        provenance = _verify_provenance(entries, combined_entries[0], request)
         _check_shares(provenance, request, attestations)
         blob_sha256 = provenance.blob_sha256
         plain_ms = provenance.plain_ms
@@ -204,6 +213,11 @@ def _verify_entries(transcript: Transcript) -> VerifiedTranscript:
 
 
 def _verify_one_machine(transcript: Transcript) -> VerifiedTranscript:
+    """Return the facts in a transcript of key files that were combined on one machine.
+
+    Such a transcript has no signatures, so its facts are only claims. It is refused if any entry
+    after the first is not a deviation.
+    """
     first = transcript.entries[0]
     if any(entry.kind != "deviation" for entry in transcript.entries[1:]):
         raise _verification_error("it mixes a combination on one machine with a ceremony")
@@ -225,7 +239,11 @@ def _verify_one_machine(transcript: Transcript) -> VerifiedTranscript:
 def _verify_attestations(
     entries: Sequence[TranscriptEntry], request: CeremonyRequest
 ) -> list[Attestation]:
-    """Check each contribution in order; return the attestations that were not dropped."""
+    """Check each contribution in order; return the attestations that were not dropped.
+
+    A contribution is refused if it is not for this request, has a wrong signature, repeats a
+    custodian, or came after the request expired. So is dropping one that isn't there.
+    """
     attestations: list[Attestation] = []
     for entry in entries:
         if entry.kind == "dropped":
@@ -257,7 +275,11 @@ def _find_dropped_attestation(
 
 
 def _verify_outcome(entries: Sequence[TranscriptEntry], combined: Sequence[TranscriptEntry]) -> str:
-    """Check that the ceremony opens, combines and closes in order; return its outcome."""
+    """Check that the ceremony opens, combines and closes in order; return its outcome.
+
+    `combined` has the entries of the kind `combined`. The outcome is "combined" if there is one,
+    "open" if the ceremony isn't closed, and otherwise the closing entry's `why`.
+    """
     closed = [entry for entry in entries if entry.kind == "closed"]
     if len(combined) > 1 or len(closed) > 1:
         raise _verification_error("it combines or closes more than once")
@@ -281,6 +303,7 @@ def _verify_outcome(entries: Sequence[TranscriptEntry], combined: Sequence[Trans
 def _require_only(
     later_entries: Sequence[TranscriptEntry], kinds: Sequence[str], event: str
 ) -> None:
+    """Refuse the entries that follow `event` unless each is of one of the allowed `kinds`."""
     for entry in later_entries:
         if entry.kind not in kinds:
             raise _verification_error(f"entry {entry.seq} ({entry.kind}) comes after {event}")
@@ -291,7 +314,11 @@ def _verify_provenance(
 ) -> BlobProvenance:
     """Return the record of the blob, after verifying its signature by the request's one-time key.
 
-    The entries from the signed head to `combined` must follow from that record, word for word.
+    The record names the entry that was last when combining began (`head`). The entries after that
+    one, up to `combined`, must be exactly those that drengine derives from the record.
+
+    Raises:
+        VerificationError: the signature is invalid, or entries were added, removed or changed.
     """
     provenance = read_provenance(combined.body["made"])
     signature = decode_base64(combined.body["signature"])
@@ -352,6 +379,7 @@ def _check_shares(
 
 
 def _check_blob(verified: VerifiedTranscript, blob: bytes) -> None:
+    """Refuse a restore blob unless it has the transcript's SHA-256 and exchange certificate."""
     inspected = inspect_restore_blob(blob)
     if sha256_hex(blob) != verified.blob_sha256:
         raise _verification_error(
@@ -363,9 +391,11 @@ def _check_blob(verified: VerifiedTranscript, blob: bytes) -> None:
 
 
 def _check_register(verified: VerifiedTranscript, register: CustodianRegister) -> None:
-    """Compare each signer with the enrolment that was valid when the statement was made.
+    """Refuse a transcript unless each custodian signed with the key that was enrolled at the time.
 
-    A custodian who was not enrolled when the ceremony was opened is shown as such, and skipped.
+    A custodian who was not enrolled when the ceremony was opened is skipped. Conflicting enrolments
+    are refused, and so is a register with none of the request's custodians. A transcript of keys on
+    one machine has no signers, and always passes.
     """
     request = verified.request
     if request is not None and not any(
@@ -409,6 +439,7 @@ def _clamp_to_ceremony(request: CeremonyRequest | None, at_ms: int) -> int:
 
 
 def _list_deviations(entries: Sequence[TranscriptEntry]) -> tuple[str, ...]:
+    """Return each deviation as "ACTOR: TEXT"; those after the blob are marked as unsigned."""
     combined_seq = next((entry.seq for entry in entries if entry.kind == "combined"), len(entries))
     return tuple(
         f"{entry.actor}: {entry.body['text']}{_UNSIGNED_SUFFIX if entry.seq > combined_seq else ''}"
@@ -420,16 +451,20 @@ def _list_deviations(entries: Sequence[TranscriptEntry]) -> tuple[str, ...]:
 def _add_reported_gaps(
     remarks: Sequence[str], attestations: Sequence[Attestation]
 ) -> tuple[str, ...]:
-    """Add the missing protections that custodians reported; older combiners don't note them."""
-    missing = []
+    """Return `remarks`, with one added for each custodian's report of missing protections.
+
+    A report that is already among the remarks isn't repeated. Older releases of the combiner don't
+    write them to the transcript.
+    """
+    added_remarks = []
     for attestation in attestations:
         statement = attestation.statement
         if not statement.gaps:
             continue
         text = f"the machine of {statement.custodian} reported: {statement.gaps}"
         if not any(text in remark for remark in remarks):
-            missing.append(text)
-    return (*remarks, *missing)
+            added_remarks.append(text)
+    return (*remarks, *added_remarks)
 
 
 def _list_dropped(entries: Sequence[TranscriptEntry]) -> tuple[str, ...]:

@@ -119,6 +119,9 @@ Perform = Callable[[bytes, Hardening], dict[str, Any]]
 def serve_once(perform: Perform, *, may_write_files: bool = False) -> NoReturn:
     """Harden this process, serve one request and exit, with status 0 if a response was written.
 
+    The request is served in a fork, over a new socket; on Windows, over standard input and output.
+    An error of `perform` is sent as the response.
+
     Parameters:
         may_write_files: don't limit the file size, for token modules that keep lock or state files
             of their own.
@@ -147,7 +150,7 @@ def _print_and_exit(response: bytes) -> NoReturn:
 
 
 def answer_to(request: bytes, perform: Perform, hardening: Hardening) -> bytes:
-    """Perform a request and return the encoded response, or the encoded refusal."""
+    """Return the result of `perform` as JSON; if it raises, return the encoded error instead."""
     try:
         return json.dumps(perform(request, hardening)).encode("ascii")
     except Exception as error:  # noqa: BLE001 - its text may quote a secret and stays here

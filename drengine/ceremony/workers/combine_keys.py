@@ -33,7 +33,12 @@ def main() -> NoReturn:
 
 
 def perform(request: CombineRequest, hardening: Hardening) -> dict[str, Any]:
-    """Open the quorum's shares, open the domain and make the blob."""
+    """Decrypt the domain with the custodians' key files, and create the restore blob.
+
+    Return the `blob` in base64 and a `report`. Every key must be right: one wrong key or share is
+    an error, even if the others form a quorum. A custodian's certificate is refused as the exchange
+    certificate.
+    """
     domain = parse_security_domain(request.domain)
     exchange = recover.load_exchange_certificate(request.exchange_certificate)
     recover.refuse_custodian_certificate(exchange, domain.custodians)
@@ -63,6 +68,7 @@ def perform(request: CombineRequest, hardening: Hardening) -> dict[str, Any]:
 
 
 def _open_keys(request: CombineRequest) -> list[CustodianKey]:
+    """Open each key file of the request; refuse two paths that lead to the same file."""
     keys: list[CustodianKey] = []
     for source in request.keys:
         key = open_key_file(source)
@@ -77,6 +83,10 @@ def _open_keys(request: CombineRequest) -> list[CustodianKey]:
 
 
 def _open_shares(domain: SecurityDomain, keys: list[CustodianKey]) -> list[ShamirShare]:
+    """Decrypt each key's share, in the order of the keys; refuse two keys of one custodian.
+
+    A key that decrypts no share is a `ShareError` that names its file.
+    """
     shares: list[ShamirShare] = []
     key_by_holder: dict[str, CustodianKey] = {}
     for key in keys:
@@ -96,6 +106,7 @@ def _open_shares(domain: SecurityDomain, keys: list[CustodianKey]) -> list[Shami
 
 
 def _describe_custodian(key: CustodianKey, share: ShamirShare) -> CustodianUsed:
+    """Describe a used key for the report, with whether its certificate identified the share."""
     is_listed = key.certificate is not None and bool(
         listed_thumbprint(key.certificate, {share.holder})
     )

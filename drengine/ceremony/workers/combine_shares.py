@@ -47,6 +47,7 @@ def main() -> NoReturn:
 
 
 def _perform(data: bytes, hardening: Hardening) -> dict[str, Any]:
+    """Decode an order and create the blob; add this process's memory protection to the result."""
     order = read_order(data)
     private_key = load_der_private_key(order.key, None)
     if not isinstance(private_key, RSAPrivateKey):
@@ -70,7 +71,17 @@ class _OpenedShares:
 
 
 def perform(order: JoinOrder, private_key: RSAPrivateKey) -> dict[str, Any]:
-    """Open the shares, open the domain, make the blob."""
+    """Decrypt the contributed shares with the one-time key, and create the restore blob.
+
+    Returns:
+        The `blob` in base64, and the facts for its record: `custodians` whose shares were right,
+        `misfits` with the reason for each share that was left out, `twins` with the groups of
+        custodians who gave the same share, and `since_ns`, when decryption began.
+
+    Raises:
+        CeremonyError: the domain, the exchange certificate or a contribution doesn't match the
+            request, the domain is damaged, or too few shares are right.
+    """
     request = parse_request(order.request)
     domain = parse_security_domain(order.domain)
     exchange = recover.load_exchange_certificate(order.exchange_certificate)
@@ -105,7 +116,10 @@ def _check_contributions(
     domain: SecurityDomain,
     now_ms: int,
 ) -> None:
-    """Run the checks that are possible before any share is opened."""
+    """Refuse too few contributions, two of one custodian, or one that doesn't fit the request.
+
+    An expired request is refused too. No share is decrypted.
+    """
     if len(contributions) < domain.required:
         raise QuorumError(
             f"this ceremony needs {domain.required} of its {len(domain.shares)} custodians; "
@@ -120,6 +134,7 @@ def _check_contributions(
 def _open_shares(
     contributions: Sequence[Contribution], request: CeremonyRequest, private_key: RSAPrivateKey
 ) -> _OpenedShares:
+    """Decrypt each contribution's share; one that fails is listed in `misfits`, not raised."""
     opened = _OpenedShares()
     for contribution in contributions:
         x5t_256 = contribution.statement.x5t_256
@@ -136,7 +151,15 @@ def _open_shares(
 def _open_domain(
     opened: _OpenedShares, domain: SecurityDomain, folder: str
 ) -> recover.OpenedDomain:
-    """Open the domain with the shares that fit, and add the others to `opened.misfits`."""
+    """Decrypt the domain with any quorum of the shares, and add wrong shares to `opened.misfits`.
+
+    `folder` is the ceremony's folder, for the hint in an error.
+
+    Raises:
+        ShareError: fewer shares could be decrypted than the quorum needs.
+        QuorumError: no quorum of the shares gives the master key.
+        DomainError: a part of the domain is damaged.
+    """
     if len(opened.shares) < domain.required:
         raise ShareError(
             f"{'; '.join(opened.misfits.values())}; {len(opened.shares)} of the "

@@ -52,6 +52,7 @@ def main(*, with_token: bool = False) -> NoReturn:
 
 
 def _perform(data: bytes, hardening: Hardening) -> dict[str, Any]:
+    """Decode an order and create the contribution; return it with timing and memory protection."""
     since_ns = time.perf_counter_ns()
     contribution = perform(read_order(data), hardening.gaps)
     return {
@@ -63,27 +64,34 @@ def _perform(data: bytes, hardening: Hardening) -> dict[str, Any]:
 
 
 def perform(order: ContributeOrder, gaps: Sequence[str] = ()) -> Contribution:
-    """Open one share and seal it to the combiner.
+    """Decrypt one custodian's share, and return it encrypted for the combiner, with a statement.
 
-    The statement lists `gaps`, the protections that this process lacks, and those of the key.
+    The statement lists `gaps`, the protections that this process lacks, and those that the key file
+    or token lacks.
+
+    Raises:
+        CeremonyError: the domain is not the request's; the key can't be opened or fits no share;
+            the custodian's name, role or signing key conflicts with the request; or, in an
+            incident, the key has no passphrase and that wasn't accepted.
     """
     request = parse_request(order.request)
+    # Called only to refuse an unusable key before the share is decrypted.
     combiner_key_of(request)
     if sha256_hex(order.domain) != request.domain_sha256:
         raise DomainError("the security-domain file is not the one that the request names")
     domain = parse_security_domain(order.domain)
     signing_key = None if order.signing is None else open_signing_key(order.signing)
     public_signing_key = b"" if signing_key is None else public_bytes(signing_key)
-    with open_holder(order.holder) as (holder, certificate):
+    with open_holder(order.holder) as (custodian_key, certificate):
         x5t_256 = "" if certificate is None else listed_thumbprint(certificate, domain.custodians)
         check_signing_key(request, order.custodian, x5t_256, public_signing_key)
-        _require_encrypted(order, request, holder.facts)
-        share = open_share(domain, certificate, holder)
-        facts = holder.facts
-        gaps = [*gaps, *holder.gaps]
+        _require_encrypted(order, request, custodian_key.facts)
+        share = open_share(domain, certificate, custodian_key)
+        key_storage = custodian_key.facts
+        gaps = [*gaps, *custodian_key.gaps]
     check_person(request, order.custodian, share.holder)
     order = replace(order, host=host_with_gaps(order.host, system_name(), gaps))
-    return _seal_and_sign(order, request, share, facts, signing_key)
+    return _seal_and_sign(order, request, share, key_storage, signing_key)
 
 
 def _require_encrypted(
@@ -105,6 +113,10 @@ def _seal_and_sign(
     facts: HolderFacts,
     signing_key: Ed25519PrivateKey | None,
 ) -> Contribution:
+    """Build the custodian's statement, encrypt the share for the combiner, and sign both.
+
+    Without a signing key, the signature is empty.
+    """
     statement = Statement(
         ceremony=request.ceremony,
         run_class=request.run_class,

@@ -55,6 +55,7 @@ def main(*, with_token: bool = False) -> NoReturn:
 
 
 def _perform(data: bytes, _hardening: Hardening) -> dict[str, Any]:
+    """Run an order: `make` creates keys, `show` returns a public key, any other creates a proof."""
     order = read_order(data)
     handlers = {"make": make_keys, "show": show_signing_key}
     return dict(handlers.get(order["do"], prove_possession)(order))
@@ -66,7 +67,11 @@ def show_signing_key(order: dict[str, Any]) -> dict[str, str]:
 
 
 def make_keys(order: dict[str, Any]) -> dict[str, str]:
-    """Generate a signing key and, if ordered, the RSA key that opens shares and its certificate."""
+    """Generate a signing key and, if ordered, the RSA key that opens shares and its certificate.
+
+    The RSA key is generated if `order["wrapping"]` is true. The result has `signing`, `key` and
+    `certificate` as PEM in base64. A private key is encrypted unless its passphrase is None.
+    """
     response: dict[str, str] = {}
     if order["wrapping"]:
         key = rsa.generate_private_key(65537, CUSTODIAN_KEY_BITS)
@@ -102,17 +107,21 @@ def _self_signed_certificate(key: rsa.RSAPrivateKey, name: str) -> bytes:
 def prove_possession(order: dict[str, Any]) -> dict[str, str]:
     """Decrypt a challenge with the custodian's key; sign a proof and, if ordered, an enrolment.
 
+    If the order has no challenge, one is generated here. `order["earlier"]` is the previous signing
+    key, if the enrolment replaces one. The result has `proof` and `enrolment` in base64.
+
     Raises:
-        ShareError: a key cannot be opened, or the custodian's key doesn't match the certificate.
+        ShareError: a key cannot be opened, the certificate is missing or doesn't match the
+            custodian's key, or the challenge can't be decrypted.
     """
     signing_key = open_signing_key(order["signing"])
-    with open_holder(order["holder"]) as (holder, certificate):
+    with open_holder(order["holder"]) as (custodian_key, certificate):
         if certificate is None:
             raise ShareError(
                 "there is no certificate next to the key, so it is not known whose key it is",
                 hint="Give it with --cert.",
             )
-        if certificate.public_key() != holder.public_key:
+        if certificate.public_key() != custodian_key.public_key:
             raise ShareError("the private key does not belong to its certificate")
         if order["challenge"] is None:
             challenger = "self"
@@ -120,13 +129,13 @@ def prove_possession(order: dict[str, Any]) -> dict[str, str]:
         else:
             challenger = "register"
             challenge = parse_challenge(order["challenge"])
-        nonce = open_challenge(challenge, certificate, holder)
-        facts = holder.facts
+        nonce = open_challenge(challenge, certificate, custodian_key)
+        key_storage = custodian_key.facts
     proof = PossessionProof(
         x5t_256=thumbprint_of(certificate),
         nonce=nonce,
         challenger=challenger,
-        holder=facts,
+        holder=key_storage,
         key=public_bytes(signing_key),
         at_ms=int(order["at_ms"]),
     )
@@ -137,7 +146,7 @@ def prove_possession(order: dict[str, Any]) -> dict[str, str]:
             name=str(order["name"]),
             x5t_256=proof.x5t_256,
             certificate=certificate.public_bytes(Encoding.DER),
-            holder=facts,
+            holder=key_storage,
             location=str(order["location"]),
             contact=str(order["contact"]),
             key=proof.key,
@@ -152,6 +161,7 @@ def prove_possession(order: dict[str, Any]) -> dict[str, str]:
 def _sign_enrolment(
     enrolment: Enrolment, signing_key: Ed25519PrivateKey, previous_key: Ed25519PrivateKey | None
 ) -> Enrolment:
+    """Return the signed enrolment; `previous_key`, if any, first signs that it is replaced."""
     if previous_key is not None:
         enrolment = replace(enrolment, replaced_key=public_bytes(previous_key))
         consent = previous_key.sign(enrolment.consent_bytes())
@@ -173,7 +183,12 @@ def seal_challenge(certificate: Certificate, entropy: Entropy, *, at_ms: int) ->
 
 
 def open_challenge(challenge: Challenge, certificate: Certificate, holder: Unwrapper) -> bytes:
-    """Decrypt a challenge and return its nonce; refuse anything that is not a challenge."""
+    """Decrypt a challenge with the custodian's private key, `holder`, and return its nonce.
+
+    Raises:
+        ShareError: the challenge is for another certificate, can't be decrypted, or doesn't contain
+            a nonce with the stated SHA-256.
+    """
     if challenge.x5t_256 != thumbprint_of(certificate):
         raise ShareError(f"the challenge is for {challenge.x5t_256}, another certificate")
     try:

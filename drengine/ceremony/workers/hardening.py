@@ -42,7 +42,7 @@ class Hardening:
 
     @property
     def may_swap(self) -> bool:
-        """Whether secrets could be written to a swap device or a page file."""
+        """Whether secrets could be written to a swap device or a page file, or that is unknown."""
         return not self.memory_locked and self.swap_active is not False
 
     @property
@@ -76,6 +76,9 @@ def require_linux_to_combine() -> None:
 # such a dump, and keeps other processes of the same user out of this memory.
 def harden(*, may_write_files: bool = False) -> Hardening:
     """Disable core dumps, tracing by other processes and file writes, and lock the memory.
+
+    Return the protections that are in effect. Memory that can't be locked is only reported there.
+    On Windows none of the protections is available, and nothing is raised.
 
     Parameters:
         may_write_files: for token modules, which keep lock or state files of their own.
@@ -131,11 +134,12 @@ def may_be_traced() -> bool:
 
 
 def continue_unseen() -> None:
-    """Continue in a fork of this already hardened process; the original exits as the fork does.
+    """Fork, and return only in the fork; the original waits, and exits with the fork's status.
 
-    Other processes that opened the original's memory before it was hardened see nothing of the
-    fork. A tracer that asked for forks (PTRACE_O_TRACEFORK) traces this one too, which the process
-    that started the original checks for. The fork is killed when the original ends.
+    This process must already be hardened. Other processes that opened the original's memory before
+    it was hardened see nothing of the fork. A tracer that asked for forks (PTRACE_O_TRACEFORK)
+    traces this one too, which the process that started the original checks for. On Linux, the fork
+    is killed when the original ends.
     """
     parent = os.getpid()
     worker = os.fork()

@@ -45,7 +45,12 @@ _COMBINE_START: Final = spawn.start_line("drengine.ceremony.workers.combine_shar
 
 
 def main() -> NoReturn:
-    """Generate the one-time keys, then serve attempts to combine until standard input closes."""
+    """Generate the one-time keys, then serve attempts to combine until standard input closes.
+
+    The first line of output has the public keys: an RSA key for the shares, and an Ed25519 key that
+    signs the record of the blob. After that, each line of input is one attempt, and gets one line
+    as its response.
+    """
     try:
         harden()
         continue_unseen()
@@ -76,7 +81,11 @@ def _send(response: bytes) -> None:
 
 
 def _attempt(line: bytes, private_der: bytes, sign: Callable[[bytes], bytes]) -> bytes:
-    """Combine in a new process, and return the blob with its signed record, or the refusal."""
+    """Run one attempt to combine in a new process, which gets the one-time key `private_der`.
+
+    `line` is the encoded order. Return JSON with the blob, its record (`made`) and the record's
+    signature, or else the encoded error.
+    """
     order: JoinOrder = messages.read_order(line)
     try:
         report, ended_ns = spawn.ask_child(
@@ -93,7 +102,11 @@ def _attempt(line: bytes, private_der: bytes, sign: Callable[[bytes], bytes]) ->
 
 
 def build_provenance(order: JoinOrder, report: dict[str, Any], ended_ns: int) -> BlobProvenance:
-    """Build the record to sign from the order and the report of the process that combined."""
+    """Return the unsigned record of how a restore blob was created.
+
+    `report` is the response of the process that combined the shares, and `ended_ns` is when that
+    process ended.
+    """
     blob = decode_base64(report["blob"])
     return BlobProvenance(
         request=sha256_hex(order.request),
@@ -153,7 +166,10 @@ class KeyProcess:
             raise
 
     def _require_untraced(self, worker: int) -> None:
-        """Refuse a key process that is traced, because the tracer could read the one-time key."""
+        """Refuse a key process that is traced, because the tracer could read the one-time key.
+
+        `worker` is the id of the fork that has the key. The check is done only on Linux.
+        """
         if sys.platform != "linux":
             return
         try:
@@ -167,7 +183,11 @@ class KeyProcess:
             raise self._reap() from None
 
     def combine(self, order: JoinOrder) -> tuple[bytes, BlobProvenance, bytes]:
-        """Create the blob in a new process; return it, its record and the record's signature."""
+        """Create the blob in a new process; return it, its record and the record's signature.
+
+        Raises:
+            DrError: the attempt failed, or the key process has ended.
+        """
         if self._running.stdin is None:
             raise spawn.no_response_error("combining", "is not there")
         try:
@@ -199,6 +219,7 @@ class KeyProcess:
         return "ended" if returncode is None else spawn.how_it_ended(returncode)
 
     def _read(self) -> dict[str, Any]:
+        """Return the key process's next response; raise if it is an error or there is none."""
         line = b"" if self._running.stdout is None else self._running.stdout.readline()
         if not line.endswith(b"\n"):
             raise self._reap()

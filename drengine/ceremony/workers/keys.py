@@ -51,7 +51,14 @@ class CustodianKey:
 
 
 def open_key_file(source: KeySource) -> CustodianKey:
-    """Read a custodian's key and certificate."""
+    """Read and decrypt a custodian's RSA key, and find its certificate, if there is one.
+
+    A certificate that is given, or is next to the key file, is preferred to one inside it.
+
+    Raises:
+        ShareError: the file is unreadable, a symbolic link or not private, the passphrase is wrong,
+            the key is not RSA, or the certificate is unusable.
+    """
     opened, identity, exposed = _open_key(source)
     if not isinstance(opened.key, RSAPrivateKey):
         raise ShareError(
@@ -83,7 +90,12 @@ def open_signing_key(source: KeySource) -> Ed25519PrivateKey:
 # The file is opened once, without following a link, and the open file is checked. A path that is
 # checked first could lead to another file when it is opened.
 def _read_key_file(source: KeySource) -> tuple[bytes, tuple[int, int], Exposure | None]:
-    """Return a key file's content, its device and inode, and why others can read it, if so."""
+    """Return a key file's content, its device and inode, and why others can read it, if so.
+
+    Raises:
+        ShareError: the file is unreadable, too large, a symbolic link, not a regular file, or not
+            private to this user.
+    """
     path, flags = source.path, os.O_RDONLY | O_BINARY | O_NONBLOCK | O_NOFOLLOW
     try:
         if not O_NOFOLLOW and path.is_symlink():
@@ -120,7 +132,8 @@ def _unreadable_error(path: Path, error: OSError) -> ShareError:
 def _require_private(source: KeySource, status: os.stat_result, exposed: Exposure | None) -> None:
     """Refuse a key file that is another user's or that others can read.
 
-    FAT has no permissions, so they aren't checked there; see `_open_key`.
+    Nothing is checked with --accept-open-permissions. FAT has no permissions, so others' access
+    isn't refused here; `_open_key` refuses an unencrypted key on such a drive, except on Windows.
     """
     path = source.path
     if source.accept_open_permissions:
@@ -149,6 +162,15 @@ def _require_private(source: KeySource, status: os.stat_result, exposed: Exposur
 
 
 def _open_key(source: KeySource) -> tuple[OpenedKey, tuple[int, int], Exposure | None]:
+    """Read and decrypt a key file; return the key, device and inode, and why others can read it.
+
+    The last member is None if the file is private.
+
+    Raises:
+        ShareError: the file is unreadable or not private, has no usable key, or has an unencrypted
+            key on a drive without permissions. For a wrong or missing passphrase, the error's
+            `locked_file` is the file's path.
+    """
     content, identity, exposed = _read_key_file(source)
     try:
         # A passphrase for a key without encryption is not an error: the report shows it.
@@ -175,6 +197,8 @@ def find_certificate(source: KeySource) -> Certificate | None:
     """Return the certificate given with a key, else the one next to it, else None.
 
     The key itself is not opened.
+
+    A certificate file that can't be read or parsed is a `ShareError`.
     """
     if source.certificate is not None:
         return _read_certificate(source.path, source.certificate)

@@ -128,6 +128,7 @@ def read_order(data: bytes) -> Any:
 
 # JSON has no bytes, paths and dataclasses: each is an object whose only member names its type.
 def _encode_typed(value: Any) -> dict[str, Any]:
+    """Encode bytes, a path or a dataclass for `json.dumps`, as `{TYPE_NAME: value}`."""
     if isinstance(value, bytes):
         return {"bytes": encode_base64(value)}
     if isinstance(value, Path):
@@ -138,6 +139,7 @@ def _encode_typed(value: Any) -> dict[str, Any]:
 
 
 def _decode_typed(members: dict[str, Any]) -> Any:
+    """Restore the bytes, path or dataclass that `_encode_typed` wrote; keep any other object."""
     type_name = next(iter(members), "")
     if type_name in _ORDERS_BY_NAME:
         return _ORDERS_BY_NAME[type_name](**members[type_name])
@@ -166,7 +168,7 @@ class CustodianUsed:
 class CombineReport:
     """The result of combining key files on one machine, for display and for evidence.
 
-    `plain_milliseconds` runs from the first decryption until the worker process ended.
+    `plain_milliseconds` runs from the decryption of the domain until the worker process ended.
     """
 
     out: Path

@@ -67,7 +67,11 @@ def child_environment(*, with_token: bool = False) -> dict[str, str]:
 def ask_holder(
     module: str, request: bytes, *, with_token: bool, doing: str
 ) -> tuple[dict[str, Any], int]:
-    """Run a child that opens a custodian's key, from a token or a file; see `ask_child`."""
+    """Run `main` of `module` in a child process that opens a custodian's key file or token.
+
+    Return the child's response to `request` and when it ended, in nanoseconds, or raise the child's
+    error. `doing` starts the error message if there is no response.
+    """
     start = start_line(module, "with_token=True" if with_token else "")
     return ask_child(start, request, with_token=with_token, doing=doing)
 
@@ -77,9 +81,14 @@ def ask_child(
 ) -> tuple[dict[str, Any], int]:
     """Run a child for one request; return its response and when it ended, in nanoseconds.
 
+    Parameters:
+        start: the line of Python that the child runs, from `start_line`.
+        with_token: also pass the environment variables that PKCS#11 modules need.
+        doing: the activity, which starts an error message.
+
     Raises:
         DrError: the child's refusal, as the same kind of error.
-        CeremonyError: the child ended without a response.
+        CeremonyError: the child is traced, timed out, or ended without a complete response.
     """
     clear_dumpable()  # the request is in this process, too
     ask = _ask_by_pipes if IS_WINDOWS else _ask_by_socket
@@ -99,6 +108,7 @@ def ask_child(
 
 # On Windows, a pair of sockets would be a TCP connection, which other users' tools can capture.
 def _ask_by_pipes(start: str, request: bytes, env: dict[str, str], doing: str) -> tuple[bytes, int]:
+    """Run a child with the request as its input; return its last JSON line and its exit status."""
     try:
         completed = subprocess.run(  # noqa: S603 - own interpreter, fixed words, no shell
             command_of(start),
@@ -118,6 +128,15 @@ def _ask_by_pipes(start: str, request: bytes, env: dict[str, str], doing: str) -
 def _ask_by_socket(
     start: str, request: bytes, env: dict[str, str], doing: str
 ) -> tuple[bytes, int]:
+    """Run a child and send it the request over a socket; return its response and exit status.
+
+    The child is always killed at the end, if it is still running.
+
+    Raises:
+        TimeoutError: the child didn't respond in time.
+        CeremonyError: the child is traced or another process took its place, in which case the
+            request isn't sent; or the connection broke.
+    """
     control, standard_input = socket.socketpair()
     control.settimeout(CHILD_SECONDS)
     with (
@@ -164,7 +183,7 @@ def how_it_ended(returncode: int) -> str:
 
 
 def no_response_error(doing: str, what: str, *, hint: str = "") -> CeremonyError:
-    """Return the error for a child that gave no response."""
+    """Return the error for a child that gave no response; `what` says what happened to it."""
     return CeremonyError(
         f"{doing}: the process that opens keys {what}; nothing was written",
         hint=hint

@@ -87,7 +87,11 @@ class TokenKey:
         return self._public_key
 
     def unwrap(self, wrapped_key: bytes) -> bytes:
-        """Decrypt with RSA-OAEP-256, or with raw RSA if the token doesn't support that."""
+        """Decrypt with RSA-OAEP-256, or with raw RSA if the token doesn't support that.
+
+        The method that was used is recorded in `facts`. A ciphertext for another key is a
+        `CeremonyError`.
+        """
         pkcs11 = self._pkcs11
         parameters = (pkcs11.Mechanism.SHA256, pkcs11.MGF.SHA256, None)
         try:
@@ -102,6 +106,7 @@ class TokenKey:
         return bytes(opened)
 
     def _unwrap_raw(self, wrapped_key: bytes) -> bytes:
+        """Decrypt with raw RSA in the token, and remove the OAEP padding in this process."""
         pkcs11 = self._pkcs11
         try:
             block = self._key.decrypt(wrapped_key, mechanism=pkcs11.Mechanism.RSA_X_509)
@@ -134,6 +139,12 @@ def _decryption_error(error: Exception) -> Exception:
 
 
 def _find_token(pkcs11: Any, source: TokenSource) -> Any:
+    """Load the PKCS#11 module, and return the token with the source's label and serial number.
+
+    Raises:
+        ShareError: the module is not in a trusted place or doesn't start, or not exactly one token
+            matches.
+    """
     module = trusted_module(source.module)
     try:
         slots = pkcs11.lib(str(module)).get_slots(token_present=True)
@@ -170,6 +181,10 @@ def _token_in(pkcs11: Any, slot: Any) -> Any:
 def _find_key(
     pkcs11: Any, session: Any, token: Any, source: TokenSource, expected: RSAPublicKey
 ) -> TokenKey:
+    """Return the token's private key whose public half is `expected`; `ShareError` if none is.
+
+    If the source has a key label, only keys with that label are considered.
+    """
     attributes: dict[Any, Any] = {pkcs11.Attribute.CLASS: pkcs11.ObjectClass.PRIVATE_KEY}
     if source.key_label:
         attributes[pkcs11.Attribute.LABEL] = source.key_label
@@ -205,6 +220,7 @@ def _public_key_of(pkcs11: Any, key: Any) -> RSAPublicKey | None:
 
 
 def _facts_of(pkcs11: Any, key: Any, token: Any) -> HolderFacts:
+    """Return how a token stores a key, for the custodian's statement or enrolment."""
     return HolderFacts(
         kind="pkcs11",
         encrypted=True,
@@ -234,6 +250,7 @@ def _printable_text(text: str) -> str:
 
 
 def _token_error(error: Exception, source: TokenSource) -> ShareError:
+    """Return a `ShareError` that explains a PKCS#11 error, such as a wrong PIN."""
     name = type(error).__name__
     where = f"the token {source.token_label!r}"
     if name in ("PinIncorrect", "PinInvalid", "PinLenRange"):
@@ -283,7 +300,10 @@ def trusted_module(path: Path) -> Path:
 
 
 def _require_admin_folder(real: Path) -> Path:
-    """Accept only the Windows folders that, by default, only administrators can write to."""
+    """Return a module's path if it is below Program Files or directly in System32; else refuse it.
+
+    By default, only administrators can write to these Windows folders.
+    """
     programs = filter(None, map(os.environ.get, ("PROGRAMFILES", "PROGRAMFILES(X86)")))
     system = Path(os.environ.get("SYSTEMROOT", ""), "System32")  # some subfolders are writable
     if real.parent == system or any(map(real.is_relative_to, programs)):
@@ -388,7 +408,11 @@ class FileHolder(SoftwareKey):
 def open_holder(
     source: KeySource | TokenSource,
 ) -> Iterator[tuple[FileHolder | TokenKey, Certificate | None]]:
-    """Open a key file or token; yield the key with its certificate, or None if it has none."""
+    """Open a custodian's key file or token; yield the private key and its certificate.
+
+    The certificate is None if a key file has none. A key or token that can't be opened, as with a
+    wrong passphrase or PIN, is a `ShareError`.
+    """
     if isinstance(source, KeySource):
         key = open_key_file(source)
         holder = FileHolder(key.private_key)

@@ -116,7 +116,17 @@ def _combine_on_one_machine(
     keys_on_one_machine: bool,
     transcript: Path | None,
 ) -> CombineReport:
-    """Open all key files in one process, and write the blob with a transcript next to it."""
+    """Open all key files in one process, and write the blob with a transcript next to it.
+
+    The passphrases are prompted for, or read from `passphrase_fd`. A failure to write the
+    transcript next to the blob is ignored; one to write the file `transcript` is not.
+
+    Raises:
+        GuardError: this is an incident, and --keys-on-one-machine was not given.
+        UsageError: the numbers of keys and certificates differ.
+        InputFileError: `out` or `transcript` already exists.
+        CeremonyError: the keys don't decrypt the domain.
+    """
     from drengine.ceremony.documents.transcript import transcript_beside  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.combine import KeySource, combine  # noqa: PLC0415 - lazy for --help
     from drengine.files import replace_file, require_new, write_new  # noqa: PLC0415 - lazy for --help
@@ -157,6 +167,7 @@ def _combine_on_one_machine(
 
 
 def _one_machine_transcript(report: CombineReport, run_class: str) -> bytes:
+    """Return an unsigned transcript whose only entry says that all keys were on this machine."""
     from drengine.app.home import Home  # noqa: PLC0415 - only for a transcript
     from drengine.app.this_host import host_name, user_name  # noqa: PLC0415 - only for a transcript
     from drengine.ceremony.documents.transcript import Transcript  # noqa: PLC0415 - lazy for --help
@@ -180,6 +191,7 @@ def _one_machine_transcript(report: CombineReport, run_class: str) -> bytes:
 
 
 def _one_machine_text(report: CombineReport) -> str:
+    """Describe a blob that was created from key files on this machine, and what to do next."""
     count = len(report.custodians)
     lines = [
         f"Restore blob:  {report.out} ({report.blob_size_bytes} bytes)",
@@ -232,6 +244,7 @@ def combine_in_session(session: Path, contributions: tuple[Path, ...], out: Path
     try:
         write_new(out, blob, "the restore blob")
     except InputFileError as error:
+        # `kept` is the path of the session's own copy of the blob.
         raise InputFileError(
             f"{error.message}; the blob was made and is in {response['kept']}",
             hint=command("Copy it from there: cp {} BLOB. It is not secret.", response["kept"]),
@@ -284,7 +297,10 @@ def _wrong_response_error(problem: str) -> CeremonyError:
 
 
 def _add_saved_blob_path(error: CeremonyError, session: Path) -> CeremonyError:
-    """Return the error, with the blob's path added if the ceremony has already saved one."""
+    """Return the error, with the blob's path added if the ceremony has already saved one.
+
+    The blob counts as saved only if the session's transcript verifies and names that blob.
+    """
     from drengine.ceremony.documents.domain import MAX_BLOB_BYTES  # noqa: PLC0415 - lazy
     from drengine.ceremony.documents.transcript import MAX_TRANSCRIPT_BYTES  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.socket import BLOB_NAME, TRANSCRIPT_NAME  # noqa: PLC0415 - lazy
@@ -331,6 +347,7 @@ def session_result_text(combined: Mapping[str, Any]) -> str:
 
 
 def _words_line(sha256: str) -> str:
+    """Return the output line that shows a blob's SHA-256 as twelve words, for reading aloud."""
     from drengine.ceremony.documents.spoken import blob_words  # noqa: PLC0415 - lazy for --help
 
     return f"  in words     {blob_words(sha256)}"

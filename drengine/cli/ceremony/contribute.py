@@ -26,7 +26,9 @@ if TYPE_CHECKING:
 def read_key_sources(holder: dict[str, Any]) -> tuple[KeySource | TokenSource, KeySource | None]:
     """Return the sources of the custodian key and the signing key, with their passphrases or PIN.
 
-    `holder` has the values of `holder_options`. The second source is None without --signing-key.
+    `holder` has the values of the command's key options (--key, --module, --signing-key and so on).
+    Secrets are prompted for, or read from the given descriptors; no key is opened. The second
+    source is None without --signing-key.
 
     Raises:
         UsageError: the options don't name exactly one key file or token, or the PIN is missing.
@@ -63,6 +65,7 @@ def read_key_sources(holder: dict[str, Any]) -> tuple[KeySource | TokenSource, K
 
 
 def _read_passphrases(files: list[Path], descriptor: int | None) -> list[bytes | None]:
+    """Return a passphrase for each file, from the descriptor or else a prompt; None if empty."""
     if not files:
         return []
     if descriptor is not None:
@@ -71,6 +74,7 @@ def _read_passphrases(files: list[Path], descriptor: int | None) -> list[bytes |
 
 
 def _read_pin(descriptor: int | None, label: str) -> bytes:
+    """Return a token's PIN, from the descriptor or else a prompt; refuse an empty one."""
     if descriptor is not None:
         pin = prompts.read_lines(descriptor, 1, "the PIN")[0]
     else:
@@ -201,10 +205,13 @@ def _show_request(request: CeremonyRequest) -> None:
 
 
 def _show_contribution(contributed: ContributionReport, out: Path) -> None:
+    """Tell the custodian on stderr where the contribution is, and how the share was protected."""
     plain_ms = contributed.plain_milliseconds
     statement = contributed.contribution.statement
-    holder = statement.holder
-    key_storage = f"token {holder.token_label!r}" if holder.kind == "pkcs11" else "PEM file"
+    storage_facts = statement.holder
+    key_storage = (
+        f"token {storage_facts.token_label!r}" if storage_facts.kind == "pkcs11" else "PEM file"
+    )
     signed = "signed" if statement.key else "NOT SIGNED: no signing key was given"
     destination = "standard output" if out == STANDARD_STREAM else str(out)
     output.talk(f"✓ contribution of {statement.custodian} ({key_storage}, {signed}): {destination}")

@@ -151,6 +151,16 @@ async def _download_domain(
     *,
     active_too: bool,
 ) -> dict[str, Any]:
+    """Download an HSM's security domain, which activates the HSM, and wait for that to finish.
+
+    The domain is written to `out`, and a record of the download to `record_path`. Return that
+    record, with `out` added.
+
+    Raises:
+        GuardError: the HSM doesn't exist, or is already active and `active_too` isn't set.
+        DomainError: the saved domain is malformed, or has another quorum or other custodians.
+        StepFailed: the domain is saved, but the operation failed or didn't finish in time.
+    """
     from drengine.app.connect import signed_in  # noqa: PLC0415 - loads Azure's libraries
     from drengine.ceremony.register.new_domain import check_new_domain  # noqa: PLC0415 - lazy for --help
     from drengine.files import write_new  # noqa: PLC0415 - lazy for --help

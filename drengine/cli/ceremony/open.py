@@ -153,7 +153,11 @@ def interrupt_on_termination() -> None:
 
 
 def _serve(ceremony: CeremonySession, announce: Callable[[], None]) -> int:
-    """Announce the ceremony and handle its commands until it is closed; return the exit code."""
+    """Announce the ceremony and handle its commands until it is closed; return the exit code.
+
+    The code is 0 if the restore blob was created, even after Ctrl-C. Otherwise it is 130 after
+    Ctrl-C, and 15 for any other end. The one-time key is destroyed in every case.
+    """
     try:
         ceremony.serve(announce)
     except KeyboardInterrupt:
@@ -195,7 +199,12 @@ def _create_session(
     *,
     accept_swap: bool,
 ) -> CeremonySession:
-    """Create the one-time key, the request and the session's folder."""
+    """Create the one-time key, the request and the session's folder; return the open ceremony.
+
+    The ceremony doesn't listen for commands yet. It is refused if the folder isn't empty, an input
+    or the assignment of roles is invalid, or an incident's key may be swapped to disk without
+    `accept_swap`. The one-time key is destroyed on any error.
+    """
     from drengine.app.this_host import host_name  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.documents.register import CustodianRegister  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.domain_file import read_domain_file  # noqa: PLC0415 - lazy for --help
@@ -261,6 +270,7 @@ def _require_no_swap_risk(key_process: KeyProcess, run_class: str, *, accepted: 
 
 
 def _print_event(kind: str, message: str) -> None:
+    """Print a transcript entry or a warning of the open ceremony to stderr, except its opening."""
     if kind != "opened":
         output.talk(f"· {kind}: {message}")
 
@@ -451,6 +461,12 @@ def _build_script(
     register: Path | None,
     run_class: str,
 ) -> Script:
+    """Return the printable script of a ceremony for a domain and a runbook.
+
+    With a `request` file, the script has that request's class, names and code. Otherwise the
+    custodians' names come from `register`, if there is one. A runbook without a step that waits for
+    a restore blob is refused.
+    """
     from drengine.app.library import (  # noqa: PLC0415 - lazy for --help
         Library,
         catalogue,

@@ -78,7 +78,10 @@ def chosen_class(run_class: str | None) -> str:
 
 
 def memory_sentence(*, locked: bool, swap: bool) -> str:
-    """Return a sentence on whether memory that held a secret may have been swapped to disk."""
+    """Return a sentence on whether memory that held a secret may have been swapped to disk.
+
+    `locked` is whether the memory was locked into RAM, and `swap` whether swap was active.
+    """
     if locked:
         return "Its memory was locked and could not be swapped out; core dumps were off."
     if swap:
@@ -90,7 +93,11 @@ def memory_sentence(*, locked: bool, swap: bool) -> str:
 
 
 def protection_text(gaps: str, *, locked: bool) -> str:
-    """Describe how well the process that opened a custodian's share was protected."""
+    """Describe how well the process that opened a custodian's share was protected.
+
+    `gaps` lists the protections that were missing or unknown; `locked` is whether the memory was
+    locked into RAM.
+    """
     if gaps:
         return f"⚠ Your machine reported this for the transcript:\n  {gaps}"
     return f"  {memory_sentence(locked=locked, swap=False)}"
@@ -186,6 +193,7 @@ def add_contributions(session: Path, files: Sequence[Path]) -> dict[str, Any]:
         except DrError as error:
             # There are several files, so the message starts with the one that was refused.
             raise type(error)(f"{path}: {error.message}", hint=error.hint) from None
+        # `again` has the custodian's name if this very contribution was already accepted.
         if custodian := progress.pop("again", ""):
             output.talk(
                 f"· {path}: the contribution of {custodian} was already there and is counted once"
@@ -205,7 +213,10 @@ def write_message(path: Path, content: bytes, what: str) -> None:
 
 
 def warn_of_tracing() -> None:
-    """Warn on stderr if other programs could trace the processes of a ceremony."""
+    """Warn on stderr if other programs could trace the processes of a ceremony.
+
+    On a system other than Linux, the warning is that keys can't be protected there.
+    """
     from drengine.ceremony.workers.hardening import may_be_traced  # noqa: PLC0415 - lazy for --help
 
     warn_of_system()
@@ -228,7 +239,11 @@ def require_qr_package(consequence: str) -> None:
 
 
 def print_qr_code(content: bytes, picture: Path | None, *, terminal: bool) -> None:
-    """Show a message as a QR code, on the terminal (stderr) or as a PNG."""
+    """Show a message as a QR code on stderr if `terminal`, and write it to `picture` if given.
+
+    The picture is a new PNG file. A missing QR code package, or a message that is too long for one
+    code, is an error only if a code is wanted.
+    """
     if not terminal and picture is None:
         return
     require_qr_package("the message itself is written")

@@ -140,6 +140,10 @@ def ready_command(
 
 
 def _print_quorum(sd_file: Path, register: Path, max_days: int, output_format: str) -> int:
+    """Print whether enough custodians are ready for a quorum; return 0 if so, and otherwise 10.
+
+    A custodian is ready if they have proved possession of their key within `max_days`.
+    """
     from drengine.ceremony.documents.domain import describe_domain  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.domain_file import read_domain_file  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.readiness import judge_readiness  # noqa: PLC0415 - lazy for --help
@@ -170,6 +174,7 @@ def _print_quorum(sd_file: Path, register: Path, max_days: int, output_format: s
 
 
 def _quorum_lines(readiness: Readiness, remarks: Sequence[str]) -> Iterator[str]:
+    """Yield the quorum report: the verdict, a line for each custodian, warnings and next steps."""
     answer = "✓ yes" if readiness.reached else "✗ NO"
     spare = f"{readiness.spare} to spare" if readiness.spare >= 0 else f"{-readiness.spare} missing"
     yield (
@@ -188,6 +193,7 @@ def _quorum_lines(readiness: Readiness, remarks: Sequence[str]) -> Iterator[str]
         for custodian in readiness.custodians
         if custodian.standing == "not enrolled"
     ]
+    # `holder` is empty without a valid enrolment, and then no proof would be accepted.
     without_proof = [
         custodian.name
         for custodian in readiness.custodians
@@ -200,6 +206,7 @@ def _quorum_lines(readiness: Readiness, remarks: Sequence[str]) -> Iterator[str]
 
 
 def _custodian_line(custodian: CustodianStatus) -> str:
+    """Return a custodian's status line; if they are enrolled, with key storage and contact."""
     symbol = "✓" if custodian.is_ready else "⚠"
     days = custodian.days_since_proof
     age = "" if days is None else f", proved {days} days ago"

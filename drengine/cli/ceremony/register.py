@@ -1,4 +1,4 @@
-"""Enroll custodians and check their keys: `ceremony enroll`, `prove_possession`, `challenge`."""
+"""Enroll custodians and check their keys: `ceremony enroll`, `check` and `challenge`."""
 
 from __future__ import annotations
 
@@ -149,11 +149,13 @@ def _missing_certificate_hint(key: Path | None) -> str:
 def _read_old_signing_key(
     holder: dict[str, Any], path: Path | None
 ) -> tuple[dict[str, Any], KeySource | None]:
-    """Read the passphrase of --old-signing-key, which is the last line of --passphrase-fd.
+    """Prompt for the passphrase of --old-signing-key, or take the last line of --passphrase-fd.
+
+    `holder` has the values of the command's key options. The key itself is not opened.
 
     Returns:
-        The holder's options, whose descriptor now has only the other lines, and the source of the
-        old key. The source is None if there is no such key.
+        The options, whose descriptor now has only the other lines, and the source of the old key.
+        Without `path`, the options are unchanged and the source is None.
     """
     from drengine.ceremony.workers.messages import KeySource  # noqa: PLC0415 - lazy for --help
 
@@ -177,9 +179,11 @@ def _create_keys(
     *,
     without_passphrase: bool,
 ) -> dict[str, Any]:
-    """Create all keys in `folder`, or only a signing key; return holder options that name them.
+    """Create all of a custodian's keys in `folder`, or else only a signing key at `signing_path`.
 
-    The options carry the passphrases in a pipe, so that the custodian isn't asked again.
+    `holder` has the values of the command's key options. Return a copy that names the new files and
+    carries the passphrases in a pipe, so that the custodian isn't asked again. Existing files, and
+    missing or short passphrases, are refused.
     """
     from drengine.ceremony.register.enroll import NewKeys, make_keys  # noqa: PLC0415 - lazy
 
@@ -212,10 +216,12 @@ def _read_new_passphrases(
 ) -> list[bytes | None]:
     """Return the passphrase of the custodian's key file, if any, and that of the new signing key.
 
-    None stands for no passphrase.
+    They are read from --passphrase-fd in the key options `holder`, or else prompted for. None
+    stands for no passphrase. `new_key` is whether the custodian's key is being created too.
 
     Raises:
-        UsageError: a new key has no passphrase, and --without-passphrase was not given.
+        UsageError: a new key has no passphrase, and --without-passphrase was not given; or, on
+            Windows, a piped passphrase contains a question mark.
     """
     has_key_file = new_key or holder["key"] is not None
     if holder["passphrase_fd"] is not None:
@@ -235,8 +241,8 @@ def _read_new_passphrases(
         elif has_key_file:
             passphrases.append(ask_secret("Passphrase of the key (empty when it has none)"))
         passphrases.append(None if without_passphrase else _ask_new_passphrase("the signing key"))
-    required = passphrases if new_key else passphrases[-1:]
-    if not without_passphrase and not all(required):
+    new_key_passphrases = passphrases if new_key else passphrases[-1:]
+    if not without_passphrase and not all(new_key_passphrases):
         raise UsageError(
             "a new key needs a passphrase",
             hint="Type one, give --passphrase-fd, or --without-passphrase for a drill.",
@@ -245,7 +251,11 @@ def _read_new_passphrases(
 
 
 def _ask_new_passphrase(key_name: str) -> bytes | None:
-    """Ask for the passphrase of a new key, twice; None if there is no terminal."""
+    """Ask for the passphrase of a new key, twice; None if it is empty or there is no terminal.
+
+    Raises:
+        InputError: the passphrase is too short, or the two entries differ.
+    """
     typed = ask_secret(f"New passphrase of {key_name}")
     if typed is not None:
         confirm_passphrase(os.fsdecode(typed), key_name)
@@ -262,6 +272,9 @@ def _write_to_pipe(passphrases: list[bytes | None]) -> int:
 
 def read_keys(holder: dict[str, Any]) -> Keys:
     """Return the custodian key and the signing key that the options name, with their secrets.
+
+    `holder` has the values of the command's key options. Passphrases and the PIN are prompted for,
+    or read from the given descriptors; no key is opened.
 
     Raises:
         UsageError: one of the two is missing.
@@ -351,14 +364,18 @@ def challenge_command(*, register: Path, custodian: str, output_format: str) -> 
 
 
 def warn_of_ignored_entries(register: CustodianRegister | None) -> None:
-    """Warn on stderr about each entry of the register that is ignored, with the reason."""
+    """Warn on stderr about the register's ignored documents and custodians' changed names."""
     if register is not None:
         for remark in register.remarks(Home.from_environment().clock().now_ms()):
             output.talk(f"⚠ register: {remark}.")
 
 
 def certificate_thumbprint(holder: dict[str, Any]) -> str:
-    """Return the x5t#S256 of the certificate that a custodian's options name; '' for none."""
+    """Return the x5t#S256 of the certificate that a custodian's options name; '' for none.
+
+    `holder` has the values of the command's key options. The certificate is that of --cert, or else
+    the file next to --key. An unreadable one is a `ShareError`.
+    """
     from drengine.ceremony.crypto.certificates import thumbprint_of  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.workers.keys import find_certificate  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.workers.messages import KeySource  # noqa: PLC0415 - lazy for --help

@@ -56,26 +56,28 @@ def status_command(*, session: Path, output_format: str) -> int:
     from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - lazy for --help
 
     transcript = read_file(session / "transcript.json", "the transcript", max_bytes=_MAX_BYTES)
-    proven = prove(transcript)
+    verified = prove(transcript)
     alive: bool | None = False
     error = None
-    if proven.outcome == "open":
+    if verified.outcome == "open":
         alive, error = _probe_session(session)
-    lines = list(_transcript_lines(proven))
+    lines = list(_transcript_lines(verified))
     if error is not None:
         lines += [f"⚠ {error.message}", f"Next: {error.hint}"]
-    elif proven.outcome == "open" and not alive:
+    elif verified.outcome == "open" and not alive:
         lines += [
             "⚠ its session has ended, and the one-time key was deleted",
             "Next: drengine ceremony open --session NEW_FOLDER …, with a new request",
         ]
     session_facts = {"alive": alive, "session_says": "" if error is None else error.message}
     schema = "drengine/ceremony-status/v1"
-    return output.print_result(output_format, schema, {**proven.to_json(), **session_facts}, *lines)
+    return output.print_result(
+        output_format, schema, {**verified.to_json(), **session_facts}, *lines
+    )
 
 
 def _probe_session(session: Path) -> tuple[bool | None, DrError | None]:
-    """Return whether a ceremony's session is running, or None and the error if that is unknown.
+    """Return `(is_running, None)` for a ceremony's session, or `(None, error)` if that is unknown.
 
     A session has ended only if nothing listens on its socket. One that belongs to another user, or
     whose process is suspended, has not.
@@ -111,21 +113,22 @@ def verify_command(
     restore_blob = None
     if type_of(transcript_bytes) == RESULT_TYPE:
         restore_blob, transcript_bytes = parse_result(transcript_bytes)
-    proven = prove(transcript_bytes, blob=restore_blob, register=custodian_register)
+    verified = prove(transcript_bytes, blob=restore_blob, register=custodian_register)
     if blob is not None:
         prove(transcript_bytes, blob=read_file(blob, "the restore blob", max_bytes=_MAX_BYTES))
     output.print_result(
         output_format,
         "drengine/ceremony-proof-of-transcript/v1",
-        proven.to_json(),
+        verified.to_json(),
         "✓ the transcript is valid",
-        *_transcript_lines(proven),
+        *_transcript_lines(verified),
     )
     warn_of_ignored_entries(custodian_register)
     return 0
 
 
 def _transcript_lines(proven: VerifiedTranscript) -> Iterator[str]:
+    """Yield the summary of a verified transcript that `ceremony status` and `verify` print."""
     request = proven.request
     if request is not None:
         yield f"Ceremony:   {request.ceremony} ({proven.run_class}): {proven.outcome}"
@@ -178,6 +181,7 @@ def attach_command(
     with home.open() as store:
         run_id, step = find_step(store, run, step)
         view = read_run(store, run_id)
+        # Never submitted: it only checks that the step accepts an attachment now.
         trial_signal = new_signal(home, run_id, "attach", "", {"step": step, "kind": TRANSCRIPT})
         require_accepted(home, store, view, trial_signal)
         is_delivered = view.states[run_id].steps[step].status.is_done
@@ -231,7 +235,11 @@ def keep_command(*, run: str, step: str, out: Path) -> int:
 
 
 def _document_kind(path: Path, data: bytes) -> str:
-    """Return whether a file is an attestation or a transcript; raise if it is neither."""
+    """Return `ceremony_attestation` or `ceremony_transcript`, whichever `data` can be parsed as.
+
+    Raises:
+        InputFileError: it is neither.
+    """
     from drengine.ceremony.documents.contribution import parse_attestation  # noqa: PLC0415 - lazy
     from drengine.ceremony.documents.transcript import read_transcript  # noqa: PLC0415 - lazy
 

@@ -27,7 +27,16 @@ _REQUEST_NAME = "the operator's request"
 
 
 def guide_combiner(mailbox: Mailbox, name: str, *, again: bool) -> int:
-    """Hold ceremonies until one has a result for the run's current exchange certificate."""
+    """Guide the combiner through a ceremony at the terminal, and save and send its result.
+
+    It waits for the operator's request, asks for a witness, has the exchange certificate confirmed
+    by voice, and collects shares until the restore blob is created. If the certificate changes
+    meanwhile, a new ceremony is opened. If this machine already has a result that wasn't rejected,
+    that one is sent again, unless `again` is set.
+
+    Raises:
+        CeremonyError: the ceremony ended without a blob, or the run no longer needs it.
+    """
     interrupt_on_termination()
     need = questions.wait_for(
         mailbox, mailbox.refresh, "Waiting for the operator's request.", _REQUEST_NAME
@@ -63,7 +72,10 @@ def guide_combiner(mailbox: Mailbox, name: str, *, again: bool) -> int:
 
 
 def _ask_witness(mailbox: Mailbox, name: str, need: NeededCeremony) -> str:
-    """Prompt until the witness is acceptable. Outside an incident, the name may be empty."""
+    """Prompt until the witness is neither the combiner, `name`, nor a custodian; return the name.
+
+    Outside an incident, the name may be empty.
+    """
     is_required = need.run_class == "incident"
     question = f"Name of the witness who watches you{'' if is_required else ' (optional)'}"
     while True:
@@ -80,7 +92,8 @@ def _ask_witness(mailbox: Mailbox, name: str, need: NeededCeremony) -> str:
 def _confirm_swap(key_process: KeyProcess, need: NeededCeremony) -> bool:
     """Ask whether the one-time key of an incident may be swapped to disk; "no" aborts.
 
-    Returns False if there is no need to ask.
+    Return True if the combiner accepted that. Return False without asking if the key can't be
+    swapped, or this is not an incident.
     """
     if key_process.memory_locked or not key_process.swap_active or need.run_class != "incident":
         return False
@@ -89,7 +102,11 @@ def _confirm_swap(key_process: KeyProcess, need: NeededCeremony) -> bool:
 
 
 def _confirm_certificate(mailbox: Mailbox) -> NeededCeremony:
-    """Wait for the new HSM's exchange certificate, and have its words confirmed by voice."""
+    """Wait for the new HSM's exchange certificate, and have the combiner confirm it by voice.
+
+    The combiner types twelve words that the operator reads aloud, until they match the
+    certificate's thumbprint. Return the operator's request that has this certificate.
+    """
 
     def need_with_certificate() -> NeededCeremony | None:
         need = mailbox.refresh()
@@ -99,10 +116,12 @@ def _confirm_certificate(mailbox: Mailbox) -> NeededCeremony:
         need = need_with_certificate()
         return {exchange_digest(need.exchange): need} if need else {}
 
-    first = questions.wait_for(
+    first_need = questions.wait_for(
         mailbox, need_with_certificate, "Waiting for Azure to create the new HSM.", _REQUEST_NAME
     )
-    output.talk(f"The exchange certificate of {first.target} is here. Call {first.operator}.")
+    output.talk(
+        f"The exchange certificate of {first_need.target} is here. Call {first_need.operator}."
+    )
     return questions.ask_words(
         mailbox,
         "Type the twelve words that the operator reads aloud",
@@ -113,10 +132,14 @@ def _confirm_certificate(mailbox: Mailbox) -> NeededCeremony:
 
 
 def _collect_shares(mailbox: Mailbox, session: CeremonySession) -> bool:
-    """Collect shares until the blob is created. Return False if the certificate has changed.
+    """Publish the ceremony's request, and collect shares until the restore blob is created.
+
+    Return True once there is a blob. Return False if the ceremony was cancelled because the run now
+    needs another one, as when the exchange certificate has changed.
 
     Raises:
-        CeremonyError: the ceremony has ended without a blob for another reason.
+        CeremonyError: the ceremony has ended without a blob for another reason, or the run no
+            longer needs it.
     """
     request = session.request
     collector = Collector(mailbox, session, _confirm_unenrolled)
@@ -155,12 +178,18 @@ def _collect_shares(mailbox: Mailbox, session: CeremonySession) -> bool:
 
 
 def _confirm_unenrolled(name: str) -> bool:
+    """Ask the combiner whether a share really came from a custodian who isn't enrolled."""
     output.talk(f"⚠ {name} isn't enrolled in this machine's copy of the kit, which may be old.")
     return click.confirm(f"Did {name} give you this share?", err=True)
 
 
 def _send_result(mailbox: Mailbox, need: NeededCeremony, result: CeremonyResult) -> None:
-    """Save the result, send it through the kit if possible, and show the blob's words."""
+    """Save the result, send it through the kit if possible, and show the blob's code words.
+
+    The result is sent only in a connected ceremony, and not if an approver rejected an earlier
+    blob. Otherwise the combiner is told to pass the file on. The words are the blob's SHA-256, for
+    reading aloud to the approver.
+    """
     file = mailbox.save("ceremony-result.json", result.to_bytes())
     output.say(f"✓ Created the restore blob for {need.target}.")
     if need.rejected:

@@ -31,16 +31,21 @@ class _UnlockedKeys(NamedTuple):
 
 
 def guide_custodian(mailbox: Mailbox, name: str) -> int:
-    """Find and test a custodian's files, wait for the ceremony, then seal and send their share."""
+    """Find and test a custodian's files, wait for the ceremony, then seal and send their share.
+
+    The share is decrypted only after the custodian has typed the twelve code words of the
+    combiner's request. It is always saved as a file, encrypted for the combiner, and also sent
+    through the kit in a connected ceremony. Declining a confirmation aborts.
+    """
     domain = find_domain(mailbox)
     enrolment = enrolment_of(mailbox, name)
     files = _find_key_files(mailbox, enrolment)
     requests = Requests(mailbox, domain)
 
     # A passphrase must not wait for many minutes in memory that can be swapped out.
-    memory = harden(may_write_files=True)
+    hardening = harden(may_write_files=True)
     unlocked = None
-    if memory.may_swap:
+    if hardening.may_swap:
         output.talk(
             "⚠ This machine may swap memory to disk, so your key is checked after the code."
         )
@@ -73,25 +78,31 @@ def guide_custodian(mailbox: Mailbox, name: str) -> int:
         click.confirm(f"Open your share for {request.target}?", abort=True, err=True)
 
     keys, is_encrypted = unlocked or _unlock_keys(mailbox, files, enrolment)
-    is_plain = not is_encrypted and request.run_class == "incident"
-    if is_plain and not has_accepted_plain_key:
+    uses_unencrypted_key = not is_encrypted and request.run_class == "incident"
+    if uses_unencrypted_key and not has_accepted_plain_key:
         _confirm_plain_key()
-    sent = send_share(mailbox, request, domain, keys, name, accept_plain_key=is_plain)
+    submission = send_share(
+        mailbox, request, domain, keys, name, accept_plain_key=uses_unencrypted_key
+    )
     output.say(f"✓ A separate process sealed your share. Only {request.combiner} can open it.")
-    output.say(protection_text(sent["gaps"], locked=sent["memory_locked"]))
-    if sent["sent"]:
+    output.say(protection_text(submission["gaps"], locked=submission["memory_locked"]))
+    if submission["sent"]:
         output.say("✓ Sent through the kit. If it doesn't arrive, send this file:")
     else:
         output.say(
             f"Next: take this file to {request.combiner}, who pastes its path at the prompt:"
         )
-    output.say(f"  {sent['file']}")
+    output.say(f"  {submission['file']}")
     output.say("Stay reachable: if the combiner has to start again, repeat this command.")
     return 0
 
 
 def _matches_operator_request(request: CeremonyRequest, need: NeededCeremony | None) -> bool:
-    """Return whether the combiner's request agrees with the operator's, which the custodian saw."""
+    """Return whether the combiner's request agrees with the operator's, which the custodian saw.
+
+    `need` is the operator's request; the result is False if this machine has none. The HSM, the
+    class and the exchange certificate are compared.
+    """
     if not need:
         return False
     if (need.target, need.run_class) != (request.target, request.run_class):
@@ -101,13 +112,18 @@ def _matches_operator_request(request: CeremonyRequest, need: NeededCeremony | N
 
 
 def _confirm_plain_key() -> None:
+    """Ask whether to use a custodian key that has no passphrase; "no" aborts the command."""
     output.talk("⚠ You have two keys: a signing key, and the custodian key that opens your share.")
     question = "Your custodian key isn't encrypted, and the evidence will say so. Use it?"
     click.confirm(question, abort=True, err=True)
 
 
 def _find_key_files(mailbox: Mailbox, enrolment: Enrolment | None) -> OwnFiles:
-    """Return the custodian's remembered files, and ask for the path of each missing one."""
+    """Return the custodian's remembered files, and ask for the path of each missing one.
+
+    If the enrolment says that the key is in a token, the PKCS#11 module is asked for instead of a
+    key file. A missing certificate file is written from the enrolment.
+    """
     files = own_files(mailbox.kit.home)
     if (
         enrolment
@@ -137,8 +153,12 @@ def _ask_until_file_exists(path: str, what: str) -> str:
 def _unlock_keys(mailbox: Mailbox, files: OwnFiles, enrolment: Enrolment | None) -> _UnlockedKeys:
     """Ask for the passphrases or the PIN, and test both keys with a random challenge.
 
+    A wrong passphrase is asked for again; a wrong PIN is not. On success, the paths in `files` are
+    remembered on this machine. No share is decrypted.
+
     Raises:
-        ShareError: a key can't be used, or the signing key is not the enrolled one.
+        ShareError: a key can't be used, or the signing key is not the enrolled one. The latter is
+            checked only if the kit can be read.
     """
     home = mailbox.kit.home
     passphrase = ask_secret("Your passphrase")
@@ -153,6 +173,7 @@ def _unlock_keys(mailbox: Mailbox, files: OwnFiles, enrolment: Enrolment | None)
         try:
             proof = prove_possession(keys, at_ms=home.clock().now_ms())
         except ShareError as error:
+            # `locked_file` is the key file whose passphrase was wrong or missing.
             if not error.locked_file:
                 raise
             if error.locked_file == files.signing_key:

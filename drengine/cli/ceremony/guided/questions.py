@@ -31,7 +31,12 @@ def ask_path(question: str) -> Path:
 
 
 def find_domain(mailbox: Mailbox) -> bytes:
-    """Return the kit's security domain file or this person's; if there is none, ask for it."""
+    """Return the content of the security domain file that the ceremony needs.
+
+    It comes from the kit if that has it, and otherwise from this person's remembered path. Failing
+    that, the person is asked for a path until the file has the expected SHA-256, and that path is
+    remembered.
+    """
     kit = mailbox.kit
     remembered_path = own_files(kit.home).sd_file
     is_stored = kit.content.has_domain_file and kit.content.domain["sha256"] == mailbox.domain
@@ -58,11 +63,13 @@ def _ask_for_domain(mailbox: Mailbox) -> Path:
 
 
 def _where_to_get_domain(mailbox: Mailbox) -> Iterator[str]:
+    """Yield advice on how to get the security domain file, with a line for each custodian."""
     yield (
         "You need the security domain file (JSON). If you have no copy, ask a custodian to send"
         " you that file, but never their key. Save it on this machine."
     )
-    # `domain_shown` refers to the kit's file, but a run can ask for another one.
+    # `domain_shown` is when a custodian last showed that they have the kit's domain file. A run
+    # can ask for another domain.
     is_kit_domain = mailbox.kit.content.domain["sha256"] == mailbox.domain
     for person in list_members(mailbox.kit):
         if person.custodian:
@@ -81,7 +88,7 @@ def say_how_to_carry(mailbox: Mailbox, what: str) -> None:
 
 
 def pause(mailbox: Mailbox) -> None:
-    """Wait until the next poll, and read a file whose path is pasted meanwhile.
+    """Wait up to a second for input; if a file's path is pasted, give that file to the mailbox.
 
     The end of the input counts as Ctrl-C.
     """
@@ -116,10 +123,11 @@ def ask_words(
     *,
     accept_digits: bool = False,
 ) -> T:
-    """Prompt for spoken words until they match the digest of a candidate, and return that one.
+    """Prompt for twelve code words until they match a candidate's digest; return that candidate.
 
     `read_candidates` returns the candidates by digest, and is called for each attempt. The path of
-    a newer file can be pasted instead of words.
+    a newer file can be pasted instead of words. `mismatch` is printed after each wrong attempt.
+    With `accept_digits`, the code may also be typed in hex digits.
     """
     attempt = 0
     while True:
@@ -144,6 +152,7 @@ def _take_pasted_file(mailbox: Mailbox, typed: str) -> bool:
 
 
 def _parse_pasted_path(typed: str) -> Path:
+    """Return pasted text as an absolute path, without shell quoting and with `~` expanded."""
     text = strip_quotes(typed.strip())
     if not os.path.lexists(text):
         text = text.replace("\\ ", " ")  # as a terminal pastes a dragged file

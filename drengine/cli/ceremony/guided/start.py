@@ -41,7 +41,14 @@ def guide(
     again: bool,
     output_format: str,
 ) -> int:
-    """Guide the person at this terminal. Without one, only list the ceremonies that wait."""
+    """Guide the person at this terminal through a ceremony, as a custodian or the combiner.
+
+    Whoever is not a custodian is the combiner. The waiting ceremonies are only listed if there is
+    no terminal, the output is JSON, or none can be waiting. Return the exit code.
+
+    Raises:
+        UsageError: this machine hasn't joined a kit, or the combiner isn't on Linux.
+    """
     home = Home.from_environment()
     me = read_identity(home)
     if me is None:
@@ -49,8 +56,10 @@ def guide(
             "you haven't joined a kit on this machine",
             hint="Run 'drengine join KIT'. For a ceremony without a kit: drengine ceremony --help",
         )
-    with open_with_files(home, kit, SignIn(auth), Terminal(home), files, offline=offline) as opened:
-        mailbox = Mailbox(opened)
+    with open_with_files(
+        home, kit, SignIn(auth), Terminal(home), files, offline=offline
+    ) as opened_kit:
+        mailbox = Mailbox(opened_kit)
         for file in files:
             mailbox.read_transferred_file(file)
         needs = mailbox.needs()
@@ -78,7 +87,12 @@ def guide(
 def _list_ceremonies(
     mailbox: Mailbox, needs: list[NeededCeremony], part: str, name: str, output_format: str
 ) -> int:
-    """Print the ceremonies that are waiting or, if there are none, what else concerns `name`."""
+    """Print the ceremonies that are waiting or, if there are none, what else concerns `name`.
+
+    That is the code words of restore blobs that this machine created for runs that wait at a gate,
+    and advice about runs that need a first approval before a ceremony can start. `part` is the
+    person's role.
+    """
     words_by_hsm = {} if needs else words_to_approve(mailbox)
     unconfirmed = [] if needs else _unconfirmed_gates(mailbox)
     facts = {
@@ -102,7 +116,11 @@ def _list_ceremonies(
 
 
 def _unconfirmed_gates(mailbox: Mailbox) -> list[OpenGate]:
-    """Return the first gates of unverified people's runs, which can't start a ceremony yet."""
+    """Return the waiting gates of runs whose sender has no operator's key and isn't confirmed yet.
+
+    Such a run can't start a ceremony before its first approval. The result is empty if the kit is
+    unavailable.
+    """
     try:
         gates, _ = open_gates(mailbox.kit, None)
     except KitUnavailable:
@@ -128,10 +146,12 @@ def _first_approval_advice(gates: list[OpenGate], name: str) -> str:
 
 
 def _describe_need(mailbox: Mailbox, need: NeededCeremony) -> str:
+    """Describe a ceremony that a run waits for, with a note if the request may no longer apply."""
     banner = output.banner(need.run_class, lab=mailbox.kit.home.lab is not None)
     text = f"{banner}  {need.operator} needs a restore blob for {need.target} (run {need.root})."
     if need.rejected:
         text += f"\n  The last blob was rejected. Ask {need.operator} whether a new one is wanted."
+    # Without the kit, this machine can't know whether the request is still current.
     if mailbox.kit.problem:
         text += f"\n  That was at {utc(need.at_ms)}. Ask {need.operator} whether it still applies."
     return text
