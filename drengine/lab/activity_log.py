@@ -14,9 +14,10 @@ _MAX_DELAY_MINUTES: Final = 20
 
 
 def submitted_ms(event: dict[str, Any], lag_seconds: float) -> int:
-    """Return when an entry appears in the log; a later one can appear before an earlier one.
+    """Return the virtual time at which an entry becomes visible in the activity log.
 
-    The delay depends only on the entry's content, so it is the same in every lab.
+    The delay is 15% to 100% of `lag_seconds`, so a later entry can appear before an earlier one. It
+    depends only on the entry's content, so it is the same in every lab.
     """
     name = event["resource"].rpartition("/")[2]
     content = f"{name} {event.get('operation')} {event.get('event')} {event['status']}".lower()

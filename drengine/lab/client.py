@@ -95,6 +95,11 @@ class LoopbackClient:
         self._idle_connections.clear()
 
     def _reuse_or_open(self, host: str, timeout_seconds: float) -> http.client.HTTPConnection:
+        """Return a recently used idle connection to a host, or else a new one.
+
+        Connections that were idle too long are closed. Raise `ConnectionError` if there are idle
+        connections but the host no longer resolves.
+        """
         idle = self._idle_connections.setdefault(host, [])
         if idle and self.resolves is not None and not self.resolves(host):
             raise ConnectionError(f"{host} cannot be reached")

@@ -56,7 +56,11 @@ class LabHomeClock:
         return self._read().speed
 
     def wall_delay(self, virtual_ms: int) -> float:
-        """Return how many wall seconds remain until a virtual time; never negative."""
+        """Return how many wall seconds remain until a virtual time; never negative.
+
+        If the clock is stopped (speed 0) and the time is in the future, return
+        `STANDSTILL_SECONDS`.
+        """
         remaining_seconds = max(0.0, (virtual_ms - self.now_ms()) / 1000.0)
         speed = self.speed
         if speed == 0:
@@ -85,6 +89,7 @@ class LabHomeClock:
             self._write(ClockSetting(wall_ms, virtual + (advance_ms or 0), new_speed))
 
     def _read(self) -> ClockSetting:
+        """Return the clock's setting, reading the file again only if it has changed."""
         status = self._file.stat()
         stamp = (status.st_mtime_ns, status.st_ino)
         if stamp != self._stamp:
@@ -96,6 +101,7 @@ class LabHomeClock:
         return self._setting
 
     def _write(self, setting: ClockSetting) -> None:
+        """Replace the clock's file atomically."""
         handle, temporary = tempfile.mkstemp(dir=self._file.parent, prefix=".clock-")
         with os.fdopen(handle, "w") as stream:
             json.dump(asdict(setting), stream)

@@ -67,11 +67,12 @@ def up(
 ) -> dict[str, Any]:
     """Start a lab, creating its home if necessary, and return its status.
 
-    A lab that was killed starts again with the state it had.
+    A lab that was killed starts again with the state it had. A lab that is already running keeps
+    its settings and its port.
 
     Parameters:
         home: the lab home.
-        estate: the resources of a new lab; None for the default estate.
+        estate: the resources of a new lab, None for the default; a stored estate is not replaced.
         speed: virtual seconds per wall second.
         fast: clients poll every 40 ms, and virtual time runs 600 times as fast
             unless `speed` is given.
@@ -100,6 +101,10 @@ def up(
 
 
 def _write_settings(lab: LabHome, *, fast: bool, settings: Mapping[str, Any] | None) -> None:
+    """Store the lab's settings: the existing ones, overridden by `fast` and by `settings`.
+
+    Raise `InputError` if a setting doesn't exist or has an invalid value.
+    """
     try:
         stored = load_settings(lab.settings)
         chosen: Settings = fast_settings(stored) if fast else stored
@@ -128,6 +133,11 @@ def up_from_file(home: Path, file: Path | None, **options: Any) -> dict[str, Any
 
 
 def _start_server(lab: LabHome, port: int, *, console: bool, ends_with_caller: bool) -> None:
+    """Start the server in the background and wait until its estate is ready.
+
+    Meanwhile the operator is signed in, unless the lab already has an Azure CLI profile. Raise
+    `StepFailed` if the server doesn't start or the sign-in fails.
+    """
     reader, writer = os.pipe()
     arguments = ["--home", str(lab.root), "--port", str(port), "--detach", str(writer)]
     if console:
@@ -206,7 +216,7 @@ def _wait_for_state(lab: LabHome, descriptor: int, state: str) -> None:
 
 
 def _wait_for_exit(lab: LabHome) -> None:
-    """Give an exiting server time to release its lock."""
+    """Wait until no server holds the lab's lock file, but at most `STOP_SECONDS`."""
     deadline = time.monotonic() + STOP_SECONDS
     while lab.is_running() and time.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)
@@ -220,7 +230,11 @@ def _require_lab(home: Path) -> LabHome:
 
 
 def down(home: Path) -> bool:
-    """Stop the lab's server and return whether it was running. The lab's state is kept."""
+    """Stop the lab's server and return whether it was running. The lab's state is kept.
+
+    A server that ignores SIGTERM for `STOP_SECONDS` is killed. Raise `InputFileError` if `home` has
+    no lab.
+    """
     lab = _require_lab(home)
     if not lab.is_running():
         return False
@@ -258,7 +272,11 @@ def status(home: Path) -> dict[str, Any]:
 
 
 def env(home: Path) -> dict[str, str]:
-    """Return the complete environment for a client of the lab; nothing else is inherited."""
+    """Return the complete environment for a client of the lab.
+
+    It sets the lab as proxy and CA, and has the operator's credentials. Of this process's
+    variables, only `INHERITED_VARIABLES` are included. Raise `InputFileError` if `home` has no lab.
+    """
     lab = _require_lab(home)
     identity = lab.identity()
     proxy = f"http://127.0.0.1:{lab.server_document().get('port', 0)}"
@@ -306,7 +324,10 @@ def _secret_variables(argv: Sequence[str]) -> dict[str, str]:
 
 
 def exec_(home: Path, argv: Sequence[str], more: Mapping[str, str] | None = None) -> NoReturn:
-    """Replace this process with a command, run with the variables of `env` and `more`.
+    """Replace this process with a command that runs in the lab's environment.
+
+    The command gets the variables of `env`, those in `more`, and those that its arguments name as
+    `env:NAME`.
 
     Because the process is replaced, only the command receives Ctrl-C and `kill`.
 
@@ -352,7 +373,11 @@ def clear_faults(home: Path) -> int:
 
 
 def effects(home: Path, after: int = 0) -> dict[str, int]:
-    """Return how often each effect was accepted; tests use this to prove "never twice"."""
+    """Count the changes in the call log after row number `after`, by `"EFFECT TARGET"`.
+
+    An effect is a change that the lab accepted, such as `hsm.create`. Tests use the counts to prove
+    that nothing was done twice.
+    """
     lab = _require_lab(home)
     with reading(lab.database, 0) as tx:
         return tx.count_effects(after)
@@ -361,7 +386,10 @@ def effects(home: Path, after: int = 0) -> dict[str, int]:
 def set_clock(
     home: Path, *, speed: float | None = None, advance_seconds: float | None = None
 ) -> dict[str, Any]:
-    """Change the lab's virtual time or speed and return both; works while the lab is down."""
+    """Set the speed of the lab's clock or advance it; return the new `now_ms` and `speed`.
+
+    This also works while the lab is down. Raise `InputError` for a negative speed.
+    """
     lab = _require_lab(home)
     clock = LabHomeClock(lab.clock)
     advance_ms = None if advance_seconds is None else int(advance_seconds * 1000)

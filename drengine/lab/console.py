@@ -38,7 +38,10 @@ class _Handler(BaseHTTPRequestHandler):
     lab: Lab
 
     def do_GET(self) -> None:
-        """Respond with the page, or with the state that it shows."""
+        """Respond with the page, or with the state that it shows.
+
+        A request whose Host header doesn't name this machine gets a 403.
+        """
         host = self.headers.get("host", "").partition(":")[0]
         if host not in _LOCAL_HOSTS:
             self._respond(403, "text/plain", b"only this machine\n")

@@ -19,6 +19,7 @@ CONTROL_HOST: Final = "lab\\.drengine\\.invalid"
 
 
 def _get_effects(call: LabCall) -> Response:
+    """Respond with how often each change was made to each target, according to the call log."""
     return json_response(200, {"effects": call.tx.count_effects(_parse_after(call))})
 
 
@@ -32,6 +33,7 @@ def _get_clock(call: LabCall) -> Response:
 
 
 def _set_clock(call: LabCall) -> Response:
+    """Apply the request's `speed` and `advance_seconds` to the clock; a 400 if one is invalid."""
     requested = call.request.json_object()
     advance = requested.get("advance_seconds")
     try:
@@ -52,7 +54,7 @@ def _get_log(call: LabCall) -> Response:
 
 
 def _parse_after(call: LabCall) -> int:
-    """Return the query's `after`: the number of the last row of the call log to skip."""
+    """Return the query's `after`, the last row of the call log to skip; a 400 if not a number."""
     text = call.request.query.get("after", "0")
     number = whole_number(text)
     if number is None:
@@ -61,6 +63,10 @@ def _parse_after(call: LabCall) -> int:
 
 
 def _cause_disaster(call: LabCall) -> Response:
+    """Cause the requested disaster, by default a purge of the source HSM.
+
+    Respond with what it affected. An unknown kind or an unsuitable target is refused.
+    """
     requested = call.request.json_object()
     kind = str(requested.get("kind", "purge"))
     affected = disasters.strike(call.tx, kind, str(requested.get("target") or ""))
@@ -70,6 +76,10 @@ def _cause_disaster(call: LabCall) -> Response:
 
 
 def _add_fault(call: LabCall) -> Response:
+    """Store the fault rule in the request's body; raise a 400 if it is invalid.
+
+    If the body's `name` is a kind of disaster, that disaster is caused instead.
+    """
     requested = call.request.json_object()
     name = str(requested.get("name"))
     if name in disasters.KINDS:

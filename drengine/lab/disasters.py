@@ -59,6 +59,7 @@ def strike(tx: Tx, kind: str, target: str = "") -> dict[str, Any]:
 
 
 def _read_estate(tx: Tx) -> dict[str, Any]:
+    """Return the estate's metadata (subscription, source HSM, location); empty if there is none."""
     return tx.get(scope.META, scope.ESTATE) or {}
 
 
@@ -67,6 +68,10 @@ def _source_hsm_name(tx: Tx) -> str:
 
 
 def _delete_hsm(tx: Tx, target: str) -> dict[str, Any]:
+    """Soft-delete the HSM named `target`, by default the source HSM, and return its name as `hsm`.
+
+    An HSM that is already soft-deleted is accepted. Raise a 409 if it was purged or never existed.
+    """
     name = target or _source_hsm_name(tx)
     for _, document in tx.find(hsms.HSM):
         if document["resource"]["name"].lower() == name.lower():
@@ -81,6 +86,10 @@ def _delete_hsm(tx: Tx, target: str) -> dict[str, Any]:
 
 
 def _purge_hsm(tx: Tx, target: str) -> dict[str, Any]:
+    """Delete and purge the HSM named `target`, even if it has purge protection.
+
+    The default is the source HSM. Raise a 409 if the HSM was already purged or never existed.
+    """
     affected = _delete_hsm(tx, target)
     hsms.purge(tx, affected["hsm"].lower())
     return affected
@@ -94,12 +103,14 @@ def _record_hsm_outage(tx: Tx, target: str) -> dict[str, Any]:
 
 
 def _lose_region(tx: Tx, target: str) -> dict[str, Any]:
+    """Start an outage of the region `target`, by default the source HSM's region."""
     region = region_key(target or str(_read_estate(tx).get("location", "")))
     tx.put(regions.OUTAGE, region, {"since_ms": tx.now_ms})
     return {"target": region}
 
 
 def _restore_region(tx: Tx, target: str) -> dict[str, Any]:
+    """End the outage of the region `target`, by default the source HSM's; a 409 if it is up."""
     region = region_key(target or str(_read_estate(tx).get("location", "")))
     if not tx.delete(regions.OUTAGE, region):
         raise LabFault(409, "Conflict", f"The region '{region}' is not lost.")
@@ -119,7 +130,7 @@ def _require_key(tx: Tx, target: str) -> tuple[str, dict[str, Any]]:
 
 
 def _most_used_key(tx: Tx) -> str:
-    """Return the name of the key that protects the most instances; empty if there is none."""
+    """Return the name of the key that protects the most managed instances; empty if none does."""
     use_counts: dict[str, int] = {}
     for key, instance in tx.find(sql.INSTANCES):
         protector = sql.protector_key(tx, key, instance)
@@ -130,6 +141,10 @@ def _most_used_key(tx: Tx) -> str:
 
 
 def _delete_key(tx: Tx, target: str) -> dict[str, Any]:
+    """Soft-delete the source HSM's key `target`; raise a 404 if there is no such key.
+
+    An empty `target` selects the key that most instances use.
+    """
     store_key, key = _require_key(tx, target)
     tx.delete(keystore.KEY, store_key)
     tx.put(keystore.DELETED_KEY, store_key, {**key, "deleted": tx.now_ms // 1000})
@@ -137,7 +152,10 @@ def _delete_key(tx: Tx, target: str) -> dict[str, Any]:
 
 
 def _restore_wrong_backup(tx: Tx, _target: str) -> dict[str, Any]:
-    """Replace the keys of the source HSM, as the restore of a wrong backup does."""
+    """Replace the keys of the source HSM, as the restore of a wrong backup does.
+
+    Afterwards the HSM has a single key, which no consumer uses. Raise a 409 if it had no key.
+    """
     name = _source_hsm_name(tx)
     keys = dict(tx.find(keystore.KEY, f"{name.lower()}/"))
     if not keys:
@@ -150,6 +168,10 @@ def _restore_wrong_backup(tx: Tx, _target: str) -> dict[str, Any]:
 
 
 def _disable_key(tx: Tx, target: str) -> dict[str, Any]:
+    """Disable all versions of the source HSM's key `target`; raise a 404 if there is no such key.
+
+    An empty `target` selects the key that most instances use.
+    """
     store_key, key = _require_key(tx, target)
     for version in key["versions"]:
         version["attributes"]["enabled"] = False
@@ -158,7 +180,10 @@ def _disable_key(tx: Tx, target: str) -> dict[str, Any]:
 
 
 def _require_instances(tx: Tx, target: str) -> list[tuple[str, dict[str, Any]]]:
-    """Return the instances named `target`, or all if it is empty; none at all is a 404."""
+    """Return store key and document of the managed instances named `target`, or of all if empty.
+
+    Raise a 404 if no instance matches.
+    """
     instances = [
         (key, instance)
         for key, instance in tx.find(sql.INSTANCES)
@@ -170,7 +195,11 @@ def _require_instances(tx: Tx, target: str) -> list[tuple[str, dict[str, Any]]]:
 
 
 def _revoke_access(tx: Tx, target: str) -> dict[str, Any]:
-    """Remove the instances' identities from all groups and all HSM role assignments."""
+    """Remove the instances' identities from all groups and all HSM role assignments.
+
+    This affects the managed instances named `target`, or all if it is empty. Raise a 404 if no
+    instance matches.
+    """
     names_by_principal = {
         instance["identity"].get("principal_id"): instance["name"]
         for _, instance in _require_instances(tx, target)
@@ -183,6 +212,10 @@ def _revoke_access(tx: Tx, target: str) -> dict[str, Any]:
 
 
 def _delete_identity(tx: Tx, target: str) -> dict[str, Any]:
+    """Take the identity away from the managed instances named `target`, or from all if it is empty.
+
+    They can use no key afterwards. Raise a 404 if no instance matches.
+    """
     instances = _require_instances(tx, target)
     for key, instance in instances:
         instance["identity"] = {**instance["identity"], "principal_id": None, "primary": None}
@@ -191,7 +224,11 @@ def _delete_identity(tx: Tx, target: str) -> dict[str, Any]:
 
 
 def _target_networks(tx: Tx, target: str) -> dict[str, str]:
-    """Map the networks of the instances named `target` to those names; `*` if it is empty."""
+    """Map the virtual network id of each instance named `target` to the instance's name.
+
+    An empty `target` gives the one id `*`, which stands for every network. Raise a 404 if no
+    instance has the name.
+    """
     if not target:
         return {"*": "every network"}
     return {
@@ -200,6 +237,10 @@ def _target_networks(tx: Tx, target: str) -> dict[str, str]:
 
 
 def _cut_network(tx: Tx, target: str) -> dict[str, Any]:
+    """Make HSMs and vaults unreachable from the network of the instance `target`.
+
+    An empty `target` cuts the networks of all instances. Raise a 404 if no instance has the name.
+    """
     networks = _target_networks(tx, target)
     for vnet in networks:
         tx.put(network.CUT, vnet, {"since_ms": tx.now_ms})
@@ -207,6 +248,7 @@ def _cut_network(tx: Tx, target: str) -> dict[str, Any]:
 
 
 def _restore_network(tx: Tx, target: str) -> dict[str, Any]:
+    """Undo `_cut_network` for the same `target`; raise a 409 if that network is not cut."""
     networks = _target_networks(tx, target)
     restored = [vnet for vnet in networks if tx.delete(network.CUT, vnet)]
     if not restored:
@@ -215,7 +257,12 @@ def _restore_network(tx: Tx, target: str) -> dict[str, Any]:
 
 
 def _add_instance(tx: Tx, target: str) -> dict[str, Any]:
-    """Create the instance `[SUBSCRIPTION/]NAME`, with a database under the most used key."""
+    """Create the managed instance `[SUBSCRIPTION/]NAME` that `target` names.
+
+    It has one database, protected by the key that most instances use, and gets a role on the source
+    HSM. Raise a `LabFault` if `target` is malformed, the name is taken, or the subscription, the
+    source HSM or the key doesn't exist.
+    """
     estate = _read_estate(tx)
     match = _NEW_INSTANCE.fullmatch(target or "sqlmi-new")
     if match is None:
@@ -261,6 +308,8 @@ def _recover_elsewhere(tx: Tx, target: str) -> dict[str, Any]:
     domain, keys and roles of the source, and every instance uses it. Disk encryption sets, storage
     accounts and SQL Database servers stay with the source. The source lacks one key and one key
     version, as if they had been created after the recovery.
+
+    Every failover group is failed over. Raise a 409 if the source is gone or the name is taken.
     """
     source, name = _create_second_hsm(tx, target, _RECOVERY_SUFFIX)
     _switch_instances(tx, source, name)
@@ -285,6 +334,11 @@ def _build_standby_apart(tx: Tx, target: str) -> dict[str, Any]:
 
 
 def _create_standby(tx: Tx, target: str, group: str = "") -> dict[str, Any]:
+    """Copy the source HSM, link the copy's keys on every instance, and tag it as a ready standby.
+
+    `target` is the standby's name and `group` the id of its resource group; both have defaults.
+    Raise a 409 if the source is gone or the name is taken.
+    """
     source, name = _create_second_hsm(tx, target, _STANDBY_SUFFIX, group)
     _link_keys(tx, source, name)
     tags = {
@@ -302,7 +356,9 @@ def _create_standby(tx: Tx, target: str, group: str = "") -> dict[str, Any]:
 
 
 def _create_second_hsm(tx: Tx, target: str, suffix: str, group: str = "") -> tuple[str, str]:
-    """Copy the source HSM into the region of the secondary instances; return both names.
+    """Copy the source HSM and return the names of the source and of the copy.
+
+    The copy is in the region of the first failover group's secondary, or else in the source's.
 
     The new HSM is named `target`, by default the source's name with `suffix`. It is in the resource
     group with the id `group`, by default the source's.
@@ -354,7 +410,10 @@ def _copy_hsm(tx: Tx, document: dict[str, Any], name: str, location: str, group_
 
 
 def _link_keys(tx: Tx, source: str, name: str) -> None:
-    """On every instance, link the HSM `name`'s copy of each key that is linked already."""
+    """For each key that an instance has linked, also link the same key of the HSM `name`.
+
+    The new URIs are the old ones with `name` in place of the HSM name `source`.
+    """
     for key, _ in list(tx.find(sql.INSTANCES)):
         for _, row in list(sql.linked_keys(tx, key)):
             label = f"{name}_{row['name'].partition('_')[2]}"
@@ -384,8 +443,9 @@ def _switch_instances(tx: Tx, source: str, name: str) -> None:
 def _remove_newest_keys(tx: Tx, source: str) -> None:
     """Remove from the source HSM what counts as created after the recovery.
 
-    That is the last key that no instance links, and the newest version of the key with the most
-    versions, if an instance links that key.
+    Two things are removed: the last key that no instance links, and the newest version of the key
+    with the most versions, if that key has several and an instance links it. The links to that
+    version are removed too. Keys of consumers other than managed instances are not touched.
     """
     linked_names = {row["uri"].split("/keys/")[1].split("/")[0] for _, row in tx.find(sql.KEYS)}
     # Other consumers stay with the source, so their keys must stay complete.

@@ -84,7 +84,12 @@ class Dispatcher:
         return bool(self._routes_of(host))
 
     def resolves(self, host: str) -> bool:
-        """Return whether a host name resolves; for an HSM, a region must also be serving it."""
+        """Return whether a host name resolves in the lab's simulated DNS.
+
+        It doesn't if a `dns` fault rule matches it, or if it is an HSM's and no region that could
+        serve it is up. The name of an unknown HSM resolves unless the setting `unknown_hsm` is
+        `no-name`.
+        """
         if not self._lab.faults.resolves(host):
             return False
         if not host.endswith(f".{HSM_ZONE}"):
@@ -97,7 +102,10 @@ class Dispatcher:
             return regions.serving_region(tx, host) is not None
 
     def why_no_path(self, host: str) -> str | None:
-        """Return why the operator's network can't connect to a host, None if it can."""
+        """Return why the operator's network can't connect to a host, None if it can.
+
+        Only HSMs and vaults can be unreachable in this way; any other host gives None.
+        """
         if not host.endswith(tuple(network.ZONES)):
             return None
         try:
@@ -129,7 +137,12 @@ class Dispatcher:
         return self._inject_fault(rule, request)
 
     def _inject_fault(self, rule: FaultRule, request: Request) -> Response:
-        """Return the response to a request that a fault rule hits."""
+        """Return the response to a request that a fault rule hits.
+
+        Most kinds let the service handle the request and then change the response. The kinds in
+        `faults.BEFORE` respond in place of the service; with `late-effect` the request still takes
+        effect later. An injected 401 handles the request as if it had no token.
+        """
         if rule.kind not in faults.BEFORE:
             return faults.answer_after(rule, request, self._handle(request))
         if rule.kind == "late-effect":
@@ -151,6 +164,7 @@ class Dispatcher:
         timer.start()
 
     def _log(self, request: Request, response: Response, detail: dict[str, object]) -> None:
+        """Log a request that no handler completed, with `detail` saying why."""
         row = _build_log_row(request, response, "", None, authorised=True)
         text = json.dumps(detail, separators=(",", ":"))
         with self._lab.store.transaction() as tx:
@@ -176,6 +190,7 @@ class Dispatcher:
         return self._with_common_headers(response, request, request_id)
 
     def _parse_request(self, raw: RawRequest) -> Request:
+        """Decode a request's path and query, and identify its caller by the bearer token."""
         path, _, query = raw.target.partition("?")
         pairs = parse_qsl(query, keep_blank_values=True)
         return Request(
@@ -208,7 +223,9 @@ class Dispatcher:
     def _authorise(self, route: Route, request: Request) -> None:
         """Raise a `LabFault` unless the request may reach the route's handler.
 
-        Besides the token, this checks the API version and Resource Manager's budgets.
+        A missing or invalid token is a 401, except for storage requests with a SAS or a shared key.
+        Resource Manager also refuses managed identities (403) and throttled callers (429). Both it
+        and the HSMs refuse API versions that they don't offer.
         """
         if route.auth == "none":
             return
@@ -265,7 +282,9 @@ class Dispatcher:
     ) -> Response:
         """Run the route's handler and log the request, in one transaction.
 
-        If the handler raises `NotReadyYet`, do its work outside the transaction and start again.
+        A Resource Manager request is first checked against its scope, the caller's permissions,
+        locks and deny assignments, any of which may raise a `LabFault`. If the handler raises
+        `NotReadyYet`, its work is done outside the transaction and the handler starts again.
         """
         outside_results: list[Any] = []
         for _ in range(MAX_PREPARATIONS):
@@ -307,6 +326,10 @@ class Dispatcher:
     def _with_common_headers(
         self, response: Response, request: Request, request_id: str
     ) -> Response:
+        """Return the response with date, request ids and Resource Manager's rate-limit headers.
+
+        Headers that the response already has are not replaced.
+        """
         headers = {
             "date": formatdate(usegmt=True),
             "x-drengine-lab": "1",

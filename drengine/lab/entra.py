@@ -62,6 +62,7 @@ def _hash_secret(secret: str) -> str:
 
 
 def _render_fault(fault: LabFault, request: Request) -> Response:
+    """Render a fault as an OAuth error response of Microsoft Entra ID."""
     trace = str(uuid.uuid4())
     body = {
         "error": fault.code,
@@ -75,6 +76,7 @@ def _render_fault(fault: LabFault, request: Request) -> Response:
 
 
 def _get_discovery(call: LabCall) -> Response:
+    """Respond to MSAL's instance discovery with the lab tenant's endpoint and host aliases."""
     endpoint = f"https://{LOGIN_HOST}/{call.lab.tenant}/v2.0/.well-known/openid-configuration"
     aliases = [LOGIN_HOST, "login.windows.net", "login.microsoft.com", "sts.windows.net"]
     metadata = {
@@ -113,6 +115,10 @@ def _get_openid_configuration(call: LabCall) -> Response:
 
 
 def _issue_token(call: LabCall) -> Response:
+    """Handle a client-credentials request for a bearer token.
+
+    An unknown tenant, grant type, application or scope is a 400, and a wrong secret a 401.
+    """
     form = dict(parse_qsl(call.request.body.decode("utf-8", "replace")))
     if call.match["tenant"].lower() != call.lab.tenant:
         raise LabFault(
@@ -177,6 +183,7 @@ def _require_caller(call: LabCall) -> dict[str, str]:
 
 
 def _list_service_principals(call: LabCall) -> Response:
+    """Respond with a list that has only the caller; raise a 401 without a valid token."""
     return json_response(200, {"value": [_require_caller(call)]})
 
 

@@ -91,6 +91,7 @@ def _add_scopes(tx: Tx, main_subscription: str, spec: EstateSpec) -> None:
 
 
 def _write_meta(tx: Tx, identity: LabIdentity, spec: EstateSpec) -> None:
+    """Store the estate's metadata, marked as not yet built."""
     meta = {
         "subscription": identity.subscription,
         "resource_group": spec.resource_group,
@@ -165,6 +166,11 @@ def build(lab: Lab, spec: EstateSpec) -> None:
 
 
 def _build_network(lab: Lab, tx: Tx, spec: EstateSpec, hsm_id: str) -> None:
+    """Make the source HSM private if the estate or the settings ask for it; else do nothing.
+
+    An estate with a connectivity subscription gets hub networks. Otherwise the setting
+    `source_network` decides whether each instance gets a private endpoint.
+    """
     if spec.connectivity_subscription:
         main_subscription = arm_scope.subscription_of(hsm_id)
         connectivity = arm_scope.subscription_id(main_subscription, spec.connectivity_subscription)
@@ -183,7 +189,7 @@ def identity_id(subscription: str, spec: EstateSpec) -> str:
 
 
 def _generate_rsa_keys(lab: Lab, spec: EstateSpec) -> None:
-    """Generate all RSA keys of the estate at once, on all threads of the key pool."""
+    """Fill the key pool with all RSA keys that the estate needs, and wait until they are ready."""
     key_specs = list(spec.keys * spec.hsms)
     for vault in spec.vaults:
         key_specs += vault.keys
@@ -238,6 +244,7 @@ def _build_storage(tx: Tx, identity: LabIdentity, spec: EstateSpec) -> str:
 
 
 def _build_dns_zone_accounts(tx: Tx, main_subscription: str, spec: EstateSpec) -> None:
+    """Create the storage accounts whose blob endpoint is `NAME.z24.blob.storage.azure.net`."""
     for account in spec.dns_zone_accounts:
         subscription = arm_scope.subscription_id(main_subscription, account.subscription)
         group = account.resource_group or spec.resource_group
@@ -248,7 +255,10 @@ def _build_dns_zone_accounts(tx: Tx, main_subscription: str, spec: EstateSpec) -
 
 
 def _build_hsm(tx: Tx, identity: LabIdentity, spec: EstateSpec) -> dict[str, Any]:
-    """Create an HSM and return its data-plane document as active; the caller stores that."""
+    """Create the HSM `spec.source_hsm` and return its data-plane document, marked as active.
+
+    An existing HSM of that name is purged first. The caller stores the returned document.
+    """
     group = spec.resource_group
     arm_id = resource_id(identity.subscription, group, hsms.PROVIDER, spec.source_hsm)
     body = {
@@ -277,12 +287,14 @@ def _build_hsm(tx: Tx, identity: LabIdentity, spec: EstateSpec) -> dict[str, Any
 
 
 def _extend_hsm(tx: Tx, hsm_id: str, region: str) -> None:
+    """Give an existing HSM a second region, with immediate effect."""
     document = tx.require(hsms.HSM, hsm_id.lower(), LookupError(hsm_id))
     hsms.set_extended_regions(tx, document, [region])
     tx.put(hsms.HSM, hsm_id.lower(), document)
 
 
 def _build_keys(lab: Lab, tx: Tx, spec: EstateSpec) -> None:
+    """Create all versions of the estate's keys in its source HSM, dated in the recent past."""
     materials_by_size: dict[int, list[bytes]] = {}
     hsm = spec.source_hsm.lower()
     for key in spec.keys:
@@ -303,6 +315,7 @@ def _next_material(
     """Return the material for a new key version.
 
     Once `distinct_materials` RSA keys of a size exist, they are reused in turn.
+    `materials_by_size` holds them between calls, and is updated.
     """
     limit = spec.distinct_materials
     if not limit or key.kty != "RSA-HSM":
@@ -317,6 +330,11 @@ def _next_material(
 
 
 def _assign_roles(tx: Tx, identity: LabIdentity, spec: EstateSpec, backup_principal: str) -> None:
+    """Create the source HSM's default local role assignments, with immediate effect.
+
+    The operator is Crypto User, the backup identity may take backups, each consumer may wrap and
+    unwrap keys, and a made-up principal is a second administrator.
+    """
     hsm = spec.source_hsm.lower()
     second_administrator = str(uuid.uuid5(uuid.UUID(identity.tenant), "second administrator"))
     assignments = [
@@ -338,7 +356,10 @@ def _assign_roles(tx: Tx, identity: LabIdentity, spec: EstateSpec, backup_princi
 
 
 def _take_backup(lab: Lab, spec: EstateSpec) -> str:
-    """Take a full backup at once, with the code that requests use; return its folder."""
+    """Take a full backup of the source HSM synchronously and return the name of its folder.
+
+    This uses the same code as a backup request. Raise `InternalError` if the backup fails.
+    """
     uri = f"https://{spec.storage_account}.blob.core.windows.net/{spec.container}"
     with lab.store.transaction() as tx:
         hsm = tx.get(state.HSM, spec.source_hsm.lower()) or {}

@@ -126,6 +126,11 @@ def _find_position(tree: _ParsedFile, where: Where) -> tuple[int, int]:
 
 
 def _load(file: Path) -> _ParsedFile:
+    """Parse a YAML or JSON file, and record the line and column of each member.
+
+    Raise `InputFileError` if the file is unreadable, too large or malformed, is nested too deeply,
+    or has an alias or a repeated member.
+    """
     try:
         with file.open("rb") as stream:
             raw = stream.read(MAX_BYTES + 1)
@@ -185,7 +190,7 @@ def _record_positions(tree: _ParsedFile, node: yaml.Node, where: Where) -> None:
 
 
 def _parse_estate(document: Any) -> EstateFile:
-    """Validate a parsed document and convert it to an `EstateFile`."""
+    """Convert a parsed document to an `EstateFile`; raise `_InvalidMember` at the first mistake."""
     known_members = {member.name for member in fields(spec.EstateSpec)}
     members = _require_object(document, (), known_members | {"scale", "settings", "faults"})
     settings = _require_object(members.pop("settings", {}), ("settings",), None)
@@ -221,7 +226,10 @@ def _raise_if_problem(where: Where, text: str) -> None:
 
 
 def _require_object(value: Any, where: Where, members: Iterable[str] | None) -> dict[str, Any]:
-    """Return a copy of an object that has only the given members; None allows any member."""
+    """Return a copy of an object that has only the given members; None allows any member.
+
+    Raise `_InvalidMember` if `value` is not an object or has another member.
+    """
     if not isinstance(value, dict):
         raise _InvalidMember(where, f"expected an object, found {value!r}.")
     for name in value:
@@ -272,6 +280,7 @@ def _check_text(
 
 
 def _check_scale(members: dict[str, Any]) -> None:
+    """Refuse a `scale` with a count out of range, or beside explicit lists of keys or consumers."""
     limits = {
         "keys": (1, spec.MOST_KEYS),
         "instances": (1, spec.MOST_INSTANCES),
@@ -287,6 +296,7 @@ def _check_scale(members: dict[str, Any]) -> None:
 
 
 def _check_parts(members: dict[str, Any]) -> None:
+    """Validate the keys, vaults, instances, consumers and failover groups that the file lists."""
     for key, path in _require_list(members.get("keys", []), ("keys",)):
         _check_key(key, path)
     for vault, path in _require_list(members.get("vaults", []), ("vaults",)):
@@ -311,6 +321,7 @@ def _check_vault(value: Any, where: Where) -> None:
 
 
 def _check_group(value: Any, where: Where) -> None:
+    """Validate one failover group and its primary instance."""
     group = _require_fields(value, where, spec.GroupSpec)
     for name in ("name", "secondary_name", "secondary_location"):
         _check_text(group[name], (*where, name))
@@ -320,6 +331,7 @@ def _check_group(value: Any, where: Where) -> None:
 
 
 def _check_subscriptions(value: Any) -> None:
+    """Validate the list of additional subscriptions; none may have the main subscription's name."""
     subscriptions = _require_list(value, ("subscriptions",))
     if len(subscriptions) > spec.MOST_SUBSCRIPTIONS:
         raise _InvalidMember(("subscriptions",), f"a lab takes {spec.MOST_SUBSCRIPTIONS} at most.")
@@ -344,6 +356,10 @@ def _check_dns_zone_accounts(value: Any) -> None:
 
 
 def _check_governance(members: dict[str, Any]) -> None:
+    """Validate the form of the log workspace, tags, Entra groups, role assignments and locks.
+
+    Whether the names in them refer to something is not checked here.
+    """
     if members.get("log_workspace", "") != "":
         _check_text(members["log_workspace"], ("log_workspace",))
     for name, value in _require_object(members.get("tags", {}), ("tags",), None).items():
@@ -362,7 +378,11 @@ def _check_governance(members: dict[str, Any]) -> None:
 
 
 def _check_placement(estate: spec.EstateSpec) -> None:
-    """Check that everything is in a subscription that the estate has."""
+    """Refuse a reference to a subscription that the estate doesn't have.
+
+    Repeated subscription names, and a DNS subscription without a connectivity subscription, are
+    refused too.
+    """
     subscriptions = _require_unique(
         "subscriptions", [subscription.name for subscription in estate.subscriptions]
     )
@@ -403,6 +423,7 @@ def _require_fields(value: Any, where: Where, spec_class: Any) -> dict[str, Any]
 
 
 def _check_key(value: Any, where: Where) -> None:
+    """Validate one key: its name, type, size or curve, and number of versions."""
     key = _require_fields(value, where, spec.KeySpec)
     _check_text(key["name"], (*where, "name"))
     kty = key.get("kty", "RSA-HSM")
@@ -420,6 +441,10 @@ def _check_key(value: Any, where: Where) -> None:
 
 
 def _check_instance(value: Any, where: Where, *, can_stop: bool = False) -> None:
+    """Validate one managed instance or SQL server; `stopped` is allowed only with `can_stop`.
+
+    An empty `key` is valid and means a service-managed key. Database names must be unique.
+    """
     instance = _require_fields(value, where, spec.InstanceSpec)
     for name in ("name", "location"):
         _check_text(instance[name], (*where, name))
@@ -441,6 +466,11 @@ def _check_instance(value: Any, where: Where, *, can_stop: bool = False) -> None
 def _check_consumer(
     value: Any, where: Where, *, is_account: bool, spec_class: type = spec.ConsumerSpec
 ) -> None:
+    """Validate one disk encryption set or, with `is_account`, one storage account.
+
+    Every member must be a plain name. Only `resource_group` may be empty, and an account's name
+    follows the rule for storage accounts.
+    """
     for name, text in _require_fields(value, where, spec_class).items():
         if name == "name" and is_account:
             _check_account_name(text, (*where, name))
@@ -449,6 +479,7 @@ def _check_consumer(
 
 
 def _check_names(members: dict[str, Any]) -> None:
+    """Validate the estate's top-level names, counts and flags; other members are skipped."""
     checks: Mapping[str, Callable[[Any, Where], None]] = {
         "source_hsm": _check_hsm_name,
         "storage_account": _check_account_name,
@@ -562,6 +593,7 @@ def _check_sql(estate: spec.EstateSpec, keys: set[str]) -> None:
 
 
 def _check_second_region(estate: spec.EstateSpec) -> None:
+    """Refuse a second region that is the HSM's own, or to which an HSM can't be extended."""
     if estate.second_region == "":
         return
     where = ("second_region",)
@@ -574,6 +606,10 @@ def _check_second_region(estate: spec.EstateSpec) -> None:
 
 
 def _check_consumers(estate: spec.EstateSpec, keys: set[str]) -> None:
+    """Refuse disk encryption sets and storage accounts whose name is taken or whose key is unknown.
+
+    `keys` has the names of the source HSM's keys in lower case.
+    """
     accounts = [estate.storage_account, estate.second_storage_account]
     accounts += [account.name for account in estate.storage_accounts]
     for number, account in enumerate(estate.dns_zone_accounts):

@@ -102,8 +102,8 @@ class FaultRule:
     new: str = ""
     """`replace-text`: the replacement."""
     id: str = ""
-    seen: int = 0
-    hit: int = 0
+    seen: int = 0  # how many requests have matched so far
+    hit: int = 0  # how many of those got the fault
 
     def matches(self, request: Request) -> bool:
         """Return whether the rule matches the sender, method, host and path of a request."""
@@ -281,7 +281,11 @@ class FaultBook:
         return count
 
     def take(self, request: Request) -> FaultRule | None:
-        """Return the first rule that hits this request, or None; update the rules' counters."""
+        """Return the first rule whose fault is to be injected into this request, or None.
+
+        Each matching rule up to that one counts the request. Rules that have reached their `count`,
+        `job-failed` rules, and requests that only ask for the authentication challenge are skipped.
+        """
         if not self._rules or not _can_be_hit(request):
             return None
         chosen = None
@@ -301,7 +305,11 @@ class FaultBook:
         return chosen
 
     def job_rule(self, name: str) -> FaultRule | None:
-        """Return the rule that makes a job such as a backup fail after its 202, or None."""
+        """Return the rule that makes a job such as a backup fail after its 202, or None.
+
+        `name` is the job's verb, which is matched against the rule's `path`. The hit is not
+        counted.
+        """
         for rule in self._rules.values():
             if rule.kind == "job-failed" and not rule.spent and re.fullmatch(rule.path, name):
                 return rule
@@ -325,12 +333,16 @@ class FaultBook:
 
 
 def _can_be_hit(request: Request) -> bool:
-    """Return False for a request that only asks for the authentication challenge."""
+    """Return whether faults apply to a request: it has credentials or goes to the login host.
+
+    Any other request counts as one that only asks for the authentication challenge.
+    """
     has_credentials = "authorization" in request.headers or "sig" in request.query
     return has_credentials or request.host.startswith("login.")
 
 
 def _is_hit(rule: FaultRule) -> bool:
+    """Return whether `skip` and `probability` let the next matching request get the fault."""
     if rule.seen < rule.skip:
         return False
     if rule.probability >= 1:
@@ -364,6 +376,10 @@ def answer_after(rule: FaultRule, request: Request, response: Response) -> Respo
 
 
 def _replace_body(rule: FaultRule, response: Response) -> Response:
+    """Return the response with its body cut in half, replaced by unrelated JSON or HTML, or edited.
+
+    The rule's kind decides; the last case is `replace-text`.
+    """
     if rule.kind == "truncated-json":
         return replace(response, body=response.body[: len(response.body) // 2])
     if rule.kind == "foreign-json":
@@ -391,7 +407,11 @@ def _error_response(rule: FaultRule) -> Response:
 
 
 def _rewrite_poll(rule: FaultRule, request: Request, response: Response) -> Response:
-    """Change a poll's response so that the operation never ends, or has failed."""
+    """Make a poll report that its operation still runs (`lro-stuck`) or failed (`lro-failed`).
+
+    If the body has a `status`, that is changed. Otherwise the response becomes a 202 or the rule's
+    error. A response with a body that isn't JSON is returned unchanged.
+    """
     try:
         body = json.loads(response.body or b"null")
     except ValueError:

@@ -62,6 +62,10 @@ def _check_choice(
 
 
 def _check_scope(spec: EstateSpec, where: tuple[str | int, ...], scope: str) -> Iterator[Mistake]:
+    """Yield a mistake if the scope of a role or lock is malformed or doesn't exist in the estate.
+
+    A scope is `/SUBSCRIPTION`, `/SUBSCRIPTION/RESOURCE-GROUP`, or one of `NAMED_SCOPES`.
+    """
     subscription, _, group = scope.removeprefix("/").partition("/")
     if scope.startswith("/") and "/" not in group:
         subscriptions = dict.fromkeys(
@@ -89,7 +93,10 @@ def _members(spec: EstateSpec, principal: str) -> tuple[str, ...]:
 
 
 def _limits_operator(spec: EstateSpec) -> bool:
-    """Return whether the estate lists the operator's Azure roles."""
+    """Return whether the estate assigns an Azure role to the operator or to one of its groups.
+
+    If so, the operator has only the Azure roles that the estate lists.
+    """
     return any(
         OPERATOR in _members(spec, assignment.principal)
         for assignment in spec.roles
@@ -111,7 +118,11 @@ def _object_ids(identity: LabIdentity, spec: EstateSpec) -> dict[str, str]:
 
 
 def administrators(identity: LabIdentity, spec: EstateSpec) -> list[str]:
-    """Return the initial administrators of an HSM: those of `roles`, else the operator."""
+    """Return the object ids of an HSM's initial administrators.
+
+    These are the principals to which the estate's `roles` give the HSM's Administrator role, or
+    else the operator.
+    """
     ids = _object_ids(identity, spec)
     names = [
         assignment.principal
@@ -122,9 +133,11 @@ def administrators(identity: LabIdentity, spec: EstateSpec) -> list[str]:
 
 
 def register(tx: Tx, identity: LabIdentity, spec: EstateSpec, settings: Settings) -> None:
-    """Create the groups, and choose between the estate's roles and `operator_roles`.
+    """Create the estate's Entra groups, and set where the operator's Azure permissions come from.
 
-    The operator signs in while the estate is built, and its first token must have its groups.
+    They come from the estate's role assignments if it has any for the operator and the setting
+    `operator_roles` is empty. This runs before the estate is built, because the operator signs in
+    meanwhile and its first token must have its groups.
     """
     ids = _object_ids(identity, spec)
     for group in spec.entra_groups:
@@ -137,7 +150,11 @@ def register(tx: Tx, identity: LabIdentity, spec: EstateSpec, settings: Settings
 def build(
     tx: Tx, identity: LabIdentity, spec: EstateSpec, settings: Settings, identity_principal: str
 ) -> None:
-    """Create role assignments, locks and the audit log, once all their scopes exist."""
+    """Create role assignments, locks and the audit log, once all their scopes exist.
+
+    `identity_principal` is the object id of the estate's user-assigned identity. Roles named in the
+    setting `operator_lacks` are not assigned to the operator or its groups.
+    """
     ids = {**_object_ids(identity, spec), IDENTITY: identity_principal}
     for group in spec.entra_groups:
         members = [ids[name] for name in group.members]
@@ -170,7 +187,12 @@ def build(
 
 
 def _revoke_defaults(tx: Tx, spec: EstateSpec, ids: dict[str, str]) -> None:
-    """Remove the default roles of the principals whose roles the estate lists."""
+    """Remove default role assignments that the estate's own `roles` replace.
+
+    A principal with a listed local role, directly or through a group, loses its roles on the source
+    HSM. The operator loses its Azure roles if the estate lists any for it. `ids` maps the names of
+    principals to their object ids.
+    """
     listed: set[str] = set()
     for role_spec in spec.roles:
         if role_spec.role in _LOCAL_ROLES:
@@ -184,7 +206,12 @@ def _revoke_defaults(tx: Tx, spec: EstateSpec, ids: dict[str, str]) -> None:
 
 
 def _scope_ids(tx: Tx, main_subscription: str, spec: EstateSpec, scope: str) -> list[str]:
-    """Return the resource ids that a scope of the estate stands for."""
+    """Return the resource ids that a scope of the estate stands for.
+
+    Besides `/SUBSCRIPTION[/RESOURCE-GROUP]`, a scope is `kit` (the second storage account),
+    `backups` (the backup accounts), `hubs` (the resource groups of the hub networks), `dns-zones`,
+    `identity` (the user-assigned identity) or `hsm` (the source HSM).
+    """
     if scope.startswith("/"):
         name, _, group = scope[1:].partition("/")
         group_path = f"/resourceGroups/{group}" if group else ""

@@ -93,7 +93,7 @@ class LabHome:
         temporary.replace(self.server)
 
     def lock(self) -> int | None:
-        """Take the server's lock and return its descriptor; None if another process holds it.
+        """Lock `server.lock` and return its descriptor; None if it is already locked.
 
         The lock is released when its process exits, even if the process is killed.
         """
@@ -106,7 +106,7 @@ class LabHome:
         return descriptor
 
     def is_running(self) -> bool:
-        """Return whether a server has the lock."""
+        """Return whether a server is running, which shows in its lock on `server.lock`."""
         descriptor = self.lock()
         if descriptor is None:
             return True

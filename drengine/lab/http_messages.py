@@ -221,6 +221,7 @@ def _find_unicode_error(text: str) -> str:
 
 
 def _find_member_error(name: str, value: Any, depth: int) -> str:
+    """Describe the first type or Unicode error in one member of a body; empty if there is none."""
     expected = _EXPECTED_TYPES.get(name, "")
     if expected and value is not None and not _has_type(expected, value):
         return f"Property {name} has an invalid value: expected {expected}."
@@ -230,6 +231,7 @@ def _find_member_error(name: str, value: Any, depth: int) -> str:
 
 
 def _has_type(expected: str, value: Any) -> bool:
+    """Return whether a value has the type `expected`, a key of `_MEMBERS_BY_TYPE`."""
     match expected:
         case "an object":
             return isinstance(value, dict)
@@ -242,6 +244,7 @@ def _has_type(expected: str, value: Any) -> bool:
         case "a number":
             return _is_number(value)
         case _:
+            # "a number or its digits"
             return _is_number(value) or (isinstance(value, str) and bool(_DIGITS.fullmatch(value)))
 
 

@@ -51,6 +51,7 @@ class JobRunner:
         self._workers.shutdown(wait=False, cancel_futures=True)
 
     def _watch(self) -> None:
+        """Start jobs as they become due, until `stop` is called; errors are printed and ignored."""
         while not self._stopping:
             try:
                 sleep_seconds = self._start_due_jobs()
@@ -73,6 +74,7 @@ class JobRunner:
         return sleep_seconds
 
     def _start_job(self, job: LabJob) -> None:
+        """Hand a job to a worker thread, unless it is already running or the runner is stopping."""
         with self._lock:
             if job.id in self._running or self._stopping:
                 return
@@ -80,6 +82,7 @@ class JobRunner:
         self._workers.submit(self._run, job)
 
     def _run(self, job: LabJob) -> None:
+        """Run a job and remove it from the store; if it raises, count the failure for a retry."""
         try:
             self._jobs[job.name](self._lab, job.payload)
         except Exception:  # noqa: BLE001 - the job is tried again, the lab continues

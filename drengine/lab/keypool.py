@@ -57,6 +57,7 @@ class KeyPool:
         return self._executor.submit(self._make, bits)
 
     def _make(self, bits: int) -> None:
+        """Generate one RSA key and add it to the pool."""
         key = rsa.generate_private_key(PUBLIC_EXPONENT, bits)
         der = private_bytes(key, Encoding.DER)
         with self._lock:

@@ -34,10 +34,11 @@ def make_hsm_private(tx: Tx, hsm_id: str, client_address: str) -> None:
 def build_hub_and_spoke(
     tx: Tx, hsm_id: str, connectivity_subscription_id: str, dns_subscription_id: str = ""
 ) -> None:
-    """Put an HSM behind a hub in each region of the instances, and the operator in one hub.
+    """Make an HSM private behind hub networks, one in each region that has instances.
 
-    The operator's hub is that of the first region other than the HSM's. Its DNS zone is in the
-    DNS subscription, if one is given. The endpoints get the HSM's tags.
+    The operator connects from the hub of the alphabetically first region other than the HSM's, or
+    else from a hub in the HSM's region. That hub's DNS zone is in the DNS subscription, if one is
+    given. The endpoints get the HSM's tags.
     """
     hsm_region = _require_hsm(tx, hsm_id)["resource"]["location"]
     other_regions = sorted(
@@ -54,7 +55,11 @@ def build_hub_and_spoke(
 
 
 def connect_to_hubs(tx: Tx, hsm_id: str) -> bool:
-    """Make an HSM reachable only through the hubs; return whether the estate has hubs."""
+    """Disable an HSM's public access and give it a private endpoint in each hub network.
+
+    Missing hubs are created, and each instance's network is peered with the hub of its region.
+    Return True, or do nothing and return False if the estate has no hub-and-spoke layout.
+    """
     layout = tx.get(*LAYOUT) or {}
     if not layout.get("network"):
         return False
@@ -99,8 +104,8 @@ def _put_hub(tx: Tx, layout: dict[str, Any], region: str) -> tuple[str, str]:
 
 
 def _put_spoke(tx: Tx, hub: str, zone: str, spoke: str) -> None:
-    # Networks in different subscriptions can have the same name.
     """Peer an instance's network with a hub, and link it to the hub's DNS zone."""
+    # Networks in different subscriptions can have the same name.
     name = f"{spoke.rpartition('/')[2]}-{scope.subscription_of(spoke)[:8]}"
     spoke = (tx.get(RESOURCE, spoke) or {"id": spoke})["id"]
     _put_link(tx, zone, name, spoke)

@@ -29,6 +29,10 @@ _PERMANENTLY_DELETED_KINDS: Final = (
 
 
 def _begin_delete(call: LabCall) -> Response:
+    """Handle DELETE of a resource group: schedule its deletion and return the 202.
+
+    Raise a 404 if the group doesn't exist, and a 409 if it has an HSM with a second region.
+    """
     name = call.match["group"]
     key = scope.group_key(call.tx, call.match["subscription"], name)
     group = call.tx.require(scope.GROUP, key, scope.missing_group(name))
@@ -60,6 +64,7 @@ def _accepted_response(call: LabCall, operation: str) -> Response:
 
 
 def _poll_delete(call: LabCall) -> Response:
+    """Respond to a poll of a group's deletion: 202 while it runs, then 200; 404 if unknown."""
     operation = call.match["operation"].lower()
     missing = LabFault(404, "OperationNotFound", "There is no such operation.")
     operation_state = call.tx.require(OPERATION, operation, missing)
@@ -67,7 +72,10 @@ def _poll_delete(call: LabCall) -> Response:
 
 
 def delete_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Job: delete a resource group and everything in it."""
+    """Job: delete a resource group and everything in it.
+
+    HSMs and vaults are only soft-deleted. If the job has already run, it does nothing.
+    """
     with lab.store.transaction() as tx:
         operation = tx.get(OPERATION, payload["operation"])
         if operation is None or operation["done"]:
@@ -90,7 +98,10 @@ def delete_job(lab: Lab, payload: dict[str, Any]) -> None:
 
 
 def _drop_failover_groups(tx: Tx, prefix: str) -> None:
-    """Drop the failover groups that lose a member; the other member stays."""
+    """Remove the host names and failover groups of the instances whose ids begin with `prefix`.
+
+    The other member of such a group stays, as a standalone instance.
+    """
     for host, host_record in list(tx.find(sql.HOSTS)):
         if host_record["instance"].startswith(prefix):
             tx.delete(sql.HOSTS, host)

@@ -77,6 +77,9 @@ def serve(
 
     `notify` is called with `listening`, then with `ready`. `until_closed` is the read end of a
     pipe: the server also stops when the other end is closed.
+
+    The estate is built first if it isn't complete. The exit code is 7 if another server already
+    runs this lab, else 0.
     """
     lock = home.lock()
     if lock is None:
@@ -117,6 +120,7 @@ def _read_estate_spec(home: LabHome) -> spec.EstateSpec:
 
 
 def _wait_for_signal(until_closed: int | None) -> None:
+    """Block until SIGTERM or SIGINT, or until the pipe `until_closed` loses its writer."""
     done = threading.Event()
 
     def read(pipe: int) -> None:

@@ -72,6 +72,10 @@ class LabServer:
         self._listener.close()
 
     def _serve_connection(self, connection: socket.socket) -> None:
+        """Serve a client as direct TLS or as a proxy request, depending on its first byte.
+
+        Socket and protocol errors only close the connection.
+        """
         with contextlib.closing(connection), contextlib.suppress(OSError, h11.ProtocolError):
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.settimeout(IDLE_SECONDS)
@@ -83,6 +87,11 @@ class LabServer:
                 self._serve_proxy(connection)
 
     def _serve_proxy(self, connection: socket.socket) -> None:
+        """Handle a CONNECT request, and serve TLS in the tunnel.
+
+        Anything but a tunnel to port 443 of one of the lab's hosts gets a 403. A host that doesn't
+        resolve, or that the operator's network can't reach, gets a 502.
+        """
         method, target, is_service = _read_proxy_head(connection)
         host, _, port = target.rpartition(":")
         host = host.lower()
@@ -106,6 +115,7 @@ class LabServer:
     def _refuse(
         self, connection: socket.socket, target: str, method: str, status: int, reason: str
     ) -> None:
+        """Log a refused proxy request and send the plain-text 403 or 502."""
         self._dispatcher.log_refused(target[:300], method, status, reason)
         phrase = {403: "Forbidden", 502: "Bad Gateway"}[status]
         body = f"drengine lab: {reason}\n".encode()
@@ -116,6 +126,7 @@ class LabServer:
         connection.sendall(head.encode() + body)
 
     def _serve_tls(self, connection: socket.socket, tunnel_host: str | None) -> None:
+        """Start TLS and serve requests for `tunnel_host`; if None, for the host in SNI."""
         names = [tunnel_host or ""]
         if tunnel_host is None:
             context = self._direct_context(names)
@@ -142,6 +153,10 @@ class LabServer:
         return context
 
     def _serve_requests(self, tls: ssl.SSLSocket, host: str) -> None:
+        """Read requests and send their responses until the connection can't be reused.
+
+        An unreadable request, or a response with an injected delivery fault, ends the connection.
+        """
         connection = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD_BYTES)
         while True:
             try:
@@ -164,6 +179,7 @@ class LabServer:
     def _refuse_unreadable(
         self, tls: ssl.SSLSocket, connection: h11.Connection, host: str, status: int
     ) -> None:
+        """Send the error for an unreadable request, unless a response has already begun."""
         if connection.our_state not in {h11.IDLE, h11.SEND_RESPONSE}:
             return
         response = self._dispatcher.refuse_unreadable(host, status)
@@ -193,8 +209,8 @@ def _read_proxy_head(connection: socket.socket) -> tuple[str, str, bool]:
         size = len(peeked) if end < 0 else end + 4 - overlap
         head += connection.recv(size)
     line = bytes(head).split(b"\r\n", 1)[0].decode("latin-1")
-    method, _, rest = line.partition(" ")
-    return method.upper(), rest.partition(" ")[0], SERVICE_HEADER.encode() in head
+    method, _, after_method = line.partition(" ")
+    return method.upper(), after_method.partition(" ")[0], SERVICE_HEADER.encode() in head
 
 
 def _next_event(tls: ssl.SSLSocket, connection: h11.Connection) -> object:
@@ -226,7 +242,11 @@ def _next_event(tls: ssl.SSLSocket, connection: h11.Connection) -> object:
 
 
 def _read_request(tls: ssl.SSLSocket, connection: h11.Connection, host: str) -> RawRequest | None:
-    """Read one complete request; return None if the client closed the connection."""
+    """Read one complete request; return None if the client closed the connection.
+
+    Raise `Unreadable` if the request is malformed, stalls or is too large. If its Host header
+    doesn't name `host`, the request gets the host `invalid`, which no route serves.
+    """
     event = _next_event(tls, connection)
     if not isinstance(event, h11.Request):
         return None

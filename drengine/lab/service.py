@@ -79,10 +79,11 @@ class LabCall:
     """Holds the result of `outside`, once its work has run for this request."""
 
     def outside(self, work: Callable[[], T]) -> T:
-        """Return the result of `work`, which may call other services of the lab.
+        """Return the result of `work`, which is run outside the request's transaction.
 
-        The first call raises `NotReadyYet`: the work runs while no transaction is open, and then
-        the handler runs again from its start. A handler can use this only once.
+        This lets `work` call other services of the lab. The first call raises `NotReadyYet`; the
+        dispatcher rolls back, runs `work`, and runs the handler again from its start. This call
+        then returns the result. A handler can use this only once.
         """
         if not self.done:
             raise NotReadyYet(lambda: self.done.append(work()))
@@ -90,21 +91,23 @@ class LabCall:
 
     @property
     def principal(self) -> Principal:
-        """The caller; only for routes whose `auth` is not `none`."""
+        """The caller; raises a 401 if the request has no valid bearer token."""
         principal = self.request.principal
         if principal is None:
             raise LabFault(401, "Unauthorized", "The request has no valid bearer token.")
         return principal
 
     def resource_id(self, kind: str) -> str:
-        """Return the id of the resource of a type that the request's path names."""
+        """Return the id of the resource of type `kind` that the request's path names."""
         match = self.match
         return resource_id(match["subscription"], match["group"], kind, match["name"])
 
     def retry_headers(self, *, own: bool = False) -> dict[str, str]:
-        """Return the headers that say how soon to poll again, if any.
+        """Return the header that says how soon to poll again; empty if none is to be sent.
 
-        `own` means that the real service sends `Retry-After` with this response.
+        The settings `retry_after_ms` and `retry_after_seconds` take precedence. `own` means that
+        the real service sends `Retry-After` with this response; the lab then sends 10 seconds,
+        unless `sends_retry_after` is off.
         """
         settings = self.lab.settings
         if settings.retry_after_ms is not None:

@@ -35,6 +35,7 @@ def sign_in() -> None:
 
 
 def _account(client: str, tenant: str) -> dict[str, Any]:
+    """Return the lab's subscription as an entry of the Azure CLI's profile."""
     return {
         "id": os.environ["AZURE_SUBSCRIPTION_ID"],
         "name": "drengine lab",

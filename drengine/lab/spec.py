@@ -232,11 +232,17 @@ class EstateSpec:
 
     @property
     def others(self) -> list[EstateSpec]:
-        """The specifications of the other HSMs; names end in a number, custodians are shared."""
+        """The specifications of the HSMs besides the source, if `hsms` is more than 1.
+
+        Each is a copy of this one, with `-2`, `-3` and so on after its HSM's and instances' names.
+        """
         return [self._copy_with_suffix(f"-{number}") for number in range(2, self.hsms + 1)]
 
     def _copy_with_suffix(self, suffix: str) -> EstateSpec:
-        """Return another HSM with its own copies of the managed instances that use the source."""
+        """Return a copy in which the names of HSM, instances and groups end in `suffix`.
+
+        Instances whose key is in a vault, and all other kinds of consumer, are left out.
+        """
 
         def rename(instance: InstanceSpec) -> InstanceSpec:
             return replace(instance, name=instance.name + suffix)
@@ -287,6 +293,7 @@ _types_of: Final = cache(get_type_hints)
 
 
 def _convert_members(kind: type, document: dict[str, Any]) -> dict[str, Any]:
+    """Return a JSON object with its values converted to the field types of the dataclass `kind`."""
     types = _types_of(kind)
     return {name: _convert_value(types.get(name), value) for name, value in document.items()}
 
@@ -376,6 +383,7 @@ def scaled_estate(
 
 
 def _numbered_consumers(prefix: str, count: int, keys: list[str]) -> tuple[ConsumerSpec, ...]:
+    """Return `count` consumers named `PREFIX-000` and so on, which use the `keys` in turn."""
     return tuple(
         ConsumerSpec(f"{prefix}-{number:03}", "westeurope", keys[number % len(keys)])
         for number in range(count)

@@ -65,12 +65,13 @@ def describe(lab: LabHome) -> dict[str, Any]:
 
 
 def _describe_source_hsm(tx: Tx, meta: dict[str, Any]) -> dict[str, Any]:
+    """Return the source HSM's name, place and `state`: `there`, `deleted` (softly) or `purged`."""
     name = str(meta.get("source_hsm", ""))
-    is_there = any(
+    exists = any(
         document["resource"]["name"].lower() == name.lower() for _, document in tx.find(hsms.HSM)
     )
     is_deleted = tx.get(hsms.DELETED, name.lower()) is not None
-    if is_there:
+    if exists:
         state = "there"
     elif is_deleted:
         state = "deleted"
@@ -85,6 +86,7 @@ def _describe_source_hsm(tx: Tx, meta: dict[str, Any]) -> dict[str, Any]:
 
 
 def _describe_security_domain(lab: LabHome, meta: dict[str, Any]) -> dict[str, Any]:
+    """Return the paths of the security domain and of the custodians' files, and the quorum."""
     numbers = range(1, int(meta.get("custodians", 0)) + 1)
     folder = lab.custodians
     return {

@@ -139,7 +139,11 @@ class Tx:
         return cursor.rowcount > 0
 
     def _save_history(self, kind: str, key: str) -> None:
-        """Keep the present state of a document, or its absence, for `history_ms`."""
+        """Before a write, record a document's present state or absence, for `in_the_past`.
+
+        This applies only to the kinds in `WITH_HISTORY`, and only if `history_ms` is set. Records
+        older than `history_ms` are removed.
+        """
         if self.history_ms and kind in WITH_HISTORY:
             oldest = self.now_ms - self.history_ms
             self._sql.execute("DELETE FROM history WHERE until_ms <= ?", (oldest,))
@@ -151,7 +155,10 @@ class Tx:
 
     @contextmanager
     def in_the_past(self) -> Iterator[None]:
-        """Within this block, read the kinds in `WITH_HISTORY` as they were `history_ms` ago."""
+        """Within this block, read the kinds in `WITH_HISTORY` as they were `history_ms` ago.
+
+        Anything written within the block is rolled back.
+        """
         changes = self._sql.execute(
             "SELECT kind, key, doc FROM history WHERE until_ms > ? ORDER BY seq DESC",
             (self.now_ms - self.history_ms,),
@@ -242,7 +249,10 @@ class Tx:
         return int(cursor.lastrowid or 0)
 
     def count_effects(self, after: int = 0) -> dict[str, int]:
-        """Return how often each effect was accepted, by effect and target."""
+        """Count the changes in the call log after row number `after`, by `"EFFECT TARGET"`.
+
+        An effect is a change that the lab accepted, such as `hsm.create`.
+        """
         rows = self._sql.execute(
             "SELECT effect, target, count(*) FROM calls WHERE effect IS NOT NULL AND seq > ?"
             " AND authorised = 1 GROUP BY effect, target ORDER BY effect, target",
@@ -300,6 +310,7 @@ class Store:
                 self._owner = None
 
     def _begin_and_commit(self) -> Iterator[Tx]:
+        """Yield a transaction, then commit or roll back; report new jobs to `on_schedule`."""
         self._sql.execute("BEGIN IMMEDIATE")
         tx = Tx(self._sql, self._now_ms(), self.history_ms)
         try:
@@ -329,7 +340,7 @@ def reading(path: Path, now_ms: int) -> Iterator[Tx]:
 
 
 def read_calls(path: Path, after: int = 0) -> list[dict[str, Any]]:
-    """Read the call log from the file, also while a lab runs."""
+    """Return the call log's rows after number `after`, at most 100,000; works while a lab runs."""
     with _connect_read_only(path) as connection:
         connection.row_factory = sqlite3.Row
         rows = connection.execute(

@@ -68,6 +68,7 @@ def _render(tx: Tx, connection: dict[str, Any]) -> dict[str, Any]:
 
 
 def _store_key(call: LabCall) -> str:
+    """Return the store key of the connection in a request's path: `HSM-ID/NAME` in lower case."""
     return call.request.path.lower().replace("/privateendpointconnections/", "/")
 
 
@@ -83,7 +84,10 @@ def list_all(call: LabCall) -> Response:
 
 
 def show(call: LabCall) -> Response:
-    """Respond with a connection, or with the state of its deletion if that is being polled."""
+    """Handle GET of a private endpoint connection; raise a 404 if it doesn't exist.
+
+    The same URL with a `kv-operation` query polls a deletion: 202 until it is due, then 204.
+    """
     operation = _read_operation(call)
     if operation.get("code", "").endswith("delete"):
         if call.tx.now_ms < int(operation.get("due", 0)):
@@ -94,6 +98,10 @@ def show(call: LabCall) -> Response:
 
 
 def _read_operation(call: LabCall) -> dict[str, Any]:
+    """Decode the `kv-operation` query of a polling URL to its `code` and `due` time.
+
+    The result is empty if the request has no such query. Raise a 400 if it is malformed.
+    """
     text = call.request.query.get("kv-operation", "")
     try:
         return dict(json.loads(unb64(text) or "{}"))
@@ -102,6 +110,7 @@ def _read_operation(call: LabCall) -> dict[str, Any]:
 
 
 def _operation_url(call: LabCall, code: str, due_ms: int) -> str:
+    """Return the URL at which a change is polled; its query encodes the change and when it ends."""
     text = json.dumps({"code": f"privateEndpointConnections/{code}", "due": due_ms})
     version = call.request.query.get("api-version", "2023-07-01")
     address = f"https://{call.request.host}{call.request.path}"
@@ -109,7 +118,10 @@ def _operation_url(call: LabCall, code: str, due_ms: int) -> str:
 
 
 def put(call: LabCall) -> Response:
-    """Approve or reject a connection."""
+    """Set a private endpoint connection to Approved, Rejected or Pending.
+
+    Raise a 404 if it doesn't exist, and a 400 for any other status.
+    """
     connection = _require_connection(call)
     properties = call.request.json_object().get("properties") or {}
     state = properties.get("privateLinkServiceConnectionState") or {}
@@ -131,7 +143,7 @@ def put(call: LabCall) -> Response:
 
 
 def delete(call: LabCall) -> Response:
-    """Remove a connection."""
+    """Remove a private endpoint connection at once and return a 202; 204 if it is missing."""
     connection = call.tx.get(CONNECTION, _store_key(call))
     if connection is None:
         return Response(204)

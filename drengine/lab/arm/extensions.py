@@ -37,7 +37,10 @@ TAGS_PATH: Final = r"/providers/Microsoft\.Resources/tags/default"
 
 
 def require_unrestricted(tx: Tx, request: Request) -> None:
-    """Check that no lock and no deny assignment refuses a request that is not a read."""
+    """Raise a 409 if a management lock blocks a request, or a 403 if a deny assignment does.
+
+    Reads, and requests about locks and deny assignments themselves, are never refused.
+    """
     path = request.path.lower().replace("//", "/")
     if request.method in {"GET", "HEAD"} or _LOCKS in path or _DENIALS in path:
         return
@@ -71,7 +74,7 @@ def require_unrestricted(tx: Tx, request: Request) -> None:
 
 
 def find_locked_scope(tx: Tx, resource_id: str) -> str:
-    """Return the scope of a lock on a resource or above it; empty if there is none."""
+    """Return the scope of a management lock on a resource or above it; empty if there is none."""
     path = resource_id.lower()
     return next(
         (scope for scope, _ in _find_related(tx, path, _LOCKS) if _is_within(path, scope)), ""
@@ -100,7 +103,10 @@ def _denies(tx: Tx, denial: dict[str, Any], request: Request) -> bool:
 
 
 def _find_related(tx: Tx, path: str, kind: str) -> list[tuple[str, dict[str, Any]]]:
-    """Return the locks or deny assignments at, above and below a path, each with its scope."""
+    """Return scope and document of each lock or deny assignment at, above or below `path`.
+
+    `kind` is `_LOCKS` or `_DENIALS`, and `path` is in lower case.
+    """
     subscription = "/".join(path.split("/")[:3])
     related = []
     for key, extension in tx.find(EXTENSION, subscription):
@@ -168,6 +174,10 @@ def _store_key(call: LabCall) -> str:
 
 
 def _list(call: LabCall) -> Response:
+    """List the diagnostic settings of a resource, or the locks or deny assignments of a scope.
+
+    Locks and deny assignments above and below the scope are included.
+    """
     kind = f"/providers/{call.match['kind']}".lower()
     if kind in {_LOCKS, _DENIALS}:
         extensions = _find_related(call.tx, _store_key(call).removesuffix(kind), kind)
@@ -183,7 +193,11 @@ def _get(call: LabCall) -> Response:
 
 
 def _require_same_region(tx: Tx, setting: str, destination: str) -> None:
-    """Refuse a storage account or an event hub that is in another region than the HSM."""
+    """Raise a 400 if a diagnostic setting's destination is in another region than its HSM.
+
+    `setting` is the setting's id, and `destination` that of a storage account or an event hub.
+    Nothing is checked if the setting isn't an HSM's, or if the destination's region is unknown.
+    """
     hsm = tx.get("arm.hsm", setting.lower().rpartition("/providers/")[0])
     # The lab has no event hubs. One counts as being in the region of its resource group.
     subscription = scopes.subscription_of(destination)
@@ -204,6 +218,11 @@ def _require_same_region(tx: Tx, setting: str, destination: str) -> None:
 
 
 def _put(call: LabCall) -> Response:
+    """Create or replace a lock, a deny assignment or a diagnostic setting.
+
+    Raise a 403 if the caller lacks the permission on a setting's destination, and a 400 if a
+    storage account or an event hub is in another region than the HSM.
+    """
     path = call.request.path.replace("//", "/")  # az parses the id
     kind = call.match["kind"]
     properties = call.request.json_object().get("properties") or {}

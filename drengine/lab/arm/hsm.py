@@ -68,7 +68,10 @@ def _require_hsm(call: LabCall) -> dict[str, Any]:
 def _begin_operation(
     call: LabCall, action: str, seconds: float, document: dict[str, Any]
 ) -> Response:
-    """Store a long operation, schedule its end in `seconds`, and return the 202."""
+    """Store a long operation, schedule its end in `seconds`, and return the 202.
+
+    `action` says what the job `finish` then completes on the HSM `document`, such as `create`.
+    """
     operation = str(uuid.uuid4())
     resource = document["resource"]
     call.tx.put(
@@ -94,7 +97,12 @@ def _accepted_response(call: LabCall, operation: str, location: str) -> Response
 
 
 def _put(call: LabCall) -> Response:
-    """Recover, update or create an HSM."""
+    """Handle PUT of an HSM: recover a soft-deleted one, update an existing one, or create one.
+
+    A creation is refused if the name is in use, also by a soft-deleted HSM, if the body or SKU is
+    invalid, or if the region doesn't offer HSMs or is down. It is also refused if the caller may
+    not assign the identities, a policy denies it, or the quota is used up.
+    """
     body = call.request.json_object()
     if _is_recovery(call, body):
         return _recover(call, body)
@@ -168,6 +176,12 @@ def _requested_identities(body: dict[str, Any]) -> list[str]:
 
 
 def _update(call: LabCall, document: dict[str, Any], body: dict[str, Any]) -> Response:
+    """Apply a PUT or PATCH to an existing HSM, which may add or remove a region; return the 202.
+
+    The new properties are stored at once, and the HSM is `Updating` until the operation ends. Raise
+    a 403 if the caller may not assign the identities, and a 400 for an invalid change. While
+    another operation runs, nothing changes: the result is a 409 or that operation's 202.
+    """
     rights.require_assignable(call, _requested_identities(body))
     if document["state"] != "Succeeded":
         return _respond_while_busy(call, document)
@@ -189,6 +203,7 @@ def _update(call: LabCall, document: dict[str, Any], body: dict[str, Any]) -> Re
 
 
 def _merge_tags(call: LabCall) -> Response:
+    """Merge a request's tags into those of an HSM at once, without a long operation."""
     document = _require_hsm(call)
     resource = document["resource"]
     resource["tags"] = merge_requested_tags(call, resource.get("tags"))
@@ -219,12 +234,18 @@ def _respond_while_busy(call: LabCall, document: dict[str, Any]) -> Response:
 
 
 def _is_recovery(call: LabCall, body: dict[str, Any]) -> bool:
+    """Return whether the `createMode` of a PUT asks to recover a soft-deleted HSM."""
     mode = str((body.get("properties") or {}).get("createMode") or "")
     any_case = call.lab.settings.undelete_mode == "any-case"
     return mode == "Recover" or (any_case and mode.lower() == "recover")
 
 
 def _recover(call: LabCall, body: dict[str, Any]) -> Response:
+    """Start to recover a soft-deleted HSM and return the 202.
+
+    Raise a 400 if the body has no `tenantId`, and a 404 if the request's subscription has no
+    deleted HSM of that name.
+    """
     if not body["properties"].get("tenantId"):
         raise LabFault(400, "BadRequest", "tenantId is required to recover a Managed HSM.")
     name = call.match["name"].lower()
@@ -246,6 +267,10 @@ def _list(call: LabCall) -> Response:
 
 
 def _delete(call: LabCall) -> Response:
+    """Start to soft-delete an HSM and return the 202; return a 204 if it doesn't exist.
+
+    Raise a 400 if it has a second region, and a 409 while it is being updated or deleted.
+    """
     document = call.tx.get(hsms.HSM, _arm_id(call).lower())
     if document is None:
         return Response(204, _HEADERS)
@@ -266,6 +291,7 @@ def _delete(call: LabCall) -> Response:
 
 
 def _require_deleted(call: LabCall) -> dict[str, Any]:
+    """Return the soft-deleted HSM with the path's name, subscription and region; else a 404."""
     deleted = call.tx.get(hsms.DELETED, call.match["name"].lower())
     subscription_prefix = f"/subscriptions/{call.match['subscription']}/".lower()
     if (
@@ -300,6 +326,7 @@ def _list_deleted(call: LabCall) -> Response:
 
 
 def _purge(call: LabCall) -> Response:
+    """Start to purge a soft-deleted HSM; a 404 if there is none, a 403 with purge protection."""
     deleted = _require_deleted(call)
     if deleted["resource"]["properties"]["enablePurgeProtection"]:
         raise LabFault(
@@ -311,6 +338,7 @@ def _purge(call: LabCall) -> Response:
 
 
 def _check_name(call: LabCall) -> Response:
+    """Respond with whether an HSM name is valid and free; a soft-deleted HSM keeps its name."""
     name = str(call.request.json_object().get("name") or "")
     if not hsms.NAME.fullmatch(name):
         text = f"The name '{name}' is not valid for a Managed HSM."
@@ -326,6 +354,11 @@ def _check_name(call: LabCall) -> Response:
 
 
 def _poll_operation(call: LabCall) -> Response:
+    """Respond to a poll of an HSM's operation: 202 while it runs, then 200.
+
+    Only a creation ends with the resource as the body. With the setting `purge_status`, a purge may
+    never show as ended. An unknown operation, or one of another subscription, is a 404.
+    """
     key = call.match["operation"].lower()
     operation = call.tx.get(OPERATION, key)
     if operation is None or not scope.is_same_subscription(call.request.path, operation["id"]):
@@ -355,7 +388,9 @@ def _parse_time_ms(text: str) -> int:
 def _get_availability(call: LabCall) -> Response:
     """Respond with an HSM's Availability metric, minute by minute.
 
-    The newest minutes are 0, because Azure Monitor has not aggregated them yet.
+    A minute is 100, or 0 during the HSM's last recorded outage. The newest minutes are also 0,
+    because Azure Monitor has not aggregated them yet. Another metric, or a `timespan` that is
+    malformed or too long, is a 400.
     """
     query = call.request.query
     name = call.match["name"]
@@ -387,7 +422,10 @@ def _get_availability(call: LabCall) -> Response:
 
 
 def finish(lab: Lab, payload: dict[str, Any]) -> None:
-    """Job: apply the result of a long operation."""
+    """Job: complete an HSM's creation, update, region change, deletion, recovery or purge.
+
+    If the operation has already ended, nothing happens.
+    """
     with lab.store.transaction() as tx:
         operation = tx.get(OPERATION, payload["operation"])
         if operation is None or operation["done"]:

@@ -71,7 +71,11 @@ def remove(tx: Tx, path: str) -> None:
 def put_resource(
     tx: Tx, path: str, body: dict[str, Any], *, ready_ms: int = 0
 ) -> tuple[dict[str, Any], bool]:
-    """Write a resource and return its document and whether it is new."""
+    """Write a resource and return its document and whether it is new.
+
+    Subnets and peerings in the body are stored as resources of their own. The resource shows as
+    `Updating` until the virtual time `ready_ms`.
+    """
     old = tx.get(RESOURCE, path.lower())
     kind = kind_of(path)
     properties = {
@@ -116,6 +120,10 @@ def _parse_link(properties: Doc) -> tuple[str, Doc]:
 
 
 def _target_id(properties: Doc) -> str:
+    """Return the id of the HSM or vault that an endpoint's properties connect to.
+
+    Raise a 400 unless they have exactly one connection.
+    """
     return str(_parse_link(properties)[1]["properties"].get("privateLinkServiceId", ""))
 
 
@@ -128,6 +136,7 @@ def _endpoint_address(endpoint: Doc) -> str:
 
 
 def _group_id(target: str) -> str:
+    """Return the Private Link group id (the sub-resource) of an HSM or vault, given its id."""
     return "managedhsm" if "/managedhsms/" in target.lower() else "vault"
 
 
@@ -157,7 +166,13 @@ def _find_connection(tx: Tx, endpoint: Doc) -> tuple[str, Doc] | None:
 
 
 def require_valid_endpoint(call: LabCall, body: Doc) -> None:
-    """Check the PUT of an endpoint: permissions, policy, network, and what may change."""
+    """Raise a `LabFault` unless the PUT of a private endpoint is allowed.
+
+    It is a 403 if the caller may not join the subnet or approve an automatic connection, or if a
+    policy requires a missing tag. It is a 400 if the subnet is missing or in another region or
+    subscription, or the group id is wrong. An existing endpoint must not be disconnected, and must
+    keep its connection and subnet.
+    """
     tx, path = call.tx, call.request.path
     properties = body.get("properties") or {}
     member, link = _parse_link(properties)
@@ -198,8 +213,9 @@ def _immutable_properties(properties: Doc) -> str:
 def find_conflict_error(call: LabCall, body: Doc) -> Doc | None:
     """Return the error with which an endpoint fails while its target is changing, or None.
 
-    This failure is reported for vaults. Whether an HSM behaves the same is not known, so the
-    setting `put_while_busy` decides.
+    The target is the HSM or vault in the PUT's `body`; raise a 400 if it doesn't exist. This
+    failure is reported for vaults. Whether an HSM behaves the same is not known, so the setting
+    `put_while_busy` decides.
     """
     target = _target_id(body["properties"])
     is_busy = _require_target(call.tx, target).get("state", "Succeeded") != "Succeeded"
@@ -210,7 +226,12 @@ def find_conflict_error(call: LabCall, body: Doc) -> Doc | None:
 
 
 def put_endpoint(tx: Tx, path: str, body: Doc, ready_ms: int = 0, error: Doc | None = None) -> str:
-    """Write an endpoint and, unless it fails with `error`, its connection; return its address."""
+    """Create or replace a private endpoint and return its private IP address.
+
+    Its connection on the HSM or vault is created too, unless `error` is given: the endpoint then
+    shows as `Failed` from `ready_ms` on. An existing endpoint keeps its address. Raise a 400 if a
+    new one can't get an address, or if the target to connect to doesn't exist.
+    """
     old = tx.get(RESOURCE, path.lower())
     target = _target_id(body["properties"])
     address = _endpoint_address(old) if old else _allocate_address(tx, body["properties"])
@@ -246,7 +267,10 @@ def put_endpoint(tx: Tx, path: str, body: Doc, ready_ms: int = 0, error: Doc | N
 
 
 def _connect(tx: Tx, endpoint: Doc) -> None:
-    """Create an endpoint's connection on its target."""
+    """Create an endpoint's connection on its HSM or vault; raise a 400 if that doesn't exist.
+
+    An automatic connection is Approved at once, and a manual one is Pending.
+    """
     properties = endpoint["properties"]
     member, link = _parse_link(properties)
     target = _target_id(properties)
@@ -279,15 +303,20 @@ def all_endpoints(tx: Tx, prefix: str = "") -> list[Doc]:
 
 
 def _list_in_subnet(tx: Tx, subnet: str) -> list[Doc]:
+    """Return the private endpoints in a subnet."""
     in_subscription = all_endpoints(tx, "/".join(subnet.split("/")[:3]))
     return [
-        doc for doc in in_subscription if _subnet_id(doc["properties"]).lower() == subnet.lower()
+        endpoint
+        for endpoint in in_subscription
+        if _subnet_id(endpoint["properties"]).lower() == subnet.lower()
     ]
 
 
 def list_used_addresses(tx: Tx, subnet: str) -> list[Doc]:
     """Return a subnet's `ipConfigurations`. Only endpoints have an address in the lab."""
-    interfaces = (doc["properties"]["networkInterfaces"][0] for doc in _list_in_subnet(tx, subnet))
+    interfaces = (
+        endpoint["properties"]["networkInterfaces"][0] for endpoint in _list_in_subnet(tx, subnet)
+    )
     return [{"id": f"{interface['id']}/ipConfigurations/ip-0"} for interface in interfaces]
 
 
@@ -305,7 +334,11 @@ def find_lock_error(tx: Tx, endpoint: Doc) -> Doc | None:
 
 
 def _allocate_address(tx: Tx, properties: Doc) -> str:
-    """Return the fixed address that a new endpoint requests, else its subnet's first free one."""
+    """Return the fixed address that a new endpoint requests, else its subnet's first free one.
+
+    Raise a 400 if the fixed address is invalid, outside the subnet, reserved or in use, or if the
+    subnet is full.
+    """
     subnet = _subnet_id(properties)
     subnet_properties = (tx.get(RESOURCE, subnet.lower()) or {"properties": {}})["properties"]
     prefix = (
@@ -331,6 +364,11 @@ def _allocate_address(tx: Tx, properties: Doc) -> str:
 
 
 def _parse_fixed_address(configuration: Doc, target: str) -> ipaddress.IPv4Address:
+    """Return the static address in an endpoint's IP configuration.
+
+    Raise a 400 if it is invalid, or if group id and member name don't fit the HSM or vault
+    `target`.
+    """
     if (configuration.get("groupId"), configuration.get("memberName")) != (
         _group_id(target),
         "default",
@@ -406,7 +444,11 @@ def _zone_configs(group: Doc) -> list[Doc]:
 
 
 def require_valid_zone_group(call: LabCall, body: Doc) -> None:
-    """Check the PUT of a DNS zone group."""
+    """Raise a `LabFault` unless the PUT of a private endpoint's DNS zone group is allowed.
+
+    It is a 403 if the caller may not join a zone, and a 400 if a zone doesn't exist or the endpoint
+    already has another zone group.
+    """
     for config in _zone_configs(body):
         zone = str(config.get("privateDnsZoneId", ""))
         rights.require_linked(call, "Microsoft.Network/privateDnsZones/join/action", zone)

@@ -50,9 +50,10 @@ def _not_found(path: str, code: str = "") -> LabFault:
 
 
 def _find_top_level(call: LabCall) -> dict[str, Any] | None:
-    """Return the top-level resource of a request's path, or None if it doesn't exist.
+    """Return the network, endpoint or DNS zone that a request's path names or lies below, or None.
 
-    This fails if the resource's region is lost. A missing parent is a 404, except for a DELETE.
+    Raise a 503 if its region is down. If the path names a child and this parent is missing, raise a
+    404, except for a DELETE.
     """
     path = "/".join(call.request.path.split("/")[:_TOP_SEGMENTS])
     resource = call.tx.get(RESOURCE, path.lower())
@@ -64,12 +65,14 @@ def _find_top_level(call: LabCall) -> dict[str, Any] | None:
 
 
 def _get(call: LabCall) -> Response:
+    """Handle GET of a network resource; a 404 if it is missing, a 503 if its region is down."""
     _find_top_level(call)
     document = call.tx.require(RESOURCE, call.request.path.lower(), _not_found(call.request.path))
     return json_response(200, render(call.tx, document), {"etag": document["etag"]})
 
 
 def _get_interface(call: LabCall) -> Response:
+    """Handle GET of an endpoint's network interface; 404 if missing, 503 in a region outage."""
     endpoint = network.find_endpoint_of_interface(call.tx, call.request.path)
     if endpoint is None:
         raise _not_found(call.request.path)
@@ -78,6 +81,10 @@ def _get_interface(call: LabCall) -> Response:
 
 
 def _list(call: LabCall) -> Response:
+    """List the network resources of one type in a subscription, resource group or parent resource.
+
+    Raise a 404 if the parent doesn't exist, and a 503 if its region is down.
+    """
     _find_top_level(call)
     head, _, kind = call.request.path.lower().rpartition("/")
     # a subscription's list goes over all resource groups
@@ -105,15 +112,21 @@ def _require_preconditions(call: LabCall, old: dict[str, Any] | None) -> None:
 
 
 def _put(call: LabCall) -> Response:
+    """Create or replace a network resource; endpoints and zone groups get a long operation.
+
+    Raise a 404 if its parent is missing, a 503 if its region is down, a 412 if an etag condition
+    fails, and a 409 while the top-level resource is being changed. Endpoints and zone groups are
+    also validated. An endpoint whose HSM is busy may be accepted and then fail.
+    """
     tx, path = call.tx, call.request.path
     body = call.request.json_object()
-    top = _find_top_level(call)
+    top_level = _find_top_level(call)
     old = tx.get(RESOURCE, path.lower())
     kind = network.kind_of(path)
     regions.require_up(tx, body.get("location"))
     _require_preconditions(call, old)
-    if top is not None and network.state_of(tx, top) in {"Updating", "Deleting"}:
-        text = f"Another operation on {top['id']} is in progress."
+    if top_level is not None and network.state_of(tx, top_level) in {"Updating", "Deleting"}:
+        text = f"Another operation on {top_level['id']} is in progress."
         raise LabFault(409, "AnotherOperationInProgress", text)
     headers = {}
     if kind == _ENDPOINT:
@@ -134,6 +147,12 @@ def _put(call: LabCall) -> Response:
 
 
 def _delete(call: LabCall) -> Response:
+    """Delete a network resource: an A record at once, anything else by a job after a 202.
+
+    Return a 204 if it doesn't exist. Raise a 503 if its region is down, and a 412 if an etag
+    condition fails. An endpoint whose HSM or vault has a management lock stays: its operation
+    fails.
+    """
     tx, path = call.tx, call.request.path
     kind = network.kind_of(path)
     _find_top_level(call)
@@ -149,17 +168,20 @@ def _delete(call: LabCall) -> Response:
     if kind == "privateDnsZones/A":
         network.remove(tx, path)
         return Response(200)
-    # the mark keeps a late job from deleting a successor with the same name
-    mark = document.get("deleting") or str(uuid.uuid4())
-    tx.put(RESOURCE, path.lower(), {**document, "deleting": mark})
+    # The id keeps a late job from deleting a new resource with the same name.
+    deletion_id = document.get("deleting") or str(uuid.uuid4())
+    tx.put(RESOURCE, path.lower(), {**document, "deleting": deletion_id})
     due_ms = tx.now_ms + int(call.lab.settings.network_change * 1000)
-    job = {"path": path.lower(), "mark": mark}
+    job = {"path": path.lower(), "mark": deletion_id}
     tx.schedule(DELETE, job, due_ms)
     return Response(202, _begin_operation(call, {"due_ms": tx.now_ms, "job": job}))
 
 
 def _find_pending_delete(tx: Tx, job: dict[str, Any] | None) -> dict[str, Any] | None:
-    """Return the resource that a delete job has yet to remove, or None."""
+    """Return the resource that a delete job has yet to remove, or None.
+
+    The job's `mark` identifies one deletion, so a new resource of the same name doesn't count.
+    """
     if not job:
         return None
     document = tx.get(RESOURCE, job["path"])
@@ -201,6 +223,11 @@ def _begin_operation(call: LabCall, operation: dict[str, Any]) -> dict[str, str]
 
 
 def _poll(call: LabCall) -> Response:
+    """Respond to a poll of a network operation; raise a 404 if it is unknown.
+
+    The `operationResults` URL gives 202 while it runs and then 204, even if it failed. The
+    `operations` URL gives the status, and any error, in the body of a 200.
+    """
     missing = LabFault(404, "OperationNotFound", "There is no such operation.")
     operation = call.tx.require(OPERATION, call.match["guid"].lower(), missing)
     running = call.tx.now_ms < operation["due_ms"] or _find_pending_delete(

@@ -15,7 +15,10 @@ _EXEMPTION: Final = "arm.policy-exemption"
 
 
 def _denying_assignments(call: LabCall, body: dict[str, Any]) -> list[str]:
-    """Return the ids of the assignments that deny an HSM.
+    """Return the ids of the policy assignments that deny the HSM that `body` describes.
+
+    The settings say which policies are assigned. Those from which the request's resource group is
+    exempted are left out.
 
     Source: ManagedHsm_FirewallEnabled_Audit and ManagedHsm_Recoverable_Audit in Azure/azure-policy.
     """
@@ -74,6 +77,7 @@ def _raise_if_denied(call: LabCall, denying: list[str]) -> None:
 
 
 def _check_restrictions(call: LabCall) -> Response:
+    """Handle `checkPolicyRestrictions`: list the policy assignments that would deny an HSM."""
     details = call.request.json_object().get("resourceDetails") or {}
     evaluations = [
         {
@@ -88,6 +92,7 @@ def _check_restrictions(call: LabCall) -> Response:
 
 
 def _put_exemption(call: LabCall) -> Response:
+    """Store a resource group's exemption from a policy assignment; a 400 if it names none."""
     path = call.request.path
     properties = call.request.json_object().get("properties") or {}
     if not isinstance(properties.get("policyAssignmentId"), str):

@@ -91,11 +91,15 @@ class Budgets:
         return {f"x-ms-ratelimit-remaining-{scope}-{kind}s": str(int(remaining))}
 
     def _window(self, caller: str, now: float) -> tuple[int, float]:
-        """Return how many queries a principal has left, and when that window ends."""
+        """Return how many Resource Graph queries a principal has left, and when its quota resets.
+
+        If its last window has ended, the result describes a new one that starts at `now`.
+        """
         remaining, window_end = self._windows.get(caller, (0, now))
         return (remaining, window_end) if now < window_end else (GRAPH_QUERIES, now + GRAPH_SECONDS)
 
     def _take_query(self, caller: str) -> None:
+        """Count a Resource Graph query against a principal's quota; a 429 if it is used up."""
         now = self._now_ms() / 1000
         with self._lock:
             remaining, window_end = self._window(caller, now)

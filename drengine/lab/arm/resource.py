@@ -155,6 +155,7 @@ def new_resource(body: dict[str, Any], arm_id: str, tenant: str) -> dict[str, An
 
 
 def _parse_network_acls(requested: dict[str, Any] | None) -> dict[str, Any]:
+    """Return an HSM's `networkAcls` with defaults filled in; raise a 400 for invalid IP rules."""
     acls = requested or {}
     _check_addresses([str(rule.get("value")) for rule in acls.get("ipRules") or []])
     return {
@@ -167,7 +168,10 @@ def _parse_network_acls(requested: dict[str, Any] | None) -> dict[str, Any]:
 
 
 def _check_addresses(values: list[str]) -> None:
-    """Refuse the IP rules that Azure documents as invalid; the texts are the lab's own."""
+    """Raise a 400 if there are too many IP rules, or one is not IPv4 or is a private range.
+
+    These limits are documented for Azure; the error texts are the lab's own.
+    """
     if len(values) > MOST_ADDRESSES:
         raise LabFault(400, "BadRequest", f"At most {MOST_ADDRESSES} IP rules are allowed.")
     for value in values:
@@ -180,7 +184,10 @@ def _check_addresses(values: list[str]) -> None:
 
 
 def with_identity(resource: dict[str, Any], identity: dict[str, Any] | None) -> dict[str, Any]:
-    """Return the resource with the identity replaced; type None removes it."""
+    """Return the resource with its identity replaced, or removed if that or its type is None.
+
+    Raise a 400 for any type but `UserAssigned`.
+    """
     without_identity = {name: part for name, part in resource.items() if name != "identity"}
     if identity is None or identity.get("type") in {None, "None"}:
         return without_identity
@@ -220,7 +227,7 @@ def change(resource: dict[str, Any], body: dict[str, Any]) -> dict[str, Any]:
 
 
 def requested_action(tx: Tx, document: dict[str, Any], body: dict[str, Any]) -> UpdateAction:
-    """Return whether a request adds a region to an HSM, removes one, or does neither.
+    """Return `extend` if a request adds a region, `shrink` if it removes it, or else `update`.
 
     Raises:
         LabFault: the HSM can't be extended as requested. The texts are recorded ones (2023-12)
@@ -248,6 +255,7 @@ def requested_action(tx: Tx, document: dict[str, Any], body: dict[str, Any]) -> 
 
 
 def _check_region(name: str) -> None:
+    """Raise a 400 unless an HSM can be extended to the region `name`."""
     if name not in NAMED_REGIONS:
         raise LabFault(
             400,
@@ -350,6 +358,10 @@ def _provisioning_status(document: dict[str, Any], now_ms: int) -> tuple[str, st
 
 
 def _activation_status(hsm: dict[str, Any], now_ms: int) -> str:
+    """Return an HSM's `activationStatus` in Resource Manager, from its data-plane document.
+
+    An activated HSM still shows as `NotActivated` until its `shown_active_ms`.
+    """
     phase = state.phase(hsm, now_ms) if hsm else state.PROVISIONING
     if phase == state.ACTIVE and now_ms >= hsm.get("shown_active_ms", 0):
         return "Active"
@@ -374,7 +386,11 @@ def record_delete(tx: Tx, resource: dict[str, Any], caller: str) -> None:
 
 
 def soft_delete(tx: Tx, document: dict[str, Any]) -> None:
-    """Soft-delete an HSM. Its endpoint connections and extensions are removed permanently."""
+    """Soft-delete an HSM. Its endpoint connections and extensions are removed permanently.
+
+    Extensions are its locks, diagnostic settings and Azure role assignments. A job is scheduled to
+    purge the HSM when its retention ends.
+    """
     resource = document["resource"]
     arm_connections.remove_for_hsm(tx, resource["id"])
     extensions.remove_for_resource(tx, resource["id"])

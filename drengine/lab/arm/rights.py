@@ -65,7 +65,7 @@ class CallerPermissions:
     roles: list[tuple[str, tuple[str, ...]]]
     """The scope and the actions of each role."""
     lacking: list[str]
-    """Actions that none of the roles allows."""
+    """Patterns of actions that are denied, whatever the roles allow."""
     is_operator: bool
 
     def has_role_in(self, subscription: str) -> bool:
@@ -110,6 +110,7 @@ def permissions_of(call: LabCall) -> CallerPermissions:
 
 
 def _assigned_roles(tx: Tx, object_id: str) -> list[tuple[str, tuple[str, ...]]]:
+    """Return scope and actions of each role that is assigned to a principal or to its groups."""
     principals = entra.with_groups(tx, object_id)
     return [
         (assignment["scope"], actions_of_role(tx, assignment["role"]))
@@ -119,7 +120,7 @@ def _assigned_roles(tx: Tx, object_id: str) -> list[tuple[str, tuple[str, ...]]]
 
 
 def actions_of_role(tx: Tx, role_id: str) -> tuple[str, ...]:
-    """Return the actions of a built-in or custom role; a role for data has none."""
+    """Return the actions of a built-in or custom role; none for a data-plane or unknown role."""
     if role_id in NAMES:
         return ACTIONS[NAMES[role_id]]
     custom = tx.get(CUSTOM_ROLE, role_id)
@@ -127,7 +128,11 @@ def actions_of_role(tx: Tx, role_id: str) -> tuple[str, ...]:
 
 
 def require(permissions: CallerPermissions, request: Request) -> None:
-    """Raise a 403 unless the request is allowed, or is a list that is filtered instead."""
+    """Raise a 403 unless the caller's permissions allow a request.
+
+    For a subscription-wide list or a poll, any role in the subscription is enough; such a list is
+    filtered afterwards. Callers may always read their own permissions.
+    """
     if request.path.lower().endswith(_OWN_PERMISSIONS_PATH):
         return
     action = action_of(request.method, request.path)
@@ -146,6 +151,7 @@ def require(permissions: CallerPermissions, request: Request) -> None:
 
 
 def _is_filtered_list(request: Request) -> bool:
+    """Return whether a request is for a subscription's list that omits unreadable resources."""
     return request.method == "GET" and _FILTERED_LIST.fullmatch(request.path) is not None
 
 
@@ -187,13 +193,13 @@ def refusal(request: Request) -> LabFault:
 
 
 def require_assignable(call: LabCall, identities: Iterable[str]) -> None:
-    """Check that the operator may attach these identities to a resource."""
+    """Raise a 403 unless the caller may attach these user-assigned identities to a resource."""
     for identity in identities:
         require_linked(call, _ASSIGN_IDENTITY, identity)
 
 
 def require_linked(call: LabCall, action: str, scope: str) -> None:
-    """Check that the operator may do an action on a resource that a request's body names."""
+    """Raise a 403 unless the caller may do `action` on `scope`, a resource named in the body."""
     if not permissions_of(call).allow(action, scope):
         raise linked_refusal(call, action, scope)
 
@@ -212,7 +218,7 @@ def linked_refusal(call: LabCall, action: str, scopes: str) -> LabFault:
 
 
 def action_of(method: str, path: str) -> str:
-    """Return the action that a request needs."""
+    """Return the RBAC action that a request needs, such as `Microsoft.Sql/servers/keys/write`."""
     _, has_provider, tail = path.strip("/").rpartition("providers/")
     parts = tail.split("/") if has_provider else ["Microsoft.Resources", *tail.split("/")]
     namespace, segments = parts[0], parts[1:]
@@ -224,6 +230,7 @@ def action_of(method: str, path: str) -> str:
 
 
 def _withheld_actions(settings: Settings) -> list[str]:
+    """Return the action patterns in the setting `operator_lacks`, without its role names."""
     names = (name.strip() for name in settings.operator_lacks.split(","))
     return [name for name in names if "/" in name or "*" in name]  # the others are roles
 
@@ -233,6 +240,7 @@ def _matches_any(action: str, patterns: Iterable[str]) -> bool:
 
 
 def _list_permissions(call: LabCall) -> Response:
+    """Respond with the actions of each role that the caller has at the request's scope."""
     permissions = permissions_of(call)
     shared_members = {"notActions": permissions.lacking, "dataActions": [], "notDataActions": []}
     roles = [

@@ -107,10 +107,16 @@ def _render_assignment(assignment: dict[str, Any]) -> dict[str, Any]:
 
 
 def _requested_scope(call: LabCall) -> str:
+    """Return the part of a request's path before `/providers/Microsoft.Authorization`, or `/`."""
     return call.request.path[: call.match.start("tail")] or "/"
 
 
 def _put(call: LabCall) -> Response:
+    """Create a role assignment; a blob data role takes effect after `azure_role_delay`.
+
+    Raise a 404 for an unknown role, a 400 for a deleted principal, and a 409 if the principal
+    already has the role at this scope.
+    """
     properties = call.request.json_object().get("properties") or {}
     definition = str(properties.get("roleDefinitionId") or "")
     role = definition.rsplit("/", 1)[-1].lower()
@@ -160,7 +166,7 @@ def assign_blobs(tx: Tx, account_id: str, principal: str) -> None:
 
 
 def revoke_all(tx: Tx, principal: str) -> None:
-    """Delete all of a principal's own assignments."""
+    """Delete all of a principal's Azure role assignments; those of its groups stay."""
     for key, assignment in list(tx.find(ASSIGNMENT)):
         if assignment["principal"] == principal.lower():
             tx.delete(ASSIGNMENT, key)
@@ -192,7 +198,7 @@ def assign(tx: Tx, role_name: str, principal: str, scope: str) -> None:
 
 
 def _blob_scopes(tx: Tx, scope: str) -> list[str]:
-    """Return the names of the storage accounts in a scope, or `ACCOUNT/CONTAINER`."""
+    """Return the names of the storage accounts in a scope; for a container, `ACCOUNT/CONTAINER`."""
     account_scope, _, container = scope.lower().partition("/blobservices/default/containers/")
     accounts = [account for _, account in tx.find(blob.ARM_ACCOUNTS, account_scope)]
     names = [account["name"] for account in accounts if covers(account_scope, account["id"])]
@@ -225,6 +231,11 @@ def _list_schedules(_: LabCall) -> Response:
 
 
 def _delete(call: LabCall) -> Response:
+    """Delete a role assignment; return a 204 if the request's subscription has no such assignment.
+
+    Deleting a blob data role revokes all of the principal's blob data roles on the accounts or the
+    container in its scope.
+    """
     assignment = call.tx.get(ASSIGNMENT, call.match["name"].lower())
     if assignment is None or not is_same_subscription(call.request.path, assignment["scope"]):
         return Response(204)

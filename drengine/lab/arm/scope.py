@@ -132,13 +132,16 @@ def visible_subscriptions(call: LabCall) -> list[dict[str, Any]]:
 
 
 def _is_hidden(subscription: dict[str, Any], permissions: rights.CallerPermissions) -> bool:
+    """Return whether the caller is the operator and the subscription is marked unreadable."""
     return permissions.is_operator and not subscription["readable"]
 
 
 def require(call: LabCall) -> None:
-    """Check that the subscription and the group of a request's path exist and may be used.
+    """Raise a `LabFault` unless the caller may send this request to its subscription and group.
 
-    A request about a group itself is left to its own handler.
+    An unknown subscription is a 404, and a missing permission a 403. A disabled, legacy or
+    restricted subscription may refuse the request too. A missing resource group is a 404 only for a
+    path below the group; a request about the group itself is left to its handler.
     """
     tx, request = call.tx, call.request
     permissions = rights.permissions_of(call)
@@ -162,7 +165,11 @@ def require(call: LabCall) -> None:
 
 
 def _require_usable(subscription: dict[str, Any], request: Request) -> None:
-    """Check that the subscription's kind allows a request; the texts are from public reports."""
+    """Raise a `LabFault` if the kind of subscription doesn't allow a request.
+
+    A disabled one refuses PUT, PATCH and POST, a legacy one every resource provider, and a
+    restricted one all but a few providers. The texts are from public reports.
+    """
     kind = subscription.get("kind")
     if kind == DISABLED and request.method in {"PUT", "PATCH", "POST"}:
         raise LabFault(
@@ -213,7 +220,11 @@ def add_groups(tx: Tx, names: Iterable[str], location: str, subscription: str = 
 def put_group(
     tx: Tx, subscription: str, name: str, body: dict[str, Any]
 ) -> tuple[dict[str, Any], bool]:
-    """Create or update a resource group from a PUT; return it and whether it is new."""
+    """Create or update a resource group from a PUT; return it and whether it is new.
+
+    Raise a 400 for an invalid name or a missing location, and a 409 if the group exists in another
+    location.
+    """
     if not _GROUP_NAME.fullmatch(name):
         raise LabFault(400, "InvalidResourceGroup", f"The name '{name}' is not valid for a group.")
     location = region_key(str(body.get("location") or ""))

@@ -92,9 +92,11 @@ def _group_document(call: LabCall, group: dict[str, Any]) -> dict[str, Any]:
 
 
 def _list_groups(call: LabCall) -> Response:
+    """List the resource groups of the request's subscription."""
     groups = [
         _group_document(call, group)
         for key, group in call.tx.find(scope.GROUP)
+        # The store has the groups of all subscriptions; the key shows whose a group is.
         if key == _group_key(call, group["name"])
     ]
     return json_response(200, {"value": groups})
@@ -154,10 +156,11 @@ def _list_identities(call: LabCall) -> Response:
 
 
 def require_offered(call: LabCall, location: str) -> None:
-    """Check that a Managed HSM may be created in a region.
+    """Raise a `LabFault` unless a Managed HSM may be created in a region.
 
-    Its provider must be registered and offer it there. The texts of both errors are from public
-    reports. The registration of other providers is only shown, not enforced.
+    It is a 409 if the subscription hasn't registered Microsoft.KeyVault, and a 400 if the region
+    doesn't offer HSMs. The texts of both errors are from public reports. The registration of other
+    providers is only shown, not enforced.
     """
     if _registration_state(call, KEY_VAULT) != "Registered":
         raise LabFault(
@@ -216,6 +219,7 @@ def _render_provider(call: LabCall, namespace: str) -> dict[str, Any]:
 
 
 def _require_namespace(call: LabCall) -> str:
+    """Return the path's provider namespace, correctly capitalized; raise a 404 if unknown."""
     name = call.match["namespace"].lower()
     for namespace in _RESOURCE_TYPES:
         if namespace.lower() == name:
@@ -234,6 +238,7 @@ def _list_providers(call: LabCall) -> Response:
 
 
 def _change_registration(call: LabCall) -> Response:
+    """Register or unregister a resource provider in a subscription; a 404 if it is unknown."""
     namespace = _require_namespace(call)
     change = call.match["change"].lower()
     state = {"registered": change == "register", "at_ms": call.tx.now_ms}

@@ -35,7 +35,7 @@ def _arm_id(call: LabCall) -> str:
 
 
 def stored_name(name: str) -> str:
-    """Return the name under which a vault's document and keys are stored."""
+    """Return the name under which a vault's data plane and keys are stored among those of HSMs."""
     return f"{name.lower()}{state.VAULT_MARK}"
 
 
@@ -91,6 +91,11 @@ def resource(
 
 
 def _put(call: LabCall) -> Response:
+    """Handle PUT of a vault: create it, update it, or recover a soft-deleted one.
+
+    A new vault is a 409 if its name is in use, also by a soft-deleted vault, and a 400 without a
+    location.
+    """
     body = call.request.json_object()
     name = call.match["name"]
     old = call.tx.get(VAULT, _arm_id(call).lower())
@@ -134,6 +139,7 @@ def _patch(call: LabCall) -> Response:
 
 
 def _recover(call: LabCall) -> Response:
+    """Recover a soft-deleted vault with its keys at once; raise a 404 if there is none."""
     deleted = _require_deleted(call)
     call.tx.delete(DELETED, call.match["name"].lower())
     vault = call.tx.get(state.HSM, stored_name(call.match["name"])) or {}
@@ -143,7 +149,10 @@ def _recover(call: LabCall) -> Response:
 
 
 def _change_access_policies(call: LabCall) -> Response:
-    """Add to, replace or remove from the access policies."""
+    """Add, replace or remove the access policies of the principals that a request names.
+
+    Adding also replaces a principal's existing policy. Raise a 404 if the vault doesn't exist.
+    """
     vault = _require_vault(call)["resource"]
     requested = (call.request.json_object().get("properties") or {}).get("accessPolicies") or []
     object_ids = {str(policy.get("objectId")).lower() for policy in requested}
@@ -208,6 +217,7 @@ def _list_deleted(call: LabCall) -> Response:
 
 
 def _purge(call: LabCall) -> Response:
+    """Destroy a soft-deleted vault and its keys; a 404 if missing, a 400 if purge-protected."""
     deleted = _require_deleted(call)
     name = deleted["resource"]["name"]
     if deleted["resource"]["properties"].get("enablePurgeProtection"):
@@ -276,9 +286,10 @@ def _resource_from_spec(
 
 
 def hosts_of_key(spec: EstateSpec, vault: str, key: str, location: str) -> list[str]:
-    """Return the stored names of the vaults that have a key; the last one protects an instance.
+    """Return the stored names of the estate's vaults that have the key `key`, or a copy of it.
 
-    That last vault is the one in the instance's region `location`, or else the one named `vault`.
+    The vault that an instance uses as its protector comes last: one in the instance's region
+    `location`, or else the one named `vault`.
     """
     by_name = {vault_spec.name: vault_spec for vault_spec in spec.vaults}
     holders = []

@@ -123,7 +123,11 @@ def encryption(vault: str, name: str, version: str, held: key_use.Doc, now_ms: i
 
 
 def _write_account(call: LabCall) -> Response:
-    """Handle PUT and PATCH: create the account, or change its tags, identity or key."""
+    """Handle PUT and PATCH: create the account, or change its tags, identity or key.
+
+    Raise a 404 for a PATCH of a missing account, a 503 if its region is down, and the storage
+    service's error if a key can't be used.
+    """
     key, body = call.request.path.lower(), call.request.json_object()
     if call.request.method == "PUT" and call.tx.get(blob.ARM_ACCOUNTS, key) is None:
         _create_account(call, region_key(str(body.get("location") or "")))
@@ -134,6 +138,7 @@ def _write_account(call: LabCall) -> Response:
     if str(requested.get("keySource")).lower() == OWN_KEY.lower():
         _switch_key(call, account, requested)
     elif requested.get("keySource"):
+        # Back to a Microsoft-managed key; `held` is the data key wrapped by a customer's key.
         account |= {"encryption": {"keySource": _MICROSOFTS_KEY}, "held": None}
     call.tx.put(blob.ARM_ACCOUNTS, key, account)
     call.effect, call.target = "storage.account.write", account["name"]
@@ -141,6 +146,7 @@ def _write_account(call: LabCall) -> Response:
 
 
 def _create_account(call: LabCall, location: str) -> None:
+    """Create the requested account; a 400 without a location, a 409 if the name is taken."""
     if not location:
         raise LabFault(400, "LocationRequired", "The location property is required.")
     name = call.match["name"]
@@ -152,7 +158,11 @@ def _create_account(call: LabCall, location: str) -> None:
 
 
 def _switch_key(call: LabCall, account: key_use.Doc, requested: key_use.Doc) -> None:
-    """Wrap an account's data key with the requested key, unless it already uses that key."""
+    """Wrap an account's data key with the requested key, unless it already uses that key.
+
+    `requested` is the request's `encryption` property. The caller saves `account`. Raise the
+    storage service's error if the old or the new key can't be used.
+    """
     parts = ("keyvaulturi", "keyname", "keyversion")
     key_properties = requested.get("keyvaultproperties") or {}
     vault, name, version = (str(key_properties.get(part) or "").rstrip("/") for part in parts)
@@ -174,10 +184,11 @@ def _switch_key(call: LabCall, account: key_use.Doc, requested: key_use.Doc) -> 
 def _rewrap_data_key(
     call: LabCall, account: key_use.Doc, held: key_use.Doc | None, uri: str, identity_id: str = ""
 ) -> key_use.Doc:
-    """Return the data key `held` of an account or a scope, wrapped by the key `uri`.
+    """Return the data key of an account or an encryption scope, wrapped by the key `uri`.
 
-    The key is used with the user-assigned identity `identity_id`, by default with the account's
-    own. Raise the storage service's error if the old or the new key can't be used.
+    `held` is the data key as it is wrapped now, or None to create one. The keys are used with the
+    user-assigned identity `identity_id`, by default with the account's own. Raise the storage
+    service's error if the old or the new key can't be used.
     """
     caller = key_use.caller_of(account, identity_id)
     without_old = call.lab.settings.storage_without_old_key == "accept"
@@ -228,7 +239,9 @@ def _scope_body(account: key_use.Doc, scope: key_use.Doc) -> key_use.Doc:
 def _write_scope(call: LabCall) -> Response:
     """Handle PUT and PATCH of an encryption scope, a part of an account with its own key.
 
-    Scopes are stored in the document of their account, and use keys with its identity.
+    Scopes are stored in the document of their account, and use keys with its identity. A new key
+    URI rewraps the scope's data key (`held`), and is refused if a key can't be used. A missing
+    account, or a PATCH of a missing scope, is a 404.
     """
     account = _requested_account(call)
     name = call.match["scope"]
@@ -236,12 +249,16 @@ def _write_scope(call: LabCall) -> Response:
     scope = scopes.get(name.lower())
     if scope is None and call.request.method == "PATCH":
         raise _scope_not_found(name)
-    now = _format_time(call.tx.now_ms)
-    initial_properties = {"source": "Microsoft.Storage", "creationTime": now, "state": "Enabled"}
+    now_text = _format_time(call.tx.now_ms)
+    initial_properties = {
+        "source": "Microsoft.Storage",
+        "creationTime": now_text,
+        "state": "Enabled",
+    }
     scope = scope or {"name": name, "properties": initial_properties, "held": None}
     requested = call.request.json_object().get("properties") or {}
     changes = {part: requested[part] for part in ("source", "state") if requested.get(part)}
-    properties = scope["properties"] | changes | {"lastModifiedTime": now}
+    properties = scope["properties"] | changes | {"lastModifiedTime": now_text}
     current_uri = (properties.get("keyVaultProperties") or {}).get("keyUri", "")
     uri = str((requested.get("keyVaultProperties") or {}).get("keyUri") or current_uri)
     if str(properties["source"]).lower() != _SCOPE_KEY_SOURCE.lower():
@@ -253,7 +270,7 @@ def _write_scope(call: LabCall) -> Response:
         properties["keyVaultProperties"] = {
             "keyUri": uri,
             **version_in_use,
-            "lastKeyRotationTimestamp": now,
+            "lastKeyRotationTimestamp": now_text,
         }
     scopes[name.lower()] = {**scope, "properties": properties}
     call.tx.put(blob.ARM_ACCOUNTS, account["id"].lower(), account)

@@ -45,7 +45,7 @@ _REFUSALS: Final = {
 
 
 def new(resource_id: str, location: str) -> key_use.Doc:
-    """Return the document of a set, without identity and key."""
+    """Return the stored document of a new disk encryption set, without identity and key."""
     return {
         "id": resource_id,
         "name": resource_id.rpartition("/")[2],
@@ -76,7 +76,11 @@ def disk_set_body(disk_set: key_use.Doc, now_ms: int) -> key_use.Doc:
 
 
 def _write_set(call: LabCall) -> Response:
-    """Handle PUT and PATCH: create the set, or change its tags, identity or active key."""
+    """Handle PUT and PATCH: create the set, or change its tags, identity or active key.
+
+    Raise a 404 for a PATCH of a missing set, and a 503 if its region is down. A missing location, a
+    key without a version, or a key that can't be used is a 400.
+    """
     key, body = call.request.path.lower(), call.request.json_object()
     existing = call.tx.get(KIND, key)
     if existing is None and call.request.method == "PATCH":
@@ -116,7 +120,11 @@ def _validate_active_key(disk_set: key_use.Doc) -> key_use.Doc:
 
 
 def _switch_key(call: LabCall, disk_set: key_use.Doc, uri: str, *, is_new: bool) -> None:
-    """Wrap a set's data key with the key `uri`; raise a 400 if a key can't be used."""
+    """Wrap a disk encryption set's data key (`held`) with the key `uri`; the caller saves the set.
+
+    Raise a 400 if the key's HSM is not in the set's region, or if a key can't be used. A new set
+    with a system-assigned identity doesn't use the key yet, so only the region is checked.
+    """
     hsm_name, _ = regions.split_host(uri.partition("://")[2].partition("/")[0].lower())
     hsm = call.tx.get("hsm", hsm_name)
     if hsm is not None and disk_set["location"] not in regions.regions_of(hsm):
@@ -162,6 +170,11 @@ def _save_and_accept(call: LabCall, key: str, disk_set: key_use.Doc) -> Response
 
 
 def _poll_operation(call: LabCall) -> Response:
+    """Respond to a poll of a set's operation; a 404 if it is unknown or of another subscription.
+
+    With `monitor` in the query (the `Location` URL) the response is 202 while it runs, then the
+    set. Otherwise it is a 200 with the status.
+    """
     guid = call.match["guid"].lower()
     operation = call.tx.get(_OPERATION, guid)
     disk_set = call.tx.get(KIND, operation["set"]) if operation else None
@@ -193,6 +206,7 @@ def _set_not_found(call: LabCall) -> LabFault:
 
 
 def _requested_set(call: LabCall) -> key_use.Doc:
+    """Return the disk encryption set that a request's path names, or raise a 404."""
     path = re.sub("/associatedresources$", "", call.request.path.lower())
     return call.tx.require(KIND, path, _set_not_found(call))
 

@@ -36,9 +36,12 @@ def principal_ids(subscription: str, spec: EstateSpec) -> list[str]:
 
 
 def build(tx: Tx, subscription: str, tenant: str, spec: EstateSpec) -> None:
-    """Create the consumers; each uses the newest version of its key."""
+    """Create the estate's disk encryption sets and its storage accounts with customer-managed keys.
+
+    Each gets a system-assigned identity, and a data key wrapped by the newest version of its key.
+    """
     for kind, arm_id, consumer in _list_consumers(subscription, spec):
-        held = key_use.new_wrapped_data_key(tx, spec.source_hsm, consumer.key)
+        wrapped_data_key = key_use.new_wrapped_data_key(tx, spec.source_hsm, consumer.key)
         identity = {
             "type": "SystemAssigned",
             "principalId": key_use.principal_of(arm_id),
@@ -46,26 +49,32 @@ def build(tx: Tx, subscription: str, tenant: str, spec: EstateSpec) -> None:
         }
         if kind == disk_sets.PROVIDER:
             document = disk_sets.new(arm_id, consumer.location)
-            document["properties"]["activeKey"] = {"keyUrl": held["uri"]}
+            document["properties"]["activeKey"] = {"keyUrl": wrapped_data_key["uri"]}
             group = arm_id.partition("/providers/")[0]
             document["disks"] = [
                 f"{group}/providers/Microsoft.Compute/disks/{consumer.name}-disk-{number}"
                 for number in range(1, DISKS_PER_SET + 1)
             ]
-            document |= {"identity": identity, "held": held}
+            document |= {"identity": identity, "held": wrapped_data_key}
             tx.put(disk_sets.KIND, arm_id.lower(), document)
             continue
         blob.create_account(tx, arm_id, consumer.location)
         stored = tx.get(blob.ARM_ACCOUNTS, arm_id.lower()) or {}
         vault = f"https://{host_of(spec.source_hsm)}"
-        encryption = accounts.encryption(vault, consumer.key, "", held, tx.now_ms)
-        document = {**stored, "identity": identity, "held": held, "encryption": encryption}
+        encryption = accounts.encryption(vault, consumer.key, "", wrapped_data_key, tx.now_ms)
+        document = {
+            **stored,
+            "identity": identity,
+            "held": wrapped_data_key,
+            "encryption": encryption,
+        }
         tx.put(blob.ARM_ACCOUNTS, arm_id.lower(), document)
 
 
 def describe(tx: Tx) -> list[dict[str, Any]]:
     """Return the SQL servers, and the sets and accounts with a key, for the lab's status."""
     documents = [doc for kind in (disk_sets.KIND, blob.ARM_ACCOUNTS) for _, doc in tx.find(kind)]
+    # `held` is the wrapped data key, which a resource has only if it uses a customer-managed key.
     consumers = [doc for doc in documents if doc.get("held")]
     consumers += [server for _, server in tx.find(sql.SERVERS)]
     return [{**sql_estate.place_of(doc), "type": type_of(doc["id"])} for doc in consumers]

@@ -54,10 +54,11 @@ class KeyUnusable(Exception):
 
 
 def rewrap(lab: Lab, caller: Caller, held: Doc | None, uri: str, *, without_old: bool) -> Doc:
-    """Check the key `uri` and return the data key `held`, or a new data key, wrapped by it.
+    """Check the key `uri` and return a consumer's data key wrapped by it, as `uri` and `wrapped`.
 
-    `without_old` lets the new key unwrap the data key if the old key can't. Raise `KeyUnusable`
-    if the new key is refused, or if the data key can't be unwrapped.
+    `held` is the data key as it is wrapped now, or None to create one. `without_old` lets the new
+    key unwrap the data key if the old key can't. Raise `KeyUnusable` if the new key is refused, or
+    if the data key can't be unwrapped.
     """
     uri_in_use = uri
     try:
@@ -101,7 +102,11 @@ def principal_of(resource_id: str) -> str:
 
 
 def set_tags_and_identity(call: LabCall, document: Doc, body: Doc) -> None:
-    """Change tags and identity of a resource as the body of a PUT or PATCH says."""
+    """Change tags and identity of a resource as the body of a PUT or PATCH says.
+
+    Raise a 403 if the caller may not assign a user-assigned identity, and a 400 if one doesn't
+    exist. The caller of this function saves `document`.
+    """
     if body.get("tags") is not None:
         document["tags"] = body["tags"]
     requested = body.get("identity")

@@ -71,6 +71,7 @@ _TYPE_QUERY: Final = re.compile(
 
 
 def _consumer_resources(tx: Tx) -> Iterator[dict[str, Any]]:
+    """Yield the bodies of all disk encryption sets, storage accounts, instances and SQL servers."""
     yield from disk_sets.all_sets(tx)
     yield from accounts.all_accounts(tx)
     for kind in (sql.INSTANCES, sql.SERVERS):
@@ -111,6 +112,12 @@ def _select_rows(tx: Tx, query: str) -> tuple[list[dict[str, Any]], list[str]]:
 
 
 def _run_query(call: LabCall) -> Response:
+    """Handle a Resource Graph query: one page of the matching rows that the caller may read.
+
+    The rows show the resources as they were `graph_lag` ago. An unsupported query, an unknown
+    column or invalid paging is a 400. It is a 403 if the request names subscriptions and the caller
+    can see none of them.
+    """
     body = call.request.json_object()
     query = str(body.get("query") or "").strip()
     with call.tx.in_the_past():
@@ -164,7 +171,11 @@ def _graph_row(resource: dict[str, Any]) -> dict[str, Any]:
 
 
 def _add_search_columns(row: dict[str, Any], host: str) -> dict[str, Any]:
-    """Return a row with the columns of the text search; `keyUri` is None if `host` is absent."""
+    """Return a row with its properties as JSON text (`p`) and the first URL of `host` (`keyUri`).
+
+    `keyUri` is None if the properties don't contain `host`, and empty if they contain it, but not
+    in an https URL.
+    """
     text = json.dumps(row["properties"], separators=(",", ":"))
     match = re.search(rf'https://{re.escape(host)}[^"\s]*', text, re.IGNORECASE)
     if host.lower() not in text.lower():
@@ -177,7 +188,10 @@ def _add_search_columns(row: dict[str, Any], host: str) -> dict[str, Any]:
 
 
 def _parse_paging(options: dict[str, Any]) -> tuple[int, int]:
-    """Return the index of the requested page's first row, and the page size."""
+    """Return the index of the requested page's first row, and the page size.
+
+    Raise a 400 if `$top` or `$skipToken` is invalid.
+    """
     page_size = options.get("$top") or MAX_ROWS
     token = options.get("$skipToken")
     if not isinstance(page_size, int) or not 1 <= page_size <= MAX_ROWS:

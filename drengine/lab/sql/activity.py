@@ -53,9 +53,10 @@ def make_inaccessible(
 
 
 def record_lost(tx: Tx, database: Doc, *, for_good: bool) -> None:
-    """Record that a database's auto-heal window has ended; the caller saves the database.
+    """Log that an inaccessible database's auto-heal window has ended; the caller saves it.
 
-    `for_good` means that it is cut off from its primary and can't be made accessible again.
+    `for_good` marks a secondary database that can never be made accessible again, and has to be
+    dropped and seeded again.
     """
     database["inaccessible"] = {**database["inaccessible"], "for_good": for_good}
     _record_event(tx, database, _LOST, "Succeeded", database["inaccessible"]["message"])
@@ -87,6 +88,7 @@ def record_failure(tx: Tx, database: Doc, refusal: SqlRefusal) -> None:
 
 
 def _record_event(tx: Tx, database: Doc, event: str, status: str, text: str) -> None:
+    """Write a database's event to the activity log; on a SQL server its name lacks `Managed`."""
     operation = _OPERATION
     if "/servers/" in database["id"]:
         event = event.replace("ManagedDb", "Database").replace("Managed", "")
@@ -119,6 +121,10 @@ def list_events(call: LabCall) -> Response:
 
 
 def _matches_filter(event: Doc, subscription: str, filter_text: str) -> bool:
+    """Return whether an event is in the subscription and passes an activity log `$filter`.
+
+    Only conditions on the time, the resource id (as a prefix) and the resource group are evaluated.
+    """
     resource = str(event["resource"]).lower()
     if not resource.startswith(f"/subscriptions/{subscription}/"):
         return False
@@ -145,7 +151,11 @@ def _localizable_string(text: str) -> Doc:
 
 
 def _event_body(record: Doc, event_name_field: str, lag_seconds: float) -> Doc:
-    """Return an event as the API shows it, with the event's name in `event_name_field`."""
+    """Return an activity log event as the API shows it.
+
+    `event_name_field` says where the event's name appears: `eventName`, `description` or
+    `properties`. `lag_seconds` is the longest delay before an event is visible.
+    """
     timestamp = time_text(record["at_ms"])
     scope = scope_of(record["resource"])
     event_name, text = record.get("event", ""), record.get("text", "")

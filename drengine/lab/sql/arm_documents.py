@@ -22,7 +22,7 @@ _MAINTENANCE = "/providers/Microsoft.Maintenance/publicMaintenanceConfigurations
 
 
 def instance_body(tx: Tx, key: str, instance: Doc) -> Doc:
-    """Return a managed instance or a server."""
+    """Return the Resource Manager body of a managed instance or server with the store key `key`."""
     if state.is_server(key):
         return _server_body(tx, key, instance)
     scope = scope_of(instance["id"])
@@ -100,7 +100,7 @@ def _identity_body(tx: Tx, identity: Doc) -> Doc:
 
 
 def key_body(instance: Doc, linked_key: Doc) -> Doc:
-    """Return a linked key."""
+    """Return the Resource Manager body of a key that is linked to an instance."""
     properties = {
         "serverKeyType": state.VAULT_KEY,
         "uri": linked_key["uri"],
@@ -120,7 +120,7 @@ def service_key_body(instance: Doc) -> Doc:
 
 
 def protector_body(tx: Tx, key: str, instance: Doc) -> Doc:
-    """Return the encryption protector."""
+    """Return the Resource Manager body of an instance's encryption protector."""
     protector = instance["protector"]
     protector_key = state.protector_key(tx, key, instance)
     properties = {"serverKeyName": protector["name"], "serverKeyType": protector["type"]}
@@ -201,7 +201,10 @@ def long_term_backup_body(instance: Doc, database: Doc, age_ms: int) -> Doc:
 
 
 def group_body(tx: Tx, group: Doc, member: str) -> Doc:
-    """Return a failover group as the region of one member sees it."""
+    """Return the body of a failover group as seen from the instance with the store key `member`.
+
+    Its replication is `SUSPENDED` while the region of either member is down.
+    """
     local = state.instance(tx, member)
     if member == group["primary"]:
         partner = state.instance(tx, group["secondary"])

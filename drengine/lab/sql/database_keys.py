@@ -40,10 +40,11 @@ class Ring:
     refused: dict[str, SqlKeyError] = field(default_factory=dict)
 
     def unwrap_dek(self, database: state.Doc, *, spares: bool) -> tuple[bytes, str]:
-        """Return a database's DEK and the URI of the key that unwrapped it.
+        """Return a database's data-encryption key (DEK) and the URI of the key that unwrapped it.
 
         The URI is empty for the service-managed key. With `spares`, other linked keys of the same
-        material are tried too. If no key works, raise the first `SqlKeyError`.
+        material are tried after the database's own. A key that fails is added to `refused` and not
+        tried again. If no key works, raise the first `SqlKeyError`.
         """
         wrapped = base64.b64decode(database["wrapped"])
         if not database["key_uri"]:
@@ -58,7 +59,7 @@ class Ring:
         raise first_refusal or self.refused[database["key_uri"]]
 
     def can_unwrap(self, database: state.Doc) -> bool:
-        """Return whether the database's own key, or a linked key of the same material, works."""
+        """Return whether a database's key, or a linked key of equal material, unwraps its DEK."""
         try:
             self.unwrap_dek(database, spares=True)
         except SqlKeyError:
@@ -66,6 +67,10 @@ class Ring:
         return True
 
     def _candidates(self, database: state.Doc, *, spares: bool) -> Iterable[str]:
+        """Yield the URIs of the keys to try for a database, except those that have already failed.
+
+        Its own key comes first, then with `spares` the linked keys that have the same thumbprint.
+        """
         own_uri = database["key_uri"]
         if own_uri not in self.refused:
             yield own_uri
@@ -76,6 +81,7 @@ class Ring:
                 yield uri
 
     def _unwrap_and_verify(self, database: state.Doc, uri: str, wrapped: bytes) -> bytes:
+        """Unwrap a DEK with the key `uri`; raise `SqlKeyError` unless it decrypts the rows."""
         dek = keycalls.use_key(self.lab, self.caller, uri, "unwrapkey", wrapped)
         try:
             encrypted_rows.decrypt_rows(dek, database["name"], database["rows"])
@@ -85,6 +91,7 @@ class Ring:
         return dek
 
     def _open_service_managed(self, wrapped: bytes) -> bytes:
+        """Unwrap a DEK with the instance's service-managed key, or raise `SqlKeyError`."""
         try:
             return encrypted_rows.unwrap_with_service_key(self.service_key, wrapped)
         except InvalidTag:
@@ -93,9 +100,10 @@ class Ring:
 
 
 def ring_of(lab: Lab, tx: Tx, instance_key: str, instance: state.Doc, *, prefer: str = "") -> Ring:
-    """Return the keys of an instance.
+    """Return the identity and the keys with which an instance unwraps its databases' DEKs.
 
-    `prefer` is the URI of the key to try before the other spares, by default the protector's.
+    `prefer` is the URI of the linked key to try first if a database's own key fails; by default
+    that is the protector.
     """
     protector_key = state.protector_key(tx, instance_key, instance)
     preferred_uri = prefer or (protector_key["resolved_uri"] if protector_key else "")

@@ -47,9 +47,9 @@ _WEEKS_OF_YEAR: Final = range(1, 53)
 
 def list_all(call: LabCall) -> Response:
     """List the databases of an instance, including the inaccessible databases."""
-    key, instance = state.requested_instance(call)
-    databases = [database for _, database in state.databases(call.tx, key)]
-    if state.is_server(key):
+    instance_key, instance = state.requested_instance(call)
+    databases = [database for _, database in state.databases(call.tx, instance_key)]
+    if state.is_server(instance_key):
         databases.append(_MASTER)
     bodies = [arm_documents.database_body(instance, database) for database in databases]
     return json_response(200, {"value": bodies})
@@ -57,10 +57,10 @@ def list_all(call: LabCall) -> Response:
 
 def list_inaccessible(call: LabCall) -> Response:
     """List the inaccessible databases of an instance."""
-    key, instance = state.requested_instance(call)
+    instance_key, instance = state.requested_instance(call)
     databases = [
         database
-        for _, database in state.databases(call.tx, key)
+        for _, database in state.databases(call.tx, instance_key)
         if database["status"] == "Inaccessible"
     ]
     return json_response(
@@ -69,7 +69,10 @@ def list_inaccessible(call: LabCall) -> Response:
 
 
 def list_long_term_backups_of_region(call: LabCall) -> Response:
-    """List the backups in long-term retention of a subscription's region."""
+    """List the backups in long-term retention of a subscription's region.
+
+    Each database has one such backup if the setting `long_term_backup_age` is set, else none.
+    """
     subscription = call.request.path.lower().partition("/providers/")[0] + "/"
     region = region_key(call.match["loc"])
     age_ms = int(call.lab.settings.long_term_backup_age * 1000)
@@ -84,7 +87,10 @@ def list_long_term_backups_of_region(call: LabCall) -> Response:
 
 
 def list_long_term_backups(call: LabCall) -> Response:
-    """List an instance's backups in long-term retention."""
+    """List an instance's backups in long-term retention.
+
+    Each database has one such backup if the setting `long_term_backup_age` is set, else none.
+    """
     key, instance = state.requested_instance(call)
     age_ms = int(call.lab.settings.long_term_backup_age * 1000)
     databases = state.databases(call.tx, key) if age_ms else []
@@ -106,26 +112,30 @@ def show(call: LabCall) -> Response:
 
 
 def called_database(call: LabCall) -> tuple[str, state.Doc, state.Doc]:
-    """Return instance key, instance and database that a request names, or raise a 404."""
-    key, instance = state.requested_instance(call)
+    """Return the instance's store key, the instance, and the database that a request's path names.
+
+    Raise a 404 if either doesn't exist, and a 503 for a change while the region is down.
+    """
+    instance_key, instance = state.requested_instance(call)
     name = call.match["db"]
-    database = call.tx.get(state.DATABASES, state.database_key(key, name))
-    if database is None and state.is_server(key) and name.lower() == _MASTER["name"]:
+    database = call.tx.get(state.DATABASES, state.database_key(instance_key, name))
+    if database is None and state.is_server(instance_key) and name.lower() == _MASTER["name"]:
         database = _MASTER
     if database is None:
         raise state.not_found(f"{call.match['type']}/databases", name)
-    return key, instance, database
+    return instance_key, instance, database
 
 
 def writable_database(call: LabCall) -> tuple[str, state.Doc, state.Doc]:
-    """Return the same as `called_database`, but refuse an inaccessible database.
+    """Return the instance's store key, the instance, and the database that a request is to change.
 
-    An inaccessible database can only be deleted.
+    Raise a 404 if either doesn't exist, a 503 if the region is down, and a 400 if the database is
+    inaccessible: such a database can only be deleted.
     """
-    key, instance, database = called_database(call)
+    instance_key, instance, database = called_database(call)
     if database["status"] == "Inaccessible":
         raise fault("CMKOperationNotAllowed", server=instance["name"])
-    return key, instance, database
+    return instance_key, instance, database
 
 
 def change(call: LabCall) -> Response:
@@ -140,39 +150,52 @@ def change(call: LabCall) -> Response:
 
 
 def delete(call: LabCall) -> Response:
-    """Handle DELETE of a database. An online replica is refused: delete it on the primary."""
-    key, instance = state.requested_instance(call)
-    database = call.tx.get(state.DATABASES, state.database_key(key, call.match["db"]))
+    """Handle DELETE of a database: start the operation, or return a 204 if it doesn't exist.
+
+    An online database on a failover group's secondary is a 409; it must be deleted on the primary.
+    """
+    instance_key, instance = state.requested_instance(call)
+    database = call.tx.get(state.DATABASES, state.database_key(instance_key, call.match["db"]))
     if database is None:
         return Response(204)
     group = state.group_of(call.tx, instance)
     if group is not None:
         _, group_doc = group
-        if group_doc["secondary"] == key and database["status"] == "Online":
+        if group_doc["secondary"] == instance_key and database["status"] == "Online":
             name = group_doc["name"]
             raise fault("ManagedDatabaseInFailoverGroup", database=database["name"], name=name)
     call.effect, call.target = "sql.database.delete", f"{instance['name']}/{database['name']}"
-    payload = {"instance": key, "database": database["name"]}
+    payload = {"instance": instance_key, "database": database["name"]}
     seconds = call.lab.settings.mi_update
     return operations.accept(
-        call, key, "managedDatabase", "DropManagedDatabase", "sql.database.delete", payload, seconds
+        call,
+        instance_key,
+        "managedDatabase",
+        "DropManagedDatabase",
+        "sql.database.delete",
+        payload,
+        seconds,
     )
 
 
 def delete_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Delete a database, unless its instance can't use the key that a last backup would need."""
-    key, name = payload["instance"], payload["database"]
+    """Job: delete a database and its replica, and end the operation.
+
+    The operation fails instead if the instance can't unwrap the database's encryption key, which
+    Azure needs for a last backup.
+    """
+    instance_key, name = payload["instance"], payload["database"]
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        instance = state.instance(tx, key)
-        database = tx.get(state.DATABASES, state.database_key(key, name))
-        ring = database_keys.ring_of(lab, tx, key, instance)
-    has_key = database is None or ring.can_unwrap(database)
+        instance = state.instance(tx, instance_key)
+        database = tx.get(state.DATABASES, state.database_key(instance_key, name))
+        ring = database_keys.ring_of(lab, tx, instance_key, instance)
+    can_delete = database is None or ring.can_unwrap(database)
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        if has_key:
+        if can_delete:
             _remove_with_replica(tx, payload)
         else:
             refused = refusal("CannotDropDatabaseAKVError", database=name, server=instance["name"])
@@ -180,11 +203,11 @@ def delete_job(lab: Lab, payload: dict[str, Any]) -> None:
 
 
 def _remove_with_replica(tx: Tx, payload: dict[str, Any]) -> None:
-    """Delete a database, and its replica with it."""
-    key, name = payload["instance"], payload["database"]
-    group = state.group_of(tx, state.instance(tx, key))
-    members = [key]
-    if group is not None and group[1]["primary"] == key:
+    """Delete a job's database and, on a primary, its replica; end the operation as succeeded."""
+    instance_key, name = payload["instance"], payload["database"]
+    group = state.group_of(tx, state.instance(tx, instance_key))
+    members = [instance_key]
+    if group is not None and group[1]["primary"] == instance_key:
         members.append(group[1]["secondary"])
     for member in members:
         for kind in (state.DATABASES, state.RETENTION):
@@ -229,8 +252,14 @@ def _requested_policy_name(call: LabCall) -> str:
 
 
 def _default_retention(lab: Lab, database: state.Doc, policy: str) -> dict[str, Any]:
+    """Return the backup retention of a database for which no policy is stored.
+
+    Short-term retention is 7 days. Long-term retention is off, or yearly for ten years if the
+    setting `long_term_backup_age` is set.
+    """
     if policy == _SHORT_TERM:
         return {"retentionDays": 7}
+    # `restorable_ms` is set if the database lost its backup history by healing too late.
     has_long_term_backups = lab.settings.long_term_backup_age and not database.get("restorable_ms")
     return _parse_long_term_retention(
         {"yearlyRetention": "P10Y", "weekOfYear": 1} if has_long_term_backups else {}
@@ -268,6 +297,10 @@ def _parse_short_term_retention(requested: dict[str, Any]) -> dict[str, Any]:
 
 
 def _parse_long_term_retention(requested: dict[str, Any]) -> dict[str, Any]:
+    """Return a long-term retention policy in which omitted periods are off.
+
+    Raise a 400 for an invalid period, or for a yearly retention without a valid week of the year.
+    """
     periods = {name: str(requested.get(name) or _NO_RETENTION) for name in _RETENTION_PERIODS}
     if not all(re.fullmatch(r"PT0S|P\d+[DWMY]", span) for span in periods.values()):
         raise LabFault(400, "LongTermRetentionPolicyInvalid", "A period is not valid.")
@@ -291,7 +324,11 @@ def set_retention_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
 
 
 def reevaluate(call: LabCall) -> Response:
-    """Handle `reevaluateInaccessibleDatabaseState` of an instance or of one database."""
+    """Handle `reevaluateInaccessibleDatabaseState` of an instance or of one database.
+
+    This starts the operation that tries to bring inaccessible databases online. A missing instance
+    or database is a 404.
+    """
     name = call.match.groupdict().get("db")
     key, instance = state.requested_instance(call)
     if name:
@@ -305,15 +342,18 @@ def reevaluate(call: LabCall) -> Response:
 
 
 def reevaluate_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Unwrap the DEKs of the inaccessible databases, and bring those that succeed online."""
-    key = payload["instance"]
+    """Job: bring online each inaccessible database whose encryption key (DEK) unwraps again.
+
+    The operation fails if any of the requested databases stays inaccessible.
+    """
+    instance_key = payload["instance"]
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        instance = state.instance(tx, key)
-        role = state.role_of(tx, key, instance)
-        ring = database_keys.ring_of(lab, tx, key, instance)
-        inaccessible = _inaccessible_databases(tx, key, payload["database"])
+        instance = state.instance(tx, instance_key)
+        role = state.role_of(tx, instance_key, instance)
+        ring = database_keys.ring_of(lab, tx, instance_key, instance)
+        inaccessible = _inaccessible_databases(tx, instance_key, payload["database"])
     outcomes = {
         database_key: _reopen(ring, instance, database, role)
         for database_key, database in inaccessible
@@ -337,7 +377,12 @@ def _inaccessible_databases(tx: Tx, key: str, name: str | None) -> list[tuple[st
 def _reopen(
     ring: database_keys.Ring, instance: state.Doc, database: state.Doc, role: str
 ) -> str | SqlRefusal:
-    """Return the URI of the key that unwraps a database's DEK, or why it stays inaccessible."""
+    """Return the URI of the key that unwraps a database's DEK, or why it stays inaccessible.
+
+    Nothing is stored. `role` is the instance's present role in its failover group. A database stays
+    inaccessible if a failover changed that role meanwhile, if it has to be seeded again, if the
+    instance has no identity, or if no key works.
+    """
     role_before = database["inaccessible"]["role"]
     # Only a failover changes the role. After a group was dropped, the role doesn't matter.
     if role not in ("Standalone", role_before):
@@ -371,10 +416,11 @@ def _finish_reevaluation(
 ) -> None:
     """Store each database's outcome and end the operation; it fails with the first refusal.
 
-    A database that comes online after the auto-heal window loses what the setting
-    `late_heal_drops` says.
+    `outcomes` has, by store key, the URI of the key that works or the refusal. If a database comes
+    online after the auto-heal window, the setting `late_heal_drops` says what is lost: its tags and
+    backup history, and the instance's tags and failover group.
     """
-    key = payload["instance"]
+    instance_key = payload["instance"]
     first_refusal: SqlRefusal | None = None
     any_healed_late = False
     window_ms = int(lab.settings.autoheal_window * 1000)
@@ -391,18 +437,18 @@ def _finish_reevaluation(
                 if lab.settings.late_heal_drops == "group-tags-and-history":
                     database["restorable_ms"] = tx.now_ms
                     tx.delete(state.RETENTION, database_key)
-            activity.make_accessible(tx, key, database, "reevaluate")
+            activity.make_accessible(tx, instance_key, database, "reevaluate")
         else:
             first_refusal = first_refusal or outcome
             activity.record_failure(tx, database, outcome)
         tx.put(state.DATABASES, database_key, database)
     if any_healed_late and lab.settings.late_heal_drops != "nothing":
-        failover.drop_configuration(tx, key)
+        failover.drop_configuration(tx, instance_key)
     body = None
     if payload["database"]:
-        database = tx.get(state.DATABASES, state.database_key(key, payload["database"]))
+        database = tx.get(state.DATABASES, state.database_key(instance_key, payload["database"]))
         if database:
-            body = arm_documents.database_body(state.instance(tx, key), database)
+            body = arm_documents.database_body(state.instance(tx, instance_key), database)
     operations.finish(tx, payload, refusal=first_refusal, result=body)
 
 
@@ -410,7 +456,9 @@ def canary(call: LabCall) -> Response:
     """Return the decrypted canary rows of a database, the lab's substitute for a SQL query.
 
     The HSM unwraps the DEK for every request. That happens outside the transaction, after which
-    this handler runs a second time and gets the rows.
+    this handler runs a second time and gets the rows. An unknown database is a 404. It is a 503 if
+    the database is not online, its instance isn't running, or its key fails. If the region is
+    down, the connection is reset.
     """
     host = call.tx.get(state.HOSTS, call.request.host)
     name = call.match["db"]
@@ -433,6 +481,7 @@ def canary(call: LabCall) -> Response:
 
 
 def _decrypt_rows(ring: database_keys.Ring, database: state.Doc) -> list[dict[str, Any]]:
+    """Return a database's decrypted rows; raise a 503 if its own key doesn't unwrap its DEK."""
     try:
         dek, _ = ring.unwrap_dek(database, spares=False)
     except SqlKeyError:

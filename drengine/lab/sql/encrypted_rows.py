@@ -49,21 +49,21 @@ def new_rows(dek: bytes, database: str) -> list[dict[str, str | int]]:
 
 def decrypt_rows(dek: bytes, database: str, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Decrypt canary rows, or raise `WrongKey`."""
-    opened = []
+    decrypted = []
     try:
         cipher = AESGCM(dek)
         for row in rows:
             sealed = base64.b64decode(row["sealed"])
             nonce, ciphertext = sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:]
             text = cipher.decrypt(nonce, ciphertext, _associated_data(database, row["id"]))
-            opened.append({"id": row["id"], "text": text.decode()})
+            decrypted.append({"id": row["id"], "text": text.decode()})
     except (InvalidTag, ValueError):
         raise WrongKey(f"the key does not open the rows of {database}") from None
-    return opened
+    return decrypted
 
 
 def rows_digest(opened: list[dict[str, Any]]) -> str:
-    """Return a SHA-256 over opened rows, equal wherever the rows are equal."""
+    """Return the SHA-256 of decrypted rows in hexadecimal; equal rows give an equal digest."""
     text = json.dumps(opened, separators=(",", ":"), sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()
 
@@ -82,7 +82,7 @@ def _decode_integer(text: str) -> int:
 
 
 def thumbprint(key: rsa.RSAPublicKey) -> str:
-    """Return the thumbprint of key material: the same on every host."""
+    """Return the SHA-1 of a public key, which identifies its material on any HSM or vault."""
     encoded = key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )

@@ -106,20 +106,26 @@ def build_instance(
     instance_spec: InstanceSpec,
     number: int,
 ) -> None:
-    """Store the new document of an instance or server, with its keys, databases and network."""
+    """Store the new document of an instance or server, with its keys, databases and network.
+
+    `instance` comes from `new_instance`. `number` is its position among the instances, which
+    determines its network's addresses and the time of its first periodic key check.
+    """
     resource_id = instance["id"]
-    key = resource_id.lower()
+    instance_key = resource_id.lower()
     # Remove the leftovers of a build that was killed: the HSM has other keys now.
     for kind in (state.KEYS, state.DATABASES, state.RETENTION):
-        for child_key, _ in tx.find(kind, f"{key}/"):
+        for child_key, _ in tx.find(kind, f"{instance_key}/"):
             tx.delete(kind, child_key)
     if instance_spec.key:
-        holders = [spec.source_hsm]
+        key_hosts = [spec.source_hsm]
         if instance_spec.vault:
-            holders = hosts_of_key(
+            key_hosts = hosts_of_key(
                 spec, instance_spec.vault, instance_spec.key, instance_spec.location
             )
-        linked = [_link_versions(tx, holder, key, instance_spec.key) for holder in holders]
+        linked = [
+            _link_versions(tx, key_host, instance_key, instance_spec.key) for key_host in key_hosts
+        ]
         versions = linked[-1]
         newest_key, _ = versions[-1]
         instance["protector"] = protector_document(
@@ -127,26 +133,29 @@ def build_instance(
         )
         for name in instance_spec.databases:
             uses_oldest = settings.forgotten_key and name == instance_spec.databases[-1]
-            facts, public = versions[0] if uses_oldest else versions[-1]
-            _build_database(tx, resource_id, name, facts, public)
+            checked_key, public = versions[0] if uses_oldest else versions[-1]
+            _build_database(tx, resource_id, name, checked_key, public)
     if instance_spec.stopped:
         instance["state"] = state.STOPPED
     cycle_ms = int(settings.check_cycle * 1000)
     stagger_ms = number * _STAGGER_MS % max(1, cycle_ms // 2)
-    key_checks.start(tx, key, instance, tx.now_ms + cycle_ms // 2 + stagger_ms)
+    key_checks.start(tx, instance_key, instance, tx.now_ms + cycle_ms // 2 + stagger_ms)
     if not state.is_server(resource_id):
         _build_network(tx, instance, number)
-    state.store(tx, key, instance)
-    tx.put(state.HOSTS, instance["fqdn"], {"instance": key})
+    state.store(tx, instance_key, instance)
+    tx.put(state.HOSTS, instance["fqdn"], {"instance": instance_key})
 
 
 def _build_network(tx: Tx, instance: state.Doc, number: int) -> None:
-    """Give an instance the virtual network that its resource names."""
+    """Create a managed instance's virtual network, with its own subnet and one for endpoints."""
     scope = scope_of(instance["id"])
     prefix = f"10.{number // 250 + 1}.{number % 250}"
     subnet = {"name": "ManagedInstance", "properties": {"addressPrefix": f"{prefix}.0/25"}}
-    spare = {"name": "endpoints", "properties": {"addressPrefix": f"{prefix}.128/25"}}
-    space = {"addressSpace": {"addressPrefixes": [f"{prefix}.0/24"]}, "subnets": [subnet, spare]}
+    endpoint_subnet = {"name": "endpoints", "properties": {"addressPrefix": f"{prefix}.128/25"}}
+    space = {
+        "addressSpace": {"addressPrefixes": [f"{prefix}.0/24"]},
+        "subnets": [subnet, endpoint_subnet],
+    }
     body = {"location": instance["location"], "tags": {}, "properties": space}
     path = f"{scope.path}/providers/Microsoft.Network/virtualNetworks/vnet-{instance['name']}"
     network.put_resource(tx, path, body)
@@ -162,22 +171,30 @@ def _server_key_name(uri: str) -> str:
 def _link_versions(
     tx: Tx, holder: str, instance_key: str, name: str
 ) -> list[tuple[CheckedKey, rsa.RSAPublicKey]]:
-    """Link every version of a key of an HSM or a vault; return them, the newest last."""
+    """Link every version of the key `name` of the HSM or vault `holder` to an instance.
+
+    Return each version with its public key, the newest last. Raise `LookupError` if there is no
+    such key.
+    """
     missing = LookupError(f"{holder} has no key {name}")
     stored = tx.require("hsm.key", f"{holder.lower()}/{name.lower()}", missing)
     linked = []
     for version in stored["versions"]:
         public = encrypted_rows.public_key(version["public"])
         uri = f"https://{host_of(holder)}/keys/{name}/{version['version']}"
-        facts = CheckedKey(uri, uri, encrypted_rows.thumbprint(public))
-        keys.store_key(tx, instance_key, _server_key_name(uri), facts)
-        linked.append((facts, public))
+        checked_key = CheckedKey(uri, uri, encrypted_rows.thumbprint(public))
+        keys.store_key(tx, instance_key, _server_key_name(uri), checked_key)
+        linked.append((checked_key, public))
     return linked
 
 
 def _build_database(
     tx: Tx, instance_id: str, name: str, facts: CheckedKey, public: rsa.RSAPublicKey
 ) -> None:
+    """Store an online database with a new encryption key, wrapped by the HSM key `public`.
+
+    `facts` has the URI and the thumbprint of that HSM key.
+    """
     dek = secrets.token_bytes(encrypted_rows.DEK_BYTES)
     database = {
         "id": f"{instance_id}/databases/{name}",

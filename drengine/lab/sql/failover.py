@@ -22,7 +22,10 @@ from drengine.lab.store import Tx
 
 
 def _find_requested_group(call: LabCall) -> tuple[str, state.Doc, str] | None:
-    """Return key, document and local member's key of the requested group, or None."""
+    """Return the failover group that a request's path names, or None.
+
+    The result is its store key, its document, and the store key of its member in the path's region.
+    """
     path_parts = call.match
     return state.find_group(
         call.tx, path_parts["sub"], path_parts["rg"], path_parts["loc"], path_parts["name"]
@@ -30,6 +33,7 @@ def _find_requested_group(call: LabCall) -> tuple[str, state.Doc, str] | None:
 
 
 def _require_requested_group(call: LabCall) -> tuple[str, state.Doc, str]:
+    """Return store key, document and local member of the requested group, or raise a 404."""
     group_view = _find_requested_group(call)
     if group_view is None:
         raise state.not_found("locations/instanceFailoverGroups", call.match["name"])
@@ -58,6 +62,7 @@ def list_region(call: LabCall) -> Response:
 def _accept(
     call: LabCall, operation: str, job: str, payload: dict[str, Any], member: str
 ) -> Response:
+    """Start a failover group's operation on the instance `member`, and return the 202."""
     settings = call.lab.settings
     seconds = settings.fog_failover if job == "sql.group.failover" else settings.fog_update
     call.effect, call.target = job, call.match["name"]
@@ -67,6 +72,7 @@ def _accept(
 
 
 def _set_busy(call: LabCall, key: str, group: state.Doc) -> None:
+    """Mark a failover group as busy with an operation; raise a 409 if it already is."""
     if group["busy"]:
         raise fault("InstanceFailoverGroupBusy", name=group["name"])
     group["busy"] = True
@@ -74,7 +80,11 @@ def _set_busy(call: LabCall, key: str, group: state.Doc) -> None:
 
 
 def fail_over(call: LabCall) -> Response:
-    """Handle a planned or forced failover, which must be requested on the secondary."""
+    """Handle a planned or forced failover, which must be requested on the secondary.
+
+    It is refused if the group is missing or busy, or if a member has inaccessible databases. The
+    setting `fog_forced_with_inaccessible` can allow the latter for a forced failover.
+    """
     forced = call.request.path.lower().endswith("/forcefailoverallowdataloss")
     key, group, member = _require_requested_group(call)
     if member == group["primary"]:
@@ -129,7 +139,11 @@ def _load_group_of_job(tx: Tx, payload: dict[str, Any]) -> state.Doc | None:
 
 @operations.in_transaction
 def failover_job(lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
-    """Swap the roles of a group's members, or fail the operation if the failover is blocked."""
+    """Swap the roles of a group's members, or fail the operation if the failover is blocked.
+
+    A planned failover is blocked by inaccessible databases or a region that is down. A forced one
+    is blocked only by inaccessible databases, and only if the settings say so.
+    """
     group = _load_group_of_job(tx, payload)
     if group is None:
         return
@@ -154,7 +168,10 @@ def failover_job(lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
 
 
 def put(call: LabCall) -> Response:
-    """Handle PUT of a group: create it, or change its policies."""
+    """Handle PUT of a group: create it, or change its policies.
+
+    A change is refused on the secondary, and while the group is busy.
+    """
     properties = call.request.json_object().get("properties") or {}
     group_view = _find_requested_group(call)
     if group_view is not None:
@@ -176,6 +193,7 @@ def _reserve(call: LabCall, key: str, group: state.Doc, member: str) -> tuple[st
 
 
 def _requested_policies(properties: dict[str, Any]) -> dict[str, Any]:
+    """Return the requested failover policies of both listener endpoints, or their defaults."""
     read_write = dict(properties.get("readWriteEndpoint") or {"failoverPolicy": "Manual"})
     if read_write.get("failoverPolicy") == "Manual":
         read_write.pop("failoverWithDataLossGracePeriodMinutes", None)
@@ -184,6 +202,12 @@ def _requested_policies(properties: dict[str, Any]) -> dict[str, Any]:
 
 
 def _create(call: LabCall, properties: dict[str, Any]) -> Response:
+    """Start to create a failover group and return the 202.
+
+    It is refused unless the request names exactly one pair of instances. Both must exist, be in
+    subscriptions that the operator can read, and be in no group. The secondary must have no
+    databases.
+    """
     pairs = properties.get("managedInstancePairs") or []
     if len(pairs) != 1:
         raise fault("InstanceFailoverGroupCreateOrUpdateRequestUnsupportedPairCount")
@@ -243,9 +267,10 @@ def create_job(lab: Lab, payload: dict[str, Any]) -> None:
 
 
 def create_group(tx: Tx, requested: dict[str, Any]) -> state.Doc | SqlRefusal:
-    """Write a group and the replicas of its databases; also used by the estate.
+    """Store a failover group, and copy the primary's databases to the secondary.
 
-    Return its document, or why the secondary cannot hold the replicas.
+    Return the group's document. Return a refusal and change nothing if the primary has an
+    inaccessible database, or if the secondary hasn't linked the key material of a database.
     """
     primary_key, secondary_key = requested["primary"], requested["secondary"]
     primary, secondary = state.instance(tx, primary_key), state.instance(tx, secondary_key)
@@ -317,7 +342,10 @@ def delete(call: LabCall) -> Response:
 
 
 def drop_configuration(tx: Tx, key: str) -> None:
-    """Remove an instance's failover group and tags, which a late heal may lose."""
+    """Clear the tags of the instance with the store key `key`, and dissolve its failover group.
+
+    This simulates what an instance loses when a database comes online after the auto-heal window.
+    """
     instance = state.instance(tx, key)
     instance["tags"] = {}
     group = state.group_of(tx, instance)
@@ -330,6 +358,7 @@ def drop_configuration(tx: Tx, key: str) -> None:
 
 
 def _dissolve(tx: Tx, key: str, group: state.Doc) -> None:
+    """Delete a failover group; both members become standalone and keep their databases."""
     for role in ("primary", "secondary"):
         state.store(tx, group[role], {**state.instance(tx, group[role]), "group": None})
     tx.delete(state.GROUPS, key)

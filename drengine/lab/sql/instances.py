@@ -34,7 +34,10 @@ def list_all(call: LabCall) -> Response:
 
 
 def change(call: LabCall) -> Response:
-    """Handle PATCH of an instance: tags and identity."""
+    """Handle PATCH of a managed instance: start an update of its tags and identity.
+
+    Any property other than `primaryUserAssignedIdentityId` is a 400.
+    """
     key, instance = state.requested_instance(call)
     body = call.request.json_object()
     properties = body.get("properties") or {}
@@ -61,6 +64,10 @@ def merge_tags(call: LabCall) -> Response:
 
 
 def _accept_change(call: LabCall, key: str, instance: state.Doc, body: dict[str, Any]) -> Response:
+    """Start the operation that applies the tags and identity in `body`, and return the 202.
+
+    It is refused if the instance isn't running, or if the primary identity doesn't exist.
+    """
     identity = _requested_identity(call, instance, body)
     payload = {"instance": key, "tags": body.get("tags"), "identity": identity}
     operation = "UpsertManagedServer"
@@ -127,7 +134,11 @@ def protector_document(name: str, kind: str) -> state.Doc:
 def _requested_identity(
     call: LabCall, instance: state.Doc, body: dict[str, Any]
 ) -> dict[str, Any] | None:
-    """Return the instance's identity after an update, None if the request doesn't change it."""
+    """Return the instance's identity after an update, None if the request doesn't change it.
+
+    Without a system-assigned identity, the first user-assigned one is the primary by default. Raise
+    a 400 if the primary identity doesn't exist.
+    """
     requested = body.get("identity")
     primary_identity = (body.get("properties") or {}).get("primaryUserAssignedIdentityId")
     if requested is None and primary_identity is None:
@@ -181,7 +192,7 @@ def stop(call: LabCall) -> Response:
 
 
 def start(call: LabCall) -> Response:
-    """Handle the request to start an instance that is stopped."""
+    """Handle the request to start an instance; raise a 400 unless it is stopped."""
     key, instance = state.requested_instance(call)
     if state.state_of(instance) != state.STOPPED:
         code = "ManagementServiceStartManagedInstanceTriggeredWhileStartInProgress"

@@ -40,51 +40,66 @@ class _Finding:
 
 
 def start(tx: Tx, instance_key: str, instance: state.Doc, first_ms: int) -> None:
-    """Schedule an instance's next check, replacing a scheduled one; the caller saves `instance`."""
+    """Schedule an instance's next key check for the virtual time `first_ms`.
+
+    A check that was scheduled earlier then does nothing. The caller saves `instance`.
+    """
     instance["next_check_ms"] = first_ms
     tx.schedule("sql.check", {"instance": instance_key, "due_ms": first_ms}, first_ms)
 
 
 def check_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Check the keys of one instance and schedule the next check."""
-    key = payload["instance"]
+    """Job: check that an instance can use its databases' keys, and schedule the next check.
+
+    Databases become inaccessible or heal as a result, and auto-rotation may switch the protector.
+    An instance that isn't running, or whose region is down, is only scheduled again. A job that a
+    newer one has replaced does nothing.
+    """
+    instance_key = payload["instance"]
     with lab.store.transaction() as tx:
-        instance = state.find(tx, key)
+        instance = state.find(tx, instance_key)
         if instance is None or instance["next_check_ms"] != payload["due_ms"]:
             return
         if regions.is_down(tx, instance["location"]) or state.state_of(instance) != state.READY:
-            start(tx, key, instance, tx.now_ms + int(lab.settings.check_cycle * 1000))
-            state.store(tx, key, instance)
+            start(tx, instance_key, instance, tx.now_ms + int(lab.settings.check_cycle * 1000))
+            state.store(tx, instance_key, instance)
             return
         databases = [
             (database_key, database)
-            for database_key, database in state.databases(tx, key)
+            for database_key, database in state.databases(tx, instance_key)
             if database["key_uri"]
         ]
-        ring = database_keys.ring_of(lab, tx, key, instance)
+        ring = database_keys.ring_of(lab, tx, instance_key, instance)
     databases_by_key = _group_by_key(databases)
     findings = {uri: _check_key(ring, group) for uri, group in databases_by_key.items()}
     healed = _find_healed_databases(lab, ring, databases_by_key, findings)
     with lab.store.transaction() as tx:
-        _store_findings(lab, tx, key, databases_by_key, findings, healed)
-    _follow_newest_version(lab, key)
+        _store_findings(lab, tx, instance_key, databases_by_key, findings, healed)
+    _follow_newest_version(lab, instance_key)
 
 
 def lost_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Record that a database's auto-heal window has ended, unless it has healed meanwhile."""
+    """Job: record that a database's auto-heal window has ended, unless it has healed meanwhile.
+
+    A secondary's database can then never be made accessible again, unless the setting
+    `lost_secondary` allows it.
+    """
     with lab.store.transaction() as tx:
         database = tx.get(state.DATABASES, payload["row"])
         if database is None:
             return
-        outage = database["inaccessible"]
-        if outage is None or outage["since_ms"] != payload["at_ms"]:
+        inaccessibility = database["inaccessible"]
+        if inaccessibility is None or inaccessibility["since_ms"] != payload["at_ms"]:
             return
-        is_cut_off = outage["role"] == "Secondary" and lab.settings.lost_secondary == "stays-lost"
+        is_cut_off = (
+            inaccessibility["role"] == "Secondary" and lab.settings.lost_secondary == "stays-lost"
+        )
         activity.record_lost(tx, database, for_good=is_cut_off)
         tx.put(state.DATABASES, payload["row"], database)
 
 
 def _group_by_key(databases: Databases) -> dict[str, Databases]:
+    """Group pairs of store key and database by the URI of the key that protects the database."""
     databases_by_key: dict[str, Databases] = {}
     for key, database in databases:
         databases_by_key.setdefault(database["key_uri"], []).append((key, database))
@@ -92,7 +107,11 @@ def _group_by_key(databases: Databases) -> dict[str, Databases]:
 
 
 def _check_key(ring: database_keys.Ring, databases: Databases) -> _Finding:
-    """Check the key that protects `databases`, by unwrapping the DEK of the first database."""
+    """Check the key that protects `databases`, by unwrapping the DEK of the first database.
+
+    During an outage of the key's host, the key counts as working if another linked key of the same
+    material unwraps the DEK.
+    """
     sample = databases[0][1]
     try:
         keycalls.check_usable(ring.lab, ring.caller, sample["key_uri"])
@@ -113,20 +132,20 @@ def _find_healed_databases(
 ) -> set[str]:
     """Return the document keys of the inaccessible databases that heal in this check.
 
-    A database heals if its key works again, it is within the auto-heal window and not cut off,
-    and its own DEK unwraps.
+    A database heals if its key works again, it is within the auto-heal window, it isn't marked as
+    needing to be seeded again, and its own DEK unwraps.
     """
     healed = set()
     window_start_ms = lab.clock.now_ms() - int(lab.settings.autoheal_window * 1000)
     for uri, databases in databases_by_key.items():
-        for key, database in databases:
-            outage = database["inaccessible"]
-            if findings[uri].refusal is not None or outage is None:
+        for database_key, database in databases:
+            inaccessibility = database["inaccessible"]
+            if findings[uri].refusal is not None or inaccessibility is None:
                 continue
-            if outage["since_ms"] < window_start_ms or activity.is_cut_off(database):
+            if inaccessibility["since_ms"] < window_start_ms or activity.is_cut_off(database):
                 continue
             if ring.can_unwrap(database):
-                healed.add(key)
+                healed.add(database_key)
     return healed
 
 
@@ -138,7 +157,12 @@ def _store_findings(
     findings: dict[str, _Finding],
     healed: set[str],
 ) -> None:
-    """Change the status of the databases as the findings say, and schedule the next check."""
+    """Change the status of the databases as the findings say, and schedule the next check.
+
+    An online database whose key failed becomes inaccessible: at once if the key was refused, and
+    after `outage_buffer` if its host is unavailable. The databases in `healed` come online. `key`
+    is the instance's store key.
+    """
     instance = state.instance(tx, key)
     role = state.role_of(tx, key, instance)
     earlier_outages = instance.get("outages_since", {})
@@ -206,6 +230,10 @@ def _follow_newest_version(lab: Lab, instance_key: str) -> None:
 
 
 def _link_and_switch(lab: Lab, instance_key: str, facts: keycalls.CheckedKey) -> SqlRefusal | None:
+    """Link a checked key version to an instance and make it the protector.
+
+    Return why the switch was refused, or None. The key stays linked in either case.
+    """
     parsed = parse_key_uri(facts.resolved_uri)
     if parsed is None:
         raise ValueError(f"the HSM named no key: {facts.resolved_uri}")
@@ -215,7 +243,7 @@ def _link_and_switch(lab: Lab, instance_key: str, facts: keycalls.CheckedKey) ->
 
 
 def _record_failed_rotation(lab: Lab, instance_key: str, reason: SqlRefusal) -> None:
-    """Record why the protector stays, and try again at the next check."""
+    """Log why auto-rotation couldn't switch the protector, and make the next key check retry."""
     with lab.store.transaction() as tx:
         instance = state.instance(tx, instance_key)
         instance["rotation_check_ms"] = 0

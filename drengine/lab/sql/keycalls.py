@@ -37,6 +37,7 @@ _OK: Final = 200
 class Caller:
     """The instance on whose behalf a key is used."""
 
+    # `server` is the name of the instance or other consumer, for error messages.
     server: str
     principal_id: str
     """Empty for an instance without an identity: it can use no key."""
@@ -99,7 +100,7 @@ def check_usable(lab: Lab, caller: Caller, uri: str) -> None:
 
 
 def newest_version(lab: Lab, caller: Caller, uri: str) -> str:
-    """Return the identifier of the newest version of the key that an identifier names."""
+    """Ask the HSM for the URI of the newest version of a key; `uri` must include a version."""
     versionless_uri, _, _ = uri.rpartition("/")
     return str(_send_key_request(lab, caller, versionless_uri, "GET", "", None)["key"]["kid"])
 
@@ -127,6 +128,7 @@ def require_newest(lab: Lab, caller: Caller, uri: str) -> None:
 
 
 def _check_state(lab: Lab, uri: str, bundle: dict[str, Any]) -> None:
+    """Raise `SqlKeyError` if a key is disabled, not yet valid or expired, by the lab's clock."""
     attributes = bundle.get("attributes", {})
     now = lab.clock.now_ms() // 1000
     if not attributes.get("enabled", True):
@@ -136,6 +138,7 @@ def _check_state(lab: Lab, uri: str, bundle: dict[str, Any]) -> None:
 
 
 def _check_recovery_level(lab: Lab, uri: str, bundle: dict[str, Any]) -> None:
+    """Raise `SqlKeyError` if a key's HSM or vault lacks purge protection and that is enforced."""
     level = bundle.get("attributes", {}).get("recoveryLevel", "")
     if lab.settings.enforce_recovery_level and "Purgeable" in level:
         raise SqlKeyError(
@@ -146,7 +149,10 @@ def _check_recovery_level(lab: Lab, uri: str, bundle: dict[str, Any]) -> None:
 def use_key(
     lab: Lab, caller: Caller, uri: str, operation: Literal["wrapkey", "unwrapkey"], key_bytes: bytes
 ) -> bytes:
-    """Have the HSM wrap or unwrap a key of a database."""
+    """Have the HSM or vault wrap or unwrap a data key with the key `uri`.
+
+    Raise `SqlKeyError` if it refuses or can't be reached.
+    """
     body = {"alg": ALGORITHM, "value": b64(key_bytes)}
     return unb64(_send_key_request(lab, caller, uri, "POST", f"/{operation}", body)["value"])
 
@@ -181,6 +187,7 @@ def _send_key_request(
 
 
 def _parse_response(uri: str, body: bytes) -> dict[str, Any]:
+    """Return a response's JSON object; raise `SqlKeyError` as an outage if it isn't one."""
     try:
         parsed = json.loads(body)
     except ValueError:
@@ -207,7 +214,10 @@ def _origin_header(lab: Lab, caller: Caller, uri: str, host: str) -> str:
 
 
 def _translate_error(caller: Caller, uri: str, status: int, body: bytes) -> SqlKeyError:
-    """Return SQL's error for an error response of the HSM."""
+    """Return SQL's error for an error response of the HSM.
+
+    A 5xx, 409 or 429 counts as an outage of the host, and anything else as a refusal of the key.
+    """
     text = body.decode(errors="replace").lower()
     if status >= 500 or status in (409, 429):  # noqa: PLR2004 - an HSM that is busy or restored
         return SqlKeyError(refusal("AzureKeyVaultConnectionFailed", uri=uri), outage=True)

@@ -174,7 +174,11 @@ def poll_location(call: LabCall) -> Response:
 
 
 def _requested_operation(call: LabCall) -> dict[str, Any]:
-    """Return the operation that a poll names; raise a 404 for another subscription or family."""
+    """Return the operation that a poll names.
+
+    Raise a 404 if it is unknown, or belongs to another subscription or kind of resource (`family`)
+    than the URL.
+    """
     guid = call.match["guid"].lower()
     operation = call.tx.get(OPERATIONS, guid)
     if (

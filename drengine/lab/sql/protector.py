@@ -57,18 +57,22 @@ def show(call: LabCall) -> Response:
 
 
 def set_protector(call: LabCall) -> Response:
-    """Handle PUT of the protector."""
-    key, instance = state.requested_instance(call)
-    requested = _requested_protector(call, key, instance)
+    """Handle PUT of the protector: start the switch, and mark the instance as busy until it ends.
+
+    It is refused at once if the key isn't linked or another switch is running. Inaccessible
+    databases may also prevent it. The key itself is checked later, by the job.
+    """
+    instance_key, instance = state.requested_instance(call)
+    requested = _requested_protector(call, instance_key, instance)
     if instance.get("busy"):
         raise fault("EncryptionProtectorChangeInProgress", server=instance["name"])
-    _check_access(call, key, instance, requested)
+    _check_access(call, instance_key, instance, requested)
     call.effect, call.target = "sql.protector.set", f"{instance['name']}/{requested['name']}"
     operation = "UpsertManagedServerEncryptionProtector"
     seconds = call.lab.settings.mi_protector
-    response = _accept(call, key, operation, "sql.protector.set", requested, seconds)
+    response = _accept(call, instance_key, operation, "sql.protector.set", requested, seconds)
     instance["busy"] = True
-    state.store(call.tx, key, instance)
+    state.store(call.tx, instance_key, instance)
     return response
 
 
@@ -89,7 +93,11 @@ def _requested_protector(call: LabCall, key: str, instance: state.Doc) -> dict[s
 
 
 def _check_access(call: LabCall, key: str, instance: state.Doc, requested: dict[str, Any]) -> None:
-    """With inaccessible databases, refuse the service-managed key, or any key if so configured."""
+    """Raise a 400 if inaccessible databases prevent the requested change of protector.
+
+    They always prevent a switch to the service-managed key. The setting
+    `protector_put_when_inaccessible` decides for other keys.
+    """
     has_inaccessible = any(
         database["status"] == "Inaccessible" for _, database in state.databases(call.tx, key)
     )
@@ -109,7 +117,11 @@ def _accept(
 
 
 def set_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Switch the protector: unwrap every DEK, wrap it again, then write all of them at once."""
+    """Job: switch the protector, rewrapping the encryption key (DEK) of every database.
+
+    All changes are written in one transaction. If the switch is refused or a key can't be used, the
+    operation fails and the protector stays.
+    """
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
@@ -126,29 +138,39 @@ def set_job(lab: Lab, payload: dict[str, Any]) -> None:
 
 
 def _read_switch(lab: Lab, tx: Tx, payload: dict[str, Any]) -> _Switch | SqlRefusal:
-    """Read what a switch needs from the store, or return why the switch is refused."""
-    key = payload["instance"]
-    instance = state.instance(tx, key)
+    """Read what a switch needs from the store, or return why the switch is refused.
+
+    It is refused if the key is no longer linked, if the failover group's secondary lacks it, or if
+    the instance has no identity.
+    """
+    instance_key = payload["instance"]
+    instance = state.instance(tx, instance_key)
     target = None
     if payload["type"] == state.VAULT_KEY:
-        target = tx.get(state.KEYS, state.linked_key_key(key, payload["name"]))
+        target = tx.get(state.KEYS, state.linked_key_key(instance_key, payload["name"]))
         if target is None:
             return refusal("ServerKeyNotFound", name=payload["name"], server=instance["name"])
-        reason = _check_partner(tx, key, instance, target, rotates=payload["auto_rotation"])
+        reason = _check_partner(
+            tx, instance_key, instance, target, rotates=payload["auto_rotation"]
+        )
         if reason is not None:
             return reason
     prefer = target["resolved_uri"] if target else ""
-    ring = database_keys.ring_of(lab, tx, key, instance, prefer=prefer)
+    ring = database_keys.ring_of(lab, tx, instance_key, instance, prefer=prefer)
     if not ring.caller.principal_id:
         return refusal("AzureKeyVaultNoServerIdentity", server=instance["name"])
     is_new = payload["name"].lower() != instance["protector"]["name"].lower()
-    return _Switch(ring, state.databases(tx, key), target, is_new)
+    return _Switch(ring, state.databases(tx, instance_key), target, is_new)
 
 
 def _check_partner(
     tx: Tx, key: str, instance: state.Doc, target: state.Doc, *, rotates: bool
 ) -> SqlRefusal | None:
-    """Return why a geo-primary may not use a key yet, None when it may."""
+    """Return why a failover group's primary may not make `target` its protector, or None.
+
+    The secondary must have linked the same key material and, with auto-rotation (`rotates`), the
+    same URI. For an instance that is not a primary, the result is None.
+    """
     group = state.group_of(tx, instance)
     if group is None or group[1]["primary"] != key:
         return None
@@ -173,12 +195,14 @@ def _rewrap(lab: Lab, switch: _Switch) -> dict[str, str]:
     Raise `SqlKeyError` if the target can't be used or a DEK can't be unwrapped.
     """
     if switch.target is not None:
-        facts = keycalls.check_key(lab, switch.ring.caller, switch.target["uri"], is_new=False)
-        if facts.thumbprint != switch.target["thumbprint"]:
+        checked_key = keycalls.check_key(
+            lab, switch.ring.caller, switch.target["uri"], is_new=False
+        )
+        if checked_key.thumbprint != switch.target["thumbprint"]:
             reason = refusal("AzureKeyVaultKeyThumbprintIsDifferent", uri=switch.target["uri"])
             raise SqlKeyError(reason)
         if switch.is_new:
-            keycalls.require_newest(lab, switch.ring.caller, facts.resolved_uri)
+            keycalls.require_newest(lab, switch.ring.caller, checked_key.resolved_uri)
     rewrapped = {}
     for database_key, database in switch.databases:
         try:
@@ -194,6 +218,7 @@ def _rewrap(lab: Lab, switch: _Switch) -> dict[str, str]:
 def _complete_switch(
     lab: Lab, payload: dict[str, Any], switch: _Switch, rewrapped: dict[str, str]
 ) -> None:
+    """Store a switch of protector and end its operation as succeeded, unless it has ended."""
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
@@ -205,8 +230,12 @@ def _complete_switch(
 def _apply_switch(
     lab: Lab, tx: Tx, payload: dict[str, Any], switch: _Switch, rewrapped: dict[str, str]
 ) -> state.Doc:
-    """Write the wrapped keys of all databases and the protector; return the instance."""
-    key = payload["instance"]
+    """Write the wrapped keys of all databases and the protector; return the instance.
+
+    Inaccessible databases come online too, unless the settings require a re-evaluation first or
+    they have to be seeded again. The instance is no longer busy afterwards.
+    """
+    instance_key = payload["instance"]
     thumbprint = switch.target["thumbprint"] if switch.target else ""
     for database_key, wrapped in rewrapped.items():
         database = tx.get(state.DATABASES, database_key)
@@ -217,12 +246,12 @@ def _apply_switch(
             database
         )
         if database["status"] == "Inaccessible" and not stays_inaccessible:
-            activity.make_accessible(tx, key, database, "protector")
+            activity.make_accessible(tx, instance_key, database, "protector")
         tx.put(state.DATABASES, database_key, database)
-    instance = state.instance(tx, key)
+    instance = state.instance(tx, instance_key)
     instance["protector"] = {part: payload[part] for part in ("name", "type", "auto_rotation")}
     instance["busy"] = False
-    state.store(tx, key, instance)
+    state.store(tx, instance_key, instance)
     resource = f"{instance['id']}/encryptionProtector/current"
     operation = f"{type_of(resource)}/write"
     activity_log.record(tx, resource, operation, "Succeeded")
@@ -254,13 +283,14 @@ def rotate(lab: Lab, key: str, name: str) -> SqlRefusal | None:
 
 
 def _fail_switch(lab: Lab, payload: dict[str, Any], reason: SqlRefusal) -> None:
-    key = payload["instance"]
+    """Fail a switch's operation and clear the instance's `busy` flag, if it is still running."""
+    instance_key = payload["instance"]
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        instance = state.instance(tx, key)
+        instance = state.instance(tx, instance_key)
         instance["busy"] = False
-        state.store(tx, key, instance)
+        state.store(tx, instance_key, instance)
         operations.finish(tx, payload, refusal=reason)
 
 
@@ -275,17 +305,17 @@ def revalidate(call: LabCall) -> Response:
 
 def revalidate_job(lab: Lab, payload: dict[str, Any]) -> None:
     """Check the protector on the HSM. On a server, also bring inaccessible databases online."""
-    key = payload["instance"]
+    instance_key = payload["instance"]
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        instance = state.instance(tx, key)
+        instance = state.instance(tx, instance_key)
         caller = state.caller_of(tx, instance)
-        protector_key = state.protector_key(tx, key, instance)
+        protector_key = state.protector_key(tx, instance_key, instance)
     with operations.fail_on_key_refusal(lab, payload):
         if protector_key is not None:
             keycalls.check_key(lab, caller, protector_key["uri"], is_new=False)
-        if state.is_server(key):
+        if state.is_server(instance_key):
             databases.reevaluate_job(lab, {**payload, "database": None})
             return
         with lab.store.transaction() as tx:

@@ -49,7 +49,7 @@ def not_found(kind: str, name: str) -> LabFault:
 
 
 def kind_of(resource_id: str) -> str:
-    """Return the kind of the document of the instance that an id names or begins with."""
+    """Return `SERVERS` for the id of a SQL server or of something in it, else `INSTANCES`."""
     return SERVERS if is_server(resource_id) else INSTANCES
 
 
@@ -69,7 +69,7 @@ def store(tx: Tx, key: str, doc: Doc) -> None:
 
 
 def requested_instance(call: LabCall) -> tuple[str, Doc]:
-    """Return key and document of the instance that a request's path names.
+    """Return the store key (the lower-case id) and document of the instance in a request's path.
 
     Raise a 404 if it doesn't exist, and a 503 for a change while its region is down.
     """
@@ -100,7 +100,7 @@ def state_of(doc: Doc) -> str:
 
 
 def require_running(doc: Doc) -> None:
-    """Refuse a request that Azure accepts only for a running instance."""
+    """Raise a 400 if an instance is starting, stopping or stopped."""
     if state_of(doc) == STARTING:
         raise fault("ManagedInstanceStarting", server=doc["name"])
     if state_of(doc) != READY:
@@ -108,7 +108,7 @@ def require_running(doc: Doc) -> None:
 
 
 def databases(tx: Tx, instance_key: str) -> list[tuple[str, Doc]]:
-    """Return the databases of an instance, by name."""
+    """Return store key and document of each database of an instance, sorted by name."""
     return list(tx.find(DATABASES, f"{instance_key}/"))
 
 
@@ -118,7 +118,10 @@ def database_key(instance_key: str, name: str) -> str:
 
 
 def linked_keys(tx: Tx, instance_key: str) -> list[tuple[str, Doc]]:
-    """Return the keys that are linked to an instance and visible, by name."""
+    """Return store key and document of each key linked to an instance, sorted by name.
+
+    A new link is left out until its `visible_ms`.
+    """
     rows = tx.find(KEYS, f"{instance_key}/")
     return [(key, doc) for key, doc in rows if doc["visible_ms"] <= tx.now_ms]
 
@@ -129,7 +132,7 @@ def linked_key_key(instance_key: str, name: str) -> str:
 
 
 def network_of(doc: Doc) -> str:
-    """Return the id of the virtual network of an instance, lower-cased; servers are in none."""
+    """Return the id of a managed instance's virtual network in lower case; empty for a server."""
     if is_server(doc["id"]):
         return ""
     scope = scope_of(doc["id"])
@@ -137,7 +140,10 @@ def network_of(doc: Doc) -> str:
 
 
 def caller_of(tx: Tx, doc: Doc) -> Caller:
-    """Return the identity with which an instance calls the HSM; its principal may be empty."""
+    """Return the identity with which an instance calls the HSM; its principal may be empty.
+
+    That is its primary user-assigned identity if it has one, else its system-assigned identity.
+    """
     principal = doc["identity"].get("principal_id")
     primary = doc["identity"].get("primary")
     if primary:
@@ -183,8 +189,9 @@ def candidate_groups(tx: Tx, resource_group: str) -> list[tuple[str, Doc]]:
 def find_group(
     tx: Tx, subscription: str, resource_group: str, location: str, name: str
 ) -> tuple[str, Doc, str] | None:
-    """Return key, document and local member's key of a region's failover group, or None.
+    """Return a failover group as a region and resource group see it, or None if they have none.
 
+    The result is the group's store key, its document, and the store key of its member there.
     A group exists in two regions, and in each under the resource group of its member.
     """
     for key, group in candidate_groups(tx, resource_group):
@@ -210,7 +217,7 @@ def member_in(
 
 
 def role_of(tx: Tx, key: str, doc: Doc) -> str:
-    """Return Primary, Secondary or Standalone."""
+    """Return an instance's role in its failover group: Primary, Secondary or Standalone."""
     group = group_of(tx, doc)
     if group is None:
         return "Standalone"
