@@ -164,7 +164,7 @@ def test_a_rehearsal_that_a_policy_forbids_names_the_options_and_the_cost():
     ],
 )
 def test_recover_proposes_a_private_hsm_only_where_that_satisfies_a_policy(policy, given, found):
-    session = SimpleNamespace(cloud=governed(policy), where=context(None).where)
+    session = SimpleNamespace(cloud=governed(policy), identity=context(None).where)
     reader: Any = SimpleNamespace(read=lambda _, read: asyncio.run(read(session)))
     lost: Any = SimpleNamespace(name="source")
     documents: Any = SimpleNamespace(inventories=[])

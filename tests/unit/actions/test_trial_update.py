@@ -179,7 +179,7 @@ def test_every_module_that_updates_an_hsm_compares_the_other_settings_afterwards
         if ".hsms.start_update(" in (text := file.read_text(encoding="utf-8")):
             calls = (one.func for one in ast.walk(ast.parse(text)) if isinstance(one, ast.Call))
             compares[file.stem] = bool(
-                {"self.compared", "side_effects"} & {*map(ast.unparse, calls)}
+                {"self.report_side_effects", "side_effects"} & {*map(ast.unparse, calls)}
             )
     assert compares["add_region"]
     assert [name for name, does in compares.items() if not does] == []

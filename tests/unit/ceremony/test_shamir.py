@@ -115,5 +115,5 @@ def test_with_exactly_a_quorum_nobody_can_be_named(writer):
 def test_values_and_secrets_stay_out_of_a_repr(writer):
     secret, shares = deal(writer, 2, 2)
     found = recover(shares, 2, lambda key: key == secret)
-    assert repr(shares[0]) == "Share(holder='custodian 1', x=1)"
+    assert repr(shares[0]) == "ShamirShare(holder='custodian 1', x=1)"
     assert repr(found) == "Recovered(wrong_holders=())"

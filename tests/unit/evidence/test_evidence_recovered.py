@@ -174,7 +174,7 @@ def test_where_policy_forbids_signing_it_says_so_and_leaves_the_bundle(mine, mon
     async def session(*_):
         data = SimpleNamespace(sign=refused)
         where = SimpleNamespace(hsm_suffix="managedhsm.azure.net")
-        yield SimpleNamespace(where=where, cloud=SimpleNamespace(hsm=lambda _: data))
+        yield SimpleNamespace(identity=where, cloud=SimpleNamespace(hsm=lambda _: data))
 
     monkeypatch.setattr(hsm_sign, "signed_in", session)
     monkeypatch.setattr(hsm_sign, "check_identity", lambda *_: None)

@@ -59,7 +59,7 @@ def test_the_plan_shows_it_once_and_not_among_the_warnings(tmp_path, monkeypatch
     @asynccontextmanager
     async def signed_in(*_, **__):
         where = CloudIdentity("AzureCloud", "t", "s", "p")
-        yield SimpleNamespace(cloud=Mock(), where=where, warnings=())
+        yield SimpleNamespace(cloud=Mock(), identity=where, warnings=())
 
     monkeypatch.setattr("drengine.app.plans.make_plan.signed_in", signed_in)
     request = PlanRequest(Document("ours.yaml", RUNBOOK), RunClass.DRILL)
