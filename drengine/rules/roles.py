@@ -88,9 +88,12 @@ def restriction_warnings(rights: JsonObject, rule: str) -> list[Finding]:
 def unknown_roles(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Only principals in the inventory administer the restored HSM or use its keys."""
     # Warns of each role assignment on the restored HSM that the inventory lacks; never blocks.
-    # `roles` is also empty if this run didn't create the HSM, because nothing is read then.
-    del ctx
     rule, comparison = "unknown-roles", facts["unknown-roles"]
+    if not ctx.inputs.get("own_target"):
+        text = (
+            "role assignments are not compared with the inventory: this run didn't create the HSM"
+        )
+        return (ok(rule, text),)
     if comparison.get("no_inventory"):
         text = "no inventory lists who had a role before: the backup brought all that there are"
         list_command = command("az keyvault role assignment list --hsm-name {}", comparison["hsm"])
@@ -126,5 +129,6 @@ RULES: Final[tuple[Rule, ...]] = (
         ("unknown-roles",),
         f"{BACKUPS}: a backup brings its role assignments",
         unknown_roles,
+        reads=("own_target",),
     ),
 )

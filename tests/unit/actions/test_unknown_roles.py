@@ -76,3 +76,8 @@ def test_of_thousands_of_strangers_the_first_are_named():
     found = judged(*(RoleAssignment(str(n), "/", ADMINISTRATOR, f"p{n:05}") for n in range(5_000)))
     assert len(found) == 21
     assert found[-1].message.startswith("and 4980 more")
+
+
+def test_roles_that_were_not_read_are_not_said_to_be_known():
+    (finding,) = judged(RoleAssignment("2", "/", ADMINISTRATOR, "mallory"), own_target=False)
+    assert "not compared" in finding.message
