@@ -74,6 +74,9 @@ def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
         return warnings
     if not count:
         return (ok(rule, "no consumer needs a key"),)
+    if keys.get("unlisted") and not ctx.inputs.get("own_target"):
+        text = f"whether {target} has the consumers' keys is not known: you may not list its keys"
+        return (warn(rule, text, "A consumer whose key is missing there can't be switched."),)
     return (ok(rule, f"{target} has the keys of {format_count(count, 'consumer')}"),)
 
 

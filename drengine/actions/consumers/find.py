@@ -373,7 +373,7 @@ async def observe_consumer_keys(ctx: StepContext) -> dict[str, Any]:
     """Check that the target HSM has a usable copy of the key of each consumer to be switched.
 
     `missing` maps each key and its problem to the names of its consumers. It is also empty if the
-    target doesn't exist or isn't active, or if the operator may not list its keys.
+    target doesn't exist or isn't active, or if the operator may not list its keys (`unlisted`).
     """
     to_switch = ctx.plan["consumers"]["switched"]
     hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
@@ -399,6 +399,8 @@ async def observe_consumer_keys(ctx: StepContext) -> dict[str, Any]:
         if problem:
             missing_key = f"{'/'.join(key_parts(kid))} {problem}"
             lacking.setdefault(missing_key, []).append(str(consumer["name"]))
+    if keys.versions is None:
+        facts["unlisted"] = True
     return {**facts, "missing": lacking}
 
 

@@ -175,6 +175,13 @@ def test_a_target_that_cannot_serve_is_refused_before_anything_is_changed(seen, 
     assert (first.severity, why in first.message) == (Severity.BLOCK, True)
 
 
+def test_keys_that_may_not_be_listed_are_not_said_to_be_on_the_target():
+    fine = {"target": "target", "is_source": False, "activation": "Active", "consumers": 2}
+    facts = {"consumer-keys": {**fine, "purge_protection": True, "missing": {}, "unlisted": True}}
+    (finding,) = RULES["consumer-keys"].check(facts, context(SimpleNamespace()))
+    assert finding.severity is Severity.WARN
+
+
 def test_the_gate_names_who_uses_a_version_that_the_target_lacks():
     young = KID.replace("1" * 32, "2" * 32)
     follows = replace(ALL[0], key_uri=KID.rpartition("/")[0], used_uri=young)
