@@ -502,7 +502,10 @@ def _key_expiries(ctx: StepContext) -> Iterator[_Expiry]:
         newest[key["name"]] = key
 
     def is_protector(key: KeyEntry) -> bool:
-        return (key["name"], key["version"]) in protectors
+        if (key["name"], key["version"]) in protectors:
+            return True
+        # A protector without a version uses the newest one.
+        return (key["name"], "") in protectors and key is newest[key["name"]]
 
     for key in sorted(inventory["keys"], key=lambda version: not is_protector(version)):
         expires = key.get("exp")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from support.fake_reads import context
 
 from drengine.actions.drills import readiness
@@ -12,11 +13,13 @@ KEYS = [{"name": name, "version": "1", **SOON} for name in ("protector", "archiv
 PROTECTOR = {"protector": {"uri": "https://source.managedhsm.azure.net/keys/protector/1"}}
 
 
-def test_only_a_protector_takes_databases_down_with_it():
+@pytest.mark.parametrize("version", ["/1", ""])
+def test_only_a_protector_takes_databases_down_with_it(version):
+    instance = {"protector": {"uri": PROTECTOR["protector"]["uri"].removesuffix("/1") + version}}
     found = readiness.expiry_findings(
         context(
             None,
-            inventory={"keys": KEYS, "instances": [PROTECTOR]},
+            inventory={"keys": KEYS, "instances": [instance]},
             inputs={"warn_before": 86_400_000, "expires": []},
             now_ms=NOW_MS,
         )
