@@ -88,7 +88,10 @@ class ConfigureNetwork(UpdateTarget):
         if _differences(hsm, final_rules):
             finding = _warn_about_other_rules(ctx, hsm, final_rules)
         else:
-            finding = _report_rules_in_force(wanted, _unrecorded_settings(ctx))
+            is_as_before = not _differences(hsm, recorded_rules(inventory_of(ctx)["hsm"]))
+            finding = _report_rules_in_force(
+                wanted, _unrecorded_settings(ctx), is_as_before=is_as_before
+            )
         return self.report_side_effects(
             ctx, hsm, Verified((finding, *_missing_region_findings(ctx, hsm)))
         )
@@ -349,7 +352,7 @@ def _differences(hsm: HsmResource, wanted: Mapping[str, Any]) -> list[str]:
     expected = {**wanted["networkAcls"], "publicNetworkAccess": wanted["publicNetworkAccess"]}
     actual = {**hsm.network, "publicNetworkAccess": hsm.public_access}
     return [
-        f"{name} is {_normalize(name, actual.get(name))!r}, before the disaster it was"
+        f"{name} is {_normalize(name, actual.get(name))!r}, and should be"
         f" {_normalize(name, expected_value)!r}"
         for name, expected_value in expected.items()
         if _comparable(name, actual.get(name)) != _comparable(name, expected_value)
@@ -379,7 +382,9 @@ def _normalize_address(text: str) -> str:
         return text.strip().lower()
 
 
-def _report_rules_in_force(wanted: Mapping[str, Any], unrecorded: Sequence[str]) -> Finding:
+def _report_rules_in_force(
+    wanted: Mapping[str, Any], unrecorded: Sequence[str], *, is_as_before: bool
+) -> Finding:
     """Return a finding that sums up the rules; a warning if the inventory lacks some settings."""
     acls = wanted["networkAcls"]
     parts = [f"default action {acls['defaultAction']}", f"bypass {acls['bypass']}"]
@@ -387,7 +392,8 @@ def _report_rules_in_force(wanted: Mapping[str, Any], unrecorded: Sequence[str])
     parts.append(f"public access {wanted['publicNetworkAccess']}")
     summary = ", ".join(parts)
     if not unrecorded:
-        return ok(_RULE, f"network rules are as before the disaster: {summary}")
+        origin = "before the disaster" if is_as_before else "planned"
+        return ok(_RULE, f"network rules are as {origin}: {summary}")
     return warn(
         _RULE,
         f"network rules in force: {summary}. The inventory does not record {', '.join(unrecorded)}:"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import shlex
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -147,3 +148,12 @@ def test_with_an_approved_endpoint_the_firewall_is_closed_as_before():
 def test_the_second_region_of_the_source_is_left_to_people():
     seen = asyncio.run(NETWORK.verify(asked(World(PLAIN), PLAIN, regions=["westeurope"])))
     assert seen.findings[-1].advice.startswith("az keyvault region add --hsm-name target")
+
+
+def test_a_public_hsm_that_was_made_private_is_not_said_to_be_as_before():
+    world = World({**FULL})
+    ctx = asked(world, {**FULL, "defaultAction": "Allow"})
+    ctx = replace(ctx, inputs={**ctx.inputs, "public_access": False})
+    asyncio.run(NETWORK.start(ctx))
+    (finding,) = asyncio.run(NETWORK.verify(ctx)).findings
+    assert "as planned" in finding.message
