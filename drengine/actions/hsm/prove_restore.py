@@ -301,9 +301,10 @@ def _key_findings(rows: list[dict[str, Any]]) -> tuple[Finding, ...]:
     """Report the key versions that differ from the inventory or don't work, then a summary.
 
     Another public key or a failed canary blocks, and changed attributes cause a warning. Missing
-    versions are left out, also from the summary's total.
+    versions count only in the summary's total.
     """
     findings: list[Finding] = []
+    total = len(rows)
     rows = [row for row in rows if row["status"] != "missing"]
     present = [row for row in rows if row["status"] == "present"]
     if different := [row for row in rows if row["status"] == "different"]:
@@ -318,7 +319,7 @@ def _key_findings(rows: list[dict[str, Any]]) -> tuple[Finding, ...]:
         advice = "They were changed between backup and inventory: set them again where it matters."
         findings.append(warn("attributes", f"{text}: {_format_versions(changed)}", advice))
     findings += _use_findings(rows)
-    text = f"{len(present)} of {len(rows)} key versions are present"
+    text = f"{len(present)} of {total} key versions are present"
     if uncompared := sum(row["public_key_equal"] is None for row in present):
         text += (
             f", {len(present) - uncompared} with an equal public key and {uncompared} without any"

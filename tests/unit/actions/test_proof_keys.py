@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from support.fake_reads import context, ours
 
-from drengine.actions.hsm.prove_restore import observe_unknown_roles
+from drengine.actions.hsm.prove_restore import _key_findings, observe_unknown_roles
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError
 from drengine.model.cloud import KeyVersion, RoleAssignment
@@ -268,3 +268,9 @@ def test_a_refused_list_of_a_single_keys_roles_stops_no_recovery():
 
     (warning,) = compared(role_assignments, [{"scope": "/keys/a", "role": "r", "principal": "p"}])
     assert warning == "1 role assignment of single keys is not compared: no such scope"
+
+
+def test_missing_key_versions_count_in_the_total():
+    present = {"status": "present", "public_key_equal": True, "canary": "equal"}
+    *_, summary = _key_findings([present, {"status": "missing"}])
+    assert summary.message.startswith("1 of 2 ")
