@@ -250,7 +250,7 @@ class ProveDatabases(Action):
                 watches=True,
                 settle_ms=self.spec.settle_ms + int(ctx.values["watch_ms"]),
             )
-        recovered = _report_recovered(rows, len(lost_copies))
+        recovered = _report_recovered(ctx, rows, len(lost_copies))
         return Verified((recovered, *notes), outputs=outputs, evidence=evidence)
 
     async def _read_unless_stopped(
@@ -533,7 +533,7 @@ def _report_watching(online: int, total: int, copies: int, left_ms: int) -> Find
     return block("soak", text)
 
 
-def _report_recovered(rows: Sequence[Mapping[str, Any]], copies: int) -> Finding:
+def _report_recovered(ctx: StepContext, rows: Sequence[Mapping[str, Any]], copies: int) -> Finding:
     """Return the passing finding: how many databases are online, and returned their known row.
 
     `copies` is the number of further databases that the step didn't wait for, such as a
@@ -543,7 +543,11 @@ def _report_recovered(rows: Sequence[Mapping[str, Any]], copies: int) -> Finding
     text = format_count(len(rows) + copies, "database is", "databases are")
     if copies:
         text = f"{len(rows)} of {text}"
-    text += " Online on the target's key"
+    on_target = sum(ctx.target.holds(row["protector"]) for row in rows)
+    if on_target == len(rows):
+        text += " Online on the target's key"
+    else:  # an instance whose protector is elsewhere, such as a failover partner, is left as it is
+        text += f" Online ({on_target} on the target's key)"
     if with_known_row == len(rows):
         text += " and return their known rows"
     else:

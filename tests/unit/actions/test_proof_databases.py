@@ -12,6 +12,7 @@ from support.fake_reads import context
 
 from drengine.actions.action import Verified
 from drengine.actions.registry import REGISTRY
+from drengine.actions.sql.prove_databases import _report_recovered
 from drengine.model.cloud import Database, Protector
 from drengine.model.findings import Severity, all_hold
 from drengine.model.run import LEFT_OUT, WORK_LEFT
@@ -188,3 +189,10 @@ def test_the_plan_for_a_group_that_people_gave_up_keeps_inventory_and_incident_t
     started = REGISTRY.actions["proof.databases"].start(replace(ctx, inputs=inputs))
     (work,) = asyncio.run(started)[WORK_LEFT]
     assert "--input incident_at=2026-11-22T02:00:00Z --input inventory=/safe/keys.json" in work
+
+
+def test_a_database_whose_protector_is_elsewhere_is_not_said_to_be_on_the_target():
+    ctx = context(None)
+    uris = (f"{ctx.target.uri}keys/tde/1", "https://other.managedhsm.azure.net/keys/tde/1")
+    rows = [{"canary": "equal", "protector": uri} for uri in uris]
+    assert "(1 on the target's key)" in _report_recovered(ctx, rows, 0).message
