@@ -173,7 +173,7 @@ async def _download_domain(
         checked_domain = check_new_domain(domain, certificates, quorum)
         facts = _download_record(hsm, uri, checked_domain, operation)
         write_new(record_path, json.dumps(facts, indent=2).encode() + b"\n", "the record")
-        await _wait_for_activation(session.cloud, operation)
+        await _wait_for_activation(session.cloud, hsm, operation)
     return {**facts, "out": str(out)}
 
 
@@ -208,8 +208,10 @@ def _download_record(
     }
 
 
-async def _wait_for_activation(cloud: AzureCloud, operation: Operation) -> None:
-    """Poll until the download's operation has succeeded, or the service no longer knows it.
+async def _wait_for_activation(cloud: AzureCloud, name: str, operation: Operation) -> None:
+    """Poll until the download's operation has succeeded.
+
+    If the service no longer knows the operation, the HSM's activation status decides.
 
     Raises:
         StepFailed: the operation has failed, or has not ended in time.
@@ -223,8 +225,12 @@ async def _wait_for_activation(cloud: AzureCloud, operation: Operation) -> None:
             if not error.transient:
                 raise
             status = status_after_failed_poll(error)
-        if status.state in (OperationState.SUCCEEDED, OperationState.LOST):
+        if status.state is OperationState.SUCCEEDED:
             return
+        if status.state is OperationState.LOST:
+            hsm = find_named(await cloud.hsms.all(), name)
+            if hsm is not None and hsm.activation_status == "Active":
+                return
         if status.state is OperationState.FAILED:
             raise StepFailed(
                 f"the download is saved, but the service reports: {status.error_code}"
