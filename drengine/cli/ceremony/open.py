@@ -336,7 +336,7 @@ def show_command(*, file: Path, png: Path | None, copy: Path | None) -> int:
         return 0
     prompts.print_qr_code(content, png, terminal=png is None)
     if png is not None:
-        output.say(f"Wrote {'standard output' if png == STANDARD_STREAM else png}")
+        output.say(f"Wrote {png}")
     return 0
 
 
