@@ -128,6 +128,7 @@ class _PooledResponses:
 
     @property
     def lacks_role(self) -> bool:
+        """Whether there were 403 responses, and a missing role caused all of them."""
         return bool(self.refusals) and all(self.refusals)
 
 
@@ -152,6 +153,8 @@ def compare(recorded: Iterable[Recording], lab: Iterable[Recording]) -> LabCompa
 
 
 def _sort_by_weight(requests_by_mismatch: Mapping[_Mismatch, list[str]]) -> tuple[Difference, ...]:
+    """Turn mismatch -> affected requests into `Difference` objects, the most important first."""
+
     def order(difference: Difference) -> tuple[int, str, str, tuple[str, ...]]:
         return -difference.weight, difference.kind, difference.where, difference.requests
 
@@ -176,6 +179,11 @@ def _is_for_missing_role(
 
 
 def _find_mismatches(recorded: _PooledResponses, lab: _PooledResponses) -> Iterator[_Mismatch]:
+    """Yield how the lab's responses to one kind of request differ from Azure's recorded ones.
+
+    Each result is (kind of difference, JSON path or header, recorded value, lab's value). A status
+    that only the lab returned is no mismatch.
+    """
     for status, recorded_places in recorded.places.items():
         if status not in lab.places:
             yield "status", "", str(status), _format_alternatives(map(str, lab.places))
@@ -239,22 +247,26 @@ def _parent_path(where: str) -> str:
 
 
 def _pool_responses(recordings: Iterable[Recording]) -> dict[str, _PooledResponses]:
-    kinds: dict[str, _PooledResponses] = defaultdict(_PooledResponses)
+    """Return kind of request -> a summary of all responses to it in the recordings.
+
+    Entries without a status, and 401 challenges to sign in, are left out.
+    """
+    pools: dict[str, _PooledResponses] = defaultdict(_PooledResponses)
     for recording in recordings:
         for index, response in enumerate(recording):
             if not response["status"] or _asks_to_sign_in(response):
                 continue
-            kind = kinds[_request_kind(response)]
-            places = kind.places.setdefault(response["status"], {"": _ObservedValues()})
+            pool = pools[_request_kind(response)]
+            places = pool.places.setdefault(response["status"], {"": _ObservedValues()})
             if response["status"] == HTTPStatus.FORBIDDEN:
-                kind.refusals.append(_error_code(response) in _MISSING_ROLE)
+                pool.refusals.append(_error_code(response) in _MISSING_ROLE)
             for name in response["headers"]:
                 places.setdefault(_HEADER_PREFIX + name, _ObservedValues()).count += 1
             _collect_values(places, "", None if _is_blob_content(response) else response["body"])
             if seconds := _operation_seconds(response, recording[index + 1 :]):
-                low, high = kind.seconds or seconds
-                kind.seconds = min(low, seconds[0]), max(high, seconds[1])
-    return kinds
+                low, high = pool.seconds or seconds
+                pool.seconds = min(low, seconds[0]), max(high, seconds[1])
+    return pools
 
 
 # Such responses are ignored: which request is the first without a token depends on chance.
@@ -263,6 +275,7 @@ def _asks_to_sign_in(response: RecordedResponse) -> bool:
 
 
 def _error_code(response: RecordedResponse) -> str:
+    """Return the error code of a response, from its body or else its header; empty if none."""
     match response["body"]:
         case {"error": {"code": str(code)}} | {"Error": {"Code": str(code)}}:
             return code
@@ -298,6 +311,8 @@ def _collect_values(places: dict[str, _ObservedValues], where: str, value: Any) 
     if isinstance(value, dict):
         place.objects += 1
         for name, child in value.items():
+            # A key that is a resource's name or id is data, so its object is treated like a list.
+            # `member-…` is the pseudonym of a field name that the recording didn't know.
             is_chosen_name = "member-" not in name and _PSEUDONYM.search(name)
             inner = "[]" if is_chosen_name else f".{_PSEUDONYM.sub('(unknown)', name)}"
             _collect_values(places, f"{where}{inner}".lstrip("."), child)
@@ -309,6 +324,7 @@ def _collect_values(places: dict[str, _ObservedValues], where: str, value: Any) 
 
 
 def _json_type(value: object) -> str:
+    """Return the name of a value's JSON type; a recording's placeholder `NUMBER` is a number."""
     if value is None:
         return "null"
     if isinstance(value, bool):
@@ -348,6 +364,7 @@ def _normalize_url(url: str) -> str:
 
 
 def _is_running(response: RecordedResponse) -> bool:
+    """Whether the response to a poll shows that the operation is still in progress."""
     body = response["body"] if isinstance(response["body"], dict) else {}
     state = str(body.get("status") or "")
     return response["status"] == _ACCEPTED or bool(_RUNNING.fullmatch(state))

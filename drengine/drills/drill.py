@@ -121,7 +121,10 @@ class DrillRequest:
 
 
 def in_estate(request: DrillRequest, file: Path) -> DrillRequest:
-    """Return the request for the estate of a file; the request's settings override the file's."""
+    """Return the request with the lab resources, faults and settings of an estate file.
+
+    The request's own settings override the file's.
+    """
     from drengine.lab import estatefile  # noqa: PLC0415 - loads the lab's services
 
     estate_file = estatefile.read(file)
@@ -216,12 +219,16 @@ class DrillDisplay:
 
 
 def run_drill(request: DrillRequest, watching: DrillDisplay) -> DrillResult:
-    """Run the drill.
+    """Start a lab, cause the disaster, run the runbook, then seal and verify the evidence.
+
+    A run that fails raises nothing: the result has its exit code and verdict. The lab is removed
+    afterwards unless `request.keep` is set.
 
     Raises:
         UsageError: there is no such drill, or the output folder exists already.
+        InputError: an input or a secret of the company's runbook is unknown or missing.
         StepFailed: the lab or a child process failed.
-        VerificationError: the evidence could not be written.
+        VerificationError: the sealed evidence is too damaged to compute its facts.
     """
     if request.runbook not in SITUATIONS:
         raise UsageError(
@@ -230,6 +237,7 @@ def run_drill(request: DrillRequest, watching: DrillDisplay) -> DrillResult:
         )
     if request.out.exists():
         raise UsageError(f"{request.out} exists already", hint="Choose another --out.")
+    # A warning if a telemetry collector is configured but can't be used.
     if line := why_not_sent(os.environ, lab=True):
         watching.say(line)  # the engine writes this only to its log
     began = time.monotonic()
@@ -282,6 +290,7 @@ def _lab_folder(home: Home, *, keep: bool) -> Iterator[Path]:
 
 
 def _start_lab(home: Path, say: Say, request: DrillRequest) -> Mapping[str, Any]:
+    """Start a lab in `home` with its clock stopped, add the faults, and return its status."""
     estate = request.estate or SITUATIONS[request.runbook].estate
     spec = estate or EstateSpec()
     quorum = f"{spec.required} of {spec.custodians}"
@@ -314,6 +323,7 @@ def _engine_environment(folder: Path, request: DrillRequest) -> dict[str, str]:
 
 @contextmanager
 def _no_page() -> Iterator[Callable[[RunId], None]]:
+    """Replace `serve_pages` in a drill without a web page: yield a function that does nothing."""
     yield lambda _: None
 
 
@@ -361,7 +371,10 @@ class _Stage:
         self._text = ""
 
     def prepare(self) -> None:
-        """Take the inventory, cause the disaster, and wait until the databases notice it."""
+        """Take the inventory, cause the disaster, and wait until the databases are inaccessible.
+
+        If the drill's situation names no disaster, only the inventory is taken.
+        """
         say, source = self._watching.say, str(self._lab["source_hsm"]["name"])
         self._watching.detail(f"Taking the inventory of {source} …")
         self._engine.do(
@@ -394,7 +407,14 @@ class _Stage:
         return self._play(PROTECT_AGAIN, inputs, show)
 
     def _play(self, runbook: str, inputs: str, show: Callable[[RunId], None]) -> _EndedRun:
-        """Plan and run a runbook with simulated people, until the run's command ends."""
+        """Plan and run a runbook with simulated people, until the run's command ends.
+
+        A run that fails is returned with its exit code. `inputs` is the path of the inputs file,
+        and `show` opens the run's web page.
+
+        Raises:
+            StepFailed: planning failed, or the run didn't begin or made no progress.
+        """
         plan = self._folder / ("protect.json" if runbook == PROTECT_AGAIN else "plan.json")
         source = self._request.own.write(runbook, self._folder)
         self._let_moment_pass()
@@ -432,15 +452,15 @@ class _Stage:
         if not has_begun:
             raise self._engine.failure("did not begin")
         code = self._time.finish(_CHILD_SECONDS)
-        last_words = self._engine.failure(f"ended with {code}").message
-        return _EndedRun(run, code, last_words, self._keys_back(follower.view))
+        log_tail = self._engine.failure(f"ended with {code}").message
+        return _EndedRun(run, code, log_tail, self._keys_back(follower.view))
 
     def _let_moment_pass(self) -> None:
-        """Advance the clock: only their times show the order of inventory, loss and plan."""
+        """Advance the lab's clock by a second, so that inventory, loss and plan differ in time."""
         self._clock.move(self._clock.now_ms() + _MOMENT_MS)
 
     def _keys_back(self, view: RunView) -> KeysBack | None:
-        """Return when the run restored access to the keys; None if it didn't.
+        """Return how long the databases were without their keys; None if access wasn't restored.
 
         The time for which the databases were inaccessible comes from the lab's own log.
         """
@@ -461,7 +481,14 @@ class _Stage:
         )
 
     def seal(self, run: RunId, below: Path) -> _VerifiedBundle:
-        """Seal a run's evidence into a folder in `below`, and verify it as an auditor would."""
+        """Seal a run's evidence into a folder in `below`, and verify it as an auditor would.
+
+        The returned facts list only the manual tasks that are still open.
+
+        Raises:
+            VerificationError: no facts can be computed from the bundle. Other problems are
+                returned.
+        """
         from drengine.app.evidence.report import actions_document  # noqa: PLC0415 - slow to load
         from drengine.evidence.bundle.seal import SealRequest, seal  # noqa: PLC0415 - as above
         from drengine.evidence.bundle.timestamps import stored_checkpoints  # noqa: PLC0415 - with urllib
@@ -501,6 +528,7 @@ class _Stage:
         return None
 
     def _can_make_pdf(self) -> bool:
+        """Whether PDFs can be rendered here; if not, the reason is displayed as a detail."""
         from drengine.evidence.report.pdf import why_no_pdf  # noqa: PLC0415 - loads WeasyPrint
 
         if why := why_no_pdf():
@@ -548,27 +576,29 @@ class _Stage:
         return self._write_inputs("inputs.json", self._request.runbook, inputs)
 
     def _write_inputs(self, file: str, runbook: str, lab_values: Values) -> str:
+        """Write a runbook's inputs to `file` in the drill's folder, and return its path."""
         path = self._folder / file
         inputs = self._request.own.inputs_for(runbook, lab_values)
         path.write_text(json.dumps(inputs, indent=2), encoding="utf-8")
         return str(path)
 
     def _await_inaccessible(self) -> None:
-        """Let virtual time pass until every instance has checked its key and found it gone.
+        """Advance the lab's clock until every database of the inventory has become inaccessible.
 
         Raises:
-            StepFailed: a database is still online after many key checks.
+            StepFailed: a database is still online after eight simulated hours, or the lab has no
+                more jobs that could change that.
         """
-        databases = len(databases_of(self._inventory))
+        database_count = len(databases_of(self._inventory))
         give_up_ms = self._clock.now_ms() + _LONGEST_UNNOTICED_MS
         while True:
             rows = commands.log(self._home)
-            lost = {str(row["target"]) for row in rows if row["effect"] == _INACCESSIBLE}
-            if len(lost) >= databases:
+            inaccessible = {str(row["target"]) for row in rows if row["effect"] == _INACCESSIBLE}
+            if len(inaccessible) >= database_count:
                 return
             due_ms = self._clock.next_due_ms()
             if due_ms is None or due_ms > give_up_ms:
-                online = databases - len(lost)
+                online = database_count - len(inaccessible)
                 raise StepFailed(f"{online} databases of the lab do not miss their HSM")
             self._clock.move(due_ms)
 
@@ -598,6 +628,7 @@ class _Stage:
 
 
 def _is_over(view: RunView) -> bool:
+    """Whether the root run has ended; false if it has no records yet."""
     return view.root_run in view.states and view.root.status.is_over
 
 
@@ -612,13 +643,23 @@ def databases_of(inventory: Path) -> list[tuple[str, str]]:
 
 
 def _link_instructions(task: str, out: Path) -> str:
-    """Point a manual task to the report's copy of its instructions, which outlasts the lab."""
+    """Return a manual task's text, with its reference to stored instructions made a path in `out`.
+
+    The incident's report has a copy of the instructions there, which outlasts the lab.
+    """
     return STORED_INSTRUCTIONS.sub(lambda _: shlex.quote(str(out / instructions_file(task))), task)
 
 
 def _build_result(
     ended: _EndedRun, bundle: _VerifiedBundle, out: Path, lab: Path | None, seconds: float
 ) -> DrillResult:
+    """Summarize one run of a drill from its exit and its verified evidence.
+
+    Parameters:
+        out: the folder that contains the run's bundle.
+        lab: the lab's folder if the lab keeps running, else None.
+        seconds: how long the whole drill took.
+    """
     facts = bundle.facts
     measured = ""
     if facts.rto.actual_ms:
@@ -655,7 +696,7 @@ def _build_result(
 
 
 def explain_verdict(facts: EvidenceFacts, last_words: str) -> tuple[str, ...]:
-    """Return why the verdict isn't better; empty if all is well.
+    """Return the reasons why a run failed, was late or didn't finish; empty if all is well.
 
     Parameters:
         last_words: the engine's last output. It is used if the journal names no reason, because
@@ -682,6 +723,7 @@ def has_lost_nothing(facts: EvidenceFacts) -> bool:
         return False
     if any(key.status != "present" for key in facts.keys):
         return False
+    # `without`: the instances and failover groups whose databases were not checked.
     if count_databases(facts).without:
         return False
     # The check is optional: a run in which it failed doesn't know what was lost.
@@ -693,6 +735,7 @@ def has_lost_nothing(facts: EvidenceFacts) -> bool:
 
 
 def _reseeded_groups(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield the name of each failover group that a finished child run has created again."""
     for run in facts.runs:
         has_created = any(
             step.action == CREATE_GROUP.spec.name and step.sends for step in run.steps

@@ -56,10 +56,11 @@ class OwnRunbooks:
                     yield f"{step.id}: the action {step.action} of a plugin{when}"
 
     def secret_variables(self) -> dict[str, str]:
-        """Check the inputs, and return the variables that the company's own secrets refer to.
+        """Check the inputs; return the environment variables that hold the company's secrets.
 
         Raises:
-            InputError: an input is unknown or missing, or a secret isn't available.
+            InputError: an input is unknown or missing, or a secret is unavailable, is in neither
+                a variable nor a file, or is a credential of Azure or drengine.
         """
         declared = [name for chosen in self.used.values() for name in chosen.runbook.inputs]
         for name in self.inputs.keys() - declared:
@@ -109,6 +110,7 @@ class OwnRunbooks:
             return dict(lab_values)
         runbook = chosen.runbook
         defaults = chosen.defaults
+        # These inputs get a value for the lab only if the company has set a default for them.
         stand_ins: dict[str, Any] = {
             "operator_addresses": [CLIENT_ADDRESS],
             "target_container_url": lab_values.get("container_url"),
@@ -160,11 +162,15 @@ def choose_runbooks(
     """Return the name of the drill for a runbook's name or file, and the runbooks that it uses.
 
     Parameters:
+        named: a drill's name, or the path of a runbook that extends a shipped one.
         config: a `drengine.yaml`. Its kit is opened only if it names runbooks.
-        agrees: shows the commands, and returns whether they may run.
+        protects: whether the follow-up run is drilled too.
+        agrees: shows the commands, and returns whether they may run. If not, and neither a file
+            nor inputs were given, the shipped runbooks are used instead.
 
     Raises:
-        DrError: a runbook can't be used, or the commands of a given file weren't accepted.
+        DrError: a runbook can't be used, or its commands weren't accepted although a file or
+            inputs were given.
     """
     drills = (*SITUATIONS, PROTECT_AGAIN)
     given_files = {}

@@ -72,7 +72,7 @@ class PlayedPeople:
 
     @property
     def pending(self) -> dict[tuple[str, str], int]:
-        """When each answer that people are still working on is due, by run and step."""
+        """(run, step) -> when an outstanding answer is due; empty, as these people never delay."""
         return {}
 
     @property
@@ -107,12 +107,12 @@ class PlayedPeople:
             child.close()
 
     def _choose_decision(self, run: RunId, step: StepState) -> GateDecision | None:
-        """Return the decision for a gate, or None to leave the gate open for now."""
+        """Return the decision for a gate: always approval. A subclass may return None to wait."""
         del run, step
         return PLAYED
 
     def _claim_request(self, view: RunView, run: RunId, step: str, seq: int) -> bool:
-        """Mark a request as answered; return False if it was marked before."""
+        """Mark the request in record `seq` as answered; return False if it was marked before."""
         del view
         key = (run, step, seq)
         is_new = key not in self._answered
@@ -120,6 +120,7 @@ class PlayedPeople:
         return is_new
 
     def _deliver(self, view: RunView, run: RunId, step: str) -> None:
+        """Start a ceremony if the step waits for a restore blob; else submit `self.text` to it."""
         if view.requests[run, step]["kind"] == "restore_blob":
             self._begin_ceremony(run, step)
         else:
@@ -127,7 +128,11 @@ class PlayedPeople:
             submit_delivery(self.home, self.store, run, step, self.text, person)
 
     def _decide(self, view: RunView, run: RunId, step: str, decision: GateDecision) -> None:
-        """Submit a decision as each of the approvers that the gate requires."""
+        """Submit a decision as each of the approvers that the gate requires, or one rejection.
+
+        A refusal (`GuardError`, `InputError`) is raised only if the gate still waits on the same
+        request.
+        """
         request = view.requests[run, step]
         roles = [str(role) for role in request.get("roles", ())] or [""]
         inbox = read_run(self.store, run, self.home.clock()).handed_in(run, step, "approve")
@@ -160,15 +165,19 @@ class PlayedPeople:
         return earlier_gate.seq == gate.seq
 
     def _quorum(self) -> list[int]:
-        """Return the numbers of the custodians who take part in a ceremony.
+        """Return the numbers, from 1, of as many custodians as a ceremony requires.
 
-        They are the first and the last ones: any quorum must work, not only the first keys.
+        They are the first custodian and the last ones: any quorum must work, not only the first.
         """
         domain = self.lab["security_domain"]
         last = len(domain["keys"])
         return [1, *range(last - domain["required"] + 2, last + 1)]
 
     def _begin_ceremony(self, run: RunId, step: str) -> None:
+        """Start `ceremony combine` in a child process, to compute the step's restore blob.
+
+        This doesn't wait: `_end_ceremonies` delivers the blob.
+        """
         folder = self.folder / f"request-{len(self._answered)}"
         files = write_request(self.home, self.store, run, step, folder)["files"]
         domain = self.lab["security_domain"]
@@ -184,7 +193,7 @@ class PlayedPeople:
         self._ceremonies[run, step] = (child, blob)
 
     def _end_ceremonies(self) -> None:
-        """Deliver the restore blob of each ceremony that has finished."""
+        """Deliver the restore blob of each finished ceremony; raise `StepFailed` if one failed."""
         for (run, step), (child, blob) in list(self._ceremonies.items()):
             if not child.has_ended_well():
                 continue
@@ -220,7 +229,10 @@ class TimedPeople(PlayedPeople):
         return {key[:2]: due for key, (_, due) in self.waits.items() if key not in self._answered}
 
     def _claim_request(self, view: RunView, run: RunId, step: str, seq: int) -> bool:
-        """Mark a request as answered; return False if it isn't due yet or was marked before."""
+        """Mark a request as answered; return False if it isn't due yet or was marked before.
+
+        The first call for a request sets when its answer is due, by the lab's clock.
+        """
         now_ms = self.now_ms()
         is_ceremony = view.requests[run, step].get("kind") == "restore_blob"
         takes_ms = ceremony_ms(now_ms - view.root.created_ms) if is_ceremony else ANSWER_MS
@@ -259,10 +271,9 @@ class Cast:
 
 
 def engage(trust: Path, gates: Sequence[Gate] = ()) -> Cast:
-    """Create the simulated approvers' keys and their trust folder, with enough for `gates`.
+    """Create keys for the simulated approvers and for sealing, and enrol them in `trust`.
 
-    Raises:
-        InputFileError: the folder cannot be written.
+    There are enough people of each role to pass the shipped runbooks' gates and those in `gates`.
     """
     sealing = make_key()
     entries = [KeyToEnrol("engine", "p256", public_pem(sealing), sealer=True)]

@@ -37,7 +37,7 @@ class Engine:
         folder: the commands' current folder; by default this process's.
 
     Attributes:
-        wait: what the run waits for. While it is set, the process blocks until `proceed` is called.
+        wait: what the run waits for. While it is set, the process blocks until `resume` is called.
     """
 
     def __init__(
@@ -55,7 +55,8 @@ class Engine:
         """Start a command; the previous command must have ended.
 
         Parameters:
-            takes_turns: whether the run reports each `wait`, for a lab whose clock is stopped.
+            takes_turns: whether the process sets `wait` and blocks whenever its run only waits, so
+                that the caller can move a lab's stopped clock and then call `resume`.
         """
         self._what = f"drengine {arguments[0]}"
         self._code = None
@@ -68,6 +69,7 @@ class Engine:
         self._send("proceed", "ended in the middle of its work")
 
     def _send(self, line: str, failure: str) -> None:
+        """Write a line to the process; raise `StepFailed` with the text `failure` if it is gone."""
         if self._process.stdin is None:
             raise TypeError("the engine has no input")
         try:
@@ -77,7 +79,10 @@ class Engine:
             raise self.failure(failure) from None
 
     def code(self, seconds: float = 0) -> int | None:
-        """Return the command's exit code; None if it still runs after `seconds`, or waits.
+        """Wait up to `seconds` for the command's exit code; return None if it hasn't ended.
+
+        If the process reports that its run only waits, this sets `wait`, and returns None until
+        `resume` is called.
 
         Raises:
             StepFailed: the process ended without reporting an exit code.
@@ -163,6 +168,11 @@ def _start_process(
     uses_pipes: bool,
     folder: Path | None = None,
 ) -> subprocess.Popen[str]:
+    """Start `python -m module` in a new session, with only `environment` and a `PYTHONPATH`.
+
+    Its output overwrites `log`. With `uses_pipes`, only standard error does, and standard input
+    and output are pipes.
+    """
     # -P: nothing that happens to be in the current folder is imported.
     with log.open("wb") as stream:
         return subprocess.Popen(  # noqa: S603 - our own interpreter and package

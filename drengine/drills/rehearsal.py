@@ -53,12 +53,21 @@ def stopped_lines(home: Path) -> list[str]:
 
 
 def next_commands(caller: Home, home: Path, status: Mapping[str, Any]) -> list[str]:
-    """Return the next commands of a rehearsal, in order; `status` is the lab's status document."""
+    """Return the commands to suggest next to someone who practises a recovery in a lab.
+
+    If a recovery is to be planned and its inputs file is missing, this writes it.
+
+    Parameters:
+        caller: the user's state directory.
+        home: the lab's folder.
+        status: the lab's status document.
+    """
     client = exec_prefix(home)
     inputs = _inputs_file(home)
     inventory = _recovery_inputs(home, status)["inventory"]
     runs = _run_statuses(caller, home)
     hsm_state = status["source_hsm"]["state"]
+    # The inputs file exists only after a disaster, which may have left the HSM in place.
     is_lost = hsm_state != "there" or inputs.exists()
     if is_lost and not runs and candidate_kits(caller.in_lab(home), KitOptions()):
         return [f"{client} {_drengine_command('recover')}"]
@@ -84,12 +93,19 @@ def next_commands(caller: Home, home: Path, status: Mapping[str, Any]) -> list[s
 
 
 def protect_lines(home: Path, status: Mapping[str, Any]) -> list[str]:
-    """Return the commands that protect the lab's HSM, each person with a state directory."""
+    """Return the lines that tell how to set up a kit for the lab's HSM with several people.
+
+    They show `init`, a `join` for an approver and for a custodian, `people` and `check`.
+    """
     storage, domain = status["storage"], status["security_domain"]
     # These commands are typed in another folder, where a relative path would lead nowhere.
-    first, *rest = command_prefix.program()
-    program = command("{}", [Path(first).absolute() if "/" in first else first, *rest])
-    client = program + exec_prefix(home).removeprefix(command("{}", [first, *rest]))
+    executable, *program_arguments = command_prefix.program()
+    program = command(
+        "{}", [Path(executable).absolute() if "/" in executable else executable, *program_arguments]
+    )
+    client = program + exec_prefix(home).removeprefix(
+        command("{}", [executable, *program_arguments])
+    )
     kit = str(home.absolute() / "kit")
     if container := storage["kit_container"]:
         kit = f"https://{storage['second_account']}.blob.core.windows.net/{container}"
@@ -144,6 +160,7 @@ def _inputs_file(home: Path) -> Path:
 
 
 def _recovery_inputs(home: Path, status: Mapping[str, Any]) -> dict[str, str]:
+    """Return the inputs that recover the lab's HSM in its region, under its name plus `2`."""
     source, storage = status["source_hsm"], status["storage"]
     return {
         "source_hsm": source["name"],
@@ -167,11 +184,15 @@ def _inventory_command(home: Path, status: Mapping[str, Any]) -> str:
 
 
 def _drengine_command(text: str, *values: object) -> str:
-    """Return a command for `lab exec`, which finds the program as the person's shell does."""
+    """Return the program's name followed by `text`, with `values` quoted into its `{}` fields.
+
+    It is meant to follow `lab exec`, which finds the program as the person's shell does.
+    """
     return command("{}", command_prefix.program()) + " " + command(text, *values)
 
 
 def _lab_command(home: Path, name: str) -> str:
+    """Return the command line `drengine lab <name>`, with `--home` unless it is the default lab."""
     home_option = [] if home.absolute() == default_lab().absolute() else ["--home", home.absolute()]
     return command("{}", [*command_prefix.program(), "lab", name, *home_option])
 

@@ -39,7 +39,10 @@ class Repeatable(Enum):
 
 
 def as_repeatable(command: RecordedCommand) -> set[Repeatable]:
-    """Return the commands that repeat a recorded command; empty if it takes a drill instead."""
+    """Return the commands to run in a lab so that it gets the requests of a recorded command.
+
+    The result is empty for any command but `init`, `check` and `recover --what-if`.
+    """
     if command.name == "recover" and "--what-if" in command.flags:
         if command.has_kit:
             return {Repeatable.WHAT_IF_WITH_KIT}
@@ -76,6 +79,7 @@ def repeat_in_lab(
 
 
 def _with_prerequisites(wanted: Collection[Repeatable]) -> list[Repeatable]:
+    """Return the wanted commands and those that must run before them, in the order to run them."""
     needed = set(wanted)
     if Repeatable.WHAT_IF_WITH_KIT in needed:
         needed.add(Repeatable.CHECK)
@@ -85,6 +89,7 @@ def _with_prerequisites(wanted: Collection[Repeatable]) -> list[Repeatable]:
 
 
 def _command_arguments(command: Repeatable, lab: Mapping[str, Any], folder: Path) -> list[str]:
+    """Return the arguments with which `drengine` runs a command in this lab."""
     arguments = command.value.split()
     if command is not Repeatable.CHECK:
         arguments += ["--hsm", lab["source_hsm"]["name"]]
@@ -109,6 +114,7 @@ def _kit_address(storage: Mapping[str, Any], folder: Path) -> str:
 def _running_lab(
     home: Path, estate_file: Path, settings: Mapping[str, Any] | None
 ) -> Iterator[Mapping[str, Any]]:
+    """Start a lab from an estate file, yield its status document, and stop it afterwards."""
     try:
         yield commands.up_from_file(
             home, estate_file, speed=_SPEED, settings=settings, ends_with_caller=True

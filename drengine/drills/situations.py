@@ -78,21 +78,25 @@ class Situation:
 
 
 def _backup_inputs(values: Values) -> dict[str, Any]:
+    """Return the inputs of `mhsm-backup-readiness`."""
     names = ("source_hsm", "sd_file", "container_url", "storage_identity")
     return {name: values[name] for name in names}
 
 
 def _deleted_hsm_inputs(values: Values) -> dict[str, Any]:
+    """Return the inputs of `mhsm-recover-deleted` and `tde-inaccessible-triage`."""
     shared = {name: values[name] for name in ("inventory", "incident_at")}
     return {"hsm": values["source_hsm"], **shared}
 
 
 def _wrong_restore_inputs(values: Values) -> dict[str, Any]:
+    """Return the inputs of `mhsm-rollback-restore`."""
     names = ("inventory", "incident_at", "container_url", "storage_identity")
     return {"hsm": values["source_hsm"], **{name: values[name] for name in names}}
 
 
 def _extension_inputs(values: Values) -> dict[str, Any]:
+    """Return the inputs of `mhsm-region-extend`, which adds a second region to the HSM."""
     return {"hsm": values["source_hsm"], "region": values["location"]}
 
 
@@ -120,7 +124,7 @@ def _practice_inputs(values: Values) -> dict[str, Any]:
 
 
 def _lose_region(scene: Scene) -> Values:
-    """Take away the region that holds the HSM and the primary of its failover group."""
+    """Simulate the loss of the HSM's region; return its name and the surviving containers."""
     from drengine.lab import commands  # noqa: PLC0415 - loads cryptography, and help needs none
 
     region = str(commands.disaster(scene.home, "region-lost")["target"])
@@ -128,7 +132,11 @@ def _lose_region(scene: Scene) -> Values:
 
 
 def surviving_storage(storage: Values) -> Values:
-    """Return the containers that a recovery reads and writes once the backups' region is lost."""
+    """Return the container inputs for a recovery after the backups' region is lost.
+
+    Backups are read from the account's secondary endpoint, and new ones are written to the lab's
+    second account, if it has one. `storage` is that part of the lab's status document.
+    """
     suffix = f"blob.core.windows.net/{storage['container']}"
     containers = {"container_url": f"https://{storage['account']}-secondary.{suffix}"}
     second_account = storage["second_account"]
@@ -138,7 +146,7 @@ def surviving_storage(storage: Values) -> Values:
 
 
 def _add_standby(scene: Scene) -> Values:
-    """Give the production HSM a standby in another subscription."""
+    """Give the production HSM a standby in another subscription; return its name and group."""
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
     standby = str(commands.disaster(scene.home, "standby-apart")["target"])
@@ -146,7 +154,7 @@ def _add_standby(scene: Scene) -> Values:
 
 
 def _lose_with_standby(scene: Scene) -> Values:
-    """Give the HSM a standby, then purge the HSM."""
+    """Give the HSM a standby, then purge the HSM; return the standby and the time of the loss."""
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
     standby = _add_standby(scene)
@@ -156,7 +164,10 @@ def _lose_with_standby(scene: Scene) -> Values:
 
 
 def _lose_with_stale_standby(scene: Scene) -> Values:
-    """Purge the HSM, whose last backup is newer than the keys of its standby."""
+    """Give the HSM a standby, take a newer backup, and purge the HSM.
+
+    The standby is then older than the last backup. Return the standby and the time of the loss.
+    """
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
     standby = _add_standby(scene)
@@ -193,11 +204,13 @@ _STANDBY_INPUT_NAMES: Final = (
 
 
 def _takeover_inputs(values: Values) -> dict[str, Any]:
+    """Return the inputs of `mhsm-standby-takeover`."""
     names = ("source_hsm", "standby_hsm", "resource_group", "inventory", "incident_at")
     return {name: values[name] for name in names}
 
 
 def _refresh_inputs(values: Values) -> dict[str, Any]:
+    """Return the inputs of `mhsm-standby-refresh`."""
     names = ("source_hsm", "standby_hsm", "resource_group", "container_url", "storage_identity")
     return {name: values[name] for name in names}
 
@@ -211,7 +224,10 @@ _VAULT_PAIR_INPUTS: Final = {
 
 
 def _estate_of_vaults(*, is_copied: bool) -> EstateSpec:
-    """Return an estate whose failover group has its keys in a Key Vault, or in two."""
+    """Return an estate with two Key Vaults, and a failover group whose key is in the first.
+
+    With `is_copied` the second vault has a copy of the keys; otherwise it is empty.
+    """
     primary = InstanceSpec(
         "sqlmi-a", "westeurope", ("orders", "payments"), "tde-2025", vault=_VAULTS[0]
     )
@@ -267,6 +283,7 @@ def _move_instances(scene: Scene) -> Values:
 
 
 def _consumer_inputs(values: Values) -> dict[str, Any]:
+    """Return the inputs of `consumers-repoint`, which switches the domain controllers first."""
     names = ("source_hsm", "target_hsm", "resource_group", "inventory")
     return {**{name: values[name] for name in names}, "first": ["disks-domain-controllers"]}
 
@@ -281,7 +298,11 @@ def _retirement_inputs(values: Values) -> dict[str, Any]:
 
 
 def _transaction_log_report(values: Values) -> str:
-    """Return a DBA's report on the transaction logs: each needs the protector of its instance."""
+    """Return the report that a simulated DBA delivers in the drill of `key-retirement`.
+
+    Each line is `instance/database|thumbprint`, and says that the database's transaction log needs
+    the TDE protector that the inventory lists for its instance.
+    """
     return "\n".join(
         f"{instance['name']}/{database['name']}|{instance['protector']['thumbprint']}"
         for instance in _read_inventory(values)["instances"]
@@ -294,7 +315,10 @@ def _read_inventory(values: Values) -> Inventory:
 
 
 def _recover_elsewhere(scene: Scene) -> Values:
-    """Simulate that the HSM was recovered in another region, and take the new HSM's inventory."""
+    """Simulate that the HSM was recovered in another region, and take the new HSM's inventory.
+
+    Return the values for a failback: from the new HSM to the original name and region.
+    """
     from drengine.lab import commands  # noqa: PLC0415 - only a drill needs the lab
 
     values = scene.values

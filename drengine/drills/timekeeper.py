@@ -88,6 +88,7 @@ class SteppedClock:
 
     def _advance_to_job(self, due_ms: int) -> None:
         # A request makes the lab begin the job at once. It rounds down to whole milliseconds.
+        """Ask the lab to advance its clock to `due_ms`; raise `StepFailed` if it is unreachable."""
         seconds = (due_ms - self.now_ms() + 0.5) / 1000
         body = json.dumps({"advance_seconds": seconds}).encode()
         try:
@@ -110,7 +111,10 @@ class Timekeeper:
         self._unread_since: dict[object, float] = {}
 
     def take_turn(self, view: RunView, people: PlayedPeople) -> None:
-        """If the run waits, let people answer, move on to the next event, and let it continue.
+        """If the run waits, let people answer, move the clock on, and let the run continue.
+
+        While a company's own command runs, the clock runs in real time instead. It isn't moved
+        while the engine has yet to read an answer.
 
         Parameters:
             view: must have been read after the engine's last report.
@@ -157,7 +161,10 @@ class Timekeeper:
         raise self._engine.failure(f"did not end within {seconds:.0f} s")
 
     def _has_unread_answer(self, view: RunView) -> bool:
-        """Whether the engine has yet to read an answer; it polls its inbox by the real time."""
+        """Whether the run's inbox has an answer that was first seen under ten real seconds ago.
+
+        The engine polls its inbox by the real time. An older answer is for a run that has stopped.
+        """
         now = time.monotonic()
         self._unread_since = {
             signal.id: self._unread_since.get(signal.id, now) for signal in view.inbox
@@ -211,7 +218,7 @@ def _waits_for_real_person(view: RunView, people: PlayedPeople) -> bool:
 
 
 def runs_command(view: RunView) -> bool:
-    """Whether a company's command is running."""
+    """Whether a step is executing a command that a company's own runbook defines."""
     return any(
         action in COMMANDS and state.steps[step].status in (S.PROBING, S.SENDING, S.VERIFYING)
         for state in view.states.values()

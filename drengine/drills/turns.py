@@ -54,7 +54,11 @@ class Turns(Activity):
 
     @contextmanager
     def run_waits(self, *, for_own_steps: bool) -> Iterator[None]:
-        """Count a run that waits. The first one begins the turns."""
+        """Count a run as waiting during the block; the first call starts the `_watch` task.
+
+        Parameters:
+            for_own_steps: it waits for its own steps in progress, so it still counts as working.
+        """
         if self._watcher is None:
             self._watcher = asyncio.create_task(self._watch())
         self._waiting_runs += 1
@@ -122,6 +126,7 @@ class Turns(Activity):
                     alarm.set_result(None)
 
     async def _until_only_waiting(self) -> None:
+        """Return once the run only waits, and nothing has changed for a few loop iterations."""
         while True:
             self._changed.clear()
             if not self._only_waits():

@@ -43,6 +43,10 @@ class WatchedPeople(PlayedPeople):
     _asked_at: dict[tuple[str, str, int], float] = field(default_factory=dict)
 
     def _choose_decision(self, run: RunId, step: StepState) -> GateDecision | None:
+        """Return the decision that someone made on the page, or else approve after eight seconds.
+
+        Return None to leave the gate open: until then, or if a person has taken over its role.
+        """
         if step.gate is None:
             return None
         seq = step.gate.seq

@@ -90,8 +90,8 @@ def describe_other_build(made_by: str) -> str:
 def as_known_to_sealer(facts: EvidenceFacts, stated: Mapping[str, Any]) -> EvidenceFacts:
     """Return the facts without the criteria and kinds of deviation unknown to the sealing build.
 
-    `stated` is the bundle's `facts.json`. A build that had no field for people's notes listed them
-    as deviations.
+    `stated` is the bundle's `facts.json`. What appears neither there nor in the first release
+    counts as unknown. A build that had no field for people's notes listed them as deviations.
     """
     deviations = facts.deviations if "notes" in stated else _deviations_with_notes(facts)
     known_ids = _FIRST_CRITERIA | _stated_values(stated, "criteria", "id")
@@ -104,6 +104,7 @@ def as_known_to_sealer(facts: EvidenceFacts, stated: Mapping[str, Any]) -> Evide
 
 
 def _deviations_with_notes(facts: EvidenceFacts) -> tuple[DeviationFacts, ...]:
+    """Return the deviations with people's notes among them, as earlier builds listed them."""
     notes = (
         DeviationFacts(
             kind="note",
@@ -136,7 +137,11 @@ def differences_ignoring_prose(stated: Mapping[str, Any], facts: EvidenceFacts) 
 
 
 def _without_prose(stated: Any, computed: Any) -> tuple[Any, Any]:
-    """Return both as JSON, without prose and without the newer fields that `stated` lacks."""
+    """Return the stated and the computed value as JSON, reduced to what two builds can compare.
+
+    The fields in `_PROSE` are dropped at every depth. So is a field that `stated` lacks, unless
+    the first release already had it.
+    """
     if is_dataclass(computed) and isinstance(stated, Mapping):
         stated_fields, computed_fields = {}, {}
         for field in fields(computed):
@@ -155,7 +160,11 @@ def _without_prose(stated: Any, computed: Any) -> tuple[Any, Any]:
 def comparable_numbers(
     stated: Mapping[str, str], computed: Mapping[str, str]
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Return a report's stated and computed numbers, without those that only one build knows."""
+    """Return a report's stated and computed numbers, without those that only one build knows.
+
+    A number that the first release already had stays among the computed ones, so that its absence
+    from the report shows as a difference.
+    """
     names = [name for name in computed if name in stated or name in _FIRST_NUMBERS]
     return (
         {name: stated[name] for name in names if name in stated},
@@ -197,6 +206,7 @@ _NOTHING: Final = _Nothing()
 
 
 def _comparable_form(value: Any) -> object:
+    """Return a value's canonical JSON, in which `1` and `true` differ; else its `repr`."""
     try:
         return canonical(value)
     except ValueError:

@@ -50,11 +50,14 @@ PROFILES: Final = {"regulator": _REGULATOR, "auditor": _AUDITOR, "internal": Non
 def disclose(bundle: Path, profile: str, out: Path, only: Iterable[str] = ()) -> Path:
     """Write the records that a profile selects from a sealed bundle into a new folder.
 
+    Each record gets its Merkle proof. The bundle itself is not verified here.
+
     Parameters:
         only: `RUN:SEQ` of the records to show, instead of those of the profile.
 
     Raises:
-        InputError: the profile or a record doesn't exist, or `bundle` is not a sealed bundle.
+        InputError: the profile or a record doesn't exist, `bundle` is not a sealed bundle, or
+            `out` is not empty or can't be written.
     """
     if profile not in PROFILES:
         raise InputError(f"there is no profile '{profile}': {', '.join(PROFILES)}")
@@ -95,17 +98,23 @@ def disclose(bundle: Path, profile: str, out: Path, only: Iterable[str] = ()) ->
 
 
 def _render_readme(doc: Mapping[str, Any], envelope: Envelope) -> bytes:
+    """Return the README for the disclosure `doc`, given the signed seal of its bundle."""
     predicate = parse_canonical(envelope.payload)["predicate"]
     keyid = envelope.signatures[0].keyid
     return disclosure_readme(predicate, keyid, _shown_count(doc), doc["size"]).encode()
 
 
 def _shown_count(doc: Mapping[str, Any]) -> int:
+    """Return how many different records a disclosure shows."""
     return len({row["index"] for row in doc["records"]})
 
 
 def _journal_lines(bundle: Path) -> Iterable[tuple[str, bytes]]:
-    """Yield (run, line) for every record of a bundle, in the order of the Merkle tree."""
+    """Yield (run, line) for every record of a bundle, in the order of the Merkle tree.
+
+    Raises:
+        InputError: the folder has no journals or no attestation.
+    """
     files = {
         file.name.removesuffix(".jsonl").replace("~", "/"): file
         for file in (bundle / "journals").glob("*.jsonl")
@@ -133,6 +142,12 @@ def check_disclosure(folder: Path, trust: Trust) -> dict[str, Any]:
 
 
 def _verify_disclosure(folder: Path, trust: Trust) -> dict[str, Any]:
+    """Check a disclosure's files, seal, records and README, and return a summary of it.
+
+    Raises:
+        ValueError: a check failed. A malformed or unreadable file may also cause `KeyError`,
+            `TypeError` or `OSError`.
+    """
     check = _require_files(folder)
     doc = parse_line((folder / DISCLOSURE).read_bytes())
     if doc["schema"] != SCHEMA:
@@ -189,7 +204,12 @@ def _require_readme(
 
 
 def _require_files(folder: Path) -> FolderCheck:
-    """List the files; raise `ValueError` for any extra one, which a reader might take as proved."""
+    """Return a `FolderCheck` that has listed a disclosure's files.
+
+    Raises:
+        ValueError: the folder is a symbolic link, or has anything but a disclosure's own plain
+            files. A reader might take an extra file as proved.
+    """
     if folder.is_symlink():
         raise ValueError("it is a symbolic link; name the folder itself")
     check = FolderCheck(folder)
@@ -213,7 +233,12 @@ def _summarize_record(line: str) -> dict[str, Any]:
 
 
 def _verified_predicate(envelope: Envelope, trust: Trust, check: FolderCheck) -> dict[str, Any]:
-    """Return what the seal states; raise `ValueError` unless a trusted key signed it in time."""
+    """Verify the seal of a run, and return the claims that it signs (the in-toto predicate).
+
+    Raises:
+        ValueError: it isn't one valid signature of a trusted sealing key, a time stamp is invalid,
+            the key is revoked and no stamp predates that, or the statement isn't about a run.
+    """
     (signature,) = envelope.signatures
     sealers = [key for key in trust.sealers if key.keyid == signature.keyid]
     if not sealers or not verify_with(sealers[0], signature.sig, envelope.covered):

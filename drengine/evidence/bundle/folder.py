@@ -74,8 +74,8 @@ def read_sources(store: JournalStore, run: RunId, family: Sequence[RunId] | None
         family: the ids of the run and its children; looked up in the store if not given.
 
     Raises:
-        InputError: `run` is a child.
-        JournalDamaged: there is no plan.
+        InputError: `run` is a child run.
+        JournalDamaged: no plan is stored for the run.
     """
     if "/" in run:
         root = root_of(run)
@@ -157,7 +157,10 @@ TERRAFORM: Final = "terraform.md"
 
 
 def _terraform_instructions(store: JournalStore, run: RunId) -> dict[str, bytes]:
-    """Return the run's instructions for Terraform and Bicep as a file, if it has stored any."""
+    """Return `terraform.md` -> the changes to Terraform and Bicep code that the run suggests.
+
+    The result is empty if the run wrote none, or the store no longer has them.
+    """
     steps = steps_that(as_first_record(next(store.read(run))), WRITES_INSTRUCTIONS)
     if not steps:
         return {}

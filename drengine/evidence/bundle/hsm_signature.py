@@ -93,12 +93,16 @@ def prepare_hsm_signature(bundle: Path, named: str) -> HsmSignRequest:
 
 
 def _keys_of(inventory: bytes) -> dict[tuple[str, str], KeyEntry]:
+    """Parse an inventory file into (key name, version) -> the key's entry."""
     parsed: Inventory = parse_json(inventory)
     return {(key["name"], key["version"]): key for key in parsed["keys"]}
 
 
 def _signing_algorithm(key: KeyEntry) -> str:
-    """Return the algorithm to sign with; empty if the key can't be used."""
+    """Return `ES256` for a P-256 key and `PS256` for an RSA key.
+
+    The result is empty for any other key, and for one that is disabled or may not sign.
+    """
     if "sign" not in key.get("key_ops", ()) or key.get("enabled") is not True:
         return ""
     if key.get("crv") == "P-256":

@@ -75,7 +75,10 @@ def read_contents(folder: Path) -> IncidentContents:
 
 
 def file_problems(folder: Path, contents: IncidentContents) -> Iterator[Problem]:
-    """Yield the files that were changed, and the evidence that the report doesn't name."""
+    """Yield a problem for each listed file that is missing or changed, and for unlisted evidence.
+
+    Any folder with a SHA256SUMS counts as evidence.
+    """
     for name, sha256 in contents.files.items():
         if not (folder / name).is_file():
             yield Problem(name, "is missing")
@@ -90,7 +93,13 @@ def file_problems(folder: Path, contents: IncidentContents) -> Iterator[Problem]
 def run_problems(
     evidence: RunEvidence, report: VerifyReport | BundleReport, recovery: str
 ) -> Iterator[Problem]:
-    """Yield the problems of a run's evidence, and any reason why it isn't this incident's."""
+    """Yield the problems of a run's evidence, and any reason why it isn't this incident's.
+
+    Parameters:
+        evidence: the run's entry in `incident.json`.
+        report: the result of verifying that entry's folder.
+        recovery: the id of the incident's recovery run, which a follow-up run must name.
+    """
     yield from (Problem(evidence.folder, str(problem)) for problem in report.problems)
     if report.facts is None:
         return

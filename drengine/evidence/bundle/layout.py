@@ -184,7 +184,12 @@ def role_of(name: str) -> str:
 
 
 def predicate_of(facts: EvidenceFacts, root: str, previous: JsonObject | None) -> dict[str, Json]:
-    """Return what a bundle's statement says about the run."""
+    """Return the claims about the run that a bundle's seal signs (the in-toto predicate).
+
+    Parameters:
+        root: the Merkle root of the journals.
+        previous: the run and the manifest digest of the previous bundle; None for the first.
+    """
     return {
         **_run_identity(facts, root),
         "verdict": str(facts.verdict),
@@ -205,7 +210,11 @@ def _objective_claim(objective: ObjectiveFacts) -> dict[str, Json]:
 
 
 def statement_of(digests: tuple[str, str], predicate: JsonObject) -> bytes:
-    """Return the in-toto statement that is signed, over manifest.json and SHA256SUMS."""
+    """Return the in-toto statement that a seal signs.
+
+    Parameters:
+        digests: the SHA-256 of manifest.json and that of SHA256SUMS.
+    """
     return in_toto(zip((MANIFEST, SUMS), digests, strict=True), PREDICATE, predicate)
 
 
@@ -243,7 +252,10 @@ def approval_name(record: Record) -> str:
 
 
 def redacted_inputs(inputs: JsonObject) -> dict[str, Any]:
-    """Return inputs without machine paths: a file is named by its digest alone."""
+    """Return a run's inputs without local paths and without the locations of secrets.
+
+    Of a file only digest and size remain, and of a reference such as `env:NAME` only the scheme.
+    """
     redacted: dict[str, Any] = {}
     for name, value in inputs.items():
         if isinstance(value, Mapping) and value.keys() == {"path", "sha256", "size"}:
@@ -329,6 +341,7 @@ def inputs_of(plan: Plan, facts: EvidenceFacts) -> dict[str, bytes]:
 
 
 def _runbooks(part: PlanPart) -> dict[str, str]:
+    """Return name -> text for the runbook of a plan's part and for all its sub-runbooks."""
     texts = {part.runbook_name: part.runbook_text}
     for child in part.children.values():
         texts |= _runbooks(child)
@@ -336,6 +349,7 @@ def _runbooks(part: PlanPart) -> dict[str, str]:
 
 
 def _environment(facts: EvidenceFacts) -> dict[str, object]:
+    """Return the content of `environment.json`; `openings` counts each run's starts and resumes."""
     return {
         "schema": "drengine/environment/v1",
         "cloud": dict(facts.cloud),
@@ -346,7 +360,10 @@ def _environment(facts: EvidenceFacts) -> dict[str, object]:
 
 
 def probes_of(record: Record) -> dict[str, bytes]:
-    """Return name -> content for the evidence of a step that succeeded; else no files."""
+    """Return file name -> content for the evidence in the record of a step's success.
+
+    Evidence that lists keys is also returned as `KEYS_AFTER`. Any other record gives no files.
+    """
     evidence = record.body.get("evidence")
     if record.type is not R.STEP_SUCCEEDED or not isinstance(evidence, Mapping):
         return {}
@@ -357,9 +374,10 @@ def probes_of(record: Record) -> dict[str, bytes]:
 
 
 def row_documents_of(record: Record) -> dict[str, str]:
-    """Return file name -> SHA-256 for the documents that hold a record's long lists in full.
+    """Return file name -> SHA-256 for the documents needed to compute facts from a record.
 
-    A version of the kit is included too, because the facts name its people.
+    A record has only excerpts of long lists, and these documents have them in full. For a note
+    that attaches a version of the kit, it is that version, because the facts name its people.
     """
     if is_version_note(record):
         return {f"{ATTACHED}{attached_of(record)}": attached_of(record)}

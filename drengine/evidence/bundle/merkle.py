@@ -46,6 +46,7 @@ class MerkleTree:
             self._hash_new_leaves()
 
     def _hash_new_leaves(self) -> None:
+        """Hash the buffered leaves, and pair nodes level by level until each has at most one."""
         sha256 = hashlib.sha256
         row = [sha256(b"\x00" + leaf).digest() for leaf in self._new_leaves]
         self._new_leaves.clear()
@@ -86,7 +87,7 @@ class AuditPaths:
         self._roots: dict[tuple[int, int], bytes] = {}
 
     def path_of(self, index: int) -> list[str]:
-        """Return the audit path of a leaf, from the leaf upwards."""
+        """Return a leaf's audit path: the hex hashes of its siblings, from the leaf upwards."""
         path: list[str] = []
         begin, end = 0, len(self._hashes)
         while end - begin > 1:
@@ -100,6 +101,7 @@ class AuditPaths:
         return path[::-1]
 
     def _root(self, begin: int, end: int) -> bytes:
+        """Return the root of the subtree with the leaves from `begin` up to, but without, `end`."""
         if end - begin == 1:
             return self._hashes[begin]
         if (begin, end) not in self._roots:
@@ -109,7 +111,11 @@ class AuditPaths:
 
 
 def root_from(data: bytes, index: int, size: int, path: Sequence[str]) -> str:
-    """Return the root that a leaf and its audit path lead to (RFC 9162, 2.1.3.2)."""
+    """Return the root that a leaf and its audit path lead to (RFC 9162, 2.1.3.2).
+
+    Raises:
+        ValueError: `index` is not among the `size` leaves, or the path has the wrong length.
+    """
     if not 0 <= index < size:
         raise ValueError(f"there is no leaf {index} among {size}")
     position, last = index, size - 1

@@ -45,6 +45,7 @@ class EarlierBundle:
 
 
 def _previous_digest(manifest: Mapping[str, Any]) -> Any:
+    """Return the manifest digest of the previous bundle that a manifest names; else None."""
     previous = manifest.get("previous_bundle")
     return previous.get("manifest_sha256") if isinstance(previous, Mapping) else None
 
@@ -82,6 +83,10 @@ def read_earlier(path: Path, trust: Trust | None) -> EarlierBundle:
 
 
 def _why_seal_not_trusted(check: FolderCheck, envelope: Envelope, trust: Trust) -> str:
+    """Say why a seal isn't validly signed by a trusted key; empty if it is.
+
+    A revoked key still counts if a valid time stamp over the seal predates the revocation.
+    """
     if why := why_not_sealed(envelope, trust.sealers):
         return why
     (key,) = (key for key in trust.sealers if key.keyid == envelope.signatures[0].keyid)
@@ -107,7 +112,12 @@ def _subjects(envelope: Envelope) -> dict[str, str]:
 def history_problems(
     path: Path, manifest: Mapping[str, Any], others: Sequence[Path], trust: Trust
 ) -> list[Problem]:
-    """Return the problems between the bundle at `path` and the earlier bundles in `others`."""
+    """Return the problems between the bundle at `path` and the earlier bundles in `others`.
+
+    It is a problem if one of `others` is not intact and trusted, if the bundle's predecessor is
+    not among them, if one of them names the same predecessor (a fork), or if a corrective action
+    that was open in the predecessor has disappeared.
+    """
     problems: list[Problem] = []
     earlier_by_digest: dict[str, EarlierBundle] = {}
     for other in others:

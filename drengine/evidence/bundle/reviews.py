@@ -193,6 +193,7 @@ def knows_reviews(bundle: Path) -> bool:
 
 
 def _name_of(envelope: Envelope) -> str:
+    """Return the path of a signed review within the bundle, which is named by its digest."""
     return f"{REVIEWS}{sha256_hex(envelope.payload)[:_DIGEST_DIGITS]}{REVIEW_SUFFIX}"
 
 
@@ -231,6 +232,7 @@ def read_review(data: bytes) -> tuple[Envelope, Review]:
 
 
 def _parse_statement(doc: Any) -> Review:
+    """Parse a review's in-toto statement, whose subjects are the manifest and any attachment."""
     predicate = doc["predicate"]
     subjects = [(str(row["name"]), str(row["digest"]["sha256"])) for row in doc["subject"]]
     return Review(
@@ -247,10 +249,11 @@ def _parse_statement(doc: Any) -> Review:
 def check_reviews(
     check: FolderCheck, register: ApproverRegister, manifest: Mapping[str, Any] | None
 ) -> tuple[CheckedReview, ...]:
-    """Check every statement next to the seal; problems go to the check.
+    """Check every signed review in `reviews/`, and return the well-formed ones, oldest first.
 
-    A key that the trust folder lacks or has revoked is no problem of the bundle: anyone may add
-    a statement. Its text is listed as not trusted.
+    An invalid review, and an attachment without a valid review, are added to `check` as problems.
+    A key that the trust folder lacks or has revoked is no problem of the bundle, since anyone may
+    add a review: such a review is returned with the reason why it isn't trusted.
     """
     is_simulated = bool(
         manifest and manifest.get("lab") is True and manifest.get("class") == "drill"
@@ -326,6 +329,12 @@ def why_not_trusted(
 def _why_not_counted(
     person: Approver, key: TrustedPublicKey, at_ms: int, *, is_simulated: bool
 ) -> str:
+    """Say why a correctly signed review is not trusted; empty if it is.
+
+    Parameters:
+        at_ms: when the review says that it was signed. The key must have been valid then.
+        is_simulated: the bundle is of a drill in a lab. Only there do simulated people count.
+    """
     if key.revoked_ms is not None:  # a thief of the key can write any time into a statement
         when = utc_text(key.revoked_ms)
         return f"the key was revoked at {when}, and nothing shows that it signed before"

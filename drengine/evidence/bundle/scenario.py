@@ -14,10 +14,10 @@ from drengine.model.runbook import RunClass
 
 
 def scenario_document(store: JournalStore, run: RunId, every_ms: int | None) -> JsonObject:
-    """Return the part of `actions.json` with a scenario's last test and the interval of its tests.
+    """Return the `tests` part of `actions.json`: the last test of a run's runbook, if any.
 
-    A test is an earlier drill of the same runbook that has ended. For a child run, the scenario
-    is that of its root run.
+    A test is an earlier drill of the same runbook that has ended. A child run is treated as its
+    root run. `every_ms`, the planned interval between tests, is only copied into the result.
     """
     run = root_of(run)
     rows = {row.run: row for row in store.roots(routine=False)}
@@ -39,6 +39,7 @@ def scenario_document(store: JournalStore, run: RunId, every_ms: int | None) -> 
 
 
 def _runbook_of(store: JournalStore, run: RunId) -> str:
+    """Return the shipped runbook that a run's is based on, or else its name; empty if damaged."""
     try:
         return origin_of(as_first_record(next(iter(store.read(run)))))
     except DrError:

@@ -87,7 +87,7 @@ class SealRequest:
         actions: deviations, lessons and corrective actions as `actions.json` holds them.
         checkpoints: file name below `checkpoints/` -> content.
         without: lost documents that the run names, and who seals without them.
-        pdf: the reports to render as PDF too, as in `reports_of`.
+        pdf: the reports to render as PDF too: `executive`, `report`, or both.
     """
 
     run: RunId
@@ -104,8 +104,9 @@ def seal(store: JournalStore, request: SealRequest) -> Path:
     """Write the sealed bundle of a run and return its folder.
 
     Raises:
-        InputError: the folder is not free or cannot be written, a document is lost, or what would
-            be written could not be verified; nothing was left there.
+        InputError: the folder is not empty or cannot be written, a child run's journal is missing,
+            a document is lost and not declared in `request.without`, a PDF can't be made, or the
+            bundle would exceed a verifier's limits; nothing was left there.
         JournalDamaged: a chain does not verify.
     """
     sources = read_sources(store, request.run)
@@ -136,6 +137,7 @@ def seal(store: JournalStore, request: SealRequest) -> Path:
 
 
 def _signature_files(envelope: Envelope) -> dict[str, bytes]:
+    """Return the seal's file, and its signed bytes and signature as separate files for openssl."""
     return {
         ATTESTATION: canonical(envelope.to_json()) + b"\n",
         PAE: envelope.covered,
@@ -171,17 +173,17 @@ def _artifact_files(
     documents: Mapping[str, bytes], plan: Plan, records: Mapping[str, Sequence[Record]]
 ) -> dict[str, bytes]:
     """Return the files with the steps' evidence, and the documents that plan and records name."""
-    probes: dict[str, bytes] = {}
-    named = {INVENTORY: inventory_of_plan(plan)}
+    step_evidence_files: dict[str, bytes] = {}
+    sha256_by_name = {INVENTORY: inventory_of_plan(plan)}
     for chain in records.values():
         for record in chain:
-            probes |= probes_of(record)
-            named |= row_documents_of(record)
-            named[f"{ATTACHED}{attached_of(record)}"] = attached_of(record)
+            step_evidence_files |= probes_of(record)
+            sha256_by_name |= row_documents_of(record)
+            sha256_by_name[f"{ATTACHED}{attached_of(record)}"] = attached_of(record)
     document_files = {
-        name: documents[sha256] for name, sha256 in named.items() if sha256 in documents
+        name: documents[sha256] for name, sha256 in sha256_by_name.items() if sha256 in documents
     }
-    return {**probes, **document_files}
+    return {**step_evidence_files, **document_files}
 
 
 _LIMITS: Final = {
@@ -213,6 +215,7 @@ def require_verifiable(run: str, files: Mapping[str, bytes]) -> None:
 
 
 def _exceeded_limits(files: Mapping[str, bytes]) -> Iterator[str]:
+    """Yield each reason for which a verifier would refuse the files: number, name or size."""
     if len(files) > MAX_FILES:
         yield f"it has {len(files):,} files, more than {MAX_FILES:,}, which could not be verified"
     for name, data in files.items():
@@ -244,6 +247,10 @@ def read_documents(
     store: JournalStore, run: str, named: Mapping[str, str], without: LostDocuments
 ) -> dict[str, bytes]:
     """Return SHA-256 -> content for each named document that the store has.
+
+    Parameters:
+        named: SHA-256 -> description of each document that the plan or a record refers to.
+        without: the documents that the person who seals has declared as lost.
 
     Raises:
         InputError: `without` doesn't list exactly the documents that are absent or damaged.
@@ -277,7 +284,10 @@ def read_documents(
 
 
 def missing_file(named: Mapping[str, str], without: LostDocuments) -> dict[str, bytes]:
-    """Return name -> content for `missing.json`; no file if no document is lost."""
+    """Return name -> content for `missing.json`, which declares the lost documents in `without`.
+
+    The result is empty if none is lost. `named` maps each document's SHA-256 to its description.
+    """
     if not without.digests:
         return {}
     rows = [{"sha256": sha256, "what": named[sha256]} for sha256 in sorted({*without.digests})]

@@ -109,6 +109,7 @@ def check_stamp(data: Path, token: Path, roots: Path) -> Stamp:
 
 
 def _accuracy_ms(output: str) -> int:
+    """Return the accuracy that openssl's text dump of a time stamp states; 0 if it has none."""
     line = output.partition("\nAccuracy: ")[2].partition("\n")[0]
     units = {"seconds": 1000, "millis": 1}
     return sum(int(amount, 16) * units[unit] for amount, unit in _ACCURACY.findall(line))
@@ -126,6 +127,7 @@ def stamp_ms(text: str) -> int:
 
 
 def _explain_failure(output: str) -> str:
+    """Turn the error output of `openssl ts -verify` into the reason why a stamp is invalid."""
     if "message imprint mismatch" in output:
         return "is the time stamp of another document"
     if re.search(r"(invalid|unsupported|unsuitable)[a-z ]* certificate purpose", output):
@@ -187,6 +189,11 @@ def _imprint(reply_dump: bytes) -> str:
 
 
 def _post(url: str, query: bytes, seconds: float) -> bytes:
+    """Send a time-stamp query to an authority, and return its response.
+
+    Raises:
+        InputFileError: the request failed or timed out, or the response is too large.
+    """
     request = urllib.request.Request(  # noqa: S310 - the scheme was checked
         url, data=query, headers={"Content-Type": "application/timestamp-query"}, method="POST"
     )
@@ -231,10 +238,12 @@ class StampOutcome:
 def stamp_run(
     store: JournalStore, run: RunId, url: str, *, seconds: float = ANSWER_SECONDS
 ) -> StampOutcome:
-    """Stamp the heads of a run's chains as they are now.
+    """Get a time stamp over the last record of a run's root and of each child, and store it.
+
+    If the authority gives no stamp, that is stored instead, and the result's `token` is empty.
 
     Raises:
-        InputError: the URL is not an http(s) address.
+        InputError: the URL is not an http(s) address, or the run has 999 checkpoints already.
     """
     root = root_of(run)
     doc = _heads_of(store, root)
@@ -250,12 +259,13 @@ def stamp_run(
 
 
 def record_unstamped(store: JournalStore, run: RunId, why: str) -> None:
-    """Record that the heads of a run's chains could not be stamped now."""
+    """Store a checkpoint of a run's current last records, with the reason why it has no stamp."""
     doc = {**_heads_of(store, run), "unstamped": why}
     store.put_document(run, _next_checkpoint_name(store, run), {"checkpoint": doc})
 
 
 def _heads_of(store: JournalStore, root: RunId) -> dict[str, Any]:
+    """Return a checkpoint: the number and SHA-256 of the last record of a run and its children."""
     heads = []
     for row in sorted(store.runs(root), key=lambda row: row.run):
         head = store.head(row.run)
@@ -264,6 +274,7 @@ def _heads_of(store: JournalStore, root: RunId) -> dict[str, Any]:
 
 
 def _next_checkpoint_name(store: JournalStore, root: RunId) -> str:
+    """Return the document name for a run's next checkpoint; raise `InputError` after 999."""
     number = sum(name.startswith(_CHECKPOINT_PREFIX) for name in store.documents(root)) + 1
     if number > _MAX_CHECKPOINTS:
         raise InputError(
@@ -287,11 +298,15 @@ def stored_checkpoints(store: JournalStore, run: str) -> dict[str, bytes]:
 
 
 def stamp_bundle(folder: Path, url: str) -> StampOutcome:
-    """Stamp a sealed bundle's attestation, and keep any earlier stamps.
+    """Add a time stamp over a sealed bundle's attestation, and keep any earlier stamps.
+
+    The attempt is recorded in `stamps.json`. If the authority gives no stamp, nothing is raised,
+    and the result's `token` is empty.
 
     Raises:
-        InputError: the URL is not an http(s) address.
-        InputFileError: the folder is not a sealed bundle.
+        InputError: the URL is not an http(s) address, or the bundle has 99 stamps already.
+        InputFileError: the folder is not a sealed bundle, `stamps.json` is damaged, or a file
+            can't be written.
     """
     try:
         data = read_bounded(folder / ATTESTATION, MAX_DOCUMENT_BYTES)
@@ -317,6 +332,7 @@ def stamp_bundle(folder: Path, url: str) -> StampOutcome:
 
 
 def _read_attempts(file: Path) -> list[Any]:
+    """Return the attempts listed in `stamps.json`; raise `InputFileError` if it is damaged."""
     if not file.exists():
         return []
     try:
@@ -329,7 +345,11 @@ def _read_attempts(file: Path) -> list[Any]:
 
 
 def _next_stamp_name(folder: Path, attempts: Sequence[Any]) -> str:
-    """Return the first file name after those of all stamps that exist or that `attempts` lists."""
+    """Return the first file name after those of all stamps that exist or that `attempts` lists.
+
+    Raises:
+        InputError: the last name, number 99, is used.
+    """
     listed = [row.get("token") for row in attempts if isinstance(row, Mapping)]
     used = {path.name for path in folder.glob("attestation*.tsr")} | set(map(str, listed))
     for number in range(1, _MAX_STAMPS + 1):
@@ -408,7 +428,11 @@ class Stamper:
 
     # Requests that arrive while a stamp is being made are combined into one.
     def follow(self, record: Record) -> None:
-        """Request a stamp if the record is one to stamp; return at once."""
+        """Queue a stamp if the record is one to stamp, and return at once.
+
+        Those are the records that request or approve a gate, announce a request of an irreversible
+        step, or say that the run waits, has stopped or has ended.
+        """
         is_send = record.type in _SENDS and record.body.get("step") in self._irreversible
         if is_send or record.type in _ALWAYS_STAMPED:
             self._requests.put(True)
@@ -427,8 +451,10 @@ class Stamper:
             self._warn_unstamped(why)
 
     def _work(self) -> None:
+        """Run the stamping thread: make one stamp for all queued requests, until told to stop."""
         is_open = True
         while is_open:
+            # True in the queue asks for a stamp, and False tells this thread to stop.
             requests = [self._requests.get()]
             while not self._requests.empty():
                 requests.append(self._requests.get())
@@ -437,11 +463,13 @@ class Stamper:
                 self._try_with_store(self._stamp)
 
     def _stamp(self, store: JournalStore) -> None:
+        """Stamp the run's current last records, and warn if the authority gave no stamp."""
         outcome = stamp_run(store, self._run, self._url, seconds=ANSWER_SECONDS_IN_RUN)
         if not outcome.token:
             self._warn_unstamped(outcome.result)
 
     def _try_with_store(self, action: Callable[[JournalStore], object]) -> None:
+        """Call `action` with a newly opened store, and turn any exception into a warning."""
         try:
             with self._open_store() as store:
                 action(store)

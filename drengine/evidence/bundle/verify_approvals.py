@@ -86,7 +86,10 @@ class _Request:
 
     @property
     def takes_any_role(self) -> bool:
-        """Whether the next approval may come from a second person, whatever their role."""
+        """Whether the next approval may come from someone who has none of the gate's roles.
+
+        A gate can allow that for one of its two approvals, that of the "second person".
+        """
         return self.body.get(SECOND_PERSON) is True and not self.has_second_person
 
     def suffices(self) -> bool:
@@ -95,7 +98,10 @@ class _Request:
         return len(self.approvers) >= required
 
     def seemed_to_suffice(self) -> bool:
-        """Whether it sufficed for a run that couldn't know that keys were revoked."""
+        """Whether there are enough approvals if those by since-revoked keys are counted too.
+
+        That is how the run saw it, because it didn't know of the revocations yet.
+        """
         return replace(self, approvers=self.approvers | self.revoked_approvers).suffices()
 
 
@@ -132,6 +138,7 @@ class _WatchedChain:
 
     @property
     def version(self) -> Version | None:
+        """The newest version of the kit that the chain has recorded so far; None if none."""
         return self.versions[-1] if self.versions else None
 
 
@@ -201,6 +208,11 @@ class BundleWatch:
         return ()
 
     def _check_record(self, chain: _WatchedChain, record: Record, wall_ms: int) -> Iterator[str]:
+        """Yield a record's problems: a clock that went back, and those specific to its type.
+
+        A gate that passed only with a revoked key is reported once the run acts after it, and not
+        at all if the gate is voided or requested again first.
+        """
         if chain.last is not None:
             yield from self._check_clock(chain.last, record)
         if record.type in (R.GATE_VOIDED, R.GATE_REQUESTED):
@@ -213,11 +225,12 @@ class BundleWatch:
         chain.last, chain.last_wall_ms = record, wall_ms
 
     def _check_clock(self, before: Record, record: Record) -> Iterator[str]:
-        """Check whether a clock went back between two records of one process.
+        """Check whether the wall clock went back by over 5 s between two records of one process.
 
         No one can set the engine's own clock, so if it goes back, someone changed the records. The
         machine's clock may be corrected at any time, which only gets a note.
         """
+        # Skip two records that may come from different processes.
         if record.type in _NEW_PROCESS or before.type in _NEW_PROCESS[1:]:
             return
         ran_ms = record.mono_ms - before.mono_ms
@@ -235,6 +248,7 @@ class BundleWatch:
         )
 
     def _check_by_type(self, chain: _WatchedChain, record: Record) -> Iterator[str]:
+        """Remember the requests, documents and child runs in a record, and yield its problems."""
         match record.type:
             case R.GATE_REQUESTED:
                 chain.requests[record.seq] = _Request(record.body, record.sha256)
@@ -258,11 +272,16 @@ class BundleWatch:
             case R.CHILD_FINISHED:
                 end = (record.seq, int(record.body.get("seq", -1)))
                 chain.children[text(record.body.get("run"))] = end
+            # What remains of `_WATCHED` are the decisions and deliveries, which may be signed.
             case _:
                 yield from self._check_decision(chain, record)
 
     def _follow_version(self, chain: _WatchedChain, record: Record) -> str:
-        """Use the people of an attached version from now on, or return why they don't count."""
+        """Switch a chain to the version of the kit that a note attaches.
+
+        Return why the version is not accepted; empty if it is. A request that was approved with a
+        key which this version revokes loses all of its approvals.
+        """
         try:
             version = read_version(self.load(attached_of(record)) or b"")
         except ValueError as error:
@@ -285,12 +304,14 @@ class BundleWatch:
         return ""
 
     def _runbook(self, record: Record) -> Runbook | None:
+        """Return the plan's runbook for the run that this record 0 begins; None if unreadable."""
         try:
             return outline_of(self.plan, texts(as_first_record(record).get("path"))).runbook
         except DrError:
             return None
 
     def _check_signed_note(self, chain: _WatchedChain, record: Record) -> Iterator[str]:
+        """Yield a problem if the signature of a person's note is not valid for that note."""
         body = record.body
         asked = asked_to_note(
             record.run, chain.first_record, chain.first_sha256, text(body.get("why")), body
@@ -299,6 +320,11 @@ class BundleWatch:
             yield f"record {record.seq}: the signed note of {record.actor} does not count: {why}"
 
     def _check_decision(self, chain: _WatchedChain, record: Record) -> Iterator[str]:
+        """Verify and count an approval, rejection, voiding or delivery, and yield its problem.
+
+        Voidings and deliveries need no signature. Approvals and rejections need one if the run has
+        a register of approvers.
+        """
         body, envelope = record.body, record.body.get("envelope")
         if record.type in (R.GATE_VOIDED, R.DELIVERY_ACCEPTED) and envelope is None:
             return
@@ -324,7 +350,14 @@ class BundleWatch:
     def _count_if_valid(
         self, chain: _WatchedChain, request: _Request, asked: Asked, record: Record
     ) -> str:
-        """Verify a signed decision and count it. Return why it is invalid; empty if it isn't."""
+        """Verify a signed decision and count it. Return why it is invalid; empty if it is valid.
+
+        The result is also empty for an approval whose key had been revoked without the run
+        knowing. That one gets a note, and is counted only in `request.revoked_approvers`.
+
+        Parameters:
+            asked: what the signature must cover.
+        """
         terms = terms_of(asked, request.body, chain.first_record, record.at_ms)
         terms = replace(terms, begun_by=chain.begun_by, takes_any_role=request.takes_any_role)
         judged = self._judge(chain, record.body["envelope"], terms)
@@ -349,6 +382,7 @@ class BundleWatch:
             )
             return ""
         decision = f"{approval.decision}"
+        # `stands`: it is a standing approval, signed in advance for many runs.
         if judged.stands:
             decision += f", for every run until {utc_seconds(approval.expires_ms)}"
         else:
@@ -361,7 +395,12 @@ class BundleWatch:
         return ""
 
     def _is_revoked_unseen(self, chain: _WatchedChain, judged: Judged, record: Record) -> bool:
-        """Return whether an approval's only fault is a revocation that the run's version lacks."""
+        """Whether an approval's only fault is a revoked key that the run couldn't know about.
+
+        That is so if the trust folder had revoked the key by the time of the record, but the
+        version of the kit that the run used then had not. It is never so for a run without a kit
+        version, or for a standing approval.
+        """
         if record.type is not R.GATE_APPROVED or KIT_VERSION not in chain.first_record:
             return False
         owner = self.register.owner_of(judged.keyid)
@@ -380,6 +419,11 @@ class BundleWatch:
         )
 
     def _judge(self, chain: _WatchedChain, envelope: object, terms: Terms) -> Judged:
+        """Check a signed decision against `terms`, with the roles that people had at that time.
+
+        The roles come from the kit version that the chain last recorded, or else from the run's
+        start. The keys come from the trust folder, unless `trusts_bundle` is set.
+        """
         if chain.version is None:
             return judge(envelope, terms, self._register_at_start(chain.first_record))
         signed = chain.version.content.people.register
@@ -387,7 +431,10 @@ class BundleWatch:
         return judge_in_version(envelope, terms, chain.version, register)
 
     def _register_at_start(self, first_record: FirstRecord) -> ApproverRegister:
-        """Return the approvers with the roles that they had when the run began."""
+        """Return the trusted approvers with the roles that they had when the run began.
+
+        If the bundle lacks the register that record 0 names, they have their current roles.
+        """
         if self.run_register is None or self.run_register[0] != first_record.get("approvers"):
             return self.register  # `verify_bundle` reports a register that record 0 doesn't name
         if self._cached_register_at_start is None:
@@ -416,7 +463,11 @@ class BundleWatch:
     def _envelope_mismatch(
         self, judged: Judged, approval: ApprovalStatement, record: Record, actor: str
     ) -> str:
-        """Say if an envelope is of another kind or person than its record, or was used before."""
+        """Say if a signed decision is of another kind or person than its record, or is a replay.
+
+        The result is empty otherwise. The nonce is remembered, so that its next use is a replay;
+        only a standing approval may be used again. `actor` is the owner of the signing key.
+        """
         if _RECORD_TYPE_BY_DECISION[approval.decision] is not record.type:
             return f"it is signed as {approval.decision}"
         if actor != record.actor:
@@ -430,7 +481,10 @@ class BundleWatch:
         return ""
 
     def _count_unsigned(self, chain: _WatchedChain, seq: object, record: Record) -> None:
-        """Count an unsigned approval, but only in a run that has no register of approvers."""
+        """Count an unsigned approval for the request in record `seq`.
+
+        Nothing is counted for a rejection, or in a run that has a register of approvers.
+        """
         request = chain.requests.get(seq) if isinstance(seq, int) else None
         if request is None or chain.first_record.get("approvers"):
             return
@@ -453,7 +507,7 @@ class BundleWatch:
         return lines
 
     def _last_covered_seq(self, run: str) -> int:
-        """Return the last covered record of a chain; -1 if there is none.
+        """Return the number of a chain's last record that a signature or stamp covers; else -1.
 
         A child's records are also covered if the parent's record of the child's end is covered.
         """
@@ -467,10 +521,10 @@ class BundleWatch:
         return covered
 
     def anchor(self, run: str, seq: int, sha256: str, stamped_ms: int) -> tuple[str, int]:
-        """Check a record that a time stamp names, and mark it as covered unless the stamp is late.
+        """Check a record that a time stamp names, and mark the chain as covered up to it.
 
-        Returns:
-            The problem, which is empty if there is none, and the record's wall-clock time.
+        It is a problem if the record has another digest, or is dated too long after the stamp. A
+        stamp made `LATE_MS` or more after the record is no problem, but covers nothing.
         """
         chain = self.chains.get(run)
         true_sha256, wall_ms = ("", 0) if chain is None else chain.heads.get(seq, ("", 0))
@@ -484,7 +538,10 @@ class BundleWatch:
         return "", wall_ms
 
     def anchor_ends(self, stamped_ms: int) -> None:
-        """Mark each chain as covered to its end by a stamp over the seal, unless that is late."""
+        """Mark each chain as covered to its end by a time stamp over the seal.
+
+        A chain whose last record is `LATE_MS` or more older than the stamp is not marked.
+        """
         for chain in self.chains.values():
             if chain.last is not None and stamped_ms - chain.last_wall_ms < LATE_MS:
                 chain.covered_seq = chain.last.seq
@@ -527,7 +584,10 @@ def _what_was_asked(chain: _WatchedChain, request: _Request, seq: int, record: R
 
 
 def _record_mismatch(record: Record, judged: Judged, approval: ApprovalStatement) -> str:
-    """Say how a record contradicts its envelope, since reports show the record; else empty."""
+    """Say how a record contradicts the signed decision in it; empty if it doesn't.
+
+    This matters because reports show the record's fields, which are not signed.
+    """
     body = record.body
     if mapping(body.get("page")).get("address") != (judged.page or None):
         return "its record names another page than its signature"
@@ -549,7 +609,12 @@ def _record_mismatch(record: Record, judged: Judged, approval: ApprovalStatement
 
 
 def _success_problems(chain: _WatchedChain, record: Record) -> Iterator[str]:
-    """Yield a problem if a gate passed without its approvals, or a step without its checks."""
+    """Yield a problem if a step's success record lacks what the success requires.
+
+    A gate needs enough valid approvals. Any other step needs a finding for each rule that is
+    checked after it, and an action at least one finding. If a gate passed only with a key whose
+    revocation the run didn't know, the problem is put in `chain.problems_if_used` instead.
+    """
     step_id = text(record.body.get("step"))
     if chain.runbook is None or step_id not in {step.id for step in chain.runbook.steps}:
         return

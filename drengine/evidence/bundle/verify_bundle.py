@@ -105,7 +105,7 @@ class BundleReport:
 
 
 def is_bundle(path: Path) -> bool:
-    """Whether a folder has the files of a sealed bundle."""
+    """Whether a folder has an attestation or a manifest, and so claims to be a sealed bundle."""
     return any((path / name).exists() for name in (ATTESTATION, MANIFEST))
 
 
@@ -148,7 +148,14 @@ def _verify(
     takes_unsigned: bool,
     has_trust_folder: bool,
 ) -> BundleReport:
-    """Run every check of a bundle. A check is skipped if its input has been reported as bad."""
+    """Run every check of a bundle. A check is skipped if its input has been reported as bad.
+
+    Parameters:
+        others: earlier bundles, to check the chain of bundles.
+        takes_unsigned: accept runs that had no register of approvers, although `trust` has one.
+        has_trust_folder: False if `trust` was taken from the bundle. The seal's signature is then
+            not verified.
+    """
     check = FolderCheck(path, BUNDLE, notes=[])
     stamps = StampCheck(check, trust.tsa)
 
@@ -255,7 +262,10 @@ def _errors_as_problem(check: FolderCheck, place: str) -> Iterator[None]:
 
 
 def _read_manifest(check: FolderCheck) -> dict[str, Any] | None:
-    """Read the manifest and check that it lists exactly the files here; None if unreadable."""
+    """Return the parsed manifest; None, and a problem, if it is unreadable or of another format.
+
+    A list of files that differs from the files here adds problems, but the manifest is returned.
+    """
     data = check.document(MANIFEST)
     if data is None:
         return None
@@ -325,7 +335,10 @@ def _read_run_register(check: FolderCheck) -> tuple[str, ApproverRegister] | Non
 
 
 def _read_lost_documents(check: FolderCheck) -> LostDocuments:
-    """Return the documents that the bundle declares as lost, and tell `check` about them."""
+    """Return the documents that `missing.json` declares as lost, and set `check.lost` to them.
+
+    The result is empty if there is no such file, or it is invalid, which is a problem.
+    """
     if MISSING not in check.files:
         return LostDocuments()
     try:
@@ -359,7 +372,10 @@ def _check_openssl_files(check: FolderCheck, envelope: Envelope) -> None:
 
 
 def _check_signed_digests(check: FolderCheck, envelope: Envelope) -> None:
-    """Check only the digests in the statement, which can't be rebuilt without the facts."""
+    """Check that the seal's statement contains the digests of manifest.json and SHA256SUMS.
+
+    This is the fallback if no facts could be computed, so that the statement can't be rebuilt.
+    """
     for name in (MANIFEST, SUMS):
         if name in check.files and check.digest(name).encode() not in envelope.payload:
             check.problem(name, "is not the one that was signed")
@@ -437,7 +453,11 @@ _RENDERED: Final = (README, VERIFIER, *(f"reports/{name}" for name in _REPORTS))
 
 
 def _check_derived_files(check: FolderCheck, watch: BundleWatch, facts: EvidenceFacts) -> None:
-    """Check that the bundle has exactly the files that its plan and journals lead to."""
+    """Check that the bundle has exactly the files that its plan and journals lead to.
+
+    Missing and unexpected files are problems, and so are inputs and step evidence with other
+    content. A document that the bundle declares as lost may be absent.
+    """
     digests = {name: sha256_hex(data) for name, data in inputs_of(watch.plan, facts).items()}
     digests |= watch.artifacts
     digests = {name: sha256 for name, sha256 in digests.items() if not _is_lost(check, name)}
@@ -491,7 +511,11 @@ def _check_rendered_files(
     manifest: Mapping[str, Any] | None,
     envelope: Envelope | None,
 ) -> None:
-    """Render the reports again and compare them; only add a note if another build rendered them."""
+    """Render the README, `verify.py` and the additional reports again, and compare them.
+
+    If another build rendered them, only a note is added. It is a problem if the report and the
+    manifest name different builds. PDFs are never compared.
+    """
     keyid = envelope.signatures[0].keyid if envelope is not None else ""
     sealing_build = str(manifest.get("sealed_by", "")) if manifest else ""
     rendering_build = check.rendered_by or ""
@@ -623,13 +647,19 @@ def _statement_difference(expected_bytes: bytes, signed_bytes: bytes, *, exactly
             return f"its statement has another {key}"
     if stated["subject"] != expected["subject"]:
         return "what is signed names other digests of manifest.json and SHA256SUMS"
-    claims, facts = stated["predicate"], expected["predicate"]
+    claims, expected_claims = stated["predicate"], expected["predicate"]
     if not exactly and isinstance(claims, dict):
-        facts = {key: facts[key] for key in facts if key in {*claims, *_FIRST_CLAIMS}}
-        if all(claims.get(key) == facts[key] for key in facts):
+        expected_claims = {
+            key: expected_claims[key] for key in expected_claims if key in {*claims, *_FIRST_CLAIMS}
+        }
+        if all(claims.get(key) == expected_claims[key] for key in expected_claims):
             return ""
-    wrong = [key for key in facts if not isinstance(claims, dict) or claims.get(key) != facts[key]]
-    details = ", ".join(f"{key} {json.dumps(facts[key])[:80]}" for key in wrong)
+    wrong = [
+        key
+        for key in expected_claims
+        if not isinstance(claims, dict) or claims.get(key) != expected_claims[key]
+    ]
+    details = ", ".join(f"{key} {json.dumps(expected_claims[key])[:80]}" for key in wrong)
     return f"what is signed is not what the journals give: {details or 'its form'}"
 
 
@@ -665,8 +695,8 @@ def _why_key_could_not_seal(
 ) -> str:
     """Say why the sealing key was revoked or not valid when it sealed; empty if it was valid.
 
-    A seal is at least as old as any stamp over it, so the first stamp decides about a revocation.
-    The key's period of validity is checked at the time of the newest record.
+    A revoked key counts only if one of the seal's time stamps, `stamped_ms`, predates the
+    revocation. The key's period of validity is checked at `newest_ms`, the newest record's time.
     """
     if why := why_revoked(key, stamped_ms):
         return why
@@ -689,7 +719,10 @@ def _note_unstamped_expiry(
 
 
 def _check_hsm_signature(check: FolderCheck, watch: BundleWatch) -> str:
-    """Return the HSM's key that signed the manifest; empty, and a problem, if that isn't shown."""
+    """Verify the recovered HSM's signature of the manifest; return the key, `hsm/name/version`.
+
+    If the signature is invalid or the inventory is missing, add a problem and return "".
+    """
     data = check.document(HSM_SIGNATURE)
     inventory = check.document(INVENTORY, MAX_FILE_BYTES)
     if data is None or inventory is None:

@@ -167,7 +167,7 @@ class FolderCheck:
         return facts
 
     def require_facts(self, facts: EvidenceFacts | None) -> None:
-        """Make sure that a folder without facts has a problem, and so never passes."""
+        """Add a problem if no facts were computed and none is listed yet, so the check fails."""
         if facts is None and not self.problems:
             self.problem(str(self.folder), "gave no facts, so that nothing was compared")
 
@@ -178,7 +178,11 @@ class FolderCheck:
     # files and digests
 
     def list_files(self) -> None:
-        """Fill `files` with the plain files that have safe names, and report everything else."""
+        """Fill `files` with the plain files that have safe names, and report everything else.
+
+        Files such as `.DS_Store` go to `litter` and only get a note. Empty folders, names that
+        differ only in case, and more than `MAX_FILES` files are problems too.
+        """
         listed = self._names_in_sums()
         for walked, folders, names in os.walk(self.folder):
             folder = Path(walked)
@@ -228,6 +232,10 @@ class FolderCheck:
             return ()
 
     def _list_file(self, file: Path, listed: Collection[str], *, is_folder: bool) -> None:
+        """Add a directory entry to `files` or `litter`, or report why it is not accepted.
+
+        An ordinary folder needs neither. A file that is `listed` in SHA256SUMS is never litter.
+        """
         name = file.relative_to(self.folder).as_posix()
         status = file.lstat()
         if stat.S_ISLNK(status.st_mode):
@@ -268,6 +276,10 @@ class FolderCheck:
             self.problems[position:position] = pending.result()
 
     def _sums_problems(self, is_outside: Callable[[str], bool]) -> Iterator[Problem]:
+        """Yield each difference between SHA256SUMS and the files, and set `sums_sha256`.
+
+        Files for which `is_outside` is true must not be listed there; all others must be.
+        """
         try:
             data = self._read_bytes(SUMS, MAX_SUMS_BYTES)
             self.sums_sha256 = hashlib.sha256(data).hexdigest()
@@ -318,6 +330,7 @@ class FolderCheck:
         return data
 
     def _read_bytes(self, name: str, limit: int) -> bytes:
+        """Return a listed file's content; raise `ValueError` if it is missing or above `limit`."""
         file = self.files.get(name)
         if file is None:
             raise ValueError("is missing")
@@ -326,6 +339,10 @@ class FolderCheck:
         return file.read_bytes()
 
     def _has_plain_journals(self) -> bool:
+        """Whether `journals/` exists and has only files that `list_files` accepted, or litter.
+
+        If not, the reason is added as a problem unless it has been reported already.
+        """
         journals = self.folder / JOURNALS
         if journals.is_symlink() or not journals.is_dir():
             self.problem(JOURNALS, "is missing")
@@ -369,6 +386,11 @@ class FolderCheck:
             return None
 
     def _collect(self, follower: _RecordChecks, measure: int) -> EvidenceFacts | None:
+        """Return the facts of the records that `follower` has read; None if there are none.
+
+        If a chain was broken, that has been reported already; any other failure is reported here.
+        `measure` is the version of the rules for measuring times.
+        """
         if not follower.is_whole:
             return None
         try:
@@ -380,7 +402,10 @@ class FolderCheck:
         return None
 
     def _read_report(self) -> dict[str, str] | None:
-        """Return the numbers in the report, which also say what build made the folder."""
+        """Return the numbers embedded in the HTML report, and set `rendered_by` from them.
+
+        Return None, and add a problem, if the report or its numbers can't be read.
+        """
         data = self.document(self.layout.report)
         if data is None:
             return None
@@ -392,7 +417,11 @@ class FolderCheck:
         return numbers
 
     def _check_facts(self, facts: EvidenceFacts) -> EvidenceFacts:
-        """Compare `facts.json` with the facts; return them as the folder's build knew them."""
+        """Report where `facts.json` differs from the computed facts, and return those facts.
+
+        If another build made the folder, prose is not compared, and the result lacks the criteria
+        and deviations that this other build didn't know.
+        """
         data = self.document(self.layout.facts, MAX_FILE_BYTES)
         if data is None or data == facts_bytes(facts):
             return facts
@@ -437,7 +466,10 @@ class FolderCheck:
 
 
 def _measure_of(numbers: Mapping[str, str] | None) -> int:
-    """Return the version of the measuring rules that a report names; the first named none."""
+    """Return the version of the rules for measuring times with which a report was made.
+
+    A report that names no version is of the first release.
+    """
     if numbers is None:
         return MEASURE  # the report can't be read, which is already listed as a problem
     if numbers.get("measure", str(FIRST_MEASURE)) == str(FIRST_MEASURE):
@@ -489,7 +521,7 @@ class _RecordChecks:
         return [Problem(run, why) for run, why in self.planned.problems()]
 
     def broken(self, run: RunId) -> None:
-        """Note that a chain cannot be read to its end."""
+        """Note that a chain cannot be read to its end, so that no further record is checked."""
         del run
         self.is_whole = False
 
@@ -498,6 +530,7 @@ class _RecordChecks:
             self.problems.append(Problem(record.run, reason))
 
     def _stop(self, record: Record, reason: str) -> None:
+        """Add a problem of the record's run, and ignore all further records."""
         self.problems.append(Problem(record.run, reason))
         self.is_whole = False
 
@@ -545,7 +578,11 @@ class PlanAgreement:
         self._gate_requests: dict[int, tuple[object, object]] = {}
 
     def take(self, record: Record) -> Iterator[str]:
-        """Yield everything in which the next record disagrees with plan or chain."""
+        """Yield the problems of the next record.
+
+        Record 0 must match the plan, and a gate's request its own digest. A decision must refer to
+        an earlier request of the same step, with the same digest.
+        """
         body = record.body
         if record.seq == 0:
             yield from _first_record_problems(record, self._plan)
@@ -563,6 +600,7 @@ class PlanAgreement:
 
 
 def _first_record_problems(record: Record, plan: Plan) -> Iterator[str]:
+    """Yield each way in which a run's record 0 contradicts the plan or its own digest of inputs."""
     body = as_first_record(record)
     if body.get("plan") != plan.digest:
         yield f"record 0 names plan {quote_value(body.get('plan'))}, but the plan is {plan.digest}"

@@ -49,7 +49,10 @@ class StampCheck:
     _checkpoints: dict[str, Mapping[str, Any]] = field(default_factory=dict)
 
     def records_to_check(self) -> dict[str, set[int]]:
-        """Read the checkpoints; return run -> the records whose digests they name."""
+        """Read the checkpoints; return run -> the numbers of the records whose digests they name.
+
+        Call this before `run`, which checks the stamps of only the checkpoints read here.
+        """
         records_to_check: dict[str, set[int]] = {}
         for name in sorted(self.check.files):
             if name.startswith("checkpoints/") and name.endswith(".json"):
@@ -60,6 +63,7 @@ class StampCheck:
         return records_to_check
 
     def _read_checkpoint(self, name: str) -> None:
+        """Keep a checkpoint file's content for `run`, or add a problem if it is malformed."""
         data = self.check.document(name, MAX_ENVELOPE_BYTES)
         if data is None:
             return
@@ -77,7 +81,10 @@ class StampCheck:
             self._checkpoints[name] = doc
 
     def run(self, watch: BundleWatch | None) -> None:
-        """Verify every stamp, and tell `watch` which records the valid ones cover."""
+        """Verify every stamp, and tell `watch`, if given, which records the valid ones cover.
+
+        Invalid stamps are added to `check` as problems; a checkpoint without a stamp gets a note.
+        """
         self._check_attempts()
         for name in sorted(name for name in self.check.files if is_stamp(name)):
             stamp = self._verify_stamp(ATTESTATION, name)
@@ -97,7 +104,11 @@ class StampCheck:
                 self._apply_checkpoint_stamp(watch, name, token, stamp)
 
     def _apply_seal_stamp(self, watch: BundleWatch, name: str, at_ms: int) -> None:
-        """Let a stamp over the seal cover the ends of the chains, unless it predates them."""
+        """Let a stamp over the seal, made at `at_ms`, cover the chains to their ends.
+
+        A stamp from well before the newest record is a problem. One from long after it gets a
+        note, and covers nothing.
+        """
         newest_ms = watch.newest_ms
         if newest_ms - at_ms > EARLY_MS:
             self.check.problem(name, f"is from before the newest record, {utc(newest_ms)}")
@@ -142,7 +153,11 @@ class StampCheck:
             )
 
     def _verify_stamp(self, data: str, token: str) -> Stamp | None:
-        """Return the stamp in the file `token` if it is valid for the file `data`, else None."""
+        """Return the stamp in the file `token` if it is valid for the file `data`, else None.
+
+        An invalid stamp is a problem. None also means that it wasn't checked: `data` is missing,
+        or the trust folder has no root certificate for stamps, which only gets a note.
+        """
         check = self.check
         if data not in check.files:
             return None
@@ -160,7 +175,7 @@ class StampCheck:
         return stamp
 
     def _check_attempts(self) -> None:
-        """Report each missing stamp that the list of attempts names."""
+        """Report a malformed `stamps.json`, and each stamp file that it names but is absent."""
         if STAMPS not in self.check.files:
             return
         data = self.check.document(STAMPS, MAX_ENVELOPE_BYTES)
@@ -180,6 +195,7 @@ class StampCheck:
 
 
 def _is_attempt(row: object) -> bool:
+    """Whether a row of `stamps.json` is well formed; `token` is None for a failed attempt."""
     if not isinstance(row, dict) or row.keys() != _ATTEMPT_FIELDS:
         return False
     token = row["token"]

@@ -115,7 +115,12 @@ class FactCollector:
             self.take_one(record)
 
     def take_one(self, record: Record) -> None:
-        """Read the next record of one of the chains."""
+        """Pass a record to the trace of its run, which is created at the run's first record.
+
+        Raises:
+            JournalDamaged: the record is not allowed in the state that its run is in.
+            InputError: the plan has no readable runbook for the record's run.
+        """
         trace = self._traces.get(record.run)
         if trace is None:
             trace = self._traces[record.run] = ChainTrace(self._plan, self._register, self._load)
@@ -213,7 +218,11 @@ class FactCollector:
         return replace(facts, limits=limits_of(facts))
 
     def _traces_in_order(self) -> list[ChainTrace]:
-        """Return the traces by the time of their creation, so that the root run comes first."""
+        """Return the traces by the time of their creation, so that the root run comes first.
+
+        Raises:
+            InputError: there is not exactly one root run, whose id has no slash.
+        """
         roots = [run for run in self._traces if "/" not in run]
         if len(roots) != 1:
             raise InputError(
@@ -248,7 +257,7 @@ def read_plan(doc: Mapping[str, Any]) -> Plan:
 def deviations_of(
     traces: Sequence[ChainTrace], extra: Iterable[DeviationFacts] = ()
 ) -> tuple[DeviationFacts, ...]:
-    """Return the deviations of all chains and `extra`, oldest first, each with its level."""
+    """Return the deviations of all chains and `extra`, oldest first, each with its severity."""
     deviations = list(extra)
     for trace in traces:
         deviations += trace.deviations.recorded
@@ -280,10 +289,12 @@ def changes_left_behind(traces: Sequence[ChainTrace]) -> tuple[LeftFacts, ...]:
 def custody_of(plan: Plan, traces: Sequence[ChainTrace]) -> CustodyFacts | None:
     """Return the custodians of the security domain, and the ceremonies that they held.
 
-    Return None if the plan read no security-domain file.
+    The security domain is recognized among the plan's discoveries by its fields. Return None if
+    the plan read no security-domain file.
     """
     for discovered in plan.root.discovery.values():
         domain = mapping(discovered)
+        # Only the description of a security domain has all of these fields.
         if domain.keys() >= {"custodians", "required", "sha256"}:
             transcripts = tuple(sha256 for trace in traces for sha256 in trace.transcripts)
             ceremonies = tuple(ceremony for trace in traces for ceremony in trace.ceremonies)
@@ -301,6 +312,7 @@ def source_location_of(plan: Plan) -> str:
     """Return the region of the lost HSM from the plan's inventory; empty if there is none."""
     for discovered in plan.root.discovery.values():
         inventory = mapping(discovered)
+        # Only an inventory has all of these fields.
         if inventory.keys() >= {"taken_at", "keys", "location"}:
             return text(inventory["location"])
     return ""
@@ -311,6 +323,8 @@ def database_status_changes(traces: Sequence[ChainTrace]) -> tuple[DatabaseLook,
 
     A database's status from before the disaster comes first, if it is known, and has no time.
     """
+    # `trace.looks` has the evidence of every record that lists databases, and `trace.outages` the
+    # databases that a finding reported as inaccessible.
     rows: list[tuple[Moment, Mapping[str, Any]]] = []
     for trace in traces:
         for at, evidence in trace.looks:
@@ -370,6 +384,7 @@ _NO_DATA_READ: Final = (
 def limits_of(facts: EvidenceFacts) -> tuple[str, ...]:
     """Return the sentences on what this run's evidence does not prove. Every report has them."""
     limits = list(_run_class_limits(facts.run_class, is_lab=facts.is_lab, sends=facts.sends))
+    # `is_talk`: a tabletop exercise that sent no requests.
     if not facts.is_talk:
         limits += _ceremony_limits(facts)
     if has_unverified_operator(facts):
@@ -382,6 +397,12 @@ def limits_of(facts: EvidenceFacts) -> tuple[str, ...]:
 
 
 def _run_class_limits(run_class: str, *, is_lab: bool, sends: int) -> tuple[str, ...]:
+    """Return the caveats that follow from the run's class, and from running in a lab.
+
+    Parameters:
+        sends: how many requests the run sent to change something. Only a tabletop exercise of the
+            first release has sent any.
+    """
     limits = []
     if is_lab:
         limits.append(
@@ -410,9 +431,13 @@ def _run_class_limits(run_class: str, *, is_lab: bool, sends: int) -> tuple[str,
 
 
 def _ceremony_limits(facts: EvidenceFacts) -> tuple[str, ...]:
-    forms = {blob.ceremony for blob in facts.restore_blobs}
+    """Return the caveats for restore blobs made without keeping the custodians' keys apart.
+
+    A blob whose delivery doesn't say how it was made gets a caveat too.
+    """
+    ceremony_forms = {blob.ceremony for blob in facts.restore_blobs}
     limits = []
-    if "combine" in forms:
+    if "combine" in ceremony_forms:
         limits.append(
             "The restore blob was made on a single machine (`ceremony combine`): the private keys"
             " of a quorum of custodians met in one process there. This evidence does not show"
@@ -424,7 +449,7 @@ def _ceremony_limits(facts: EvidenceFacts) -> tuple[str, ...]:
             "Custodians used their private keys on one machine: anyone who controls it may have"
             " copied them. This evidence does not show split knowledge."
         )
-    if "" in forms:
+    if "" in ceremony_forms:
         limits.append(
             "The delivery of the restore blob does not say how it was made. This evidence does not"
             " show that the custodians' keys stayed apart."
@@ -435,6 +460,7 @@ def _ceremony_limits(facts: EvidenceFacts) -> tuple[str, ...]:
 def _approval_limits(
     gates: Sequence[GateFacts], deliveries: Sequence[DeliveryFacts]
 ) -> tuple[str, ...]:
+    """Return the caveats about simulated people, unsigned decisions, and what signatures show."""
     decisions = [decision for gate in gates for decision in gate.decisions]
     limits = []
     has_simulated_decision = any(decision.is_simulated for decision in decisions)
@@ -457,6 +483,11 @@ def _approval_limits(
 
 
 def _proof_limits(keys: Sequence[KeyFacts], databases: Sequence[DatabaseFacts]) -> tuple[str, ...]:
+    """Return the caveats about keys that were not used, and databases that were not read.
+
+    A key's canary is a test operation with its private part; a database's canary is a known row.
+    A canary that was tried and failed gets no caveat, because it fails a criterion instead.
+    """
     limits = []
     unproved = [key for key in keys if key.canary not in PROVED_BY_USE and key.canary != "failed"]
     if unproved:

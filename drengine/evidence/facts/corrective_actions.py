@@ -127,7 +127,11 @@ class FollowUp:
 
 
 def follow_up_of(doc: Mapping[str, Any] | None, facts: EvidenceFacts) -> FollowUp:
-    """Read `actions.json`. A missing document, or a field of the wrong type, is read as empty."""
+    """Parse a run's `actions.json` into corrective actions, reviews and test dates.
+
+    A missing document, or a field of the wrong type, is read as empty. Whether an action is
+    overdue, and when the next test is due, is counted from the run's last record, not from today.
+    """
     if doc is None:
         return FollowUp()
     last_day = utc_text(facts.last.at_ms)[:10]
@@ -152,6 +156,7 @@ def follow_up_of(doc: Mapping[str, Any] | None, facts: EvidenceFacts) -> FollowU
 
 
 def _read_aftermath(doc: Mapping[str, Any]) -> RecoveryAftermath:
+    """Parse the state of the estate after a recovery: `tests.protection` of `actions.json`."""
     closed = {text(row.get("task")): text(row.get("why")) for row in objects(doc.get("closed"))}
     return RecoveryAftermath(
         state=text(doc.get("state")),
@@ -164,6 +169,11 @@ def _read_aftermath(doc: Mapping[str, Any]) -> RecoveryAftermath:
 
 
 def _read_action(row: Mapping[str, Any], last_day: str) -> CorrectiveAction:
+    """Parse one corrective action. It is overdue if it is open and was due before `last_day`.
+
+    Parameters:
+        last_day: the date of the run's last record, as `YYYY-MM-DD`.
+    """
     history = objects(row.get("history"))
     last_change = history[-1] if history else {}
     status, due = text(row.get("status")), text(row.get("due"))
@@ -192,6 +202,7 @@ def _read_last_test(row: Mapping[str, Any]) -> LastTest:
 
 
 def _read_review(row: Mapping[str, Any]) -> NoActionStatement:
+    """Parse someone's statement that a run needs no corrective action."""
     return NoActionStatement(*(text(row.get(name)) for name in ("run", "by", "note", "at")))
 
 

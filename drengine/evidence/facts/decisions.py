@@ -37,7 +37,11 @@ from drengine.trust.approvers import Approver
 
 
 def _describe_standing_approval(envelope: object) -> str:
-    """Say when a standing approval was signed and when it expires; empty for any other envelope."""
+    """Say when a standing approval was signed and when it expires.
+
+    A standing approval is signed in advance, for many runs. The result is empty for any other
+    signed envelope, and for one that can't be parsed.
+    """
     if not is_standing(envelope):
         return ""
     try:
@@ -50,7 +54,10 @@ def _describe_standing_approval(envelope: object) -> str:
 
 
 def _signer_of(record: Record) -> str:
-    """Return the id of the signing key; empty without an envelope, whatever the record claims."""
+    """Return the id of the key that signed a record's decision; empty if it is unsigned.
+
+    The signature is in the field `envelope`; without it, `signer` is ignored. Nothing is verified.
+    """
     return text(record.body.get("signer")) if "envelope" in record.body else ""
 
 
@@ -84,7 +91,7 @@ class PeopleLog:
     # The facts of a gate are those in its request, because those were approved. A gate that asks
     # again gets a new entry, and the earlier one stays.
     def add_gate(self, record: Record) -> None:
-        """Add an open gate."""
+        """Add the gate that a record requests, with the outcome `open` and no decisions yet."""
         body = record.body
         gate = GateFacts(
             run=str(record.run),
@@ -106,7 +113,7 @@ class PeopleLog:
         self.gates.append(gate)
 
     def add_decision(self, record: Record) -> None:
-        """Add a person's decision to its gate."""
+        """Add an approval or a rejection to its step's newest gate; a rejection ends the gate."""
         body = record.body
         sent_ms = body.get("sent_at")
         decision = DecisionFacts(
@@ -141,7 +148,7 @@ class PeopleLog:
             self._change_delivery(step, lambda delivery: replace(delivery, outcome="voided"))
 
     def add_delivery(self, record: Record) -> None:
-        """Add an open delivery."""
+        """Add the delivery (a file or a note from a person) that a record requests, as `open`."""
         body = record.body
         delivery = DeliveryFacts(
             run=str(record.run),
@@ -163,7 +170,7 @@ class PeopleLog:
         self.deliveries.append(delivery)
 
     def accept_delivery(self, record: Record) -> None:
-        """Complete the newest delivery of the step."""
+        """Mark the step's newest delivery as accepted, and add who delivered what."""
         outputs = mapping(record.body.get("outputs"))
         ceremony = text(outputs.get("ceremony") or record.body.get("ceremony"))
         self._change_delivery(
@@ -193,6 +200,7 @@ class PeopleLog:
                 return
 
     def _end_gate(self, record: Record, outcome: str, why: str, step: str = "") -> None:
+        """Set the outcome of the newest gate of `step`, which defaults to the record's step."""
         ended = moment(record)
         self._change_gate(
             record, lambda gate: replace(gate, outcome=outcome, decided=ended, why=why), step
@@ -209,28 +217,36 @@ class PeopleLog:
                 return
 
     def _note_point_of_no_return(self, before: RunState, record: Record) -> None:
-        """Note that an irreversible step began, and whether its gates were approved by then."""
+        """If the record's step is irreversible, note that it began and whether it was approved.
+
+        It counts as approved if it directly needs at least one gate, and all such gates had passed
+        in `before`, the state before the record.
+        """
         step = self.outline.runbook.step(text(record.body.get("step")))
         if not is_point_of_no_return(step, before, self.outline):
             return
-        needed = gates_before(step, self.outline.runbook)
-        if step.is_unmarked:  # such a step may run although its gate is skipped
-            needed = tuple(
-                gate for gate in needed if before.steps[gate.id].status is not StepStatus.SKIPPED
+        gate_steps = gates_before(step, self.outline.runbook)
+        # The runbook doesn't mark this step as irreversible, only its action does. Such a step may
+        # run although its gate is skipped.
+        if step.is_unmarked:
+            gate_steps = tuple(
+                gate
+                for gate in gate_steps
+                if before.steps[gate.id].status is not StepStatus.SKIPPED
             )
         point = PointOfNoReturn(
             run=str(record.run),
             step=step.id,
             seq=record.seq,
             sent=moment(record),
-            gates=tuple(gate.id for gate in needed),
-            approved=bool(needed) and all(_is_approved(gate, before) for gate in needed),
+            gates=tuple(gate.id for gate in gate_steps),
+            approved=bool(gate_steps) and all(_is_approved(gate, before) for gate in gate_steps),
         )
         self.points.append(point)
 
 
 def is_point_of_no_return(step: Step, state: RunState, outline: Outline) -> bool:
-    """Whether the step cannot be undone in this run; yes if that is not known."""
+    """Whether the step can't be undone in this run; true if its condition can't be evaluated."""
     try:
         return is_irreversible(step, expression_scope(state, outline.part))
     except ExpressionError:
@@ -261,6 +277,7 @@ class Deciders:
     """Identifies the people who decided in one chain, by the keys that they signed with."""
 
     def __init__(self, first_record: FirstRecord, register: JsonObject | None) -> None:
+        """Read who started the run; use `register` only if record 0 names its digest."""
         self.starters = {text(first_record.get("initiator"))}
         self.is_operator_unverified = False
         self._owners: dict[str, Approver] = {}
@@ -269,7 +286,10 @@ class Deciders:
             self._owners = _people_by_key(register)
 
     def use_kit_version(self, version_file: bytes) -> None:
-        """Use the people of a version of the kit from now on, unless its file is lost."""
+        """Identify signers by the people in this version of the kit from now on.
+
+        Empty bytes stand for a version whose file is lost, and change nothing.
+        """
         if version_file:
             self._owners = _people_by_key(register_in(parse_line(version_file)))
 
@@ -300,6 +320,7 @@ class Deciders:
 
 
 def _people_by_key(register: JsonObject) -> dict[str, Approver]:
+    """Return key id -> the person who owns that key, for a register of approvers."""
     return {
         text(key.get("keyid")): _approver(row)
         for row in objects(register.get("people"))
@@ -308,6 +329,7 @@ def _people_by_key(register: JsonObject) -> dict[str, Approver]:
 
 
 def _approver(row: JsonObject) -> Approver:
+    """Parse a person in a register of approvers, leaving out their keys."""
     return Approver(
         name=text(row.get("name")),
         roles=texts(row.get("roles")),

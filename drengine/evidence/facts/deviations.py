@@ -52,7 +52,11 @@ CLOCK_OFF: Final = "clock off"
 
 
 def level_of(deviation: DeviationFacts) -> str:
-    """Return the severity of a deviation, one of `LEVELS`. The report explains the levels."""
+    """Return the severity of a deviation: `high`, `medium` or `low`.
+
+    High: it weakens what the run proves, or people overrode something, even if it was resolved.
+    Low: it was resolved, or needs no action. Medium: no record shows that it was resolved.
+    """
     if is_planned_skip(deviation):
         return "low"
     if deviation.kind in _HIGH:
@@ -68,7 +72,7 @@ def is_planned_skip(deviation: DeviationFacts) -> bool:
 
 
 def has_unverified_operator(facts: EvidenceFacts) -> bool:
-    """Return whether someone drove a run without an admitted operator's key."""
+    """Return whether someone ran the run without an operator key that the kit has admitted."""
     return any(deviation.kind == UNVERIFIED_OPERATOR for deviation in facts.deviations)
 
 
@@ -83,7 +87,7 @@ _RUN: Final = ""
 class DeviationLog:
     """The deviations of one chain, in order; each stays open until something resolves it."""
 
-    # A placeholder without people, which `Trace` replaces when it has read record 0.
+    # A placeholder without people, which `ChainTrace` replaces when it has read record 0.
     deciders: Deciders = field(default_factory=lambda: Deciders(cast("FirstRecord", {}), None))
     recorded: list[DeviationFacts] = field(default_factory=list)
     _unresolved_by_step: dict[str, list[int]] = field(default_factory=dict)
@@ -91,7 +95,12 @@ class DeviationLog:
     _gate_requests: dict[str, JsonObject] = field(default_factory=dict)
 
     def take(self, before: RunState | None, record: Record, last: Record | None = None) -> None:
-        """Read the next record. `before` is the state before it, and `last` the previous record."""
+        """Resolve the deviations that a record ends, and add those that it shows.
+
+        Parameters:
+            before: the run's state before the record; None for record 0.
+            last: the previous record, to detect a clock that went back.
+        """
         step = text(record.body.get("step"))
         if record.type in _RESOLVES:
             self._resolve(step, _RESOLVES[record.type](record), record)
@@ -111,6 +120,10 @@ class DeviationLog:
             self._note_clock_jump(step, last, record)
 
     def _note_unverified_operator(self, record: Record) -> None:
+        """Add a deviation if the run is created or opened without an admitted operator key.
+
+        It is added once for each name that such an operator gave.
+        """
         is_start = record.type in (R.RUN_CREATED, R.RUN_OPENED)
         operator = unverified_operator(record.body) if is_start else None
         if operator is None:
@@ -124,10 +137,10 @@ class DeviationLog:
             self._add(UNVERIFIED_OPERATOR, _RUN, record, wording, needs_resolution=False)
 
     def _note_clock_jump(self, step: str, last: Record, record: Record) -> None:
-        """Note a clock that was set back, and tell it from a jump of a lab's virtual time.
+        """Add a deviation if `record` is dated earlier than `last`, the record before it.
 
-        Virtual time runs hundreds of times as fast as the host's, and jumps where the lab changes
-        its speed: that says nothing of any clock that someone set.
+        If the host's clock went back, the kind is "clock went back". If only the engine's time
+        did, it is the harmless `VIRTUAL`: a lab's time jumps when the lab changes its speed.
         """
         back_ms = moment(last).wall_ms - moment(record).wall_ms
         if back_ms > 0:
@@ -143,6 +156,11 @@ class DeviationLog:
     def _add(
         self, kind: str, step: str, record: Record, wording: str, *, needs_resolution: bool = True
     ) -> None:
+        """Append a deviation with the text `wording`.
+
+        With `needs_resolution`, a later `_resolve` for its step, or for any of the steps that the
+        record lists, fills in how it ended.
+        """
         if needs_resolution:
             for name in texts(record.body.get("steps")) or (step,):
                 self._unresolved_by_step.setdefault(name, []).append(len(self.recorded))
@@ -160,6 +178,7 @@ class DeviationLog:
 
     def _resolve(self, step: str, resolution: str, record: Record) -> None:
         """Set the resolution of the step's deviations that have none yet."""
+        # Attempt 1 is no retry, so the caller's text "tried again" would be wrong.
         if record.type is R.STEP_BEGUN and record.body.get("attempt") == 1:
             resolution = f"begun again in record {record.seq}"
         for index in self._unresolved_by_step.pop(step, []):
@@ -167,7 +186,11 @@ class DeviationLog:
                 self.recorded[index] = replace(self.recorded[index], resolution=resolution)
 
     def _note_reopening(self, before: RunState | None, record: Record) -> None:
-        """Note that a new process continued the run, and whether the last one ended abruptly."""
+        """Resolve the run's own open deviations when a new process continues the run.
+
+        If the status was still `running`, the last process ended abruptly, which is added as a
+        deviation first. The first opening of a run changes nothing.
+        """
         if before is None or not before.openings:
             return
         if before.status is RunStatus.RUNNING:
@@ -176,6 +199,7 @@ class DeviationLog:
         self._resolve(_RUN, f"the run was taken up again in record {record.seq}", record)
 
     def _note_approval(self, step: str, record: Record) -> None:
+        """Add a deviation for an approval by the run's initiator, and for a break-glass one."""
         if self.deciders.is_initiator(record):
             wording = "the person who began the run also approved"
             self._add("own approval", step, record, wording, needs_resolution=False)
@@ -190,6 +214,10 @@ class DeviationLog:
             self._add("break-glass", step, record, wording, needs_resolution=False)
 
     def _note_warnings(self, step: str, record: Record) -> None:
+        """Add a deviation for each warning among a record's findings, once per step and text.
+
+        Notes are skipped, because `_describe_note` includes their findings.
+        """
         if record.type is R.NOTE or "findings" not in record.body:
             return
         for finding in findings(record.body, ""):
@@ -216,12 +244,14 @@ def _actor_and_reason(record: Record) -> str:
 
 
 def _describe_skip(record: Record) -> str:
+    """Return why a step was skipped, with the person's name unless the engine skipped it."""
     if record.actor == "engine":
         return _reason(record)
     return f"by {record.actor}: {_reason(record)}"
 
 
 def _describe_attestation(record: Record) -> str:
+    """Describe a step that two people accepted as done although no check confirmed it."""
     first_person = text(record.body.get("first"))
     sha256 = text(record.body.get("evidence"))
     return (
@@ -231,10 +261,12 @@ def _describe_attestation(record: Record) -> str:
 
 
 def _describe_new_generation(record: Record) -> str:
+    """Say why steps must start over, which voids their approvals and deliveries."""
     return f"{_why(record)}; approvals and deliveries of these steps are void"
 
 
 def _describe_note(record: Record) -> str:
+    """Return a note's text with its findings, and with the signal that was ignored, if any."""
     wording = _why(record)
     if ignored := text(record.body.get("ignored")):
         wording = f"{ignored!r} from {record.actor} was ignored: {wording}"
@@ -245,10 +277,12 @@ def _describe_note(record: Record) -> str:
 
 
 def _describe_stop(record: Record) -> str:
+    """Return why the run stopped, followed by what it waits for."""
     return "; ".join((_why(record), *texts(record.body.get("for"))))
 
 
 def _describe_undo(record: Record) -> str:
+    """Describe a step that was undone, with the findings of the check after the undo."""
     messages = "; ".join(finding.message for finding in findings(record.body, ""))
     return f"its effect was taken away, and read back: {messages or 'it is gone'}"
 
@@ -259,6 +293,7 @@ def _describe_rollback(record: Record) -> str:
 
 
 def _describe_import(record: Record) -> str:
+    """Describe the import of a run's journals, with which another machine continues the run."""
     chains = record.body.get("chains")
     count = len(chains) if isinstance(chains, list) else 0
     wording = f"by {text(record.body.get('owner'))}, with {count} chains"
@@ -322,6 +357,8 @@ def _describe_retry(record: Record) -> str:
 
 
 def _person_says(claim: str) -> Wording:
+    """Return a function that describes a record as `<actor> says <claim>: <reason>`."""
+
     def wording(record: Record) -> str:
         return f"{record.actor} says {claim}: {_reason(record)}"
 
@@ -329,6 +366,8 @@ def _person_says(claim: str) -> Wording:
 
 
 def _in_record(event: str) -> Wording:
+    """Return a function that describes a record as `<event> in record <number>`."""
+
     def wording(record: Record) -> str:
         return f"{event} in record {record.seq}"
 
@@ -368,7 +407,10 @@ class ClockLog:
     _is_new_process: bool = True
 
     def take(self, record: Record) -> None:
-        """Read the next record."""
+        """Note a record that opens the run, and add its responses to this process's offset.
+
+        An offset is how far the host's clock was ahead of the date in a service's response.
+        """
         if record.type is R.RUN_OPENED:
             self.openings.append(record)
             self._is_new_process = True
@@ -381,7 +423,10 @@ class ClockLog:
 
 
 def _combine_clocks(earlier: ClockFacts, later: ClockFacts) -> ClockFacts:
-    """Add up the responses of two measurements, and keep the smaller offset."""
+    """Merge two clock measurements: add their response counts, keep the offset nearer to zero.
+
+    A slow response makes the host's clock seem ahead, so the smallest offset is the most exact.
+    """
     smallest_ms = min(earlier.ahead_ms, later.ahead_ms, key=abs)
     return replace(earlier, answers=earlier.answers + later.answers, ahead_ms=smallest_ms)
 
@@ -409,7 +454,11 @@ def clocks_of(root: ClockLog, logs: Sequence[ClockLog]) -> Iterator[tuple[Record
 
 
 def clock_deviations(clocks: Sequence[tuple[Record, ClockFacts]]) -> Iterator[DeviationFacts]:
-    """Yield a deviation for each host clock whose offset exceeds `CLOCK_LIMIT_MS`."""
+    """Yield a deviation for each host clock that was off by more than `CLOCK_LIMIT_MS`.
+
+    Parameters:
+        clocks: for each process, the record with which it opened the run, and its clock offset.
+    """
     for opening, clock in clocks:
         if abs(clock.ahead_ms) > CLOCK_LIMIT_MS:
             yield DeviationFacts(

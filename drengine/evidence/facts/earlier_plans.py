@@ -65,7 +65,13 @@ _BUILDS_STANDBY: Final = frozenset({"hsm.create", "standby.mark"})
 
 
 def recovers(runbooks: Sequence[Runbook]) -> bool:
-    """Whether a run is a recovery, given its runbook and those of the child runs that started."""
+    """Whether a run is a recovery, for an old plan that doesn't say so itself.
+
+    It is one if any step belongs to a recovery, unless the run builds a standby.
+
+    Parameters:
+        runbooks: the run's runbook and those of the child runs that started.
+    """
     if {step.action for runbook in runbooks for step in runbook.steps} >= _BUILDS_STANDBY:
         return False
     for runbook in runbooks:
@@ -77,6 +83,11 @@ def recovers(runbooks: Sequence[Runbook]) -> bool:
 
 
 def _is_recovery_step(step: Step) -> bool:
+    """Whether a step makes its run a recovery.
+
+    An irreversible step, a sub-runbook, a restore blob's delivery and a built-in action all do,
+    except those listed as recovering nothing. An action without a built-in prefix never does.
+    """
     if step.action != "" and step.action.partition(".")[0] not in _OWN_PREFIXES:
         return False
     if step.irreversible is not None and step.action not in _IRREVERSIBLE_RECOVERING_NOTHING:

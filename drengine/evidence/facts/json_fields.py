@@ -50,7 +50,10 @@ def texts(value: object) -> tuple[str, ...]:
 
 
 def moment(record: Record) -> Moment:
-    """Return when the record was made."""
+    """Return when the record was made, by the engine's clock and by the host's wall clock.
+
+    The two differ in a lab, whose time is virtual. Without a wall time, both are the engine's.
+    """
     return Moment(record.at_ms, record.at_ms if record.wall_ms is None else record.wall_ms)
 
 
@@ -65,7 +68,7 @@ def person(actor: str) -> str:
 
 
 def findings(body: JsonObject, stage: str) -> tuple[FindingFacts, ...]:
-    """Return the findings in a record's body."""
+    """Return the findings in a record's body, each labelled with `stage`, such as `gate`."""
     return tuple(
         FindingFacts(
             stage=stage,
@@ -79,7 +82,10 @@ def findings(body: JsonObject, stage: str) -> tuple[FindingFacts, ...]:
 
 
 def requests(record: Record) -> tuple[list[RequestFacts], int]:
-    """Return a record's requests that changed something or failed, and the number of others."""
+    """Return a record's HTTP requests that were to change something or that failed.
+
+    The second value is the number of the other requests, which are successful reads.
+    """
     exchanges = objects(record.body.get("exchanges"))
     notable = [
         _request(record.seq, exchange) for exchange in exchanges if _is_worth_naming(exchange)
@@ -94,6 +100,7 @@ def clock_offsets_ms(record: Record) -> list[int]:
 
 
 def _is_worth_naming(exchange: Mapping[str, Any]) -> bool:
+    """Whether a request was sent to change something, got no response, or got an error status."""
     # A 404 is no failure: the check before a request expects it.
     status = count(exchange.get("status"))
     has_failed = status == 0 or (status >= _FIRST_ERROR_STATUS and status != _NOT_FOUND)
@@ -101,6 +108,7 @@ def _is_worth_naming(exchange: Mapping[str, Any]) -> bool:
 
 
 def _request(seq: int, exchange: Mapping[str, Any]) -> RequestFacts:
+    """Parse one HTTP request and its response, as the record number `seq` lists them."""
     return RequestFacts(
         seq=seq,
         method=text(exchange.get("method")),

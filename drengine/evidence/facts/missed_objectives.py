@@ -96,6 +96,10 @@ def missed_objectives_of(facts: EvidenceFacts) -> tuple[Missed, ...]:
 
 
 def _explain_miss(facts: EvidenceFacts, objective: ObjectiveFacts) -> Missed:
+    """Return by how much an RTO or RPO was missed, or else why it has no measurement.
+
+    Only a missed RTO also lists the activities that took the most time.
+    """
     target_ms, actual_ms = objective.target_ms, objective.actual_ms
     if objective.reached is not Reached.MISSED or target_ms is None or actual_ms is None:
         why = f"{objective.reached}: {objective.why}" if objective.why else f"{objective.reached}"
@@ -109,26 +113,37 @@ def _explain_miss(facts: EvidenceFacts, objective: ObjectiveFacts) -> Missed:
 
 
 def _longest_activities(facts: EvidenceFacts, objective: ObjectiveFacts) -> list[Spent]:
-    """Return the longest activities between the start and the end of an objective."""
+    """Return the five longest activities between the start and the end of an objective.
+
+    Each is summed per step. The time before the run began, and the time in which no step was
+    active, count as activities too. The result is empty if either end is unknown.
+    """
     if objective.from_ms is None or objective.to_ms is None:
         return []
-    sums: dict[tuple[str, str], int] = {}
-    under_way: list[tuple[int, int]] = []
+    ms_by_activity: dict[tuple[str, str], int] = {}
+    active_intervals: list[tuple[int, int]] = []
     for step, share, began, ended in _stretches(facts):
         from_ms, to_ms = max(began, objective.from_ms), min(ended, objective.to_ms)
         if from_ms < to_ms:
             key = step, _ACTIVITIES[share]
-            sums[key] = sums.get(key, 0) + to_ms - from_ms
-            under_way.append((from_ms, to_ms))
+            ms_by_activity[key] = ms_by_activity.get(key, 0) + to_ms - from_ms
+            active_intervals.append((from_ms, to_ms))
     began_ms = min(max(facts.created.at_ms, objective.from_ms), objective.to_ms)
-    sums["", "before the run began"] = began_ms - objective.from_ms
-    sums["", "no step under way"] = objective.to_ms - began_ms - _union_ms(under_way)
-    activities = [Spent(step, activity, ms) for (step, activity), ms in sums.items() if ms > 0]
+    ms_by_activity["", "before the run began"] = began_ms - objective.from_ms
+    ms_by_activity["", "no step under way"] = (
+        objective.to_ms - began_ms - _union_ms(active_intervals)
+    )
+    activities = [
+        Spent(step, activity, ms) for (step, activity), ms in ms_by_activity.items() if ms > 0
+    ]
     return sorted(activities, key=lambda spent: -spent.ms)[:_MAX_CAUSES]
 
 
 def _stretches(facts: EvidenceFacts) -> Iterator[tuple[str, Share, int, int]]:
-    """Yield the step's path, the share, the start and the end of each stretch of every step."""
+    """Yield (step path, activity, start, end) for every interval of every step, with times in ms.
+
+    The time that a step waits for its child runs is left out, because their steps are yielded.
+    """
     for run in facts.runs:
         run_path = run.run.partition("/")[2]
         for step in run.steps:

@@ -36,7 +36,14 @@ class Outline:
 
 
 def outline_of(plan: Plan, path: Sequence[str]) -> Outline:
-    """Return the outline of the chain at `path`. Raise `InputError` if the plan has none."""
+    """Return the plan's part and its parsed runbook for the run at `path`.
+
+    Parameters:
+        path: the ids of the steps that lead from the root run to a child; empty for the root.
+
+    Raises:
+        InputError: the plan has no such part, or its runbook cannot be read.
+    """
     try:
         part = plan.part(path)
     except KeyError:
@@ -45,7 +52,7 @@ def outline_of(plan: Plan, path: Sequence[str]) -> Outline:
 
 
 def outline_of_part(part: PlanPart) -> Outline:
-    """Return the outline of a part of a plan.
+    """Return a part of a plan together with its parsed runbook.
 
     Raises:
         InputError: its runbook cannot be read.
@@ -99,7 +106,10 @@ def planned_items(
 
 
 def planned_child(run: str, step: Step, name: str) -> RunId:
-    """Return the id of the child run of one item."""
+    """Return the id of the child run that a step of `run` starts for the item called `name`.
+
+    A step without `foreach` has only one child, so `name` is ignored.
+    """
     step_run_id = child_id(RunId(run), step.id)
     return step_run_id if step.foreach is None else child_id(step_run_id, name)
 
@@ -130,7 +140,11 @@ class _PlannedChain:
     _items_by_step: dict[str, dict[str, Mapping[str, Any]]] = field(default_factory=dict)
 
     def planned_children(self, step: Step) -> dict[str, Mapping[str, Any]] | None:
-        """Return name -> item for each child that the plan lists for a step; None if unknown."""
+        """Return name -> item for each child run that the plan lists for a step.
+
+        Return None if the runbook can't be read or the items can't be computed. The result is
+        cached, unless the items come from another step's output.
+        """
         may_change = step.foreach is not None and step.foreach.found_by is not None
         if (may_change or step.id not in self._items_by_step) and self.outline is not None:
             try:
@@ -153,7 +167,11 @@ class PlannedRuns:
         self._child_starts: dict[str, _ChildStart] = {}
 
     def take(self, record: Record) -> Iterator[str]:
-        """Yield the problems of the next record. Only the types in `CHILD_RECORDS` matter."""
+        """Remember what the next record says about child runs, and yield its problems.
+
+        Pass only records of a type in `CHILD_RECORDS`. This is a generator, so nothing is
+        remembered unless the caller iterates over it.
+        """
         body = record.body
         if record.seq == 0:
             first_record = as_first_record(record)
@@ -182,12 +200,14 @@ class PlannedRuns:
                 chain.is_cancelled |= record.type is R.RUN_CANCELLED
 
     def _outline(self, path: tuple[str, ...]) -> Outline | None:
+        """Return the plan's part and runbook for the run at `path`; None if it has no valid one."""
         try:
             return outline_of(self._plan, path)
         except DrError:
             return None  # reported where the chain is compared with its plan
 
     def _check_child_start(self, chain: _PlannedChain, record: Record) -> Iterator[str]:
+        """Remember that a child run started; yield a problem unless the plan lists it as it is."""
         body = record.body
         name, run, step_id = (text(body.get(key)) for key in ("name", "run", "step"))
         chain.ended[run] = False
@@ -207,7 +227,7 @@ class PlannedRuns:
             yield f"record {record.seq}: child {_cut(name)} is given another item than the plan's"
 
     def _reset_children(self, chain: _PlannedChain, record: Record) -> None:
-        """Require a step's children to finish again in its new generation."""
+        """Mark the children of the steps that a record restarts as not finished."""
         steps = texts(record.body.get("steps"))
         for run, start in self._child_starts.items():
             if start.parent == record.run and start.step in steps:
@@ -242,6 +262,7 @@ class PlannedRuns:
         return start.seq >= parent.last_seq or start.seq + 1 in parent.pauses
 
     def _first_record_mismatches(self, chain: _PlannedChain, start: _ChildStart) -> Iterator[str]:
+        """Yield a problem for each field of a child's record 0 that contradicts its parent."""
         parent = self._chains[start.parent]
         expected = {
             "parent": start.parent,

@@ -88,7 +88,11 @@ class ProofStep:
 
 
 def proofs_of(action: str, traces: Iterable[ChainTrace]) -> list[ProofStep]:
-    """Return every step with that action, also in planned children that have no journal."""
+    """Return a `ProofStep` for every step with that action, or an equivalent one, in all runs.
+
+    A planned child run without a journal gets a placeholder for each such step that it would have
+    had: skipped if the step that starts it was skipped, else pending. So no proof goes unnoticed.
+    """
     chains = list(traces)
     existing_runs = {str(trace.state.run) for trace in chains}
     proofs = [
@@ -113,7 +117,10 @@ def proofs_of(action: str, traces: Iterable[ChainTrace]) -> list[ProofStep]:
 
 
 def _planned_child_runs(trace: ChainTrace, step: Step) -> list[str]:
-    """Return the ids of the child runs that the plan lists for a step."""
+    """Return the ids of the child runs that the plan lists for a step.
+
+    If the step's items can't be computed, one child named after the step is assumed.
+    """
     run = str(trace.state.run)
     try:
         children = planned_items(step, trace.outline.part, trace.state.outputs())
@@ -123,7 +130,10 @@ def _planned_child_runs(trace: ChainTrace, step: Step) -> list[str]:
 
 
 def _proof_of_absent_child(trace: ChainTrace, step: Step) -> ProofStep:
-    """Return the proof of a child without a journal: skipped with its step, or else pending."""
+    """Return a placeholder for a proof in a child run that has no journal.
+
+    It is skipped if `step`, which starts that child, was skipped, and pending otherwise.
+    """
     status = trace.state.steps[step.id].status
     if status is StepStatus.SKIPPED:
         return ProofStep(status, trace.steps[step.id])
@@ -139,14 +149,17 @@ def _count_steps(part: PlanPart, action: str) -> int:
 
 
 def _evidence_rows(proofs: Sequence[ProofStep], name: str) -> Iterator[Mapping[str, object]]:
-    """Yield the rows of one list in the evidence of the proofs, also failed ones, oldest first."""
+    """Yield the rows of the list `name` in each proof's evidence, from the oldest proof on.
+
+    Failed proofs are included.
+    """
     oldest_first = sorted(proofs, key=lambda proof: proof.trace.evidence_ms)
     for proof in oldest_first:
         yield from objects(proof.trace.evidence.get(name))
 
 
 def keys_of(proofs: Sequence[ProofStep]) -> tuple[KeyFacts, ...]:
-    """Return the key versions as they were last seen."""
+    """Return each key version in the proofs' evidence, as the newest proof that lists it saw it."""
     keys: dict[tuple[str, str], KeyFacts] = {}
     for row in _evidence_rows(proofs, "keys"):
         key = KeyFacts(
@@ -163,7 +176,7 @@ def keys_of(proofs: Sequence[ProofStep]) -> tuple[KeyFacts, ...]:
 
 
 def keys_gone(proofs: Sequence[ProofStep]) -> tuple[str, ...]:
-    """Return the key versions that the inventory has and a newer backup lacks."""
+    """Return `name/version` of the keys that the inventory has and the newer backup lacks."""
     gone = _evidence_rows(proofs, "gone")
     return tuple(sorted({f"{text(doc.get('name'))}/{text(doc.get('version'))}" for doc in gone}))
 
@@ -202,7 +215,10 @@ def _format_assignments(listed: object) -> tuple[str, ...]:
 
 
 def databases_of(proofs: Sequence[ProofStep]) -> tuple[DatabaseFacts, ...]:
-    """Return the databases as they were last seen."""
+    """Return each database in the proofs' evidence, as the newest proof that lists it saw it.
+
+    Databases that people confirmed as deleted before the plan was made are left out.
+    """
     databases: dict[tuple[str, str], DatabaseFacts] = {}
     for row in _evidence_rows(proofs, "databases"):
         database = DatabaseFacts(
@@ -224,7 +240,7 @@ def _full_name(database: DatabaseFacts) -> str:
 
 
 def _dropped_databases(proofs: Sequence[ProofStep]) -> list[str]:
-    """Return the databases that were deleted before the plan, as two people confirmed."""
+    """Return `instance/name` of each database deleted before the plan, as two people confirmed."""
     succeeded = [proof for proof in proofs if proof.status is StepStatus.SUCCEEDED]
     return sorted({text(row.get("name")) for row in _evidence_rows(succeeded, "dropped")})
 
@@ -235,7 +251,9 @@ def _dropped_databases(proofs: Sequence[ProofStep]) -> list[str]:
 def why_not_proved(proofs: Sequence[ProofStep]) -> tuple[Holds, str] | None:
     """Return the result and the reason for criteria whose proofs are absent or incomplete.
 
-    Return None if every proof that the run asks for has succeeded.
+    The result is `NOT_ASKED`, which doesn't fail the run, if there is no such step or the runbook's
+    conditions skipped all of them. It is `NOT_SHOWN`, which does, if any other step has not
+    succeeded. Return None if every proof that the run asks for has succeeded.
     """
     if not proofs:
         return Holds.NOT_ASKED, "the runbook has no such step"
@@ -272,6 +290,11 @@ def key_criteria(proofs: Sequence[ProofStep]) -> tuple[Criterion, ...]:
 
 
 def _judge_keys_present(proofs: Sequence[ProofStep], keys: Sequence[KeyFacts]) -> Criterion:
+    """Judge K1: every key version is present, and no public key differs from the inventory's.
+
+    Without an inventory the result is `NOT_ASKED`. Versions that the backup itself lacks are
+    mentioned, but don't fail the criterion.
+    """
     statement = _KEYS_PRESENT
     missing_or_changed = [
         f"{key.name}/{key.version}"
@@ -279,11 +302,15 @@ def _judge_keys_present(proofs: Sequence[ProofStep], keys: Sequence[KeyFacts]) -
         if key.status != "present" or key.public_key_equal is False
     ]
     detail = _format_count(keys, len(keys) - len(missing_or_changed), missing_or_changed)
-    if by_name := sum(key.status == "present" and key.public_key_equal is None for key in keys):
-        detail += f"; {by_name} of them by name only: an AES key has no public part"
-    if gone := keys_gone(proofs):
+    if matched_by_name := sum(
+        key.status == "present" and key.public_key_equal is None for key in keys
+    ):
+        detail += f"; {matched_by_name} of them by name only: an AES key has no public part"
+    if not_in_backup := keys_gone(proofs):
         statement = "Every key version that inventory and backup share has the same public key"
-        detail += f"; {len(gone)} more of the inventory are not in the backup, which is younger"
+        detail += (
+            f"; {len(not_in_backup)} more of the inventory are not in the backup, which is younger"
+        )
 
     if any(proof.trace.evidence.get("without_inventory") for proof in proofs):
         return Criterion("K1", statement, Holds.NOT_ASKED, "the run has no inventory")
@@ -293,6 +320,11 @@ def _judge_keys_present(proofs: Sequence[ProofStep], keys: Sequence[KeyFacts]) -
 
 
 def _judge_keys_work(keys: Sequence[KeyFacts]) -> Criterion:
+    """Judge K2 by the canaries, which are test operations with the private keys.
+
+    One failed canary fails it. Otherwise one successful canary is enough, and without any it is
+    `NOT_SHOWN`. Versions that are only compared by their public key aren't counted.
+    """
     proved = [key for key in keys if key.canary in PROVED_BY_USE]
     to_prove = [key for key in keys if key.canary != BY_PUBLIC_KEY]
     unproved = [f"{key.name}: {key.canary}" for key in to_prove if key.canary not in PROVED_BY_USE]
@@ -368,6 +400,7 @@ def database_criteria(
 def _unproved_database_criteria(
     online_statement: str, holds: Holds, detail: str
 ) -> tuple[Criterion, ...]:
+    """Return D1, D2 and D3, all with the same result and detail."""
     return (
         Criterion("D1", online_statement, holds, detail),
         Criterion("D2", _ROWS_EQUAL, holds, detail),
@@ -378,6 +411,7 @@ def _unproved_database_criteria(
 def _judge_databases_online(
     databases: Sequence[DatabaseFacts], statement: str, exceptions: str
 ) -> Criterion:
+    """Judge D1: every database is Online. `exceptions` is text to append to the detail."""
     offline = [
         f"{_full_name(database)}: {database.status}"
         for database in databases
@@ -390,6 +424,11 @@ def _judge_databases_online(
 
 
 def _judge_rows_equal(databases: Sequence[DatabaseFacts]) -> Criterion:
+    """Judge D2 by the canaries, which are known rows that were read back from the databases.
+
+    One different row fails it. Otherwise one equal row is enough, and if no row was compared it is
+    `NOT_ASKED`, which doesn't fail the run.
+    """
     not_equal = [
         f"{_full_name(database)}: {database.canary}"
         for database in databases
@@ -405,6 +444,7 @@ def _judge_rows_equal(databases: Sequence[DatabaseFacts]) -> Criterion:
 
 
 def _judge_thumbprints(databases: Sequence[DatabaseFacts]) -> Criterion:
+    """Judge D3: no database's key has another thumbprint; `NOT_ASKED` if none was compared."""
     changed = [_full_name(database) for database in databases if database.thumbprint_equal is False]
     equal_count = sum(database.thumbprint_equal is True for database in databases)
     detail = _format_count(databases, equal_count, changed)
@@ -416,30 +456,41 @@ def _judge_thumbprints(databases: Sequence[DatabaseFacts]) -> Criterion:
 
 
 def lost_copies(proofs: Sequence[ProofStep]) -> tuple[str, ...]:
-    """Return the secondary databases that needed reseeding when they were last checked."""
-    lost: set[str] = set()
+    """Return `instance/name` of the secondary databases that still need reseeding.
+
+    A database no longer counts once a later proof lists it among its ordinary `databases`.
+    """
+    to_reseed: set[str] = set()
     for proof in sorted(proofs, key=lambda proof: proof.trace.evidence_ms):
         for row in objects(proof.trace.evidence.get("databases")):
-            lost.discard(f"{text(row.get('instance'))}/{text(row.get('name'))}")
+            to_reseed.discard(f"{text(row.get('instance'))}/{text(row.get('name'))}")
         for row in objects(proof.trace.evidence.get("lost_copies")):
-            lost.add(f"{text(row.get('instance'))}/{text(row.get('name'))}")
-    return tuple(sorted(lost))
+            to_reseed.add(f"{text(row.get('instance'))}/{text(row.get('name'))}")
+    return tuple(sorted(to_reseed))
 
 
 def has_lost_copies(criteria: Iterable[Criterion]) -> bool:
-    """Whether secondary databases are lost, so that D1 covers only the primary ones."""
+    """Whether secondary databases need reseeding, so that criterion D1 covers only primaries.
+
+    This is recognized by the wording that `database_criteria` gives D1 in that case.
+    """
     return any(criterion.id == "D1" and _PRIMARY in criterion.statement for criterion in criteria)
 
 
 def has_checked_consumers(facts: EvidenceFacts) -> bool:
     """Whether a recovery or its follow-up run says which consumers have their key."""
+    # Only a follow-up run has `protection`. C1 is the criterion that consumers use their key.
     if facts.protection is not None:
         return facts.protection.key_count is not None
     return any(criterion.id == "C1" for criterion in facts.criteria)
 
 
 def consumer_criteria(proofs: Sequence[ProofStep]) -> tuple[Criterion, ...]:
-    """Judge whether the other consumers use their key (C1); empty if no step proves that."""
+    """Judge whether disks, storage accounts and SQL servers use their key (C1).
+
+    The result is empty if no step proves that. If the only problem is that it is unknown whether
+    some consumers have their key, C1 is `NOT_SHOWN` rather than `NO`.
+    """
     if not proofs:
         return ()
     statement = "Disks, storage accounts and SQL servers use their key on the production HSM"
@@ -458,7 +509,10 @@ def consumer_criteria(proofs: Sequence[ProofStep]) -> tuple[Criterion, ...]:
 
 
 def refresh_criteria(traces: Sequence[ChainTrace]) -> tuple[Criterion, ...]:
-    """Judge whether a refreshed standby has working keys (S1); empty if the run refreshes none."""
+    """Judge whether a refreshed standby has working keys (S1); empty if the run refreshes none.
+
+    S1 holds if the refresh and its proof steps succeeded; their evidence isn't judged again.
+    """
     refreshes = proofs_of("standby.refresh", traces)
     if not refreshes:
         return ()
@@ -480,7 +534,7 @@ def refresh_criteria(traces: Sequence[ChainTrace]) -> tuple[Criterion, ...]:
 
 
 def _format_count(checked: Collection[object], passed: int, others: Sequence[str]) -> str:
-    """Return a criterion's detail, such as `3 of 5; a, b`."""
+    """Return a criterion's detail, such as `3 of 5; a, b`; `others` are those that didn't pass."""
     detail = f"{passed} of {len(checked)}"
     if others:
         detail += f"; {first_names(others)}"
@@ -489,8 +543,8 @@ def _format_count(checked: Collection[object], passed: int, others: Sequence[str
 
 def first_names(names: Sequence[str]) -> str:
     """Join the first five names, and say how many more there are."""
-    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
-    return ", ".join(names[:_MAX_NAMES]) + more
+    suffix = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    return ", ".join(names[:_MAX_NAMES]) + suffix
 
 
 # The search for consumers without a key, and what databases have lost
@@ -501,9 +555,9 @@ def _succeeded_proofs(action: str, traces: Sequence[ChainTrace]) -> list[ProofSt
 
 
 def users_of(traces: Sequence[ChainTrace]) -> UsersFacts | None:
-    """Return what the last search for consumers found; None if no search succeeded.
+    """Return what the last search for consumers without a key found; None if none succeeded.
 
-    The consumers that decide the verdict come first.
+    The consumers that the run had to switch come first, because they decide the verdict.
     """
     searches = [
         proof.trace
@@ -563,6 +617,12 @@ def user_criteria(traces: Sequence[ChainTrace]) -> tuple[Criterion, ...]:
 
 
 def _judge_consumers_have_key(users: UsersFacts, searched: str) -> Criterion:
+    """Judge U1: every consumer that the run had to switch has its key.
+
+    It is `NOT_SHOWN` if none is known to lack its key, but some could not be checked. `searched`
+    describes the extent of the search, and is the detail if U1 holds.
+    """
+    # `users.without_key` also has the consumers for which it is unknown.
     to_switch = [consumer for consumer in users.without_key if consumer.to_switch]
     without_key = [str(consumer) for consumer in to_switch if not consumer.is_unknown]
     if without_key:
@@ -574,6 +634,7 @@ def _judge_consumers_have_key(users: UsersFacts, searched: str) -> Criterion:
 
 
 def _judge_groups_have_primary(users: UsersFacts, searched: str) -> Criterion:
+    """Judge U2: every failover group has a writable primary. If so, `searched` is the detail."""
     if users.without_primary:
         names = first_names(users.without_primary)
         return Criterion("U2", _HAVE_PRIMARY, Holds.NO, f"without a primary: {names}")
@@ -583,7 +644,8 @@ def _judge_groups_have_primary(users: UsersFacts, searched: str) -> Criterion:
 def has_no_databases(traces: Sequence[ChainTrace]) -> bool:
     """Whether the HSM protects no database, so that there is none to prove.
 
-    An empty plan alone doesn't show that: it may have missed instances that the search finds.
+    The database proof must have succeeded, expecting and finding none, and a search for consumers
+    must have succeeded too: the plan alone may have missed instances that the search finds.
     """
     proofs = proofs_of(DATABASES, traces)
     return (
@@ -602,7 +664,11 @@ def missing_instances(traces: Sequence[ChainTrace]) -> tuple[str, ...]:
 
 
 def losses_of(traces: Sequence[ChainTrace]) -> tuple[LossFacts, ...]:
-    """Return the settings that databases lost: as read back, or else as a late heal implies."""
+    """Return what databases and failover groups lost in the outage, by kind and name.
+
+    The source is `sql.lost_settings`, which reads the settings back. If no such step succeeded, it
+    is `sql.reevaluate`, which infers losses for databases that missed the auto-heal window.
+    """
     steps = _succeeded_proofs("sql.lost_settings", traces) or _succeeded_proofs(
         "sql.reevaluate", traces
     )
@@ -615,6 +681,7 @@ def losses_of(traces: Sequence[ChainTrace]) -> tuple[LossFacts, ...]:
 
 
 def _read_missing_facts(listed: object) -> tuple[MissingFacts, ...]:
+    """Parse a list of the protections that the estate lacks, from a step's outputs."""
     return tuple(
         MissingFacts(*(text(row.get(name)) for name in ("kind", "what", "command", "id")))
         for row in objects(listed)
@@ -622,9 +689,13 @@ def _read_missing_facts(listed: object) -> tuple[MissingFacts, ...]:
 
 
 def protection_in(state: RunState, load: Callable[[str], bytes]) -> ProtectionFacts | None:
-    """Return what a run proved about the estate's protection; None if it has no such step.
+    """Return whether the estate is as well protected as before, as a follow-up run found it.
 
-    An estate that is not protected always has at least one entry in `missing`.
+    Return None if the run has no step that checks this. If that step hasn't succeeded, the estate
+    counts as not protected. An unprotected estate always has at least one entry in `missing`.
+
+    Parameters:
+        load: returns a document that is stored next to the journal, given its SHA-256.
     """
     step_ids = steps_that(state.first_record, PROVES_PROTECTION)
     proofs = [state.steps[step_id] for step_id in step_ids]

@@ -55,7 +55,10 @@ def origin_of(first_record: FirstRecord) -> str:
 
 
 def purpose_by(actions: Collection[str], inputs: Collection[str]) -> Purpose:
-    """Return what a runbook is for, given its actions and the known names of its inputs."""
+    """Return what a runbook is for, given its actions and the standard names of its inputs.
+
+    The input `incident_at` distinguishes a response to an incident from planned work.
+    """
     is_incident = "incident_at" in inputs
     if "hsm.recover_deleted" in actions:
         return Purpose.UNDELETE
@@ -71,7 +74,8 @@ def purpose_by(actions: Collection[str], inputs: Collection[str]) -> Purpose:
 def needs_protection(actions: Collection[str], inputs: Collection[str], run_class: str) -> bool:
     """Whether a run is a recovery, after which the estate must be protected again.
 
-    A rehearsal and a practice have no incident. Neither has a failback, which claims its HSM.
+    A recovery has the input `incident_at` and checks keys or key access, or it is a failback,
+    which has the action `hsm.claim`. Follow-up runs and tabletop exercises are never recoveries.
     """
     has_incident = "incident_at" in inputs and not _PROVES_ACCESS.isdisjoint(actions)
     is_follow_up = any(action in actions for action in PROVES_PROTECTION)
@@ -91,7 +95,11 @@ def steps_that(first_record: FirstRecord, actions: Collection[str]) -> list[str]
 
 
 def _step_actions(first_record: FirstRecord) -> Mapping[str, str]:
-    """Return step -> action. For a journal of an earlier release, use the frozen lists."""
+    """Return step id -> action, from record 0.
+
+    Earlier releases didn't record that, so it is looked up in `STEP_ACTIONS` by the runbook's
+    name. The result then has only some steps, and is empty for an unknown runbook.
+    """
     if "actions" in first_record:
         return first_record["actions"]
     # A journal from someone else may name no runbook.

@@ -94,7 +94,7 @@ class StepTimer:
         self.share, self.since_ms = share, at_ms
 
     def stretches_until(self, at_ms: int) -> tuple[Stretch, ...]:
-        """Return the stretches with the open one closed at `at_ms`."""
+        """Return the step's intervals so far, with the one in progress ending at `at_ms`."""
         if self.share is None or at_ms <= self.since_ms:
             return tuple(self.done)
         return (*self.done, Stretch(self.share, self.since_ms, at_ms))
@@ -103,7 +103,11 @@ class StepTimer:
 def without_idle(
     stretches: Iterable[Stretch], idle: Sequence[tuple[int, int]]
 ) -> tuple[Stretch, ...]:
-    """Count work as stopped during the `idle` intervals, in which no process drove the run."""
+    """Return a step's intervals, with work during the `idle` intervals relabelled as stopped.
+
+    Parameters:
+        idle: (start, end) in ms of each time in which no process drove the run.
+    """
     pieces = list(stretches)
     for from_ms, to_ms in idle:
         pieces = [piece for stretch in pieces for piece in _split(stretch, from_ms, to_ms)]
@@ -111,7 +115,10 @@ def without_idle(
 
 
 def _split(stretch: Stretch, from_ms: int, to_ms: int) -> Iterator[Stretch]:
-    """Yield the parts of a stretch of work before, during and after an idle interval."""
+    """Yield an interval of work in parts, with its overlap with an idle interval as `STOPPED`.
+
+    An interval of another category, or without an overlap, is yielded unchanged.
+    """
     begin, end = max(stretch.from_ms, from_ms), min(stretch.to_ms, to_ms)
     if stretch.share is not Share.WORK or begin >= end:
         yield stretch
@@ -130,7 +137,16 @@ def total_ms(stretches: Iterable[Stretch], share: Share) -> int:
 
 @dataclass(slots=True)
 class StepTrace:
-    """What the records so far say about one step, in addition to its state."""
+    """What the records so far say about one step, in addition to its state.
+
+    Attributes:
+        queued: when the last step that it needs was done.
+        done: when it succeeded or was skipped.
+        checkpoint: the record of its success, or of its accepted delivery.
+        reads: how many of its requests only read something, and didn't fail.
+        findings: stage (`before`, `gate`, `delivery`, `after`) -> the newest findings.
+        marks: when people marked or attested it as done, and who did.
+    """
 
     clocking: StepTimer = field(default_factory=StepTimer)
     queued: Moment | None = None
@@ -226,10 +242,12 @@ class ChainTrace:
         self._idle: list[tuple[int, int]] = []
 
     def take(self, record: Record) -> None:
-        """Read the next record.
+        """Apply the next record to the run's state, and update everything that is collected.
 
         Raises:
-            JournalDamaged: the record is not allowed in the run's current state.
+            JournalDamaged: the record is malformed or not allowed in the run's current state, or
+                a document that it names can't be loaded.
+            InputError: the plan has no readable runbook for this run.
         """
         if self._repeats_poll(record):
             self._skipped_poll = self._last = self._last_poll = record
@@ -244,6 +262,7 @@ class ChainTrace:
         if before is None:
             self._begin(record)
         elif record.type is R.RUN_OPENED and last is not None:
+            # The run is resumed, and not merely passed on from one fleet worker to the next.
             is_interrupted = before.openings and not before.is_left
             if is_interrupted:
                 self._idle.append((last.at_ms, record.at_ms))
@@ -274,12 +293,13 @@ class ChainTrace:
         )
 
     def _catch_up(self) -> None:
-        """Fold the last of the polls that were skipped."""
+        """Apply the last of the skipped poll records to the state, if any were skipped."""
         skipped, self._skipped_poll = self._skipped_poll, None
         if skipped is not None:
             self._state = self._fold(self._state, skipped)
 
     def _fold(self, before: RunState | None, record: Record) -> RunState:
+        """Return the state after a record; raise `JournalDamaged` if it is malformed or illegal."""
         try:
             return initial_state(record) if before is None else apply(before, record)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
@@ -289,7 +309,12 @@ class ChainTrace:
             ) from error
 
     def _begin(self, record: Record) -> None:
-        """Read record 0, and check that it lists the steps of the plan's runbook."""
+        """Set up the trace from record 0.
+
+        Raises:
+            JournalDamaged: it has no inputs, or other steps than the plan's runbook.
+            InputError: the plan has no readable runbook for this run.
+        """
         first_record = as_first_record(record)
         if not isinstance(first_record.get("inputs"), Mapping):
             raise JournalDamaged(f"run {record.run}: record 0 has no inputs")
@@ -308,13 +333,14 @@ class ChainTrace:
 
     @property
     def state(self) -> RunState:
-        """The state after the records taken so far."""
+        """The state after the records taken so far; raises `JournalDamaged` if there are none."""
         self._catch_up()
         if self._state is None:
             raise JournalDamaged("the journal has no record 0")
         return self._state
 
     def _note_record(self, record: Record) -> None:
+        """Collect a record's evidence, notes and times, for the run and for the record's step."""
         if record.type in (R.RUN_FINISHED, R.RUN_CANCELLED, R.RUN_ROLLED_BACK):
             self._finished = moment(record)
         evidence = self._load_evidence(record)
@@ -330,6 +356,7 @@ class ChainTrace:
             _note_step(trace, record)
             if record.type in _STAGES and "evidence" in record.body:
                 trace.evidence, trace.evidence_ms = evidence, record.at_ms
+        # Steps that start over, and gates whose approval is voided, no longer count as done.
         if record.type is R.GENERATION_ENDED:
             for name in record.body.get("steps", ()):
                 self.steps[name].done = self.steps[name].checkpoint = None
@@ -338,7 +365,11 @@ class ChainTrace:
             trace.done = trace.checkpoint = None
 
     def _note_key_loss(self, record: Record) -> None:
-        """Note since when, and for which databases, a guard found that SQL had lost its key."""
+        """Collect from a record's findings when SQL lost its key, and the inaccessible databases.
+
+        `key_lost_ms` keeps the earliest time. An outage is dated by the finding's time of the
+        loss, or else by the record.
+        """
         for finding in objects(record.body.get("findings")):
             observed = mapping(finding.get("facts"))
             since = moment(record)
@@ -362,15 +393,20 @@ class ChainTrace:
             self.notes.append(_read_note(record))
 
     def _load_evidence(self, record: Record) -> JsonObject:
-        """Return a record's evidence, with its long lists loaded from their documents."""
+        """Return a record's evidence, with its long lists loaded from their documents.
+
+        Raises:
+            JournalDamaged: such a document is missing or malformed.
+        """
         try:
             return mapping(expand_excerpts(mapping(record.body.get("evidence")), self._load))
         except (ValueError, TypeError) as error:
             raise JournalDamaged(f"run {record.run}: record {record.seq}: {error}") from error
 
     def _update_timers(self, record: Record) -> None:
+        """Make the timers of the steps that a record affects count towards their new activity."""
         state = self.state
-        # Only a record of the run as a whole changes the share of every step.
+        # A type in `TRIGGERS` affects only the steps that it names. Any other may affect them all.
         if record.type in TRIGGERS:
             names = texts(record.body.get("steps")) or (text(record.body.get("step")),)
         else:
@@ -421,6 +457,12 @@ class ChainTrace:
                 yield LeftFacts(str(self.state.run), step.id, title, _COSTS.get(step.action, ""))
 
     def _step_facts(self, step: Step, until_ms: int, measure: int) -> StepFacts:
+        """Return a step's facts; an activity that is still going on is counted up to `until_ms`.
+
+        Parameters:
+            measure: the version of the measuring rules. The first also counted the time between two
+                processes as work.
+        """
         trace = self.steps[step.id]
         state = self.state.steps[step.id]
         stretches = trace.clocking.stretches_until(until_ms)
@@ -463,7 +505,10 @@ class ChainTrace:
         )
 
     def _ready_since(self, step: str) -> Moment | None:
-        """Return when the last step that this step needs was done; None if one is not done."""
+        """Return when the last step that this step needs was done; None if one is not done.
+
+        A step that needs no other is ready since the run was created.
+        """
         needs = self.outline.runbook.step(step).needs
         ends = [self.steps[need].done for need in needs]
         known_ends = [end for end in ends if end is not None]
@@ -473,6 +518,7 @@ class ChainTrace:
 
 
 def _read_note(record: Record) -> NoteFacts:
+    """Parse a note that a person added. Only a signed note says on which page it was written."""
     body = record.body
     recorded = moment(record)
     page = mapping(body.get("page") if "envelope" in body else None)
@@ -493,6 +539,7 @@ def _read_note(record: Record) -> NoteFacts:
 
 
 def _read_ceremony(body: JsonObject) -> CeremonyFacts:
+    """Parse the summary of a key ceremony from the note that attaches its transcript."""
     ceremony = mapping(body.get("facts"))
     return CeremonyFacts(
         transcript=text(body.get("sha256")),
@@ -507,10 +554,12 @@ def _read_ceremony(body: JsonObject) -> CeremonyFacts:
 
 
 def _is_poll(record: Record) -> bool:
+    """Whether a record is a plain poll of an operation, with exactly the usual fields."""
     return record.type is R.OPERATION_POLLED and record.body.keys() == _POLL_FIELDS
 
 
 def _note_requests(trace: StepTrace, record: Record) -> None:
+    """Add a record's changing or failed requests to a step's trace, and count the others."""
     if "exchanges" in record.body:
         notable, reads = requests(record)
         trace.requests.extend(notable)
@@ -518,6 +567,7 @@ def _note_requests(trace: StepTrace, record: Record) -> None:
 
 
 def _note_step(trace: StepTrace, record: Record) -> None:
+    """Update a step's times, attempts, findings and failures from one of its records."""
     body = record.body
     _note_requests(trace, record)
     if record.type in _BEGINNINGS:

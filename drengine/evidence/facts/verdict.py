@@ -81,6 +81,7 @@ class ObjectiveStart:
         """Return when the incident began; without one, the time of the run's first record."""
         if self.incident is not None:
             return self.incident.at_ms
+        # The first release's rules have no `incident`, and take the input `incident_at` as it is.
         if self.is_first:
             incident_ms = _incident_input(root)
             if incident_ms is not None:
@@ -99,9 +100,10 @@ class ObjectiveStart:
 
 
 def incident_of(root: ChainTrace, plan: Plan) -> IncidentFacts | None:
-    """Return when the incident began; None if the runbook asks for no such time.
+    """Return when the incident began; None if the run has no input `incident_at`.
 
-    If no one gave a time, the input holds the time of the plan. A later note can replace that.
+    An input that equals the plan's creation time is the default, and means that no one gave a
+    time. A later note can then give one; without it the result has `is_named=False`.
     """
     input_ms = _incident_input(root)
     if input_ms is None:
@@ -117,7 +119,7 @@ def incident_of(root: ChainTrace, plan: Plan) -> IncidentFacts | None:
 
 
 def times_of(root: ChainTrace) -> tuple[TimeFacts, ...]:
-    """Return the known times of the incident other than its start, in the order of `TIMES`.
+    """Return when the incident was detected, declared and over, as far as known, in that order.
 
     Unless a note says otherwise, the incident was declared when the runbook's first gate was
     approved. The runbook's order decides, because several gates may be requested at once.
@@ -141,6 +143,7 @@ def times_of(root: ChainTrace) -> tuple[TimeFacts, ...]:
 
 
 def _incident_input(root: ChainTrace) -> int | None:
+    """Return the run's input `incident_at` in epoch milliseconds; None if it has no valid one."""
     return instant_ms(mapping(root.state.first_record.get("inputs")).get("incident_at"))
 
 
@@ -185,11 +188,20 @@ def recovery_time(
 
 
 def _qualify_met(users: UsersFacts | None, start: ObjectiveStart) -> tuple[Reached, str]:
-    """Decide whether a recovery time within the target counts as met, and say why if not."""
+    """Return the result for a recovery time within its target, and the reason unless it is `MET`.
+
+    It is `NOT_YET` if a consumer is still without its key. It is `NOT_KNOWN` if no one gave the
+    time of the incident, or a consumer could not be checked.
+
+    Parameters:
+        users: what the search for consumers without a key found; None if there was no search.
+    """
     # Earlier releases didn't count the consumers, and their sealed results must not change.
     without_key = users.without_key if users and users.key_count else ()
-    if down := [consumer for consumer in without_key if not consumer.is_unknown]:
-        phrase = format_count(len(down), "consumer was without its", "consumers were without their")
+    if known_without_key := [consumer for consumer in without_key if not consumer.is_unknown]:
+        phrase = format_count(
+            len(known_without_key), "consumer was without its", "consumers were without their"
+        )
         return Reached.NOT_YET, f"{phrase} key when the run ended"
     if start.is_unnamed:
         return Reached.NOT_KNOWN, _INCIDENT_UNNAMED
@@ -202,7 +214,10 @@ def _qualify_met(users: UsersFacts | None, start: ObjectiveStart) -> tuple[Reach
 
 
 def _last_switched(traces: Sequence[ChainTrace]) -> Moment | None:
-    """Return when the last switched consumer was proved; None for a run of an earlier release."""
+    """Return when the last check of a switched consumer ended; None if none has.
+
+    It is also None if no search has counted the consumers, as in runs of earlier releases.
+    """
     users = users_of(traces)
     if users is None or users.key_count is None:
         return None
@@ -214,7 +229,11 @@ def _last_switched(traces: Sequence[ChainTrace]) -> Moment | None:
 def _service_restored(
     root: ChainTrace, traces: Sequence[ChainTrace], start: ObjectiveStart
 ) -> tuple[str, Moment | None]:
-    """Return the event that ends the recovery time, and when it happened; None if it hasn't."""
+    """Return a description of the event that ends the recovery time, and when it happened.
+
+    With databases, that is when the last one came Online and stayed so. The time is None if the
+    event hasn't happened, or a database proof hasn't succeeded.
+    """
     proofs = [proof for proof in proofs_of(DATABASES, traces) if not proof.is_left_out]
     if not proofs or has_no_databases(traces):
         if last_proof := _last_proof(traces):
@@ -239,9 +258,10 @@ def _service_restored(
 
 
 def _last_proof(traces: Sequence[ChainTrace]) -> tuple[str, Moment] | None:
-    """Return when the keys and their consumers were proved; None if no search has followed.
+    """Return a description and the end time of the last proof of keys, roles or consumers.
 
-    The search and the closing backup take time, but no service waits for them.
+    Return None if no such proof has ended, or no search for consumers has succeeded. The search
+    and the closing backup are not counted, because no service waits for them.
     """
     if users_of(traces) is None:
         return None
@@ -256,7 +276,10 @@ def _last_proof(traces: Sequence[ChainTrace]) -> tuple[str, Moment] | None:
 
 
 def _before_clean_up(root: ChainTrace) -> tuple[str, Moment | None] | None:
-    """Return when the last step before the clean-up ended; None if there is no clean-up."""
+    """Return a description and the end time of the last step that is not a clean-up step.
+
+    The time is None until the run is over. The whole result is None if there is no clean-up step.
+    """
     clean_up = root.state.clean_up
     if not clean_up:
         return None
@@ -269,7 +292,12 @@ def _before_clean_up(root: ChainTrace) -> tuple[str, Moment | None] | None:
 def _all_online_since(
     databases: AbstractSet[tuple[str, str]], traces: Sequence[ChainTrace]
 ) -> Moment | None:
-    """Return since when all the databases have stayed Online; None if they are not all Online."""
+    """Return since when all the databases have stayed Online; None if they are not all Online.
+
+    Parameters:
+        databases: (instance, name) of each.
+    """
+    # `trace.looks` has (time, evidence) for every record that lists the status of databases.
     observations = [observation for trace in traces for observation in trace.looks]
     observations.sort(key=lambda observation: observation[0].at_ms)
     online: set[tuple[str, str]] = set()
@@ -344,7 +372,12 @@ def _is_restored(traces: Iterable[ChainTrace]) -> bool | None:
 def reported_objectives(
     verdict: Verdict, *objectives: ObjectiveFacts, is_talked: bool = False, measure: int = MEASURE
 ) -> tuple[ObjectiveFacts, ...]:
-    """Return the objectives without the measurements that a run with this verdict can't claim."""
+    """Return the objectives without the measurements that a run with this verdict can't claim.
+
+    A run that failed shows no measurement, nor does a tabletop exercise (`is_talked`). A run that
+    finished and is no recovery shows only those that have a target, except under the first
+    version of the measuring rules (`measure`).
+    """
 
     def as_reported(objective: ObjectiveFacts) -> ObjectiveFacts:
         if is_talked:
@@ -363,7 +396,11 @@ def reported_objectives(
 
 
 def _without_measurement(objective: ObjectiveFacts, why: str) -> ObjectiveFacts:
-    """Return the objective without its measurement, and with only the incident's end of it."""
+    """Return the objective without its measured time, and with `why` as the reason.
+
+    The time of the incident stays. The other end of the interval is removed: the time of the
+    recovery for the RTO, and that of the backup for the RPO.
+    """
     reached = Reached.NO_TARGET if objective.target_ms is None else Reached.NOT_SHOWN
     objective = replace(objective, actual_ms=None, actual_wall_ms=None, reached=reached, why=why)
     if objective.name != "RPO":
@@ -381,6 +418,7 @@ def _provisional_while_running(root: ChainTrace, reached: Reached) -> Reached:
 
 
 def _target_ms(root: ChainTrace, name: str) -> int | None:
+    """Return the target `rto_ms` or `rpo_ms` from the run's record 0; None if it has none."""
     target_ms = mapping(root.state.first_record.get("objectives")).get(name)
     return target_ms if isinstance(target_ms, int) else None
 
@@ -390,6 +428,7 @@ def _is_lab(root: ChainTrace) -> bool:
 
 
 def _compare_with_target(target_ms: int | None, actual_ms: int | None) -> Reached:
+    """Compare a measured time with its target; a time equal to the target meets it."""
     if target_ms is None:
         return Reached.NO_TARGET
     # A negative time means that one of the two ends is wrong.
@@ -432,7 +471,7 @@ def criteria_of(
 
 
 def is_recovery(plan: Plan, traces: Sequence[ChainTrace]) -> bool:
-    """Whether the plan recovers something, and the run was not just talked through.
+    """Whether the plan recovers something, and the run was not a tabletop exercise.
 
     Any other run needs no proof. It ends as "finished", never as "recovered".
     """
@@ -444,7 +483,7 @@ def is_recovery(plan: Plan, traces: Sequence[ChainTrace]) -> bool:
 
 
 def is_talked_through(traces: Iterable[ChainTrace]) -> bool:
-    """Whether steps of the run were talked through: it proves and measures nothing then."""
+    """Whether any step was only simulated in a tabletop exercise, so that nothing was proved."""
     return any(step.is_talked_through for trace in traces for step in trace.state.steps.values())
 
 
@@ -458,7 +497,10 @@ def _started_children(traces: Sequence[ChainTrace]) -> set[str]:
 
 
 def _judge_runs_finished(runs: Sequence[RunFacts], started_children: set[str]) -> Criterion:
-    """Judge F1. A child counts as finished only if its parent recorded that too."""
+    """Judge F1: the run and every child run that was started have finished.
+
+    A child counts as finished only if its parent recorded that too, and it has a journal.
+    """
     statement = "The run and every child run came to their end"
     finished = str(RunStatus.FINISHED)
     all_runs = {run.run for run in runs} | started_children
@@ -476,6 +518,12 @@ def _judge_runs_finished(runs: Sequence[RunFacts], started_children: set[str]) -
 
 
 def _judge_recovery_proved(proof_count: int, *, recovers: bool, is_talked: bool) -> Criterion:
+    """Judge P1: at least one proof holds. It is `NOT_ASKED` unless the run is a recovery.
+
+    Parameters:
+        proof_count: how many criteria about keys, roles, databases, consumers and standbys hold.
+        is_talked: the run is a tabletop exercise; this only changes the detail.
+    """
     statement = "Recovery was proved by reading back, not only reported"
     if not recovers and is_talked:
         return Criterion("P1", statement, Holds.NOT_ASKED, _TABLETOP)
@@ -487,6 +535,11 @@ def _judge_recovery_proved(proof_count: int, *, recovers: bool, is_talked: bool)
 
 
 def _judge_points_approved(points: Sequence[PointOfNoReturn]) -> Criterion:
+    """Judge G1: the gates of every irreversible step had passed when it began.
+
+    If none is unapproved but one has no gate, or if no such step began, the result is `NOT_ASKED`,
+    which doesn't fail the run.
+    """
     statement = "Every point of no return was approved before anything was sent"
     if not points:
         return Criterion("G1", statement, Holds.NOT_ASKED, "none was reached")
@@ -531,7 +584,8 @@ def verdict_of(
     Parameters:
         runs: the root run first.
         recovers: whether the run is a recovery at all, see `is_recovery`.
-        measure: the first release called everything that failed "not recovered".
+        measure: the version of the measuring rules. The first called every failed run "not
+            recovered", even if it was no recovery.
     """
     root = runs[0]
     if recovers:
@@ -573,7 +627,8 @@ def _describe_miss(objective: ObjectiveFacts) -> str:
 
 
 def _describe_abandoned_children(runs: Sequence[RunFacts]) -> Iterator[str]:
-    """Yield how many groups or instances people abandoned and how many finished, if any were."""
+    """Yield one line on how many child runs were cancelled or rolled back; nothing if none was."""
+    # Only the children of a `foreach` count, which stand for one failover group or instance each.
     members = [run for run in runs if run.item not in ("", run.parent_step)]
     abandoned = [run.item for run in members if run.status in _ABANDONED]
     if abandoned:
