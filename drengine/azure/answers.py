@@ -186,6 +186,7 @@ def _find_quotes(text: str, secret: str) -> Iterator[tuple[int, int]]:
 
 
 def _decode_fully(text: str) -> str:
+    """Return `text` with all levels of URL, JSON and HTML escapes decoded."""
     return list(_decode_repeatedly(text))[-1][0]
 
 
@@ -238,6 +239,7 @@ def _unescape(escape: re.Match[str]) -> str | None:
 
 
 def _mask_spans(text: str, spans: Sequence[tuple[int, int]]) -> str:
+    """Return `text` with each (start, end) range replaced by `•••`; overlapping ones are merged."""
     masked = ""
     position = 0
     for start, end in sorted(spans):
@@ -316,6 +318,7 @@ def absolute_url(base: str, link: str) -> str:
 
 
 def _parse_json(body: bytes) -> Any:
+    """Parse a JSON body; raise `ValueError` if it is invalid or nested too deeply."""
     try:
         return json.loads(body)
     except RecursionError:
@@ -359,6 +362,7 @@ def service_error(body: bytes, headers: Mapping[str, str]) -> tuple[str, str]:
 
 
 def _xml_text(body: bytes, tag: str) -> str:
+    """Return the text of the first `<tag>` element, up to 2,000 bytes long; else ""."""
     match = re.search(rf"<{tag}>(.{{1,2000}}?)</{tag}>".encode(), body, re.DOTALL)
     return match.group(1).decode("utf-8", "replace") if match else ""
 
@@ -382,6 +386,7 @@ def retry_after_seconds(headers: Mapping[str, str], now: datetime | None = None)
 
 
 def _parse_number(text: str | None) -> float | None:
+    """Return `text` as a number; None if it is missing, not a number, or NaN."""
     try:
         number = float(text) if text is not None else math.nan
     except ValueError:
@@ -392,6 +397,11 @@ def _parse_number(text: str | None) -> float | None:
 def _seconds_until(
     due_text: str | None, response_date: str | None, now: datetime | None
 ) -> float | None:
+    """Return the seconds until the HTTP date `due_text`; None if it is missing or invalid.
+
+    They are counted from `response_date`, else from `now`, else from the current time. The result
+    is negative if the date has passed.
+    """
     due = _parse_date(due_text)
     if due is None:
         return None
@@ -411,16 +421,17 @@ def _parse_date(text: str | None) -> datetime | None:
 
 
 def ahead_ms(headers: Mapping[str, str], now_seconds: float) -> int | None:
-    """Return how far a clock is ahead of the response's `Date`; None if there is no such header.
+    """Return how many milliseconds the local time `now_seconds` is ahead of a response's `Date`.
 
-    `Date` has whole seconds, so half a second is added to it. The response's transit time counts
-    as being ahead.
+    The result is negative if it is behind, and None without a valid `Date` header. `Date` has whole
+    seconds, so half a second is added to it. The response's transit time counts as being ahead.
     """
     date = _parse_date(headers.get("date"))
     return None if date is None else round((now_seconds - date.timestamp() - 0.5) * 1000)
 
 
 def _limit_wait(seconds: float) -> float | None:
+    """Return `seconds`, at most `MAX_RETRY_AFTER_SECONDS`; None if it is negative."""
     if seconds < 0:
         return None
     return min(seconds, MAX_RETRY_AFTER_SECONDS)

@@ -108,6 +108,7 @@ class BlobArchive:
                 etag = await self._write(container, blob, files[name])
                 await self._protect(container, blob, retention)
                 expires, properties = await self._verify_protection(container, blob, retention)
+                # Another ETag means that the blob may have changed since it was compared.
                 if str(properties.etag) != etag:
                     await self._compare(container, blob, files[name], _CHANGED)
                 self.kept += 1
@@ -119,7 +120,11 @@ class BlobArchive:
         return ArchiveSummary(len(files), size_bytes, until, all_have_hold)
 
     async def _write(self, container: ContainerClient, blob: str, data: bytes) -> str:
-        """Upload a blob unless it exists, and compare its content with `data`; return its ETag."""
+        """Upload a blob unless it exists, check its content, and return its ETag.
+
+        Raises:
+            GuardError: the stored blob, whether new or not, differs from `data`.
+        """
         client = container.get_blob_client(blob)
         mismatch = _NOT_AS_WRITTEN
         try:

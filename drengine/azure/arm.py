@@ -122,7 +122,11 @@ class ArmDocuments:
         )
 
     async def _fetch(self, url: str, question: JsonObject | None = None) -> dict[str, Any]:
-        """GET `url`, or POST `question`; return the JSON body. The pipeline checks the status."""
+        """GET `url`, or POST `question`; return the JSON body. The pipeline checks the status.
+
+        Raises:
+            TypeError: the body is JSON, but not an object.
+        """
         request = HttpRequest("POST" if question else "GET", url, json=question)
         response = await self._resource_manager().send_request(request)
         document = response.json() if response.content else {}

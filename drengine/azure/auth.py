@@ -177,7 +177,7 @@ class AzureSession:
         await self.transport.shutdown()
 
     async def groups(self) -> list[str] | None:
-        """Return the groups in the principal's token; None if there are too many for a token."""
+        """Return the ids of the groups in the principal's token; None if they don't fit into it."""
         token = await self.credential.get_token_info(self.endpoints.resource_manager_scope)
         claims = claims_unverified(token.token)
         if claims.get("hasgroups") or "groups" in (claims.get("_claim_names") or ()):
@@ -232,6 +232,13 @@ def open_session(
 
 
 def _cli_session(lab: bool, environ: Mapping[str, str]) -> AzureSession:
+    """Return a session that gets its tokens from the account of `az login`.
+
+    Raises:
+        NotAuthorized: no one is signed in to the Azure CLI.
+        LabMismatch: a lab session could bypass the lab's proxy, or would use a real managed
+            identity.
+    """
     if lab:
         _refuse_proxy_bypass(Endpoints(), environ)
     _MSAL["trust"] = cache(partial(create_tls_context, environ, lab=lab))
@@ -252,6 +259,7 @@ def _cli_session(lab: bool, environ: Mapping[str, str]) -> AzureSession:
     is_federated = isinstance(client_credential, dict) and "client_assertion" in client_credential
 
     async def fetch(scopes: tuple[str, ...], options: TokenRequestOptions) -> AccessTokenInfo:
+        """Get a token from the Azure CLI; if it is refused, add a hint on how to sign in again."""
         try:
             return await _call_cli("getting a token", lambda: _cli_token(provider, scopes, options))
         except NotAuthorized as error:
@@ -378,7 +386,13 @@ def cli_subscriptions() -> list[CliSubscription]:
 
 
 def _cli_account(subscription: str) -> tuple[Endpoints, SupportsTokenInfo, str, str]:
-    """Return the endpoints, credential, subscription and tenant of the Azure CLI's account."""
+    """Return the endpoints, credential, subscription and tenant of the Azure CLI's account.
+
+    Raises:
+        NotAuthorized: no one is signed in, the subscription is unknown, or the CLI's token cache is
+            encrypted and can't be opened.
+        AzureError: the sign-in service can't be reached.
+    """
     _import_portalocker()
     from azure.cli.core import get_default_cli  # noqa: PLC0415 (150 ms, only for this method)
     from azure.cli.core._profile import Profile  # noqa: PLC0415
@@ -407,6 +421,7 @@ def _cli_account(subscription: str) -> tuple[Endpoints, SupportsTokenInfo, str, 
 
 
 def _cli_endpoints(cloud: Any) -> Endpoints:
+    """Convert the Azure CLI's cloud to endpoints. A custom cloud gets AzureCloud's SQL suffix."""
     builtin_cloud = CLOUDS.get(cloud.name, Endpoints())
     return Endpoints(
         name=cloud.name,
@@ -421,6 +436,12 @@ def _cli_endpoints(cloud: Any) -> Endpoints:
 def _cli_token(
     provider: SupportsTokenInfo, scopes: tuple[str, ...], options: TokenRequestOptions
 ) -> AccessTokenInfo:
+    """Get a token from the Azure CLI, one thread at a time. This call blocks.
+
+    Raises:
+        NotAuthorized: the CLI refused, as it does when the sign-in has expired.
+        AzureError: the sign-in service can't be reached, or another thread's request took too long.
+    """
     from knack.util import CLIError  # noqa: PLC0415 (already loaded by the Azure CLI)
 
     try:
@@ -437,6 +458,7 @@ def _cli_token(
 
 
 def _unreachable_error(what: str, error: Exception) -> AzureError:
+    """Return the error for a failed connection: transient, unless a certificate is untrusted."""
     hint = tls_hint(error)
     message = f"{what} through the Azure CLI: {error_reason(error)}"
     return AzureError(message, transient=not hint, hint=hint)
@@ -463,6 +485,13 @@ def _not_signed_in_error(error: Exception) -> NotAuthorized:
 
 
 def _managed_identity_session(lab: bool, environ: Mapping[str, str]) -> AzureSession:
+    """Return a session that gets its tokens from this machine's managed identity.
+
+    Raises:
+        NotAuthorized: AZURE_SUBSCRIPTION_ID is not set.
+        InputError: AZURE_AUTHORITY_HOST belongs to no known cloud.
+        LabMismatch: a lab session would request tokens from anything but the lab.
+    """
     if lab:
         refuse_real_endpoint(environ)
     subscription = environ.get("AZURE_SUBSCRIPTION_ID", "")
@@ -487,6 +516,13 @@ def _managed_identity_session(lab: bool, environ: Mapping[str, str]) -> AzureSes
 
 
 def _environment_session(lab: bool, environ: Mapping[str, str]) -> AzureSession:
+    """Return a session for the service principal in the `AZURE_*` environment variables.
+
+    Raises:
+        NotAuthorized: a required variable is not set.
+        InputError: AZURE_AUTHORITY_HOST belongs to no known cloud.
+        LabMismatch: a lab session has no lab proxy.
+    """
     subscription = environ.get("AZURE_SUBSCRIPTION_ID", "")
     principal = _ServicePrincipal(
         tenant=environ.get("AZURE_TENANT_ID", ""),
@@ -516,6 +552,11 @@ def _environment_session(lab: bool, environ: Mapping[str, str]) -> AzureSession:
 
 
 def _environment_cloud(authority: str) -> Endpoints:
+    """Return the cloud that signs in at `authority`; AzureCloud if that is empty.
+
+    Raises:
+        InputError: no known cloud signs in there.
+    """
     endpoints = cloud_of_authority(authority) if authority else Endpoints()
     if endpoints is None:
         raise InputError(
@@ -541,10 +582,12 @@ class _ServicePrincipal:
 
     @property
     def is_federated(self) -> bool:
+        """Whether it signs in with the federated token, because no secret or certificate is set."""
         return bool(self.token_file) and not (self.secret.reveal() or self.certificate)
 
     @property
     def hint(self) -> str:
+        """What to check if its sign-in is refused."""
         if self.is_federated:
             return (
                 "Check that the token in AZURE_FEDERATED_TOKEN_FILE is replaced before it expires,"
@@ -570,6 +613,7 @@ class _ServicePrincipal:
         return [name for name, value in needed.items() if not value]
 
     def credential(self, **options: Any) -> AsyncSupportsTokenInfo:
+        """Return a new azure-identity credential for its secret, certificate or federated token."""
         from azure.identity import aio  # noqa: PLC0415 (250 ms, only for this method)
 
         if self.is_federated:
@@ -594,6 +638,12 @@ async def _environment_token(
     scopes: tuple[str, ...],
     options: TokenRequestOptions,
 ) -> AccessTokenInfo:
+    """Request a new token for a service principal from Microsoft Entra ID.
+
+    Raises:
+        NotAuthorized: the sign-in was refused, or the principal's credential can't be read.
+        AzureError: the sign-in service is throttling, failing or can't be reached.
+    """
     # The SDK's credential is created anew each time, so that `CachedCredential` is the only cache
     # and its `forget` drops every token.
     attempt = RequestAttempt("signing in from the environment", may_change=False, by_post=True)
@@ -616,19 +666,19 @@ def _token_error(attempt: RequestAttempt, error: Exception, hint: str) -> AzureE
     message = f"{attempt.what}: {error_reason(error)}"
     if not attempt.flights:  # it failed before any request
         return NotAuthorized(message, hint=hint)
-    last = attempt.flights[-1]
-    if not last.status:  # no response
+    last_request = attempt.flights[-1]
+    if not last_request.status:  # no response
         if isinstance(error, ClientError):
             certificate_hint = tls_hint(error)
             return AzureError(message, transient=not certificate_hint, hint=certificate_hint)
         return NotAuthorized(message, hint=hint)
-    has_service_error = any(service_error(last.body, last.headers))
-    if last.status in _REFUSALS and has_service_error:
-        return NotAuthorized(message, status=last.status, hint=hint)
-    error_class = Throttled if last.status == _TOO_MANY else AzureError
+    has_service_error = any(service_error(last_request.body, last_request.headers))
+    if last_request.status in _REFUSALS and has_service_error:
+        return NotAuthorized(message, status=last_request.status, hint=hint)
+    error_class = Throttled if last_request.status == _TOO_MANY else AzureError
     return error_class(
         message,
-        status=last.status,
+        status=last_request.status,
         transient=True,
-        retry_after_seconds=retry_after_seconds(last.headers),
+        retry_after_seconds=retry_after_seconds(last_request.headers),
     )

@@ -27,6 +27,7 @@ async def on_thread(call: Callable[[], T], seconds: float) -> T:
     future: asyncio.Future[T] = loop.create_future()
 
     def settle(value: T | None, error: BaseException | None) -> None:
+        """Give the future the call's result or error, unless the wait has already timed out."""
         if future.done():
             return
         if error is not None:

@@ -145,6 +145,7 @@ class ResponseCleaner:
         }
 
     def _clean_body(self, body: bytes) -> Any:
+        """Return an anonymized JSON or XML body; None if it is empty, `OTHER` if it is neither."""
         if not body:
             return None
         try:
@@ -155,6 +156,7 @@ class ResponseCleaner:
             return OTHER
 
     def _clean_header(self, name: str, value: str) -> Any:
+        """Return an anonymized header value. Retry delays and rate limits are kept, as integers."""
         if name in ("location", "azure-asyncoperation"):
             return self.url(value)
         if name.startswith(("retry-after", "x-ms-ratelimit-")) and _NUMBER.fullmatch(value):
@@ -184,6 +186,12 @@ class ResponseCleaner:
         return value if is_small else NUMBER
 
     def _clean_member_name(self, name: str, *, user_named: bool) -> str:
+        """Return a JSON member's name if it is one of Azure's own; otherwise a pseudonym.
+
+        Parameters:
+            user_named: whether users choose the names in this object, as with tags. Those are
+                always anonymized.
+        """
         if user_named:
             return self._clean_arm_path(name) if "/" in name else self._pseudonym(name)
         if name in MEMBERS or _is_vocabulary(name):
@@ -191,6 +199,11 @@ class ResponseCleaner:
         return f"member-{self._digest(name)[:_DIGITS]}"
 
     def _clean_text(self, member: str, text: str) -> str:
+        """Anonymize the text `text` of the JSON member or header named `member`.
+
+        Azure's own states and codes are kept, and the digits of a time become zeros. Names, ids and
+        addresses become pseudonyms, also in URLs and paths. Anything else becomes `<text>`.
+        """
         last_word = _last_word(member)
         if not text or text in VALUES:
             return text
@@ -228,11 +241,14 @@ class ResponseCleaner:
         return f"https://{self._clean_host(host)}{path}{_api_version_query(parts)}"
 
     def _clean_host(self, host: str) -> str:
+        """Return a host name with pseudonyms for all labels but those of Azure's DNS suffixes."""
         if host in _RESOURCE_MANAGER_HOSTS:
             return host
         first, *others = host.split(".")
-        kept = [label if label in _HOST_LABELS else self._pseudonym(label) for label in others]
-        return ".".join([self._pseudonym(first), *kept])
+        suffix_labels = [
+            label if label in _HOST_LABELS else self._pseudonym(label) for label in others
+        ]
+        return ".".join([self._pseudonym(first), *suffix_labels])
 
     def _clean_arm_path(self, path: str) -> str:
         """Anonymize a Resource Manager path, in which resource types and names alternate."""
@@ -289,6 +305,7 @@ class ResponseCleaner:
 
 @lru_cache
 def _last_word(member: str) -> str:
+    """Return the last word of a name in lower case: `state` for `provisioningState`."""
     words: list[str] = _WORD.findall(member)
     return words[-1].lower() if words else ""
 
@@ -309,6 +326,7 @@ def _parse_xml(text: str) -> dict[str, Any]:
 
 
 def _convert_element(element: ET.Element) -> Any:
+    """Return the text of an XML element without children, else its children by tag."""
     if not len(element):
         return element.text
     members: dict[str, Any] = {}
@@ -330,6 +348,7 @@ def _is_ip(text: str) -> bool:
 
 
 def _api_version_query(parts: SplitResult) -> str:
+    """Return `?api-version=…` if the URL has a well-formed API version; otherwise ""."""
     query = {name.lower(): value for name, value in parse_qsl(parts.query)}
     version = query.get("api-version", "")
     return f"?api-version={version}" if _API_VERSION.fullmatch(version) else ""

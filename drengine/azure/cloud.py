@@ -82,7 +82,15 @@ class AzureCloud:
     def look_for(
         self, names: Sequence[str], ids: Sequence[str], *, standbys_of: str | None
     ) -> None:
-        """Make lists of HSMs also cover the subscriptions of these HSMs and their standbys."""
+        """Make later lists of HSMs also cover the subscriptions that contain these HSMs.
+
+        Nothing is sent now: the subscriptions are searched for when HSMs are next listed.
+
+        Parameters:
+            names, ids: the names of the HSMs, and their resource ids where known.
+            standbys_of: the name of an HSM whose standbys count too; empty for the standbys of all
+                HSMs, None for no standbys.
+        """
         self._hsms.places.look_for(names, ids, standbys_of=standbys_of)
 
     async def __aenter__(self) -> Self:
@@ -93,6 +101,7 @@ class AzureCloud:
         await self._session.close()
 
     def _hsm(self, uri: str) -> AzureHsmData:
+        """Return the cached client of an HSM; raise `GuardError` if it is no HSM of this cloud."""
         host = host_of(uri)
         if not self._pipeline.endpoints.is_hsm(host):
             raise GuardError(
@@ -107,6 +116,7 @@ class AzureCloud:
         return self._hsm(uri).client
 
     def _resource_manager(self) -> RequestSender:
+        """Return the HTTP client for Resource Manager, which is created at the first call."""
         if self._arm_client is None:
             options = self._pipeline.resource_manager_options()
             del options["credential_scopes"]  # the policy has them already

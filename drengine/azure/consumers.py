@@ -105,7 +105,15 @@ class ArmConsumers:
         scopes: bool = True,
         earlier: ResourceListing | None = None,
     ) -> KeyUsers:
-        """Return every resource that has a key on the HSM `host`, and what could not be read."""
+        """Return the resources that use a key of the HSM `host`, and what could not be read.
+
+        Resource Graph is searched in the whole tenant, and `subscriptions` are listed directly. A
+        failed read is not raised, but returned in `errors`.
+
+        Parameters:
+            scopes: whether to list the encryption scopes of storage accounts.
+            earlier: the `listing` of an earlier result, to avoid listing the subscriptions again.
+        """
         errors: dict[str, AzureError] = {}
         if earlier is None:
             indexed, listing = await gather(
@@ -163,7 +171,7 @@ class ArmConsumers:
         return replace(parse_consumer(doc, protector.uri), auto_rotation=protector.auto_rotation)
 
     async def start_repoint(self, consumer: Consumer, kid: str) -> Operation:
-        """Switch a disk encryption set or a storage account to another key."""
+        """Start switching a disk encryption set or storage account to the key at the URL `kid`."""
         properties: dict[str, Any] = {"activeKey": {"keyUrl": kid}}
         if consumer.type == STORAGE_ACCOUNT:
             path = quote(consumer.id)
@@ -174,7 +182,7 @@ class ArmConsumers:
         return await self._write_properties(what, "PATCH", consumer.id, properties, version)
 
     async def keys(self, server: str) -> Sequence[InstanceKey]:
-        """Return the key rows of a server."""
+        """Return the keys that are linked to a SQL server, which are called key rows."""
         return [parse_key_row(row) for row in await self._key_documents(server)]
 
     async def _key_documents(self, server: str) -> list[dict[str, Any]]:
@@ -188,7 +196,7 @@ class ArmConsumers:
         return parse_protector(await self._documents.get(what, path, SQL_API))
 
     async def put_key(self, server: str, key_name: str, kid: str) -> Operation:
-        """Add a key row to a server."""
+        """Start linking the key at the URL `kid` to a SQL server, under the name `key_name`."""
         what = f"adding the key {key_name} to the server {_server_name(server)}"
         properties = {"serverKeyType": VAULT_KEY, "uri": kid}
         return await self._write_properties(
@@ -196,7 +204,7 @@ class ArmConsumers:
         )
 
     async def put_protector(self, server: str, key_name: str) -> Operation:
-        """Make a key row the protector of a server."""
+        """Start making a linked key a server's TDE protector, with automatic rotation off."""
         what = f"setting the protector of the server {_server_name(server)} to {key_name}"
         properties = {
             "serverKeyName": key_name,
@@ -208,7 +216,7 @@ class ArmConsumers:
         )
 
     async def start_auto_rotation(self, server: str, key_name: str) -> Operation:
-        """Turn on automatic rotation of a server's protector, which is this key row."""
+        """Start setting a server's TDE protector to `key_name`, with automatic rotation on."""
         what = (
             f"turning on automatic rotation of the protector of the server {_server_name(server)}"
         )
@@ -229,7 +237,10 @@ class ArmConsumers:
         return [database for database in map(parse_database, docs) if database.name != "master"]
 
     async def start_revalidate(self, server: str) -> Operation | None:
-        """Ask a server to check its protector, and its inaccessible databases, again."""
+        """Ask a server to check its protector, and its inaccessible databases, again.
+
+        Return the operation to poll, or None if the check finished at once.
+        """
         what = f"asking the server {_server_name(server)} to check its key again"
         path = quote(f"{server}/{_PROTECTOR}/revalidate")
         response = await self._documents.send(what, "POST", path, SQL_API)
@@ -251,7 +262,11 @@ class ArmConsumers:
         ]
 
     async def _read_listing(self, subscriptions: Sequence[str], *, scopes: bool) -> ResourceListing:
-        """List the resources of the switchable types, with their keys and encryption scopes."""
+        """List the disk encryption sets, storage accounts and SQL servers of these subscriptions.
+
+        The keys of servers are listed too and, with `scopes`, the encryption scopes of accounts. A
+        failed read is not raised, but returned in the listing's `errors`.
+        """
         errors: _Errors = {}
         documents = _by_id(await self._list_resources(subscriptions, errors))
         children = await self._read_children(documents, errors, scopes=scopes)
@@ -277,10 +292,10 @@ class ArmConsumers:
         for kind, listing in zip(_LISTED_AS, listings, strict=True):
             for subscription, error in listing.gaps.items():
                 errors[list_path(subscription, kind)] = _as_gap(kind, error)
-        for subscription, hidden in filtered.items():
+        for subscription, errors_by_kind in filtered.items():
             # Where every list was refused, or no resource can exist, nothing was filtered.
             if any(subscription in listing.by_subscription for listing in listings):
-                for kind, error in hidden.items():
+                for kind, error in errors_by_kind.items():
                     errors.setdefault(list_path(subscription, kind), error)
         return [doc for listing in listings for doc in listing.entries]
 
@@ -303,7 +318,11 @@ class ArmConsumers:
     async def _read_children(
         self, documents: _Documents, errors: _Errors, *, scopes: bool
     ) -> dict[str, Sequence[Mapping[str, Any]]]:
-        """Return the keys of each SQL server and the encryption scopes of each storage account."""
+        """Return each SQL server's keys and each storage account's encryption scopes, by its id.
+
+        The list is empty for other resources, for accounts unless `scopes` is set, and if the read
+        fails. A failure is added to `errors`.
+        """
 
         async def read(resource: Consumer) -> Sequence[Mapping[str, Any]]:
             try:
@@ -328,7 +347,14 @@ class ArmConsumers:
         errors: _Errors,
         doc: Mapping[str, Any],
     ) -> list[Consumer]:
-        """Return the consumers in one resource: the resource itself, and its encryption scopes."""
+        """Return the resource `doc` and its encryption scopes, if they use a key of the HSM `host`.
+
+        If a SQL server's protector can't be read, the failure is added to `errors`.
+
+        Parameters:
+            children: the keys of SQL servers and the encryption scopes of storage accounts, by
+                lower-case resource id.
+        """
         resource = parse_consumer(doc)
         resource_id = str(doc["id"]).lower()
         linked = tuple(sorted(set(keys_in(doc.get("properties"), host))))
@@ -374,6 +400,7 @@ class ArmConsumers:
     async def _write_properties(
         self, what: str, method: str, path: str, properties: JsonObject, version: str
     ) -> Operation:
+        """PUT or PATCH a resource's `properties`, and return the operation to poll."""
         response = await self._documents.send(
             what, method, quote(path), version, {"properties": properties}
         )
@@ -381,6 +408,7 @@ class ArmConsumers:
 
 
 def _by_id(documents: Iterable[Mapping[str, Any] | None]) -> _Documents:
+    """Return the documents by lower-case resource id, leaving out None and those without an id."""
     return {str(doc["id"]).lower(): doc for doc in documents if doc and doc.get("id")}
 
 
@@ -397,12 +425,13 @@ def _fully_searched_subscriptions(subscriptions: Sequence[str], errors: _Errors)
 
 
 def _note_unread(errors: _Errors, resource: Consumer, error: AzureError) -> None:
-    """Record a failed read, unless the resource was deleted after it was listed."""
+    """Add a failed read to `errors`, unless the resource was deleted after it was listed."""
     if error.service_code not in _ABSENT:
         errors[resource.id.lower()] = _as_gap(resource.type, error)
 
 
 def _listed_resource(doc: Mapping[str, Any]) -> ListedResource:
+    """Return the id, name, current key and identities in a resource's document."""
     protector = str((doc.get("properties") or {}).get("keyId") or "")  # of a SQL server
     resource = parse_consumer(doc, protector)
     return ListedResource(resource.id, resource.name, resource.key_uri, resource.principals)
@@ -439,7 +468,10 @@ def keys_in(value: object, host: str) -> Iterator[str]:
 
 
 def key_settings(value: object, host: str, path: str = "properties") -> Iterator[str]:
-    """Yield `PATH=VALUE` for each property that has the HSM's address, or must be sent with it."""
+    """Yield `PATH=VALUE` for each property in a JSON value that is a URL of the HSM `host`.
+
+    The properties next to it that must be sent with a key (`SENT_WITH_KEY`) are yielded too.
+    """
     if isinstance(value, list):
         for index, child in enumerate(value):
             yield from key_settings(child, host, f"{path}[{index}]")
@@ -454,7 +486,11 @@ def key_settings(value: object, host: str, path: str = "properties") -> Iterator
 
 
 def _with_key(uri: str, siblings: Mapping[str, Any]) -> str:
-    """Append the key's name and version from the sibling properties, if `uri` names no key yet."""
+    """Append the key's name and version from the sibling properties, if `uri` names no key yet.
+
+    Parameters:
+        siblings: the JSON object that contains `uri`, with member names in lower case.
+    """
     if "/keys/" in uri.lower() or not siblings.get("keyname"):
         return uri
     parts = (str(siblings.get(part) or "") for part in ("keyname", "keyversion"))
@@ -481,7 +517,10 @@ def parse_graph_row(row: Mapping[str, Any], host: str) -> Consumer:
 
 
 def _health_of(properties: object) -> str:
-    """Return the state of a flexible server, SQL database or Cosmos DB account; "" if unknown."""
+    """Return the state of a flexible server, SQL database or Cosmos DB account; "" if unknown.
+
+    A revoked customer-managed key gives `Inaccessible`, and a confirmed one `KEY_CONFIRMED`.
+    """
     if not isinstance(properties, dict):
         return ""
     key_status = str(properties.get("customerManagedKeyStatus") or "").lower()

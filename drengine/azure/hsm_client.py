@@ -47,6 +47,7 @@ def load_while_waiting(*modules: str) -> None:
 
 
 def _import_modules(*modules: str) -> None:
+    """Import the HSM data plane library and `modules`, ignoring any that can't be imported."""
     for name in ("azure.keyvault.administration.aio", *modules):
         with suppress(ImportError):  # the code that needs it will report it
             import_module(name)
@@ -119,7 +120,10 @@ async def key_names(client: HsmClient) -> Sequence[str]:
 
 
 async def request_first_key(client: HsmClient) -> None:
-    """Request only the first entry of the key list. The whole list has 200 pages in a full HSM."""
+    """Request only the first entry of the key list. The whole list has 200 pages in a full HSM.
+
+    This checks that the HSM responds and allows listing keys; if not, it raises `AzureError`.
+    """
     request = HttpRequest("GET", "/keys?maxresults=1")
     what = f"asking {client.uri} for a key"
     await client.pipeline.read(what, lambda: client.send_request(request), listing=True)
@@ -134,7 +138,7 @@ async def key_versions(client: HsmClient) -> Sequence[KeyVersion]:
 
 
 async def versions_of(client: HsmClient, name: str) -> Sequence[KeyVersion]:
-    """Return the versions of one key, without their public parts; none if it does not exist."""
+    """Return a key's versions, oldest first and without public parts; empty if there is no key."""
     what = f"listing the versions of the key {name} of {client.uri}"
     try:
         versions = await client.collect(what, f"/keys/{name}/versions", _parse_listed_version)
@@ -165,7 +169,7 @@ def expiry_body(expires: int | None) -> dict[str, Any]:
 
 
 async def purge_date(client: HsmClient, name: str) -> str | None:
-    """Return when a deleted key will be purged; None if no deleted key has that name."""
+    """Return the UTC timestamp at which a soft-deleted key will be purged; None if no such key."""
     request = HttpRequest("GET", f"/deletedkeys/{name}")
 
     async def read_deleted_key() -> dict[str, Any]:
@@ -201,6 +205,7 @@ async def change_key(client: HsmClient, kid: str, attributes: Mapping[str, Any])
 
 
 def _refuse_other_hsm(client: HsmClient, kid: str) -> None:
+    """Raise `GuardError` if the key URL `kid` is not on this client's HSM."""
     if host_of(kid) != host_of(client.uri):
         raise GuardError(
             f"the key {kid} is not on {host_of(client.uri)}; nothing was sent",
@@ -236,7 +241,7 @@ def _split_kid(kid: str) -> tuple[str, str]:
 async def use_key(
     client: HsmClient, operation: str, kid: str, algorithm: str, value: bytes
 ) -> bytes:
-    """Have the HSM perform `operation` (such as wrapkey, decrypt or sign) on `value` with a key.
+    """Have the HSM perform `operation` (such as wrapkey or sign) on `value`; return the output.
 
     The SDK would encrypt with the public key on this machine, which proves nothing about the HSM.
     So the request always goes to the service.
@@ -264,10 +269,16 @@ async def _list_version_ids(client: HsmClient, name: str) -> list[str]:
 
 
 async def _read_key(client: HsmClient, kid: str) -> KeyVersion:
+    """Read the key version at the URL `kid`, with its public part; the newest if it names none.
+
+    Raises:
+        AzureError: the key doesn't exist, or the service refused.
+    """
     # Use the newest API version, whatever the SDK's is: older ones don't show external keys.
     request = HttpRequest("GET", f"{urlsplit(kid).path}?api-version={HSM.tested[0]}")
 
     async def read_bundle() -> tuple[dict[str, Any], str]:
+        """Return the key bundle, and the URL as sent, which shows the API version that was used."""
         response = await client.send_request(request)
         return dict(response.json()), response.request.url
 

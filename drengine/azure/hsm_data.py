@@ -76,6 +76,11 @@ class AzureHsmData:
         self._uri = self.client.uri
 
     async def transfer_key(self) -> TransferKey:
+        """Put the HSM into recovery mode, and return its exchange key for a security domain upload.
+
+        Raises:
+            AzureError: the service refused, or its response has no certificate.
+        """
         what = f"getting the exchange key of {self._uri}"
         request = HttpRequest("GET", "/securitydomain/upload")
         response = await self._pipeline.read(what, lambda: self.client.send_request(request))
@@ -85,6 +90,7 @@ class AzureHsmData:
             raise AzureError(f"{what}: the answer carries no certificate") from None
 
     async def start_upload(self, blob: bytes) -> Operation:
+        """Start uploading a security domain that is encrypted for the HSM's exchange key."""
         request = HttpRequest("POST", "/securitydomain/upload", json={"value": decode_text(blob)})
         response = await self._pipeline.send(
             f"uploading the security domain to {self._uri}",
@@ -99,6 +105,7 @@ class AzureHsmData:
         )
 
     async def upload_status(self) -> OperationStatus | None:
+        """Return the status of the HSM's security domain upload; None if there never was one."""
         request = HttpRequest("GET", UPLOAD_STATUS_PATH)
         what = f"asking {self._uri} for the state of the security domain"
         response = await self._pipeline.find(
@@ -113,7 +120,20 @@ class AzureHsmData:
     async def start_download(
         self, certificates: Sequence[bytes], required: int
     ) -> tuple[bytes, Operation]:
-        """POST /securitydomain/download; the response contains the security domain."""
+        """Download the security domain, encrypted for these certificates (DER).
+
+        This also activates an HSM that is not activated yet.
+
+        Parameters:
+            required: how many of the certificates' private keys are needed to decrypt it.
+
+        Returns:
+            The content of the security domain file, and the operation to poll.
+
+        Raises:
+            InputFileError: a certificate is invalid or not RSA; nothing was sent.
+            UnknownOutcome: the request was accepted, but the response has no security domain.
+        """
         body = download_body(certificates, required)
         request = HttpRequest("POST", "/securitydomain/download", json=body)
         what = f"downloading the security domain of {self._uri}"
@@ -143,6 +163,7 @@ class AzureHsmData:
         return await self._start_job(what, request, "restore", target)
 
     def checks_restores(self) -> bool:
+        """Return whether the API version in use has the restore check. No request is sent."""
         url = f"{self._uri}/prerestore?api-version={HSM.tested[0]}"
         return is_since(self._pipeline.transport.sent_url(url), _CHECKS_SINCE)
 
@@ -161,6 +182,7 @@ class AzureHsmData:
             return None
 
     async def keys(self) -> Sequence[KeyVersion]:
+        """Return every version of every key. A 409 because of a backup or restore is transient."""
         with waiting_for_others(_BUSY):
             return await hsm_client.key_versions(self.client)
 
@@ -179,10 +201,12 @@ class AzureHsmData:
             return await hsm_client.key_names(self.client)
 
     async def ask(self) -> None:
+        """Check that the HSM responds and allows listing keys; raise `AzureError` if not."""
         with waiting_for_others(_BUSY):
             await hsm_client.request_first_key(self.client)
 
     async def create_key(self, key: str, kind: str, expires: int | None) -> None:
+        """Create a key, or a new version if the name is taken. `expires` is in epoch seconds."""
         body = {"kty": kind, **hsm_client.expiry_body(expires)}
         request = HttpRequest("POST", f"/keys/{key}/create", json=body)
         await self._pipeline.send(
@@ -210,6 +234,7 @@ class AzureHsmData:
         await self._pipeline.send(what, lambda: self.client.send_request(request))
 
     async def delete_key(self, key: str) -> str:
+        """Soft-delete a key; return the UTC timestamp of its purge, or "" if unknown."""
         request = HttpRequest("DELETE", f"/keys/{key}")
         what = f"deleting the key {key} of {self._uri}"
         response = await self._pipeline.send(what, lambda: self.client.send_request(request))
@@ -269,9 +294,11 @@ class AzureHsmData:
             raise
 
     async def role_actions(self) -> Mapping[str, Sequence[str]]:
+        """Return role GUID -> the data actions of that role, ignoring its exclusions."""
         return await self._read_role_definitions(_data_actions)
 
     async def key_operations(self) -> Mapping[str, frozenset[str]]:
+        """Return role GUID -> the key operations that the role allows, such as `wrap`."""
         return await self._read_role_definitions(_allowed_key_operations)
 
     async def _read_role_definitions(
@@ -288,6 +315,7 @@ class AzureHsmData:
             return await self._pipeline.read(what, read_pages, listing=True)
 
     async def put_role_assignment(self, assignment: RoleAssignment) -> None:
+        """Create a local role assignment. If it already exists, that counts as success."""
         role = ROLE_PREFIX + _role_guid(assignment.role)
         create = partial(
             self.client.roles.create_role_assignment,
@@ -341,8 +369,13 @@ class AzureHsmData:
     ) -> Operation:
         """Start a backup or restore job, and return the operation to poll.
 
+        Parameters:
+            route: `backup` or `restore`, to build the status URL if the response has none.
+            target: the container in the request; its SAS is masked in errors.
+
         Raises:
-            UnknownOutcome: the request was accepted, but the response has no job id.
+            AzureError: the HSM refused. The error is transient if another job is running.
+            UnknownOutcome: the job may have started, or has started but the response has no job id.
         """
         with waiting_for_others(_BUSY):
             response = await self._pipeline.send(
@@ -406,6 +439,7 @@ def _restore_body(target: StorageTarget, folder: str) -> dict[str, Any]:
 
 
 def _secrets_of(target: StorageTarget) -> list[str]:
+    """Return the texts to mask in errors: the target's SAS, if it has one."""
     return [sas_text(target)] if target.sas is not None else []
 
 
@@ -416,6 +450,7 @@ def _job_id_in(url: str) -> str:
 
 
 def _role_guid(role: str) -> str:
+    """Return the lower-case GUID of a role definition, given its id or its GUID."""
     return role.rsplit("/", 1)[-1].lower()
 
 
@@ -473,6 +508,7 @@ def download_body(certificates: Sequence[bytes], required: int) -> dict[str, Any
 
 
 def _certificate_jwk(der: bytes) -> dict[str, Any]:
+    """Convert a DER certificate to a JSON Web Key; raise `InputFileError` unless it is RSA."""
     try:
         key = x509.load_der_x509_certificate(der).public_key()
     except (ValueError, x509.InvalidVersion, UnsupportedAlgorithm):

@@ -95,11 +95,18 @@ class ArmHsms:
         return None if doc is None else self._parse_hsm(doc)
 
     async def all(self) -> Sequence[HsmResource]:
+        """Return the HSMs of the subscriptions in `Tenant.listed`; raise if a list fails."""
         return (await self._list_live(await self.places.subscriptions_to_list())).require_all()
 
     async def locate(
         self, names: Sequence[str], ids: Sequence[str] = (), *, standbys_of: str = ""
     ) -> Mapping[str, str]:
+        """Make later lists also cover the subscriptions of these HSMs, and of an HSM's standbys.
+
+        Returns:
+            Subscription id -> error message, for those subscriptions of the HSMs that can't be
+                read.
+        """
         if standbys_of:
             await self.places.locate_standbys(standbys_of)
         return await self.places.locate(names, ids)
@@ -117,9 +124,15 @@ class ArmHsms:
         return True
 
     async def deleted(self) -> Sequence[DeletedHsm]:
+        """Return the soft-deleted HSMs in `Tenant.listed`; raise `AzureError` if a list fails."""
         return (await self._list_deleted(await self.places.subscriptions_to_list())).require_all()
 
     async def survey(self) -> HsmSurvey:
+        """Return the existing and soft-deleted HSMs of all subscriptions that the caller can see.
+
+        A subscription that can't be listed, or only in part because a permission is missing, raises
+        nothing: its error is in `gaps`.
+        """
         subscriptions, gaps = await self._tenant.everywhere()
         live, deleted, filtered = await gather(
             self._list_live(subscriptions),
@@ -136,6 +149,14 @@ class ArmHsms:
         )
 
     async def trace(self, name: str, resource_id: str = "", region: str = "") -> HsmTrace:
+        """Find out whether an HSM exists, is soft-deleted or is gone, in any subscription.
+
+        The HSM is read by its id first. Then its name's availability is checked, and last all
+        subscriptions are listed. A failed read is not raised.
+
+        Returns:
+            A trace with `live`, `deleted` or `why_unknown` set. If none is set, the HSM is gone.
+        """
         direct = await self._read_directly(name, resource_id, region)
         if direct.live or direct.deleted:
             return direct
@@ -174,7 +195,11 @@ class ArmHsms:
         )
 
     async def _read_directly(self, name: str, resource_id: str, region: str) -> HsmTrace:
-        """Read an HSM by its id. Unlike a list, such a read is never filtered by permission."""
+        """Read an HSM by its id and, if it is missing, look for it among the region's deleted HSMs.
+
+        Unlike a list, such a read is never filtered by permission. The result has `why_unknown` if
+        a read fails, or a needed id or region is empty. It is empty if both reads return 404.
+        """
         if not resource_id:
             return HsmTrace(why_unknown="its resource id is not known")
         try:
@@ -204,7 +229,11 @@ class ArmHsms:
         )
 
     async def _list_names(self, subscriptions: Sequence[str]) -> Listing[str]:
-        """Return the names of HSMs, deleted ones included where the caller may list them."""
+        """Return the lower-case names of the HSMs in each subscription, soft-deleted ones included.
+
+        A failure to list the deleted HSMs is ignored, unless it is transient. Other failures are in
+        the listing's `gaps`.
+        """
         live = await self._list_live(subscriptions)
         deleted = await self._list_deleted(list(live.by_subscription))
         names = {}
@@ -238,6 +267,7 @@ class ArmHsms:
         return await self._start(f"creating the Managed HSM {new.name}", "PUT", path, hsm_body(new))
 
     async def regions(self, resource_group: str, name: str) -> Mapping[str, str]:
+        """Return an HSM's regions as short name -> provisioning state."""
         what = f"listing the regions of {name}"
         path = f"{self._path(resource_group, name)}/regions"
         regions = await self._documents.list_all(what, path, API_VERSION)
@@ -247,6 +277,10 @@ class ArmHsms:
         }
 
     async def start_update(self, resource_group: str, name: str, patch: JsonObject) -> Operation:
+        """Start updating an HSM's tags or properties; raise `AzureError` if it doesn't exist.
+
+        A 409 because another operation is running is raised as a transient error.
+        """
         what = f"updating the Managed HSM {name}"
         path = self._path(resource_group, name)
         read = partial(self._documents.find, what, path, API_VERSION, absent=_ABSENT)
@@ -276,6 +310,7 @@ class ArmHsms:
         return await self._start(what, "PUT", path, body)
 
     async def start_purge(self, location: str, name: str, subscription: str = "") -> Operation:
+        """Start purging a soft-deleted HSM, which can't be undone; return the operation to poll."""
         what = f"purging the deleted Managed HSM {name}"
         provider = _provider_path(subscription or self._subscription)
         path = f"{provider}/locations/{quote(location)}/deletedManagedHSMs/{quote(name)}"
@@ -285,6 +320,7 @@ class ArmHsms:
     async def _start(
         self, what: str, method: str, path: str, body: JsonObject | None = None
     ) -> Operation:
+        """Send a PUT, PATCH or DELETE for an HSM, and return the operation to poll."""
         response = await self._documents.send(what, method, path, API_VERSION, body)
         return arm_operation(response, unquote(path), self._documents.url(path, API_VERSION))
 
@@ -294,7 +330,7 @@ class ArmHsms:
 
 
 def _why_lists_prove_nothing(survey: HsmSurvey, resource_id: str) -> str:
-    """Return why an HSM may exist although the survey didn't find it.
+    """Return why an HSM may exist although the survey of all subscriptions didn't find it.
 
     The result is empty if the HSM's subscription was listed completely. Without a resource id, that
     must be true of all subscriptions.
@@ -348,10 +384,15 @@ class HsmLocator:
         self._pending = search
 
     async def locate_standbys(self, source: str) -> None:
-        """Add the subscriptions in which Resource Graph finds a standby of the HSM `source`.
+        """Also list, from now on, the subscriptions that contain a standby of the HSM `source`.
 
-        If `source` is empty, the standbys of all HSMs count. Otherwise they are left out, because
-        an outage in another team's subscription must not stop the recovery of this HSM.
+        Standbys are found by their tag in Resource Graph; if that search fails, none is added. If
+        `source` is empty, the standbys of all HSMs count. Otherwise those of other HSMs are left
+        out, because an outage in another team's subscription must not stop the recovery of this
+        HSM.
+
+        Raises:
+            AzureError: such a subscription could not be listed because of a transient error.
         """
         rows = await self._search_graph("searching for standby HSMs", _STANDBYS_QUERY)
         await self._add(
@@ -361,7 +402,7 @@ class HsmLocator:
         )
 
     async def subscriptions_to_list(self) -> Sequence[str]:
-        """Finish a pending search, and return the subscriptions in which to list HSMs."""
+        """Return the subscriptions to list HSMs in, after any search that `look_for` deferred."""
         async with self._searching:
             if self._pending is not None:
                 await self._pending()
@@ -369,43 +410,46 @@ class HsmLocator:
         return self._tenant.listed
 
     async def locate(self, names: Sequence[str], ids: Sequence[str]) -> dict[str, str]:
-        """Add the subscriptions of the HSMs with these names or resource ids.
+        """Add the subscriptions of the HSMs with these names or resource ids to `Tenant.listed`.
+
+        A name that is found nowhere is not an error.
 
         Returns:
-            The reason for each subscription that an id or Resource Graph names, but can't be read.
+            Subscription id -> error message, for each subscription that an id or Resource Graph
+                names, but that can't be read.
 
         Raises:
             AzureError: a read failed transiently. Continuing would make an existing HSM look lost.
         """
-        unread = await self._add(part_of_id(hsm_id, "subscriptions") for hsm_id in ids)
+        unreadable = await self._add(part_of_id(hsm_id, "subscriptions") for hsm_id in ids)
         unlocated = {name.lower() for name in names} - {
             hsm_id.rpartition("/")[2].lower() for hsm_id in ids
         }
         if not unlocated:
-            return unread
+            return unreadable
         subscriptions, gaps = await self._tenant.everywhere()
         _raise_transient(gaps)
-        others = self._not_yet_listed(subscriptions)
-        if not others:
-            return unread
+        other_subscriptions = self._not_yet_listed(subscriptions)
+        if not other_subscriptions:
+            return unreadable
         unlocated -= set((await self._names_in(self._tenant.listed)).entries)
         if unlocated:
             rows = await self._search_graph("searching for Managed HSMs", _ALL_HSMS_QUERY)
             indexed = {str(row.get("name")).lower(): _subscription_of(row) for row in rows}
-            unread |= await self._add(indexed[name] for name in unlocated & indexed.keys())
+            unreadable |= await self._add(indexed[name] for name in unlocated & indexed.keys())
             unlocated -= indexed.keys()
         if unlocated:  # Resource Graph has no deleted HSMs, and none that were just created
             # Unreadable subscriptions are ignored: `ArmHsms.trace` reports them if it needs them.
-            names_by_subscription = (await self._names_in(others)).by_subscription
+            names_by_subscription = (await self._names_in(other_subscriptions)).by_subscription
             self._tenant.add_subscriptions(
                 subscription
                 for subscription, hsm_names in names_by_subscription.items()
                 if not unlocated.isdisjoint(hsm_names)
             )
-        return unread
+        return unreadable
 
     async def _add(self, subscriptions: Iterable[str]) -> dict[str, str]:
-        """Add the subscriptions that can be read, and return the reason for each of the others.
+        """Add the readable subscriptions to `Tenant.listed`; return id -> error for the others.
 
         Only a transient failure raises: a subscription that was deleted together with the HSM must
         not stop a recovery.
@@ -416,10 +460,12 @@ class HsmLocator:
         return {subscription: error.message for subscription, error in listing.gaps.items()}
 
     def _not_yet_listed(self, subscriptions: Iterable[str]) -> list[str]:
+        """Return the subscription ids that `Tenant.listed` lacks, sorted, in lower case."""
         listed = {"", *map(str.lower, self._tenant.listed)}
         return sorted({subscription.lower() for subscription in subscriptions} - listed)
 
     async def _search_graph(self, what: str, query: str) -> list[dict[str, Any]]:
+        """Return the rows of a Resource Graph query; empty if the query fails."""
         try:
             return await self._tenant.query(what, query)
         except AzureError:
@@ -431,6 +477,7 @@ def _subscription_of(row: Mapping[str, Any]) -> str:
 
 
 def _raise_transient(gaps: Mapping[str, AzureError]) -> None:
+    """Raise the first transient error among those of the unreadable subscriptions, if any."""
     for error in gaps.values():
         if error.transient:
             raise error
@@ -502,7 +549,13 @@ async def _read_again(read: Callable[[], Awaitable[Document | None]]) -> Documen
 
 
 def _may_put(before: Document, current: Document) -> bool:
-    """Whether a PUT may replace a failed PATCH, given the HSM before the PATCH and now."""
+    """Return whether it is safe to repeat a failed PATCH of tags as a PUT of the whole HSM.
+
+    It is if the HSM is idle, has no additional region, and still has the tags that it had before.
+
+    Parameters:
+        before, current: the HSM's document before the PATCH and after it.
+    """
     properties = current.get("properties") or {}
     if str(properties.get("provisioningState")).lower() != "succeeded":
         return False  # the HSM is not idle
@@ -604,6 +657,7 @@ def _additional_regions(properties: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _approved_endpoints(properties: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the id of each private endpoint whose connection to the HSM is approved."""
     for connection in properties.get("privateEndpointConnections") or ():
         details = connection.get("properties") or {}
         state = details.get("privateLinkServiceConnectionState") or {}

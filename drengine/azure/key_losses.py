@@ -49,10 +49,11 @@ class KeyLossLog:
         self._cache: dict[tuple[str, str], tuple[float, Sequence[KeyLoss]]] = {}
 
     async def losses(self, resource_group: str, since: str) -> Sequence[KeyLoss]:
-        """Return when the databases in a resource group lost their key, the oldest loss first.
+        """Return the log entries about databases in a resource group that lost their key.
 
-        The whole group's log is read, because a filter can only name a group or a single resource,
-        and each database is a resource.
+        The oldest comes first, and a database that is accessible again has `healed_at`. The whole
+        group's log is read, because a filter can only name a group or a single resource, and each
+        database is a resource.
         """
         async with self._reading:
             read_at, cached = self._cache.get((resource_group, since), (0.0, ()))
@@ -119,7 +120,7 @@ def _member_value(doc: Mapping[str, Any], member: str) -> str:
 
 
 def _parse_key_event(doc: Mapping[str, Any]) -> KeyLoss | _Healing | None:
-    """Parse a log entry about a lost or regained key; None if it is about something else."""
+    """Parse a log entry that made a database inaccessible or accessible again; else return None."""
     event = json.dumps([doc.get(part) for part in _EVENT_FIELDS]).lower()
     status = _member_value(doc, "status")
     # the log also calls managed instances `managedServers`
@@ -135,9 +136,10 @@ def _parse_key_event(doc: Mapping[str, Any]) -> KeyLoss | _Healing | None:
 
 
 def _mark_healed(entries: Iterable[KeyLoss | _Healing]) -> list[KeyLoss]:
-    """Return the losses, the oldest first, each with the time at which it healed.
+    """Return the key losses, oldest first, each with when its database next became accessible.
 
-    Healed losses stay in the list: after a recovery, they show whether it was in time.
+    That time is `healed_at`, which stays empty if no later entry shows it. Healed losses stay in
+    the list: after a recovery, they show whether it was in time.
     """
     next_healing: dict[tuple[str, str], str] = {}
     losses = []

@@ -45,7 +45,11 @@ class KitContainer:
         )
 
     async def page(self, prefix: str, marker: str) -> tuple[list[str], str]:
-        """Return one page of sorted blob names, and the next marker ("" after the last page)."""
+        """Return one page of sorted blob names, and the next marker ("" after the last page).
+
+        Directories and archived blobs are left out; the latter are added to `archived`. Pass an
+        empty `marker` for the first page.
+        """
 
         async def list_page() -> tuple[list[str], str]:
             size = None if marker else _FIRST_PAGE
@@ -77,7 +81,12 @@ class KitContainer:
         return data
 
     async def create(self, name: str, data: bytes) -> bool:
-        """Create a blob unless it exists; return whether it now has this content."""
+        """Create a blob unless it exists; return whether it now has this content.
+
+        Raises:
+            AzureError: the service refused, or the upload's outcome was unknown and the blob
+                doesn't have this content. The latter error is transient.
+        """
         blob = self._client.get_blob_client(name)
         try:
             await self._pipeline.send(

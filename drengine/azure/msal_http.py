@@ -21,6 +21,8 @@ def msal_client(context: ssl.SSLContext, seconds: float) -> requests.Session:
 
 
 class _Adapter(HTTPAdapter):
+    """A requests adapter with one TLS context for servers and proxies, and a default timeout."""
+
     def __init__(self, context: ssl.SSLContext, seconds: float) -> None:
         self._context = context
         self._seconds = seconds
@@ -38,6 +40,7 @@ class _Adapter(HTTPAdapter):
         """Leave verification to the context; requests would add its own CAs to it."""
 
     def send(self, request: requests.PreparedRequest, *_: Any, **options: Any) -> requests.Response:
+        """Send a request with a timeout, certificate verification and a valid proxy URL."""
         # If a proxy address has no scheme, requests mistakes its host or user name for one.
         proxy = select_proxy(request.url or "", options.get("proxies"))
         options["proxies"] = {"all": proxy_url(proxy)} if proxy else {}

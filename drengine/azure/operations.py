@@ -105,7 +105,8 @@ class HttpOperations:
         """Return the state of the operation. Transient errors other than 429 are retried.
 
         Resource Manager may return a new Location with each response. This process then polls the
-        newest one, and falls back to the original one if that is gone.
+        newest one, and falls back to the original one if that is gone. The state LOST means that
+        the service no longer knows the operation.
 
         Raises:
             GuardError: the status URL is on another host than the service.
@@ -126,6 +127,11 @@ class HttpOperations:
         return status
 
     async def _read_status(self, operation: Operation) -> OperationStatus:
+        """GET an operation's status URL, and return the status; remember a new Location.
+
+        A 404 or 410 from the service itself gives LOST: it no longer knows the operation. Resource
+        Manager's 400, 409, 412, 422 and 424 give FAILED. Other errors are raised.
+        """
         is_arm = operation.kind is OperationKind.ARM
         sender = self._resource_manager() if is_arm else self._hsm(operation.resource)
         request = HttpRequest("GET", operation.url)
@@ -233,7 +239,10 @@ def status_of(
 
 
 def _error_of(body: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the error in a body. An error without code and message, from old services, is none."""
+    """Return the error object in a body; empty if it has none.
+
+    Old services send an error without code and message, which counts as none.
+    """
     error = body.get("error")
     if error is None and "code" in body and "message" in body:
         error = {"code": body["code"], "message": body["message"]}
@@ -245,6 +254,12 @@ def _error_of(body: Mapping[str, Any]) -> dict[str, Any]:
 def _operation_state(
     operation: Operation, status: int, body: Mapping[str, Any], *, is_error: bool
 ) -> OperationState:
+    """Return the state that a poll's response shows; an unknown `status` counts as running.
+
+    Parameters:
+        status: the HTTP status.
+        is_error: whether the body contains an error.
+    """
     state = str(body.get("status") or "").lower()
     if state in _FAILED:
         return OperationState.FAILED
@@ -263,7 +278,10 @@ def _operation_state(
 def _state_of_resource(
     operation: Operation, status: int, body: Mapping[str, Any]
 ) -> OperationState:
-    """Return the state if the URL is a Location or the resource itself."""
+    """Return the state of an operation whose URL is a Location or the resource itself.
+
+    Such a response has no `status`, so the HTTP status and `provisioningState` decide.
+    """
     properties = body.get("properties")
     state = ""
     if isinstance(properties, dict):
@@ -296,5 +314,6 @@ def _is_resource(operation: Operation) -> bool:
 
 
 def _status_detail(body: Mapping[str, Any], error: Mapping[str, Any]) -> str:
+    """Return the error's message or else the body's status details, redacted; "" without both."""
     text = error.get("message") or body.get("status_details") or body.get("statusDetails") or ""
     return redact(str(text))

@@ -55,6 +55,7 @@ class Budget:
         self._reads_left = min(self._reads_left, 0.0)
 
     def _fill(self) -> None:
+        """Add the reads that have accrued since the last call, up to the size of the bucket."""
         now = self._seconds()
         self._reads_left = min(BUCKET, self._reads_left + (now - self._filled_at) * PER_SECOND)
         self._filled_at = now
@@ -114,10 +115,15 @@ class Pace:
                     return
 
     def _pause_left(self, name: str) -> float:
+        """Return for how many more seconds a budget or host is paused; 0 or less if it is not."""
         return self._paused_until[name] - self._seconds() if name in self._paused_until else 0.0
 
     def slow_down(self, host: str, budget: str, seconds: float | None) -> None:
-        """After a 429, pause all reads of that budget, or of that host if there is no budget."""
+        """After a 429, pause all reads of that budget, or of that host if there is no budget.
+
+        The pause lasts `seconds`, the response's `Retry-After`, but at most
+        `LONGEST_PAUSE_SECONDS`. The budget's token bucket is emptied too.
+        """
         if budget in self._budgets:
             self._budgets[budget].empty()
         pause = min(seconds or 0.0, LONGEST_PAUSE_SECONDS)
@@ -136,6 +142,7 @@ class Pace:
         return now + self._lab_lead_seconds
 
     async def _sleep(self, seconds: float) -> None:
+        """Wait until `seconds` have passed on either the machine's clock or a lab's."""
         if seconds <= 0:
             return
         if self._lab_clock is None:

@@ -292,15 +292,30 @@ class Pipeline:
     async def _has_new_access(
         self, attempt: RequestAttempt, error: AzureError, began: float
     ) -> bool:
-        """Fetch a new token after a 403 for a missing role; return whether it may allow more."""
-        if _GRANT not in error.hint:
+        """Renew the token after a 403 for a missing role; return whether it may allow more now.
+
+        It may if its groups or roles have changed. For any other error, nothing is renewed and the
+        result is False.
+
+        Parameters:
+            began: when the refused request began, by `time.monotonic`.
+        """
+        if _GRANT not in error.hint:  # only the hint of a 403 for a missing role has this text
             return False
         return await self.credential.renew(self.endpoints.scope_of(attempt.host()), began)
 
     def _should_retry(
         self, attempt: RequestAttempt, error: AzureError, tries_done: int, waited: float
     ) -> bool:
-        """Whether to retry a failed read. If its first try got a 401, drop the cached tokens."""
+        """Return whether to retry a failed read. After a 401 on the first try, get new tokens.
+
+        Otherwise only a transient error is retried, and not if the service asks for too long a
+        wait. The limit on tries is lifted for throttling and network outages, which have time
+        limits.
+
+        Parameters:
+            waited: the seconds that this read has already waited between its tries.
+        """
         is_throttled = error.status == _TOO_MANY and waited < self._patience.throttled_seconds
         outage_seconds = self._patience.outage_seconds
         if attempt.host() == self.endpoints.resource_manager_host:
@@ -317,7 +332,10 @@ class Pipeline:
 
 @contextmanager
 def waiting_for_others(*codes: str) -> Iterator[None]:
-    """Mark a 409 with one of these codes as transient: another operation is running.
+    """Mark an `AzureError` from the block as transient if it is a 409 with one of these codes.
+
+    Such a 409 means that another operation is running. The error is always raised again; nothing
+    waits here.
 
     Sources: "Managed HSM scaling guidance" (one backup or restore at a time); recorded responses.
     """
@@ -336,17 +354,19 @@ async def _read_once(attempt: RequestAttempt, call: Callable[[], Awaitable[T]]) 
     except DrError:
         raise
     except Exception as error:
-        last = attempt.flights[-1] if attempt.flights else None
-        if last is not None and last.status >= _REDIRECTS:
-            raise _refusal_error(attempt.what, last) from None
-        garbled = isinstance(error, ValueError) and last is not None and last.status > 0
+        last_request = attempt.flights[-1] if attempt.flights else None
+        if last_request is not None and last_request.status >= _REDIRECTS:
+            raise _refusal_error(attempt.what, last_request) from None
+        garbled = (
+            isinstance(error, ValueError) and last_request is not None and last_request.status > 0
+        )
         if isinstance(error, (ClientError, ValueError)) and not garbled:
-            raise _unreachable_error(attempt.what, error, last) from None
-        if last is None:
+            raise _unreachable_error(attempt.what, error, last_request) from None
+        if last_request is None:
             raise  # no request was sent, so this is a bug in drengine, not a fault of the service
         # The SDK's models raise many kinds of errors on a malformed response.
-        message = f"{attempt.what}: the answer of {host_of(last.url)} is not understood"
-        raise AzureError(message, status=last.status, transient=True) from error
+        message = f"{attempt.what}: the answer of {host_of(last_request.url)} is not understood"
+        raise AzureError(message, status=last_request.status, transient=True) from error
     if attempt.flights and attempt.flights[-1].status >= _REDIRECTS:
         raise _refusal_error(attempt.what, attempt.flights[-1])
     if attempt.listing:
@@ -355,6 +375,7 @@ async def _read_once(attempt: RequestAttempt, call: Callable[[], Awaitable[T]]) 
 
 
 def _check_pages(attempt: RequestAttempt) -> None:
+    """Raise a transient `AzureError` if a 2xx response of the attempt is not a page of a list."""
     for page in attempt.successful_flights():
         if not is_list_page(page.body):
             raise AzureError(
@@ -367,12 +388,17 @@ def _check_pages(attempt: RequestAttempt) -> None:
 
 
 def _response_to_change(attempt: RequestAttempt, failure: Exception | None) -> ServiceResponse:
-    """Return the response to a changing request, judged by the flights that were recorded.
+    """Return the response to a request that changes something, from the recorded HTTP requests.
+
+    Parameters:
+        failure: what the SDK raised, if anything. It doesn't reliably show whether the request was
+            sent.
 
     Raises:
         AzureError: the request was not sent, or the service refused it.
         UnknownOutcome: the request may have taken effect.
     """
+    # `left` means that the request's first byte may have left this machine.
     sent = [flight for flight in attempt.changing_flights() if flight.left]
     if not sent:
         _raise_unsent(attempt, failure)
@@ -410,11 +436,13 @@ def _raise_unsent(attempt: RequestAttempt, failure: Exception | None) -> None:
     """Raise the error for a changing request that was never sent, and so had no effect."""
     if isinstance(failure, DrError):
         raise failure
-    last = attempt.flights[-1] if attempt.flights else None
-    if last is not None and last.status >= _REDIRECTS:
-        raise _refusal_error(attempt.what, last)
+    last_request = attempt.flights[-1] if attempt.flights else None
+    if last_request is not None and last_request.status >= _REDIRECTS:
+        raise _refusal_error(attempt.what, last_request)
     if failure is None or isinstance(failure, (ClientError, ValueError, OSError)):
-        raise _unreachable_error(attempt.what, failure or ValueError("nothing was sent"), last)
+        raise _unreachable_error(
+            attempt.what, failure or ValueError("nothing was sent"), last_request
+        )
     raise failure
 
 
@@ -449,6 +477,7 @@ def _refusal_error(what: str, flight: Flight) -> AzureError:
 
 
 def _describe_response(flight: Flight) -> str:
+    """Return `HOST answered STATUS CODE: MESSAGE` for a response, without the missing parts."""
     code, text = service_error(flight.body, flight.headers)
     summary = f"{host_of(flight.url)} answered {flight.status}"
     return ": ".join(part for part in (f"{summary} {code}".rstrip(), text.rstrip(".")) if part)
@@ -485,6 +514,13 @@ def _access_hint(status: int, message: str) -> str:
 
 
 def _unreachable_error(what: str, error: Exception, last: Flight | None) -> AzureError:
+    """Return the error for a request that got no response, or no token (`NotAuthorized`).
+
+    It is transient after a connection failure, unless the server's certificate is not trusted.
+
+    Parameters:
+        last: the last HTTP request that was attempted, if any; its host is named in the message.
+    """
     if isinstance(error, ClientAuthenticationError):
         return NotAuthorized(f"{what}: {error_reason(error)}", hint="az login")
     where = f"{host_of(last.url)}: " if last is not None else ""

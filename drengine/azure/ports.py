@@ -1,9 +1,13 @@
 """Define the interfaces through which the rest of the program uses Azure.
 
-Methods that start with `start_`, `put_`, `create_`, `change_`, `recover_` or `delete_` send one
-request that changes something; all others only read. `AzureError` means that the request had no
-effect, `UnknownOutcome` that it may have had one. An implementation keeps no state that would be
-needed after a restart.
+Methods that start with `start_`, `put_`, `create_`, `add_`, `enable_`, `change_`, `patch_`,
+`recover_` or `delete_` send one request that changes something; the others only read, unless they
+say otherwise. A returned `Operation` was accepted but may still be running: `Operations.poll` gives
+its result.
+
+Unless a method says otherwise, it raises `AzureError` if a request is refused or can't be sent.
+That means that the request had no effect; `UnknownOutcome` means that it may have had one. An
+implementation keeps no state that would be needed after a restart.
 """
 
 from __future__ import annotations
@@ -57,10 +61,17 @@ class SignInIdentity(Protocol):
     """The principal that is signed in, and its cloud, tenant and subscription."""
 
     async def groups(self) -> Sequence[str] | None:
-        """Return the object ids of the principal's groups; None if they don't fit into a token."""
+        """Return the object ids of the groups that the principal's access token names.
+
+        The list is empty if the token names none. The result is None if the principal has too many
+        groups for a token, so that they are unknown.
+        """
 
     async def warnings(self) -> Findings:
-        """Return warnings if Azure would refuse changes from this sign-in, such as without MFA."""
+        """Return a warning if a user signed in without multifactor authentication; else nothing.
+
+        Resource Manager would refuse that user's changes.
+        """
 
     async def whoami(self) -> CloudIdentity:
         """Return cloud, tenant, subscription and principal of the session.
@@ -79,64 +90,116 @@ class ManagedHsms(Protocol):
     """
 
     async def get(self, resource_group: str, name: str) -> HsmResource | None:
-        """Return the resource, None if it does not exist."""
+        """Return an HSM; None if it or its resource group doesn't exist, or it is soft-deleted."""
 
     async def all(self) -> Sequence[HsmResource]:
-        """Return every HSM of the session's subscription, and of those that `locate` found."""
+        """Return the HSMs of the session's subscription and of those that `locate` has added.
+
+        Soft-deleted HSMs are not included. Azure also omits those that the caller may not read.
+
+        Raises:
+            AzureError: one of the subscriptions could not be listed.
+        """
 
     async def deleted(self) -> Sequence[DeletedHsm]:
-        """Return every soft-deleted HSM of the subscriptions that `all` covers."""
+        """Return the soft-deleted HSMs of the session's subscription and those `locate` has added.
+
+        Raises:
+            AzureError: one of the subscriptions could not be listed.
+        """
 
     async def survey(self) -> HsmSurvey:
-        """Return the live and deleted HSMs of all subscriptions, and what could not be read."""
+        """Return the existing and soft-deleted HSMs of all subscriptions that the caller can see.
+
+        A failed read is not raised. The result's `gaps` has the error of each subscription that
+        could be listed only in part, or not at all.
+        """
 
     async def trace(self, name: str, resource_id: str = "", region: str = "") -> HsmTrace:
         """Find out whether an HSM exists, is soft-deleted or is gone, in any subscription.
 
         Azure filters lists by permission, so an HSM that `all` and `deleted` lack may still exist.
         It is gone only if its name is available, if direct reads return 404, or if the caller may
-        read the whole of each list that could have it. No error is raised.
+        read the whole of each list that could have it. A failed read is not raised.
 
         Parameters:
             resource_id, region: where it was last seen, if that is known.
+
+        Returns:
+            A trace with `live` set if the HSM exists, `deleted` if it is soft-deleted, or
+                `why_unknown` if that could not be determined. If none of them is set, the HSM is
+                gone.
         """
 
     async def locate(
         self, names: Sequence[str], ids: Sequence[str] = (), *, standbys_of: str = ""
     ) -> Mapping[str, str]:
-        """From now on, also list the subscriptions that hold these HSMs, deleted ones included.
+        """Find the subscriptions of these HSMs, and make `all` and `deleted` list them from now on.
+
+        Soft-deleted HSMs are found, too. A name that is found nowhere is not an error.
 
         Parameters:
             ids: resource ids of HSMs, where they are known; these need no search.
             standbys_of: the name of an HSM whose standbys are located, too.
 
         Returns:
-            For each subscription in `ids` that can't be read, the reason.
+            Subscription id -> error message, for each subscription that an id or Resource Graph
+                names, but that can't be read. It is empty if there is no such subscription.
+
+        Raises:
+            AzureError: a subscription could not be read because of a transient error.
         """
 
     async def has_group(self, resource_group: str) -> bool:
-        """Whether the subscription has that resource group."""
+        """Return whether a resource group exists. If that can't be read, raise `AzureError`."""
 
     async def check_name(self, name: str) -> NameCheck:
-        """Check whether an HSM name is available in the whole cloud."""
+        """Return whether a new HSM could take this name and, if not, Azure's reason.
+
+        Names are unique in the whole cloud, and an HSM keeps its name until it is purged.
+        """
 
     async def create_hsm(self, new: NewHsm) -> Operation:
-        """PUT the resource."""
+        """Start creating an HSM with a PUT, and return the operation to poll.
+
+        This does not check whether the HSM already exists.
+        """
 
     async def regions(self, resource_group: str, name: str) -> Mapping[str, str]:
-        """Return the regions of an HSM by their short names, each with its provisioning state."""
+        """Return an HSM's regions as short name -> provisioning state, such as `Succeeded`."""
 
     async def start_update(self, resource_group: str, name: str, patch: JsonObject) -> Operation:
-        """PATCH the resource with `patch` (`tags`, `identity`, `properties`)."""
+        """Start updating an HSM, and return the operation to poll.
+
+        The request is a PATCH. If a PATCH of only the tags fails with 500, a PUT of the otherwise
+        unchanged HSM may follow.
+
+        Parameters:
+            patch: the members to change: `tags` (all of them), `identity` or `properties`.
+
+        Raises:
+            AzureError: the HSM doesn't exist, or the update was refused.
+        """
 
     async def start_delete(self, resource_group: str, name: str) -> Operation:
-        """Soft-delete the resource."""
+        """Start soft-deleting an HSM, and return the operation to poll.
+
+        Raises:
+            AzureError: Azure refused. The error is transient if the HSM is being changed.
+        """
 
     async def start_recover(self, deleted: DeletedHsm, tenant: str, sku: str) -> Operation:
-        """Recover a soft-deleted HSM with its keys and roles."""
+        """Start recovering a soft-deleted HSM with its keys and roles; return the operation."""
 
     async def start_purge(self, location: str, name: str, subscription: str = "") -> Operation:
-        """Purge the soft-deleted resource; refused under purge protection."""
+        """Start purging a soft-deleted HSM, which can't be undone; return the operation to poll.
+
+        Parameters:
+            subscription: the HSM's subscription; empty for the session's.
+
+        Raises:
+            AzureError: Azure refused, as it does if the HSM has purge protection.
+        """
 
 
 class Subscription(Protocol):
@@ -147,10 +210,10 @@ class Subscription(Protocol):
     """
 
     async def hsm_offer(self) -> HsmOffer:
-        """Return whether Managed HSMs may be created, and in which regions."""
+        """Return the registration state of Microsoft.KeyVault, and its regions for Managed HSM."""
 
     async def geographies(self) -> Mapping[str, str]:
-        """Return the geography of each region that the subscription sees, by its short name."""
+        """Return region short name -> geography, for the subscription's regions that have one."""
 
     async def principal_of(self, identity: str) -> str | None:
         """Return the object id of a user-assigned identity; None if it doesn't exist.
@@ -160,28 +223,64 @@ class Subscription(Protocol):
         """
 
     async def may_write_blobs(self, principal: str, container_url: str) -> bool:
-        """Whether a role assignment lets a principal write to a container."""
+        """Return whether a principal has Storage Blob Data Contributor or Owner for a container.
+
+        Other roles don't count. True is not a guarantee: an assignment on any resource group of the
+        storage account's subscription counts, even if the account is in another group.
+        """
 
     async def policies_against(self, new: NewHsm) -> Sequence[str]:
-        """Return the ids of the policy assignments that would deny an HSM."""
+        """Return the ids of the Azure Policy assignments that would deny creating this HSM.
+
+        The result is empty if none would. Nothing is created.
+        """
 
     async def region_of(self, kind: str, name: str) -> str:
-        """Return the region of the resource with this type and name; empty if none is readable."""
+        """Return the short name of a resource's region; empty if Resource Graph doesn't find it.
+
+        The whole tenant is searched. If several resources match, the first by id is used.
+
+        Parameters:
+            kind: the resource type, such as `Microsoft.Storage/storageAccounts`.
+        """
 
     async def storage_account(self, name: str) -> StorageAccount | None:
-        """Return a storage account of any readable subscription, None if there is none."""
+        """Return the storage account with this name in any readable subscription, or None.
+
+        Raises:
+            AzureError: a read failed, so the account may exist.
+        """
 
     async def lifecycle_rules(self, account: str) -> Sequence[LifecycleRule]:
-        """Return the rules that delete or archive blobs of the storage account with this id."""
+        """Return the enabled lifecycle rules of a storage account that delete or archive blobs.
+
+        The result is empty if the account has no lifecycle policy.
+
+        Parameters:
+            account: its full resource id.
+        """
 
     async def permissions(self, scope: str) -> Sequence[Permission]:
-        """Return the signed-in principal's permissions on a resource group or resource, by id."""
+        """Return the actions that the signed-in principal's roles allow on the whole of a scope.
+
+        Locks and deny assignments are not considered.
+
+        Parameters:
+            scope: the id of a subscription, resource group or resource.
+        """
 
     async def permissions_of(self, principal: str, scope: str) -> Sequence[Permission]:
-        """Return the permissions on a scope from the active roles of a principal and its groups."""
+        """Return the actions that the active roles of a principal and its groups allow on a scope.
+
+        Roles that are assigned only below the scope don't count.
+
+        Parameters:
+            principal: an object id.
+            scope: the id of a subscription, resource group or resource.
+        """
 
     async def locks(self, subscription: str) -> Sequence[Restriction]:
-        """Return the locks of a subscription, its resource groups and its resources."""
+        """Return the ReadOnly and CanNotDelete locks of a subscription and of everything in it."""
 
     async def deny_assignments(self, subscription: str) -> Sequence[Restriction]:
         """Return the deny assignments at, above and below a subscription."""
@@ -195,7 +294,9 @@ class Subscription(Protocol):
         """
 
     async def who_deleted(self, resource: str, since: str) -> str:
-        """Return who last deleted a resource; empty if the activity log doesn't show it.
+        """Return the caller of the last request to delete a resource, from the activity log.
+
+        The result is empty if the log has no such request. Whether it succeeded is not checked.
 
         Parameters:
             resource: its full resource id.
@@ -203,14 +304,19 @@ class Subscription(Protocol):
         """
 
     async def hsm_deletions(self, since: str, *, everywhere: bool = False) -> Listing[HsmDeletion]:
-        """Return each HSM's last deletion in the activity log since a UTC time.
+        """Return each HSM's last deletion in the activity log since a UTC time, by subscription.
+
+        A deletion counts as soon as it has started. A subscription whose log can't be read raises
+        nothing: its error is in the listing's `gaps`.
 
         Parameters:
             everywhere: read all subscriptions, not only those that `ManagedHsms.all` covers.
         """
 
     async def outages(self, resource: str, since: str, until: str) -> Sequence[str]:
-        """Return the minutes in which at least a tenth of a resource's requests failed.
+        """Return the timestamps of the minutes in which a resource's availability was 90% or less.
+
+        The source is the metric Availability. A minute without requests is not included.
 
         Parameters:
             resource: its full resource id.
@@ -218,50 +324,97 @@ class Subscription(Protocol):
         """
 
     async def identities(self) -> Listing[str]:
-        """Return the resource ids of the user-assigned identities."""
+        """Return the resource ids of the user-assigned managed identities, by subscription.
+
+        The subscriptions are those that `ManagedHsms.all` covers. One that can't be read raises
+        nothing: its error is in the listing's `gaps`.
+        """
 
     async def blob_addresses(self, *, everywhere: bool = False) -> Listing[str]:
-        """Return the blob endpoint of each storage account, without a trailing slash."""
+        """Return the blob endpoints of the storage accounts, by subscription.
+
+        Each has the form `https://ACCOUNT.blob.SUFFIX`. Accounts with an Azure DNS zone endpoint
+        are left out. A subscription that can't be read raises nothing: its error is in the
+        listing's `gaps`.
+
+        Parameters:
+            everywhere: read all subscriptions, not only those that `ManagedHsms.all` covers.
+        """
 
 
 class HsmData(Protocol):
     """The data plane of one Managed HSM."""
 
     async def transfer_key(self) -> TransferKey:
-        """Enter recovery mode and return the exchange key (GET /securitydomain/upload)."""
+        """Return the certificate of the exchange key, for which a security domain is encrypted.
+
+        Although the request is a GET (/securitydomain/upload), it puts the HSM into recovery mode.
+        """
 
     async def start_upload(self, blob: bytes) -> Operation:
-        """POST the restore blob to /securitydomain/upload."""
+        """Start uploading a security domain to the HSM, and return the operation to poll.
+
+        Parameters:
+            blob: the restore blob: the security domain, encrypted for the HSM's exchange key.
+        """
 
     async def upload_status(self) -> OperationStatus | None:
-        """Return the singleton upload operation's status, None if there never was one."""
+        """Return the status of the HSM's security domain upload; None if there never was one.
+
+        An HSM reports only one upload, so no operation id is needed.
+        """
 
     async def start_download(
         self, certificates: Sequence[bytes], required: int
     ) -> tuple[bytes, Operation]:
-        """POST /securitydomain/download: return the domain, wrapped for these certificates (DER).
+        """Download the HSM's security domain, encrypted for the custodians' certificates.
 
         This also activates an HSM that is not activated yet. Only this response contains the
-        domain, but it can be downloaded again, newly wrapped, for as long as the HSM exists.
+        domain, but it can be downloaded again, newly encrypted, for as long as the HSM exists.
+
+        Parameters:
+            certificates: the custodians' RSA certificates, as DER.
+            required: the quorum: how many of their private keys are needed to decrypt the domain.
+
+        Returns:
+            The content of the security domain file, and the operation to poll.
+
+        Raises:
+            InputFileError: a certificate is invalid or not RSA; nothing was sent.
         """
 
     async def start_backup(self, target: StorageTarget) -> Operation:
-        """POST /backup."""
+        """Start a full backup of the HSM into a blob container, and return the operation to poll.
+
+        The `result` of the operation's final status is the URL of the backup's folder.
+        """
 
     async def start_restore(self, target: StorageTarget, folder: str) -> Operation:
-        """PUT /restore: replaces all keys and role assignments."""
+        """Start a full restore from a backup folder in a container; return the operation to poll.
+
+        The restore replaces all keys and role assignments of the HSM.
+        """
 
     def checks_restores(self) -> bool:
-        """Tell whether the API version in use can check a restore beforehand."""
+        """Return whether the API version in use has `start_restore_check`. No request is sent."""
 
     async def start_restore_check(self, target: StorageTarget, folder: str) -> Operation | None:
-        """PUT /prerestore: start the service's own restore check; None if the HSM has none."""
+        """Start the HSM's own check of whether it could restore a backup folder (PUT /prerestore).
+
+        Nothing is restored.
+
+        Returns:
+            The operation to poll; None if this HSM doesn't implement the check (501).
+        """
 
     async def keys(self) -> Sequence[KeyVersion]:
-        """Return every version of every key, with public parts."""
+        """Return every version of every key with its public part, by name and creation time."""
 
     async def versions(self, key: str) -> Sequence[KeyVersion]:
-        """Return the versions of one key with their attributes; none if it does not exist."""
+        """Return the versions of one key, the oldest first; empty if the key doesn't exist.
+
+        Each has only its id, `enabled` and its dates: no key type, operations, tags or public part.
+        """
 
     async def newest(self, key: str) -> KeyVersion | None:
         """Return the newest version of a key with its public part; None if it doesn't exist."""
@@ -270,17 +423,20 @@ class HsmData(Protocol):
         """Return one version of a key with its public part; None if it doesn't exist."""
 
     async def key_names(self) -> Sequence[str]:
-        """Return the names of all keys. Each request returns 25 of them."""
+        """Return the sorted names of all keys, without soft-deleted ones.
+
+        Each request returns 25 of them.
+        """
 
     async def ask(self) -> None:
-        """List one key, to check that the HSM responds and lets this principal list keys.
+        """Check that the HSM responds and lets this principal list keys, by requesting one key.
 
         Raises:
-            AzureError: the HSM could not be reached, or it refused, which shows that it responds.
+            AzureError: the HSM could not be reached (`status` is 0), or it responded with an error.
         """
 
     async def create_key(self, key: str, kind: str, expires: int | None) -> None:
-        """POST a new key, or a new version of one that exists.
+        """Create a key or, if the name is taken, a new version of that key.
 
         Parameters:
             kind: `RSA-HSM`, `EC-HSM` or `oct-HSM`.
@@ -288,7 +444,12 @@ class HsmData(Protocol):
         """
 
     async def add_version(self, newest: KeyVersion, expires: int | None) -> None:
-        """POST a version of an RSA key with the type, size, operations and tags of the newest."""
+        """Create a new version of an RSA key with the type, size, operations and tags of `newest`.
+
+        Parameters:
+            newest: the key's newest version, with its public part.
+            expires: epoch seconds; None for never.
+        """
 
     async def enable_key(self, key: str, version: str, *, enabled: bool) -> None:
         """Enable or disable one version of a key. Its other attributes are unchanged."""
@@ -297,63 +458,120 @@ class HsmData(Protocol):
         """Replace all tags of one version of a key. Its attributes are unchanged."""
 
     async def delete_key(self, key: str) -> str:
-        """Soft-delete a key with all its versions; return until when it can be recovered."""
+        """Soft-delete a key with all its versions.
+
+        Returns:
+            The UTC timestamp at which it will be purged; empty if the response doesn't have one.
+        """
 
     async def purge_date(self, key: str) -> str | None:
-        """Return when a deleted key will be purged; None if no deleted key has that name."""
+        """Return the UTC timestamp at which a soft-deleted key will be purged.
+
+        The result is None if no soft-deleted key has that name.
+        """
 
     async def recover_key(self, key: str) -> None:
         """Recover a soft-deleted key with all its versions."""
 
     async def change_key(self, kid: str, attributes: JsonObject) -> None:
-        """Change `enabled`, `nbf` or `exp` of one key version. Other attributes are unchanged."""
+        """Change `enabled`, `nbf` or `exp` of one key version. Other attributes are unchanged.
+
+        Raises:
+            GuardError: the key URL `kid` is on another HSM; nothing was sent.
+        """
 
     async def role_assignments(self, *keys: str) -> Sequence[RoleAssignment]:
-        """Return the role assignments of the whole HSM and of the given keys."""
+        """Return the HSM-wide local role assignments, and those on the keys with these names.
+
+        Each is returned once. A key that doesn't exist adds none, and is not an error.
+        """
 
     async def key_operations(self) -> Mapping[str, frozenset[str]]:
-        """Return what each role may do with a key, such as "wrap", after its exclusions."""
+        """Return role GUID -> the key operations that the role allows, after its exclusions.
+
+        The operations are any of `wrap`, `unwrap`, `encrypt`, `decrypt` and `sign`.
+        """
         ...
 
     async def role_actions(self) -> Mapping[str, Sequence[str]]:
-        """Return the data actions of each role definition by its GUID, ignoring exclusions."""
+        """Return role GUID -> the data actions of that role, ignoring its `notDataActions`."""
 
     async def put_role_assignment(self, assignment: RoleAssignment) -> None:
-        """Create a role assignment. A 409 RoleAssignmentExists counts as success."""
+        """Create a local role assignment on the HSM. An existing one counts as success."""
 
     async def settings(self) -> Mapping[str, str]:
-        """Return the HSM's settings by name. This needs the role Managed HSM Administrator."""
+        """Return the HSM's settings as name -> value.
+
+        This needs the role Managed HSM Administrator.
+        """
 
     async def put_setting(self, name: str, value: str) -> None:
-        """Change one setting."""
+        """Set one of the HSM's settings to `value`."""
 
     async def wrap(self, kid: str, algorithm: str, value: bytes) -> bytes:
-        """POST wrapkey: always in the HSM, never locally with the public key."""
+        """Have the HSM wrap `value` with the key at the URL `kid`, and return the wrapped bytes.
+
+        This always happens in the HSM, never locally with the public key.
+
+        Raises:
+            GuardError: `kid` is on another HSM; nothing was sent.
+        """
 
     async def unwrap(self, kid: str, algorithm: str, value: bytes) -> bytes:
-        """POST unwrapkey."""
+        """Have the HSM unwrap `value` with the key at the URL `kid`, and return the plain bytes.
+
+        Raises:
+            GuardError: `kid` is on another HSM; nothing was sent.
+        """
 
     async def encrypt(self, kid: str, algorithm: str, value: bytes) -> bytes:
-        """POST encrypt, for random bytes only: with AES-CBC the IV is always zero."""
+        """Have the HSM encrypt `value` with the key at the URL `kid`, and return the ciphertext.
+
+        Use it only for random bytes: with AES-CBC the IV is always zero.
+
+        Raises:
+            GuardError: `kid` is on another HSM; nothing was sent.
+        """
 
     async def decrypt(self, kid: str, algorithm: str, value: bytes) -> bytes:
-        """POST decrypt."""
+        """Have the HSM decrypt `value` with the key at the URL `kid`, and return the plaintext.
+
+        With AES-CBC the IV is always zero, as in `encrypt`.
+
+        Raises:
+            GuardError: `kid` is on another HSM; nothing was sent.
+        """
 
     async def sign(self, kid: str, algorithm: str, digest: bytes) -> bytes:
-        """POST sign."""
+        """Have the HSM sign a digest with the key at the URL `kid`, and return the signature.
+
+        Raises:
+            GuardError: `kid` is on another HSM; nothing was sent.
+        """
 
 
 class Vaults(Protocol):
-    """Key Vault vaults of the subscription, and their keys."""
+    """Key Vault vaults of the subscription, and their keys.
+
+    The methods for keys raise `GuardError` if a vault's URI is not in the session's cloud.
+    """
 
     async def all(self) -> Sequence[Vault]:
         """Return every vault of the subscription."""
 
     async def may_use_keys(self, vault: Vault, principal: str) -> bool:
-        """Whether a principal may read, wrap and unwrap with the keys of a vault."""
+        """Return whether a principal may read, wrap and unwrap with all keys of a vault.
+
+        With Azure RBAC, only built-in roles at or above the vault count. Otherwise only the
+        principal's own access policy counts, as it was when `vault` was read.
+        """
 
     async def put_access(self, vault: Vault, principal: str) -> None:
-        """Let a principal read, wrap and unwrap with a vault's keys, keeping its other access."""
+        """Let a service principal read, wrap and unwrap with a vault's keys.
+
+        It gets the role Key Vault Crypto Service Encryption User or, if the vault doesn't use Azure
+        RBAC, an access policy. It keeps its other access. An existing assignment counts as success.
+        """
 
     async def versions(self, vault: Vault, key: str) -> Sequence[KeyVersion]:
         """Return the versions of a key, the oldest first; none if the key doesn't exist.
@@ -374,7 +592,7 @@ class Vaults(Protocol):
         *,
         expires: int | None,
     ) -> None:
-        """POST a new RSA key, or a new version of one that exists.
+        """Create an RSA key of `size` bits or, if the name is taken, a new version of that key.
 
         Parameters:
             kind: `RSA` or `RSA-HSM`.
@@ -382,9 +600,9 @@ class Vaults(Protocol):
         """
 
     async def put_copy(self, source: Vault, target: Vault, key: str) -> None:
-        """Back a key up in one vault and restore it into another, with all its versions.
+        """Copy a key with all its versions from the vault `source` to `target`.
 
-        The backup is never written anywhere.
+        The key is backed up and restored; the backup is kept only in memory.
         """
 
 
@@ -392,16 +610,28 @@ class SqlKeys(Protocol):
     """The keys of a SQL Managed Instance or a server of SQL Database; `owner` is its full id."""
 
     async def keys(self, owner: str, /) -> Sequence[InstanceKey]:
-        """Return the key rows: the keys that are linked to the instance or server."""
+        """Return the keys that are linked to the instance or server, each called a key row.
+
+        The service-managed key's row is included; it has no `uri`.
+        """
 
     async def protector(self, owner: str, /) -> Protector:
-        """Return the current protector; its thumbprint may only be in its key row."""
+        """Return the current TDE protector of the instance or server.
+
+        Its `thumbprint` may be empty; `Protector.with_row` takes it from the result of `keys`.
+        """
 
     async def put_key(self, owner: str, /, key_name: str, kid: str) -> Operation:
-        """Link the key `kid` to the instance or server, as a key row named `key_name`."""
+        """Start linking the key at the URL `kid` to the instance or server; return the operation.
+
+        The link is named `key_name`. The TDE protector is unchanged.
+        """
 
     async def put_protector(self, owner: str, /, key_name: str) -> Operation:
-        """Make that key row the protector."""
+        """Start making the linked key `key_name` the TDE protector; return the operation to poll.
+
+        This also turns off automatic rotation of the protector.
+        """
 
 
 class SqlInstances(SqlKeys, Protocol):
@@ -411,27 +641,37 @@ class SqlInstances(SqlKeys, Protocol):
     """
 
     async def instances(self, subscription: str = "", /) -> Sequence[Instance]:
-        """Return every instance of a subscription, by default of the session's."""
+        """Return the managed instances of a subscription (default: the session's), sorted by id.
+
+        The result is empty if the subscription can have none, as when Microsoft.Sql is not
+        registered.
+        """
 
     async def get(self, instance: str) -> Instance | None:
         """Return an instance; None if it doesn't exist."""
 
     async def failover_groups(self, instances: Sequence[Instance]) -> Sequence[FailoverGroup]:
-        """Return the failover groups in each instance's resource group and region, each id once."""
+        """Return all failover groups in the resource group and region of any of these instances.
+
+        Groups of other instances in those places are included. Each entry shows a group from one
+        region and has its own id, so a group appears twice if both its regions are read.
+        """
 
     async def databases(self, instance: str) -> Sequence[Database]:
-        """Return all databases, inaccessible ones included, each once."""
+        """Return an instance's databases, inaccessible ones included, each once, sorted by name."""
 
     async def inaccessible(self, instance: str) -> Sequence[Database]:
-        """Return the databases that are inaccessible."""
+        """Return an instance's databases whose status is `Inaccessible`, sorted by name."""
 
     async def busy(self, instance: str) -> Sequence[str]:
-        """Return the names of operations in progress on the instance."""
+        """Return the names of the instance's unfinished management operations; empty if none."""
 
     async def losses(self, resource_group: str, since: str) -> Sequence[KeyLoss]:
-        """Return when the databases in a resource group lost their key, the oldest loss first.
+        """Return the activity log's entries about databases that lost access to their key.
 
-        A loss appears in the activity log after 15 to 30 minutes, or even later.
+        They cover one resource group, the oldest first. A database that is accessible again is
+        still included, with `healed_at`. A loss appears in the log after 15 to 30 minutes, or even
+        later.
 
         Parameters:
             resource_group: its id, or its name in the session's subscription.
@@ -439,18 +679,31 @@ class SqlInstances(SqlKeys, Protocol):
         """
 
     async def backups(self, instance: Instance) -> Sequence[KeptBackup]:
-        """Return the backups of an instance's databases, including dropped databases."""
+        """Return the backups that Azure keeps of an instance's databases, including dropped ones.
+
+        There is one entry for the point-in-time backups of each database that has some, and one for
+        each long-term backup.
+        """
 
     async def long_term_backups(
         self, subscription: str, location: str
     ) -> Mapping[str, Sequence[KeptBackup]]:
-        """Return a region's long-term backups by instance name, also of deleted instances."""
+        """Return a region's long-term backups by lower-case instance name.
+
+        Backups of deleted instances are included.
+        """
 
     async def retention(self, instance: str, database: str) -> RetentionEntry:
-        """Return how long a database's backups are kept, in the form of `model.retention`."""
+        """Return a database's short-term and long-term backup retention as one entry.
+
+        A period for which no backups are kept has no member in it.
+        """
 
     async def protector_set(self, instance: str, since: str) -> str:
-        """Return when the protector was last set; empty if the activity log has no entry.
+        """Return the UTC timestamp of the last request to set the instance's TDE protector.
+
+        It comes from the activity log, and is empty if that has no such entry. Whether the request
+        succeeded is not checked.
 
         Parameters:
             since: a UTC timestamp. Azure keeps the log for 90 days.
@@ -463,20 +716,34 @@ class SqlInstances(SqlKeys, Protocol):
         """
 
     async def start_validate(self, instance: str, kid: str) -> Operation | None:
-        """Ask the instance whether it can use the key; None if it confirmed that at once."""
+        """Ask the instance to check whether it can use the key at the URL `kid`, changing nothing.
+
+        Returns:
+            The operation to poll; None if the instance confirmed at once that it can.
+        """
 
     async def delete_key(self, instance: str, key_name: str) -> Operation:
-        """Remove a key row. The key itself remains in its HSM or vault."""
+        """Start unlinking the key `key_name` from the instance, and return the operation to poll.
+
+        The key itself remains in its HSM or vault.
+        """
 
     async def start_reevaluate(self, instance: str) -> Operation | None:
-        """Ask the instance to check its inaccessible databases again."""
+        """Ask the instance to check again whether its inaccessible databases can reach their key.
+
+        Returns:
+            The operation to poll; None if the check finished at once.
+        """
 
     async def start_failover(self, seen: FailoverGroup, *, data_loss: bool) -> Operation | None:
-        """Fail a group over to its secondary region; None if that finished at once.
+        """Start failing a group over to its secondary region.
 
         Parameters:
             seen: the group as read from the secondary region.
             data_loss: don't wait for the old primary, and lose what it has not replicated yet.
+
+        Returns:
+            The operation to poll; None if the failover finished at once.
         """
 
 
@@ -498,44 +765,65 @@ class Consumers(SqlKeys, Protocol):
         listing: ResourceListing | None = None,
         /,
     ) -> KeyUsers:
-        """Return every resource that has a key on the HSM `host`. Call it through `find_users`.
+        """Search for the resources that use a key of the HSM `host`. Call it through `find_users`.
 
         Resource Graph is searched in the whole tenant, and `subscriptions` are listed directly. A
-        managed instance that Resource Graph finds is included as a candidate. Failed reads are
-        returned in the result, not raised.
+        managed instance that Resource Graph finds is included as a candidate.
 
         Parameters:
             scopes: whether to list encryption scopes, which Storage throttles early.
             listing: from an earlier result for the same subscriptions, to avoid listing them again.
+
+        Returns:
+            The resources in `consumers`. A failed read is not raised: it is in `errors` and
+                described in `unread`, and then there may be more consumers.
         """
 
     async def read(self, consumer: Consumer) -> Consumer | None:
-        """Return a consumer's current state; None if it doesn't exist."""
+        """Read a consumer again, and return its current state and key; None if it doesn't exist.
+
+        It must be a disk encryption set, a storage account or a server of SQL Database.
+        """
 
     async def start_repoint(self, consumer: Consumer, kid: str) -> Operation:
-        """Switch a disk encryption set or a storage account to another key."""
+        """Start switching a disk encryption set or storage account to the key at the URL `kid`.
+
+        Returns:
+            The operation to poll.
+        """
 
     async def start_auto_rotation(self, server: str, key_name: str) -> Operation:
-        """Turn on automatic rotation of a server's protector, which is this key row."""
+        """Start turning on automatic rotation of a server's TDE protector; return the operation.
+
+        Parameters:
+            key_name: the name of the current protector. The request also sets the protector to it.
+        """
 
     async def databases(self, server: str) -> Sequence[Database]:
-        """Return the databases of a server."""
+        """Return the databases of a server, except `master`."""
 
     async def start_revalidate(self, server: str) -> Operation | None:
-        """Ask a server to check its protector, and its inaccessible databases, again."""
+        """Ask a server to check its TDE protector, and its inaccessible databases, again.
+
+        Returns:
+            The operation to poll; None if the check finished at once.
+        """
 
 
 class BackupStorage(Protocol):
     """Reads backup containers, deletes single blobs, and creates SAS tokens."""
 
     async def list_blobs(self, target: StorageTarget, prefix: str) -> Sequence[BlobItem]:
-        """Return the blobs under `prefix`, sorted by name.
+        """Return the blobs of the target's container whose names start with `prefix`, by name.
 
         The target's SAS is used if it allows listing; otherwise the operator's own permissions.
         """
 
     async def list_folders(self, target: StorageTarget, prefix: str) -> Sequence[str]:
-        """Return the top-level folder names that start with `prefix`, ordered by name."""
+        """Return the container's top-level folders that start with `prefix`, sorted, without `/`.
+
+        After `mhsm-`, the prefix is compared ignoring case.
+        """
 
     async def containers(self, address: str) -> Sequence[str]:
         """Return the URLs of the containers of a storage account.
@@ -545,19 +833,25 @@ class BackupStorage(Protocol):
         """
 
     async def refusal_of_sas(self, target: StorageTarget, *, any_counts: bool = False) -> str:
-        """Return why Storage rejects the target's SAS; empty if it accepts the SAS.
+        """Try a listing with the target's SAS, and return the error message if the SAS is invalid.
+
+        An empty result doesn't prove that the SAS allows anything: by default, a 401 or 403 for
+        another reason, such as a missing permission or a firewall, also gives an empty string.
 
         Parameters:
-            any_counts: the SAS should allow listing, so any refusal counts, not only one of its
-                signature.
+            any_counts: the SAS should allow listing, so return the message of every 401 or 403.
         """
 
     async def holds(self, container_url: str) -> Sequence[str]:
-        """Return a container's immutability settings; none if they may not be read.
+        """Return the immutability settings that are turned on for a container.
 
         Returns:
             Any of `immutability-policy`, `legal-hold` and `immutable-versions`. The last means that
-            each blob version can have a policy, but need not have one.
+                each blob version can have a policy, but need not have one. The result is also empty
+                if the container can't be read, for example without permission.
+
+        Raises:
+            AzureError: only after a transient error.
         """
 
     async def delegated_sas(self, container_url: str, rights: str, now_ms: int) -> Secret:
@@ -569,47 +863,72 @@ class BackupStorage(Protocol):
         """
 
     async def delete_blob(self, target: StorageTarget, name: str) -> None:
-        """Delete one blob. A blob that doesn't exist counts as deleted."""
+        """Delete one blob with its snapshots. A blob that doesn't exist counts as deleted."""
 
 
 class Resources(Protocol):
     """The resources around an HSM, by their full ids and as Resource Manager's documents."""
 
     async def get(self, resource: str) -> dict[str, Any] | None:
-        """Return a resource, None if it does not exist."""
+        """Return the JSON document of the resource with this id; None if it doesn't exist.
+
+        If its resource group doesn't exist either, `AzureError` is raised.
+        """
 
     async def children(self, path: str) -> Sequence[dict[str, Any]]:
-        """Return the child resources at a path, such as `ENDPOINT_ID/privateDnsZoneGroups`."""
+        """Return the JSON documents of a collection, such as `ENDPOINT_ID/privateDnsZoneGroups`."""
 
     async def named(self, kind: str, name: str) -> Sequence[str]:
-        """Return the ids of the tenant's readable resources of a type that have this name."""
+        """Return the ids of the tenant's readable resources of a type that have this name.
+
+        They come from Resource Graph, which can be minutes behind.
+        """
 
     async def resolve(self, host: str) -> Sequence[str]:
-        """Return the addresses of a host as this machine resolves it; none if they aren't known."""
+        """Return the sorted IPv4 addresses of a host, as this machine resolves it.
+
+        The result is empty if the host has none, if the lookup fails, or if a proxy would resolve
+        it.
+        """
 
     async def logged(
         self, group: str, operations: Sequence[str], since: str
     ) -> Sequence[tuple[str, str, str]]:
-        """Return operation, resource id and time of these operations in a group's activity log.
+        """Return the entries of these operations in a resource group's activity log.
 
-        Operations that failed are left out; those that have not ended are included.
+        Operations that failed are left out; those that have not ended are included. One operation
+        may have several entries, such as for its start and its end.
+
+        Parameters:
+            group: the id of the resource group.
+            operations: names of operations as the log has them, in any letter case.
+            since: a UTC timestamp.
+
+        Returns:
+            A tuple for each entry: the operation as in `operations`, the resource id, and the UTC
+                timestamp.
         """
 
     async def put_resource(self, resource: str, body: JsonObject) -> Operation | None:
-        """PUT a resource; None if that is done at once."""
+        """Create or replace a resource; return the operation to poll, or None if it is finished."""
 
     async def patch_resource(self, resource: str, body: JsonObject) -> Operation | None:
-        """PATCH a resource; None if that is done at once."""
+        """Update parts of a resource; return the operation to poll, or None if it is finished."""
 
     async def delete_resource(self, resource: str) -> Operation | None:
-        """DELETE a resource; None if that is done at once."""
+        """Delete a resource; return the operation to poll, or None if it is finished."""
 
 
 class DatabaseRows(Protocol):
     """Reads known rows through the database engine itself."""
 
     async def canary(self, fqdn: str, database: str) -> str | None:
-        """Return a digest of the canary rows; None if this session has no way to read rows.
+        """Read a database's known test rows, to prove that it is usable, and return their SHA-256.
+
+        Only a lab has such rows. Outside a lab, nothing is sent and the result is None.
+
+        Parameters:
+            fqdn: the host name of the database's instance or server.
 
         Raises:
             AzureError: the database refused.
@@ -620,10 +939,16 @@ class Operations(Protocol):
     """Polls long operations. The journal has all that is needed to resume polling."""
 
     async def poll(self, operation: Operation) -> OperationStatus:
-        """Ask once for the state of the operation.
+        """Request the status of an operation once, without waiting for it to end.
+
+        Returns:
+            A status whose `state` is RUNNING, SUCCEEDED, FAILED or LOST. LOST means that the
+                service no longer knows the operation, so its outcome is unknown. A status that
+                drengine doesn't recognize counts as RUNNING.
 
         Raises:
             GuardError: the status URL is on another host than the service.
+            AzureError: the status could not be read.
         """
 
 
@@ -651,4 +976,8 @@ class Cloud(Protocol):
         """The resources around an HSM."""
 
     def hsm(self, uri: str) -> HsmData:
-        """Return the data plane of the HSM at `uri` (`https://NAME.managedhsm…/`)."""
+        """Return the data plane of the HSM at `uri` (`https://NAME.managedhsm…/`); nothing is sent.
+
+        Raises:
+            GuardError: the host is not a Managed HSM of this cloud.
+        """

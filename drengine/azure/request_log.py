@@ -89,15 +89,18 @@ class RequestAttempt:
     flights: list[Flight] = field(default_factory=list)
 
     def changing_flights(self) -> list[Flight]:
-        """Return the flights that changed something, or may have."""
+        """Return the HTTP requests that ask for a change, whether or not they were really sent."""
         return [flight for flight in self.flights if flight.changes]
 
     def successful_flights(self) -> list[Flight]:
-        """Return the flights that got a 2xx response."""
+        """Return the HTTP requests that got a 2xx response."""
         return [flight for flight in self.flights if _OK <= flight.status < _REDIRECTS]
 
     def host(self) -> str:
-        """Return the host of the first authorised flight, to which later ones must go; or ""."""
+        """Return the host of the first request with a token or signature; "" if there was none.
+
+        The attempt's later requests must go to the same host.
+        """
         first = next((flight for flight in self.flights if flight.authorised), None)
         return "" if first is None else host_of(first.url)
 
@@ -115,7 +118,7 @@ _COLLECTORS: ContextVar[tuple[_Collector, ...]] = ContextVar("collectors", defau
 
 @contextmanager
 def attempting(attempt: RequestAttempt) -> Iterator[RequestAttempt]:
-    """Make the transport add the flights of this block to `attempt`."""
+    """Make the transport record the HTTP requests of this block in `attempt.flights`."""
     token = _ATTEMPT.set(attempt)
     try:
         yield attempt
@@ -132,7 +135,7 @@ def current_attempt() -> RequestAttempt | None:
 def collect_exchanges(
     client_request_id: str = "", before_change: Callable[[], None] | None = None
 ) -> Iterator[list[Exchange]]:
-    """Collect every exchange of the block, in the order in which they ended.
+    """Yield a list that gets a redacted record of each HTTP request of the block when it ends.
 
     Parameters:
         client_request_id: the `x-ms-client-request-id` for the block's changing request, so that

@@ -60,6 +60,7 @@ class ArmResources:
         )
 
     async def named(self, kind: str, name: str) -> Sequence[str]:
+        """Return the ids of the resources with this type and name that Resource Graph finds."""
         query = (
             f"resources | where type == '{kind.lower()}' | where name == '{name.lower()}'"
             " | project id | order by id asc"
@@ -72,6 +73,7 @@ class ArmResources:
     async def logged(
         self, group: str, operations: Sequence[str], since: str
     ) -> Sequence[tuple[str, str, str]]:
+        """Return (operation, resource id, time) of these operations in a group's activity log."""
         return await read_logged_operations(self._documents, group, operations, since)
 
     async def put_resource(self, resource: str, body: JsonObject) -> Operation | None:
@@ -86,6 +88,7 @@ class ArmResources:
     async def _send(
         self, what: str, method: str, resource: str, body: JsonObject | None = None
     ) -> Operation | None:
+        """Send a change; return the operation to poll, or None if there is no status URL."""
         response = await self._documents.send(
             what, method, quote(resource), _api_version(resource), body
         )
@@ -98,6 +101,7 @@ def _label(resource: str) -> str:
 
 
 def _api_version(resource: str) -> str:
+    """Return the API version for a resource id; raise `KeyError` if `_VERSIONS` lacks its type."""
     kind = "/".join(resource.lower().rpartition("/providers/")[2].split("/")[:2])
     return _VERSIONS[kind]
 
@@ -110,7 +114,7 @@ class Resolver:
         self._lab = lab
 
     async def resolve(self, host: str) -> Sequence[str]:
-        """Return the IPv4 addresses of a host; none if it has none, or if they aren't known."""
+        """Return a host's IPv4 addresses; empty if the lookup fails or a proxy would resolve it."""
         try:
             if self._lab:
                 return await self._ask_lab(host)
@@ -124,6 +128,7 @@ class Resolver:
         return sorted({str(address[0]) for *_, address in entries})
 
     async def _ask_lab(self, host: str) -> list[str]:
+        """Return a host's addresses from the lab's simulated DNS."""
         base = self._pipeline.endpoints.resource_manager
         client: AsyncPipelineClient[HttpRequest, AsyncHttpResponse] = AsyncPipelineClient(
             base, policies=[], transport=self._pipeline.transport

@@ -73,6 +73,7 @@ class ArmSqlInstances:
         self._key_losses = KeyLossLog(documents, subscription)
 
     async def instances(self, subscription: str = "") -> Sequence[Instance]:
+        """Return a subscription's managed instances by id; empty if it can't have any."""
         subscription = subscription or self._subscription
         path = f"/subscriptions/{subscription}/providers/Microsoft.Sql/managedInstances"
         what = f"listing the SQL managed instances of the subscription {subscription}"
@@ -93,6 +94,7 @@ class ArmSqlInstances:
         return None if doc is None else self._qualify_group(parse_instance(doc))
 
     async def failover_groups(self, instances: Sequence[Instance]) -> Sequence[FailoverGroup]:
+        """Return all failover groups in the resource groups and regions of these instances."""
         places = {
             (self._group_path(instance.id, instance.resource_group), region_key(instance.location))
             for instance in instances
@@ -106,6 +108,7 @@ class ArmSqlInstances:
         return [self._qualify_group(by_id[key]) for key in sorted(by_id)]
 
     async def _groups_at(self, group: str, location: str) -> list[dict[str, Any]]:
+        """Return the failover groups' documents in one region of the resource group at `group`."""
         return await self._list(
             f"listing the failover groups of {part_of_id(group, 'resourceGroups')} in {location}",
             f"{group}/providers/Microsoft.Sql/locations/{quote(location)}/instanceFailoverGroups",
@@ -119,6 +122,7 @@ class ArmSqlInstances:
         return sorted((parse_key_row(doc) for doc in docs), key=lambda row: row.name.lower())
 
     async def protector(self, instance: str) -> Protector:
+        """Return an instance's TDE protector. If Azure omits its key's URL, find it in `keys`."""
         what = f"reading the protector of the instance {_instance_name(instance)}"
         path = f"{self._path(instance)}/encryptionProtector/current"
         doc = await self._documents.get(what, path, API_VERSION)
@@ -152,6 +156,7 @@ class ArmSqlInstances:
         return [database for database in databases if database.status == "Inaccessible"]
 
     async def busy(self, instance: str) -> Sequence[str]:
+        """Return the sorted names of the instance's management operations that have not ended."""
         docs = await self._list(
             f"listing the operations of the instance {_instance_name(instance)}",
             f"{self._path(instance)}/operations",
@@ -203,6 +208,7 @@ class ArmSqlInstances:
     async def long_term_backups(
         self, subscription: str, location: str
     ) -> Mapping[str, Sequence[KeptBackup]]:
+        """Return a region's long-term backups by lower-case instance name."""
         docs = await self._list(
             f"listing the long-term backups in {location}",
             f"/subscriptions/{subscription}/providers/Microsoft.Sql/locations/{location}"
@@ -229,6 +235,7 @@ class ArmSqlInstances:
         return _parse_retention(short_term, long_term)
 
     async def protector_set(self, instance: str, since: str) -> str:
+        """Return when the activity log last shows a request to set the TDE protector; or ""."""
         path = self._path(instance)
         subscription = part_of_id(path, "subscriptions")
         resource = f"{path}/encryptionProtector/current"
@@ -266,6 +273,7 @@ class ArmSqlInstances:
             ) from error
 
     async def put_key(self, instance: str, key_name: str, kid: str) -> Operation:
+        """Start linking the key at the URL `kid` to an instance, under the name `key_name`."""
         body = {"properties": {"serverKeyType": VAULT_KEY, "uri": kid}}
         what = f"adding the key {key_name} to the instance {_instance_name(instance)}"
         response = await self._send(
@@ -274,12 +282,14 @@ class ArmSqlInstances:
         return self._operation(response, f"{instance}/keys/{key_name}")
 
     async def delete_key(self, instance: str, key_name: str) -> Operation:
+        """Start unlinking a key from an instance. The key remains in its HSM or vault."""
         what = f"removing the key {key_name} from the instance {_instance_name(instance)}"
         path = f"{self._path(instance)}/keys/{quote(key_name)}"
         response = await self._send(what, "DELETE", path)
         return self._operation(response, f"{instance}/keys/{key_name}")
 
     async def put_protector(self, instance: str, key_name: str) -> Operation:
+        """Start making a linked key the instance's TDE protector, with automatic rotation off."""
         properties = {
             "serverKeyName": key_name,
             "serverKeyType": VAULT_KEY,
@@ -291,11 +301,18 @@ class ArmSqlInstances:
         return self._operation(response, f"{instance}/encryptionProtector/current")
 
     async def start_reevaluate(self, instance: str) -> Operation | None:
+        """Ask an instance to check its inaccessible databases again; None if done at once."""
         path = f"{self._path(instance)}/reevaluateInaccessibleDatabaseState"
         what = f"asking the instance {_instance_name(instance)} to check its databases again"
         return _action_operation(what, await self._send(what, "POST", path), instance)
 
     async def start_failover(self, seen: FailoverGroup, *, data_loss: bool) -> Operation | None:
+        """Start failing a group over to the region it was read from; None if it finished at once.
+
+        Parameters:
+            seen: the group as read from its secondary region.
+            data_loss: force the failover, and lose what the primary has not replicated yet.
+        """
         verb = "forceFailoverAllowDataLoss" if data_loss else "failover"
         path = (
             f"{self._group_path(seen.id, seen.resource_group)}"
@@ -318,12 +335,12 @@ class ArmSqlInstances:
         return f"{group}/providers/Microsoft.Sql/managedInstances/{quote(_instance_name(instance))}"
 
     def _group_path(self, resource: str, name: str) -> str:
-        """Return the path of a resource group in the subscription of a resource."""
+        """Return the path of the resource group `name` in the subscription of the id `resource`."""
         subscription = part_of_id(resource, "subscriptions") or self._subscription
         return quote(group_id(subscription, name))
 
     def _qualify_group(self, resource: _GroupedResource) -> _GroupedResource:
-        """Name the resource group by its id if it is in another subscription.
+        """Return the resource, with a full id as its group if it is in another subscription.
 
         Commands then get both the subscription and the group.
         """
@@ -333,6 +350,7 @@ class ArmSqlInstances:
         return replace(resource, resource_group=group_id(subscription, resource.resource_group))
 
     def _operation(self, response: ServiceResponse, resource: str) -> Operation:
+        """Return the operation that a PUT or DELETE of the resource with this id started."""
         return arm_operation(response, resource, self._documents.url(resource, API_VERSION))
 
 
@@ -511,7 +529,7 @@ class LabRows:
         self._lab = lab
 
     async def canary(self, fqdn: str, database: str) -> str | None:
-        """Return a digest of the canary rows; None outside a lab.
+        """Read a database's known test rows and return their SHA-256; None outside a lab.
 
         Raises:
             AzureError: the database refused.

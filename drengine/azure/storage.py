@@ -82,7 +82,7 @@ _KEY_FIELDS: Final = {
 
 
 class BlobStorage:
-    """Implements `ports.Storage`, with the target's SAS or the operator's own permissions.
+    """Implements `ports.BackupStorage`, with the target's SAS or the operator's own permissions.
 
     A SAS that was created for the HSM may not allow listing. The operator's permissions are used
     then.
@@ -114,6 +114,7 @@ class BlobStorage:
         return sorted(matching, key=str.lower)
 
     async def containers(self, address: str) -> Sequence[str]:
+        """Return the URLs of the containers at a blob endpoint, with the operator's permissions."""
         target = StorageTarget(f"{address}/")
         query = {"comp": "list"}
         pages = await self._pipeline.read(
@@ -128,13 +129,13 @@ class BlobStorage:
         return [f"{address}/{name}" for name in names if name]
 
     async def refusal_of_sas(self, target: StorageTarget, *, any_counts: bool = False) -> str:
-        """Return why Storage rejects the target's SAS; empty if it accepts the SAS.
+        """Try a listing with the target's SAS; return the error message if the SAS is invalid.
 
-        A missing permission or a firewall says nothing about the signature, so by default it
-        doesn't count.
+        Otherwise the result is empty. A missing permission or a firewall says nothing about the
+        signature, so by default it doesn't count.
 
         Parameters:
-            any_counts: the SAS should allow listing, so any refusal counts.
+            any_counts: the SAS should allow listing, so return the message of every 401 or 403.
         """
         query = {"restype": "container", "comp": "list", "maxresults": "1"}
         what = f"trying the SAS of {target.container_url}"
@@ -148,6 +149,10 @@ class BlobStorage:
         return ""
 
     async def holds(self, container_url: str) -> Sequence[str]:
+        """Return the names of the immutability settings that are turned on for a container.
+
+        The result is also empty if the container can't be read. Only a transient error is raised.
+        """
         request = HttpRequest("GET", f"{container_url}?restype=container")
         what = f"reading the properties of {container_url}"
         client = self._client(with_sas=False)
@@ -198,6 +203,13 @@ class BlobStorage:
         return delegation.sas
 
     async def _delegate(self, container_url: str, rights: str, now_ms: int) -> Delegation:
+        """Sign a SAS with the account's cached user delegation key, or with a new one if needed.
+
+        A new key is requested if the cached one expires too soon for a backup or restore.
+
+        Raises:
+            NotAuthorized: the operator may not request a key.
+        """
         what = f"making a SAS of {container_url} with your sign-in"
         account = urlsplit(container_url).netloc
         if account in self._keys:  # one key signs every SAS of the account
@@ -219,6 +231,7 @@ class BlobStorage:
             raise
 
     async def _delegation_key(self, container_url: str, now_ms: int) -> ET.Element:
+        """Request a user delegation key for the container's account; return the XML response."""
         key_url = urlsplit(container_url)._replace(path="/", query=_KEY_QUERY).geturl()
         request = HttpRequest("POST", key_url, content=_key_request_body(now_ms))
         request.headers["content-type"] = "application/xml"
@@ -228,7 +241,11 @@ class BlobStorage:
     async def _list_container(
         self, target: StorageTarget, what: str, prefix: str, *, delimiter: str
     ) -> _Pages:
-        """Return all pages of a blob listing; try the target's SAS first, if it has one."""
+        """Return all pages of a blob listing.
+
+        The target's SAS is tried first. Without one, or if it is refused, the operator's sign-in is
+        used.
+        """
         query = {"restype": "container", "comp": "list"}
         if prefix:
             query["prefix"] = prefix
@@ -271,6 +288,7 @@ class BlobStorage:
         return pages
 
     def _client(self, *, with_sas: bool) -> AsyncPipelineClient[HttpRequest, AsyncHttpResponse]:
+        """Return the HTTP client that sends the operator's token or, with `with_sas`, no token."""
         if with_sas not in self._clients:
             bearer = AsyncBearerTokenCredentialPolicy(self._pipeline.credential, _SCOPE)
             self._clients[with_sas] = AsyncPipelineClient(
@@ -409,6 +427,7 @@ def _missing_role_hint(container_url: str) -> str:
 
 
 def _parse_delegation_key(key_document: ET.Element) -> UserDelegationKey:
+    """Convert a user delegation key's XML to the SDK's model; raise `TypeError` if incomplete."""
     from azure.storage.blob import UserDelegationKey  # noqa: PLC0415 (as above)
 
     key = UserDelegationKey()  # type: ignore[no-untyped-call] # of a library

@@ -77,6 +77,7 @@ class ArmSubscription:
         return geographies_of(await self._documents.list_all(what, path, _RESOURCES_API))
 
     async def principal_of(self, identity: str) -> str | None:
+        """Return a user-assigned identity's object id, given its resource id; None if missing."""
         what = f"reading the identity {identity}"
         doc = await self._documents.find(what, quote(identity), _IDENTITY_API, absent=_ABSENT)
         if doc is None:
@@ -101,17 +102,25 @@ class ArmSubscription:
         )
 
     async def _subscription_of_container(self, container_url: str) -> str:
-        """Return the subscription of a container's account; the session's if that is not known."""
+        """Return `/subscriptions/ID` of a container's account; the session's if unknown."""
         with suppress(AzureError):
             if account := await self.storage_account(urlsplit(container_url).netloc.split(".")[0]):
                 return f"/subscriptions/{part_of_id(account.id, 'subscriptions')}"
         return self._path
 
     async def region_of(self, kind: str, name: str) -> str:
+        """Return the region of a resource that Resource Graph finds by type and name; or ""."""
         rows = await self._tenant.query(f"searching for {name}", _REGION_QUERY.format(kind, name))
         return region_key(str(rows[0]["location"])) if rows else ""
 
     async def storage_account(self, name: str) -> StorageAccount | None:
+        """Return the storage account with this name; None if it is not found.
+
+        The subscriptions in `Tenant.listed` are listed first, then Resource Graph is searched.
+
+        Raises:
+            AzureError: a read failed, so the account may exist.
+        """
         listing = await self._storage_accounts(dict, everywhere=False)
         for doc in listing.entries:
             if str(doc.get("name", "")).lower() == name.lower():
@@ -127,6 +136,7 @@ class ArmSubscription:
         return None
 
     async def lifecycle_rules(self, account: str) -> Sequence[LifecycleRule]:
+        """Return the lifecycle rules that delete or archive blobs of the account with this id."""
         what = f"reading the lifecycle rules of {account.rpartition('/')[2]}"
         path = f"{quote(account)}/managementPolicies/default"
         absent = ("ManagementPolicyNotFound",)
@@ -134,6 +144,7 @@ class ArmSubscription:
         return expiring_rules(policy or {})
 
     async def blob_addresses(self, *, everywhere: bool = False) -> Listing[str]:
+        """Return the blob endpoints that this session may send requests to, by subscription."""
         listing = await self._storage_accounts(_blob_address, everywhere=everywhere)
         # An account with an Azure DNS zone endpoint has a host that is never sent a token.
         endpoints = self._documents.pipeline.endpoints
@@ -187,6 +198,11 @@ class ArmSubscription:
         return await self._tenant.permissions(scope)
 
     async def permissions_of(self, principal: str, scope: str) -> Sequence[Permission]:
+        """Return the actions that the roles of a principal and its groups allow on a whole scope.
+
+        If the groups' roles can't be listed, and the error is not transient, only its own roles
+        count. If it has none, the error is raised.
+        """
         what = f"reading the roles of {principal} on {scope}"
         path = f"{quote(scope)}/providers/Microsoft.Authorization/roleAssignments"
         read = partial(self._documents.list_all, what, path, _ASSIGNMENTS_API)
@@ -229,6 +245,7 @@ class ArmSubscription:
         return bool(await self._documents.list_all(what, path, _EXTENSIONS[kind]))
 
     async def who_deleted(self, resource: str, since: str) -> str:
+        """Return the caller of the last logged request to delete a resource; or ""."""
         what = f"reading in the activity log who deleted {resource}"
         odata_filter = f"eventTimestamp ge '{since}' and resourceUri eq '{resource}'"
         path = f"/subscriptions/{part_of_id(resource, 'subscriptions')}/{ACTIVITY}"
@@ -236,6 +253,10 @@ class ArmSubscription:
         return last_deleter(events)
 
     async def hsm_deletions(self, since: str, *, everywhere: bool = False) -> Listing[HsmDeletion]:
+        """Return each HSM's last deletion in the activity log, by subscription.
+
+        A subscription whose log can't be read has its error in the listing's `gaps`.
+        """
         events = await self._tenant.search(
             "reading the deletions of Managed HSMs in the activity log",
             ACTIVITY.removeprefix("providers/"),
@@ -257,7 +278,7 @@ def _blob_address(account: Mapping[str, Any]) -> str:
 
 
 def last_deleter(entries: Iterable[Mapping[str, Any]]) -> str:
-    """Return who made the last delete in these activity log entries; empty if no one did."""
+    """Return the caller of the last delete in these log entries, even a failed one; or ""."""
     deletes = [
         (str(event.get("eventTimestamp") or ""), str(event.get("caller") or ""))
         for event in entries
@@ -271,7 +292,7 @@ def deletions_in(entries: Iterable[Mapping[str, Any]]) -> list[HsmDeletion]:
 
     A deletion has one entry when it starts and another when it ends. The start is preferred.
     """
-    best: dict[str, tuple[tuple[bool, str], HsmDeletion]] = {}
+    ranked_by_hsm: dict[str, tuple[tuple[bool, str], HsmDeletion]] = {}
     for event in entries:
         operation = str((event.get("operationName") or {}).get("value") or "").lower()
         status = str((event.get("status") or {}).get("value") or "").lower()
@@ -282,14 +303,18 @@ def deletions_in(entries: Iterable[Mapping[str, Any]]) -> list[HsmDeletion]:
         deletion = HsmDeletion(resource, at, str(event.get("caller") or ""))
         hsm_id = resource.lower()
         rank = (status == "started", at)
-        if hsm_id not in best or rank > best[hsm_id][0]:
-            best[hsm_id] = (rank, deletion)
-    deletions = [deletion for _, deletion in best.values()]
+        if hsm_id not in ranked_by_hsm or rank > ranked_by_hsm[hsm_id][0]:
+            ranked_by_hsm[hsm_id] = (rank, deletion)
+    deletions = [deletion for _, deletion in ranked_by_hsm.values()]
     return sorted(deletions, key=lambda deletion: deletion.at, reverse=True)
 
 
 def allows_writing(assignment: Mapping[str, Any], container_url: str) -> bool:
-    """Tell whether a role assignment may let its principal write to a container."""
+    """Return whether a role assignment may let its principal write to a container.
+
+    The role must be Storage Blob Data Contributor or Owner, and its scope must not name another
+    account or container. The scope's subscription and resource group are not compared.
+    """
     role = str(assignment.get("roleDefinitionId") or "").lower().rpartition("/")[2]
     parts = urlsplit(container_url.lower())
     account = parts.netloc.partition(".")[0]
@@ -332,6 +357,7 @@ def parse_storage_account(doc: Mapping[str, Any]) -> StorageAccount:
 
 
 def _is_immutable(versioning: Mapping[str, Any]) -> bool:
+    """Return whether an account has version-level immutability with an active default policy."""
     policy = versioning.get("immutabilityPolicy") or {}
     is_off = str(policy.get("state", "")).lower() == "disabled"
     return bool(versioning.get("enabled") and policy and not is_off)

@@ -53,10 +53,10 @@ class Tenant:
         return sorted(str(doc["subscriptionId"]) for doc in existing if doc.get("subscriptionId"))
 
     async def everywhere(self) -> tuple[list[str], dict[str, AzureError]]:
-        """Return all subscriptions, starting with `listed`, and the errors.
+        """Return the ids of all visible subscriptions, `listed` first, and a dict of errors.
 
-        If the subscriptions can't be listed, return only `listed`, and the error under the key
-        `ALL_SUBSCRIPTIONS`.
+        The dict is normally empty. If the subscriptions can't be listed, the result is only
+        `listed`, and the dict has the error under the key `ALL_SUBSCRIPTIONS`.
         """
         try:
             visible = await self.subscriptions()
@@ -76,10 +76,11 @@ class Tenant:
         *,
         odata_filter: str = "",
     ) -> Listing[T]:
-        """List one resource type in each subscription.
+        """List one resource type in each subscription, and convert each entry with `parse`.
 
-        Azure omits what the caller may not read. Before you conclude that something is absent,
-        ask `find_filtered`.
+        A subscription that can't be read raises nothing: its error is in the listing's `gaps`.
+        Azure omits what the caller may not read. Before you conclude that something is absent, ask
+        `find_filtered`.
 
         Parameters:
             what: text for messages, such as "listing the storage accounts".
@@ -107,7 +108,10 @@ class Tenant:
         odata_filter: str = "",
         everywhere: bool = False,
     ) -> Listing[T]:
-        """Like `read`, in the `listed` subscriptions or, with `everywhere`, in all visible ones."""
+        """List one resource type in the `listed` subscriptions or, with `everywhere`, in all.
+
+        A failed read raises nothing: its error is in the listing's `gaps`.
+        """
         gaps: dict[str, AzureError] = {}
         if everywhere:
             subscriptions, gaps = await self.everywhere()
@@ -121,9 +125,14 @@ class Tenant:
     async def find_filtered(
         self, subscriptions: Iterable[str], kinds: Sequence[str]
     ) -> dict[str, dict[str, AzureError]]:
-        """Return why a list may be incomplete, by subscription and then by resource type.
+        """Return the lists from which Azure may silently omit resources, for lack of permission.
 
         The permissions are read each time, because an activated role expires during a run.
+
+        Returns:
+            Subscription id -> resource type -> error, for each type in `kinds` that the caller may
+                not read on the whole subscription. If the permissions can't be read, every type has
+                that error.
         """
         permissions = await read_subscriptions(
             subscriptions, lambda subscription: self.permissions(f"/subscriptions/{subscription}")
@@ -133,10 +142,12 @@ class Tenant:
             for subscription, error in permissions.gaps.items()
         }
         for subscription, allowed in permissions.by_subscription.items():
-            if hidden := [
+            if unreadable_kinds := [
                 kind for kind in kinds if find_missing_actions(allowed, [f"{kind}/read"])
             ]:
-                filtered[subscription] = dict.fromkeys(hidden, _filter_error(subscription, hidden))
+                filtered[subscription] = dict.fromkeys(
+                    unreadable_kinds, _filter_error(subscription, unreadable_kinds)
+                )
         return filtered
 
     async def permissions(self, scope: str) -> Sequence[Permission]:
@@ -160,6 +171,7 @@ class Tenant:
 
 
 def _filter_error(subscription: str, kinds: Sequence[str]) -> NotAuthorized:
+    """Return the error for a subscription on which the caller may not read these resource types."""
     actions = ", ".join(f"{kind}/read" for kind in kinds)
     return NotAuthorized(
         f"the subscription {subscription} can be read only in part: {actions} is missing on it",

@@ -178,11 +178,14 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         self._single_use: AioHttpTransport | None = None
 
     def allow_only_reads(self) -> None:
-        """Refuse every request that has an effect from now on, as a tabletop exercise needs."""
+        """Refuse every request that has an effect from now on, with `GuardError`.
+
+        This is for tabletop exercises, which must change nothing.
+        """
         self._only_reads = True
 
     def report_answers(self, listener: AnswerListener) -> None:
-        """Call `listener` after every exchange from now on. It must not raise."""
+        """Call `listener` after each later HTTP request, even a failed one. It must not raise."""
         self._listener = listener
 
     def sent_url(self, url: str) -> str:
@@ -258,11 +261,14 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
             flight.wants_other_version = self._versions.learn(flight.url, flight.body)
         return response
 
-    # A change never waits for its turn, because the approved state was checked just before it.
-    # There are only as many changes at once as there are parallel steps.
     async def _send_paced(
         self, host: str, request: Any, flight: Flight, config: dict[str, Any]
     ) -> Any:
+        """Send a read when the rate limits allow it, and slow later reads down after a 429.
+
+        A change is sent at once, because the approved state was checked just before it. There are
+        only as many changes at once as there are parallel steps.
+        """
         if flight.changes:
             return await self._exchange(request, flight, config)
         budget = self._budget_of(host, flight.url)
@@ -273,13 +279,22 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         return response
 
     def _budget_of(self, host: str, url: str) -> str:
-        """Return the name of a read's budget: one per subscription; "" outside Resource Manager."""
+        """Return the name of the rate limit that a read counts against.
+
+        Each subscription has its own. Outside Resource Manager there is none, and the name is
+        empty.
+        """
         if host != host_of(self._endpoints.resource_manager):
             return ""
         return "/".join([host, *urlsplit(url).path.lower().split("/")[1:3]])
 
     async def _exchange(self, request: Any, flight: Flight, config: dict[str, Any]) -> Any:
-        """Send a request within the time limit, and record the exchange whatever its result."""
+        """Send a request within the time limit, and record the exchange whatever its result.
+
+        Raises:
+            ServiceRequestError: the request was certainly not sent.
+            ServiceResponseError: it may have been sent, and no complete response came.
+        """
         started = time.monotonic()
         try:
             async with ACTIVITY.get().request(), asyncio.timeout(self._total_seconds):
@@ -322,9 +337,14 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         failpoints.reach("http.after_response")
         return response
 
-    # A request that changes something gets its own connection. A server may just have closed one
-    # that was kept alive, and then no one would know whether the request arrived.
     def _create_pool(self, *, force_close: bool) -> AioHttpTransport:
+        """Return a connection pool that never resends a request, and notes when each is sent.
+
+        Parameters:
+            force_close: give each request its own connection, as a change needs. A server may just
+                have closed one that was kept alive, and then no one would know whether the request
+                arrived.
+        """
         trace = aiohttp.TraceConfig()
         trace.on_request_headers_sent.append(_note_departure)
         session = aiohttp.ClientSession(
@@ -353,7 +373,12 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         return host
 
     async def _check_host(self, host: str) -> None:
-        """Before the first change on `host`, check with a harmless GET whether it is a lab."""
+        """Before the first change on `host`, check with a harmless GET whether it is a lab.
+
+        Raises:
+            LabMismatch: a lab responded to a real session, or the other way round.
+            ServiceRequestError: the host can't be reached.
+        """
         if host in self._checked_hosts:
             return
         request = HttpRequest("GET", f"https://{host}/")
@@ -365,7 +390,10 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
             raise ServiceRequestError(f"{host} cannot be reached: {flight.status} from a proxy")
 
     def _check_origin(self, host: str, flight: Flight) -> None:
-        """Raise `LabMismatch` if a lab responded to a real session, or the other way round."""
+        """Raise `LabMismatch` if a lab responded to a real session, or the other way round.
+
+        If the response matches the session, the host is remembered as checked.
+        """
         is_from_lab = LAB_HEADER in flight.headers
         if is_from_lab == self._lab:
             self._checked_hosts.add(host)
@@ -402,6 +430,11 @@ def _abort(connection: Connection | None) -> None:
 
 
 def _is_change(request: Any, attempt: RequestAttempt | None) -> bool:
+    """Return whether a request may change something.
+
+    GET, HEAD and OPTIONS don't, nor does a POST that the attempt declares to be a read, nor a
+    request without a token or signature.
+    """
     if request.method.upper() in SAFE_METHODS:
         return False
     if attempt is not None and attempt.by_post and request.method.upper() == "POST":
@@ -411,11 +444,12 @@ def _is_change(request: Any, attempt: RequestAttempt | None) -> bool:
 
 
 def _is_authorised(request: Any) -> bool:
+    """Return whether a request carries a token or a SAS signature."""
     return "Authorization" in request.headers or "sig" in parse_qs(urlsplit(request.url).query)
 
 
-# Everything that one attempt sends with a token, a signature or a body goes to one host.
 def _refuse_other_host(host: str, attempt: RequestAttempt) -> None:
+    """Raise `GuardError` if the attempt has already sent a token or signature to another host."""
     if attempt.host() not in ("", host):
         raise GuardError(
             f"{attempt.what}: a link or URL of {attempt.host()} leads to {host}; nothing was sent "
@@ -424,8 +458,8 @@ def _refuse_other_host(host: str, attempt: RequestAttempt) -> None:
         )
 
 
-# Each page of a list is requested once, and the number of pages is limited.
 def _refuse_endless_list(flight: Flight, attempt: RequestAttempt) -> None:
+    """Raise `AzureError` if a listing requests a page again, or more than `MAX_PAGES` pages."""
     if not attempt.listing:
         return
     pages = attempt.successful_flights()
@@ -443,6 +477,10 @@ def _refuse_endless_list(flight: Flight, attempt: RequestAttempt) -> None:
 
 
 def _refuse_any_change(flight: Flight) -> None:
+    """Raise `GuardError` for a change, or for one of the two reads that have a side effect.
+
+    Those are the requests for an HSM's exchange key and for a user delegation key.
+    """
     parts = urlsplit(flight.url)
     has_side_effect = (
         parts.path.rstrip("/").lower() == _RECOVERY_MODE or _SIGNING_KEY in parts.query.lower()
@@ -455,8 +493,11 @@ def _refuse_any_change(flight: Flight) -> None:
         )
 
 
-# A second request is allowed only if the first was refused with 401.
 def _refuse_unexpected_change(flight: Flight, attempt: RequestAttempt | None) -> None:
+    """Raise `InternalError` if the attempt may not send a change, or has already sent one.
+
+    A second request is allowed only if the first was refused with 401.
+    """
     if attempt is None or not attempt.may_change:
         raise InternalError(
             f"refused to send a {flight.method}: nothing here may change anything",
@@ -477,6 +518,7 @@ def _set_request_id(request: Any, flight: Flight) -> None:
 
 
 def _exchange_record(request: Any, flight: Flight, seconds: float) -> Exchange:
+    """Return the redacted record of a request and its response, for the journal."""
     return Exchange(
         method=flight.method,
         host=host_of(flight.url),
@@ -492,6 +534,7 @@ def _exchange_record(request: Any, flight: Flight, seconds: float) -> Exchange:
 
 
 def _body_digest(request: Any) -> str:
+    """Return the SHA-256 of a request's body; "" if the body is neither text nor bytes."""
     body = getattr(request, "content", None)
     if isinstance(body, str):
         body = body.encode()
@@ -499,6 +542,10 @@ def _body_digest(request: Any) -> str:
 
 
 def _is_proxy_refusal(flight: Flight) -> bool:
+    """Return whether a response looks like a proxy's own error.
+
+    That is a 403, 407, 502, 503 or 504 without a `Server` header.
+    """
     return "server" not in flight.headers and flight.status in _PROXY_REFUSALS
 
 
@@ -517,12 +564,17 @@ async def _note_departure(
     context: SimpleNamespace,
     _params: aiohttp.TraceRequestHeadersSentParams,
 ) -> None:
+    """Record in the request's `Flight` that it may have been sent. This is an aiohttp hook."""
     # aiohttp calls this just before the first byte is written, never for a proxy's CONNECT
     context.trace_request_ctx.left = True
 
 
-# aiohttp sends a PUT or DELETE again if the connection closes before an answer arrives.
 def _forbid_silent_repeats(session: aiohttp.ClientSession) -> None:
+    """Keep aiohttp from resending a PUT or DELETE if the connection closes before a response.
+
+    Raises:
+        InternalError: this release of aiohttp doesn't have the private setting for that.
+    """
     if not hasattr(session, "_retry_connection"):
         raise InternalError(
             f"aiohttp {aiohttp.__version__} has no known way to keep it from sending a PUT twice",

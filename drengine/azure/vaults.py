@@ -57,6 +57,7 @@ class KeyVaults:
         return await self._documents.collect(what, path, KEY_VAULT.tested[0], parse_vault)
 
     async def may_use_keys(self, vault: Vault, principal: str) -> bool:
+        """Whether an access policy or a built-in role lets a principal get, wrap and unwrap."""
         if not vault.uses_roles:
             granted = vault.policies.get(principal.lower(), ())
             return "all" in granted or set(_NEEDED_PERMISSIONS) <= set(granted)
@@ -71,6 +72,10 @@ class KeyVaults:
         )
 
     async def put_access(self, vault: Vault, principal: str) -> None:
+        """Let a service principal get, wrap and unwrap keys, by a role or else an access policy.
+
+        A role assignment that already exists counts as success.
+        """
         if vault.uses_roles:
             name = uuid.uuid5(uuid.NAMESPACE_URL, f"{vault.id}#{principal}".lower())
             path = f"{vault.id}/providers/Microsoft.Authorization/roleAssignments/{name}"
@@ -114,6 +119,10 @@ class KeyVaults:
         return {"tenantId": vault.tenant, "objectId": principal, "permissions": permissions}
 
     async def versions(self, vault: Vault, key: str) -> Sequence[KeyVersion]:
+        """Return a key's versions, oldest first; empty if the key doesn't exist.
+
+        Only enabled versions have their public part.
+        """
         client = self._client(vault)
         what = f"listing the versions of the key {key} of the vault {vault.name}"
         try:
@@ -128,6 +137,7 @@ class KeyVaults:
         return sorted(versions, key=lambda version: (version.created or 0, version.version))
 
     async def _with_public_part(self, client: HsmClient, listed: KeyVersion) -> KeyVersion:
+        """Read a listed key version with its public part; return a disabled one unchanged."""
         if not listed.enabled:
             return listed
         request = HttpRequest("GET", f"/keys/{listed.name}/{listed.version}?{_KEYS_API}")
@@ -137,6 +147,7 @@ class KeyVaults:
         return parse_key_version(response.json())
 
     async def has_deleted(self, vault: Vault, key: str) -> bool:
+        """Return whether the vault has a soft-deleted key with this name."""
         client = self._client(vault)
         request = HttpRequest("GET", f"/deletedkeys/{quote(key)}?{_KEYS_API}")
         response = await self._pipeline.find(
@@ -204,6 +215,7 @@ class KeyVaults:
 
 
 def _parse_listed_version(listed_key: Mapping[str, Any]) -> KeyVersion:
+    """Convert an entry of a version list, which has attributes but no public part."""
     return parse_key_version({**listed_key, "key": {"kid": listed_key["kid"]}})
 
 

@@ -65,6 +65,7 @@ def is_since(url: str, version: str) -> bool:
 
 
 def _version_key(version: str) -> tuple[int, ...]:
+    """Return the numbers in an API version, for comparing versions."""
     return tuple(map(int, re.findall(r"\d+", version)))
 
 
@@ -107,7 +108,9 @@ class ApiVersions:
         return _SENT.sub(self._used[api], url) if is_ours else url
 
     def learn(self, url: str, body: bytes) -> bool:
-        """Fall back to another version if the response `body` refuses the version in `url`.
+        """Switch later requests to another API version if `body` refuses the version in `url`.
+
+        Only tested versions are used, and a version that the operator selected is never replaced.
 
         Returns:
             Whether a retry of the request would use another version.
@@ -137,6 +140,7 @@ class ApiVersions:
         return False
 
     def _api_of(self, url: str) -> Api | None:
+        """Return the API that a URL belongs to; None if it is not one with selectable versions."""
         host = host_of(url)
         if self._endpoints.is_hsm(host):
             return HSM

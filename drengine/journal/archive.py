@@ -51,7 +51,7 @@ _DIGEST: Final = re.compile(rb"(?<![0-9a-f])[0-9a-f]{64}(?![0-9a-f])")
 
 
 def digests_in(content: bytes) -> set[str]:
-    """Return every digest in a line or a document. Each may be the name of an object."""
+    """Return every hexadecimal SHA-256 in a journal line or document. Each may name an object."""
     return {digest.decode("ascii") for digest in _DIGEST.findall(content)}
 
 
@@ -180,6 +180,10 @@ def read_export_manifest(path: Path) -> Manifest | None:
 
 
 def _check_runs(manifest: Manifest) -> None:
+    """Raise `ValueError` unless the manifest has one root run, its children and their documents.
+
+    The root run must come first, and no file may be named twice.
+    """
     runs = [journal.run for journal in manifest.journals]
     if not runs or "/" in runs[0]:
         raise ValueError("the manifest does not begin with a run")
@@ -193,6 +197,7 @@ def _check_runs(manifest: Manifest) -> None:
 
 
 def _parse_journal_entry(doc: Mapping[str, Any]) -> JournalEntry:
+    """Parse a journal's entry in a manifest; raise `ValueError` if a value is invalid."""
     head = Head(_require_count(doc["seq"]), _require_sha256(doc["sha256"]))
     return JournalEntry(
         codec.check_run_id(_require_text(doc["run"])),
@@ -273,6 +278,12 @@ class _FileIndex:
     total: int = 0
 
     def add(self, name: str, size: int) -> None:
+        """Record a file of the archive and its size.
+
+        Raises:
+            InputFileError: no export has a file of that name, or the name occurs twice.
+            LimitExceeded: the file or the archive is too large, or there are too many files.
+        """
         max_size = next(
             (limit for form, limit in _MAX_SIZE_BY_NAME.items() if form.fullmatch(name)), None
         )
@@ -297,6 +308,7 @@ class _FileIndex:
         self.sizes[name] = size
 
     def refuse(self, reason: str) -> NoReturn:
+        """Raise `InputFileError` with the reason why the archive is not a valid export."""
         raise InputFileError(
             f"reading {self.path}: {reason}; nothing was imported",
             hint="Give the file or folder that 'drengine journal export' wrote. If it was packed"
@@ -329,6 +341,10 @@ class FolderFiles:
         return os.fdopen(descriptor, "rb")
 
     def _add(self, file: Path) -> None:
+        """Add a regular file to the index; raise `InputFileError` for a link or a special file.
+
+        Folders, unfinished files and those that other programs leave behind are skipped.
+        """
         file_stat = file.lstat()
         if is_litter(file) or (
             stat.S_ISREG(file_stat.st_mode) and file.name.startswith(UNFINISHED)
@@ -361,6 +377,7 @@ class TarFiles:
         return io.BufferedReader(part, 1 << 16)
 
     def _read_headers(self) -> None:
+        """Index each file's name, size and offset; raise `InputFileError` for an invalid tar."""
         offset = 0
         long_name = ""
         while True:
@@ -381,7 +398,12 @@ class TarFiles:
         self._check_end(offset, long_name)
 
     def _parse_header(self, block: bytes, offset: int) -> tuple[str, int, bytes]:
-        """Return the name, size and type flag in a tar header, if it is a plain file's."""
+        """Return the name, size and type flag in a tar header.
+
+        Raises:
+            InputFileError: the header is invalid, or is neither a plain file's nor a GNU long
+                name's.
+        """
         if len(block) != _BLOCK:
             self._index.refuse(f"it ends at byte {offset} without the end mark of a tar file")
         # The checksum is the sum of the header's bytes, with spaces in place of the checksum.
@@ -397,11 +419,22 @@ class TarFiles:
         return name, self._parse_octal(block[124:136]), kind
 
     def _read_long_name(self, start: int, size: int, pending_name: str) -> str:
+        """Return the file name in a GNU long name entry.
+
+        Raises:
+            InputFileError: the name is empty or too long, or the previous entry was also a long
+                name, `pending_name`.
+        """
         if pending_name or not 1 < size <= _MAX_NAME:
             self._index.refuse("it holds a name that is too long")
         return self._parse_text(read_at(self._descriptor, size, start))
 
     def _check_end(self, offset: int, long_name: str) -> None:
+        """Raise `InputFileError` unless only short zero padding follows the end mark.
+
+        `offset` is the position of that mark. A `long_name` that no file has followed is refused
+        too.
+        """
         trailing_size = self._length - offset
         if (
             long_name
@@ -411,12 +444,14 @@ class TarFiles:
             self._index.refuse("there is data after its end mark")
 
     def _parse_text(self, field: bytes) -> str:
+        """Return the text of a NUL-padded ASCII field; raise `InputFileError` if it is not one."""
         text, _, padding = field.partition(b"\0")
         if any(padding) or not text.isascii():
             self._index.refuse(f"it holds a name {field[:60]!r}")
         return text.decode("ascii")
 
     def _parse_octal(self, field: bytes) -> int:
+        """Return the number in an octal field; raise `InputFileError` if it is not one."""
         digits = field.rstrip(b" \0")
         if not re.fullmatch(rb"[0-7]{1,12}", digits):
             self._index.refuse(f"it holds a number {field!r}")
@@ -450,7 +485,7 @@ def lines_in(content: bytes) -> list[bytes]:
 
 
 def end_of(lines: Sequence[bytes]) -> Head | None:
-    """Return the head of a chain with these lines, unchecked; None if there is no line."""
+    """Return the number and hash of a journal's last line, unchecked; None without lines."""
     return Head(len(lines) - 1, sha256_hex(lines[-1])) if lines else None
 
 

@@ -75,7 +75,10 @@ class RunRow:
 def extend(
     run: RunId, head: Head, drafts: Sequence[Draft]
 ) -> tuple[list[bytes], list[Record], Head]:
-    """Return the lines and records that add `drafts` after `head`, and the new head.
+    """Encode `drafts` as the records that follow `head`; nothing is stored.
+
+    Returns:
+        The lines to store, the same as records, and the chain's new head.
 
     Raises:
         Unwritable: a draft cannot be written as a record.
@@ -120,11 +123,13 @@ def records_until(lines: Iterator[bytes], run: RunId, start: Head, end: Head) ->
 def new_records(
     chain: ArrivingChain, local_lines: Iterator[bytes]
 ) -> Iterator[tuple[Record, bytes]]:
-    """Yield each record of an arriving chain that follows the local lines, with its line.
+    """Yield (record, line) for each record of an imported chain that the local journal lacks.
+
+    The local lines must be identical to the beginning of the imported chain.
 
     Raises:
         JournalError: the chains differ, or the local chain is longer.
-        JournalDamaged: the arriving chain is broken, or does not reach its head.
+        JournalDamaged: the imported chain is broken, or does not reach its head.
     """
     lines, lines_to_check = tee(chain.lines())
     for record in records_until(lines_to_check, chain.run, BEFORE_FIRST_RECORD, chain.head):
@@ -165,10 +170,13 @@ def check_first_record(run: RunId, first_record: Draft) -> None:
 
 
 def check_signal(signal: Signal) -> None:
-    """Refuse a signal that could not be recorded, because it would never leave the inbox.
+    """Refuse a signal, such as an approval, that could not be written to the run's journal.
+
+    It would otherwise stay in the run's inbox permanently.
 
     Raises:
-        InputError: it is too long, too deep, has no canonical form, or does not name its sender.
+        InputError: its body is too long, too deep or has no canonical form, or its id, kind or
+            sender is empty or too long.
     """
     names = (signal.id, signal.kind, signal.actor)
     doing = f"submitting {signal.kind[:20]!r} to run {signal.run}"

@@ -132,8 +132,8 @@ def records_of(
         JournalDamaged: names the first record that does not follow.
     """
     end = after or Head(-1, FIRST_PREV)
-    unread = iter(lines)
-    while batch := _next_batch(unread):
+    remaining_lines = iter(lines)
+    while batch := _next_batch(remaining_lines):
         run = run or _run_named_in(batch[0])
         if records := _decode_fast(batch, end, run):
             end = Head(records[-1].seq, records[-1].sha256)
@@ -143,7 +143,7 @@ def records_of(
         for count, line in enumerate(slow_lines, 1):
             seq = end.seq + 1
             is_torn = not line.endswith(b"\n") and len(line) <= MAX_LINE_BYTES
-            if is_torn and count == len(slow_lines) and next(unread, None) is None:
+            if is_torn and count == len(slow_lines) and next(remaining_lines, None) is None:
                 raise_damaged(run, seq, _describe_torn_line(len(line), seq))
             record = decode(line, seq, end.sha256, run)
             end = Head(seq, record.sha256)
@@ -176,7 +176,11 @@ def _next_batch(lines: Iterator[bytes]) -> list[bytes]:
 
 
 def _decode_fast(batch: Sequence[bytes], end: Head, run: RunId) -> list[Record]:
-    """Return the records that follow from `end`, up to the first line that needs the slow check."""
+    """Return the records of the leading lines of `batch` that validly follow `end`.
+
+    This never raises for a bad line: the caller checks the remaining lines with `decode`. The
+    result is empty if any line of the batch is too long or not canonical.
+    """
     if max(map(len, batch)) > MAX_LINE_BYTES:
         return []
     records: list[Record] = []
@@ -194,6 +198,7 @@ def _decode_fast(batch: Sequence[bytes], end: Head, run: RunId) -> list[Record]:
 
 
 def _parse_record(line: bytes, content: RecordLine) -> Record:
+    """Return the record for a parsed line; raise `ValueError` if a timestamp is invalid."""
     wall_ms = None if content.wall is ABSENT else utc_ms(content.wall)
     return _build_record(line, content, utc_ms(content.at), wall_ms)
 
@@ -237,6 +242,7 @@ def _parse_strictly(line: bytes, seq: int, prev: str, run: RunId) -> RecordLine:
 
 
 def _check_keys(doc: Mapping[str, Any]) -> None:
+    """Raise `ValueError` if a line has wrong keys, or an invalid `body`, `actor` or `mono`."""
     keys = doc.keys()
     if keys not in (_KEYS, _KEYS_WITH_WALL):
         wrong_keys = sorted((keys ^ _KEYS) - {"wall"})
@@ -250,6 +256,7 @@ def _check_keys(doc: Mapping[str, Any]) -> None:
 
 
 def _check_position(doc: Mapping[str, Any], seq: int, prev: str, run: RunId) -> None:
+    """Raise `ValueError` unless a line has the expected run, number and previous line's hash."""
     if doc["run"] != run:
         raise ValueError(f"it belongs to run {_short_repr(doc['run'])}")
     if type(doc["seq"]) is not int or doc["seq"] != seq:
@@ -261,6 +268,11 @@ def _check_position(doc: Mapping[str, Any], seq: int, prev: str, run: RunId) -> 
 
 
 def _check_type(name: object, seq: int) -> RecordType:
+    """Return the record type with this name.
+
+    Raises:
+        ValueError: the type is unknown, or record 0 is not `run.created`, or a later record is.
+    """
     kind = _TYPES.get(name) if isinstance(name, str) else None
     if kind is None:
         raise ValueError(f"type {_short_repr(name)} is not known")
@@ -270,6 +282,7 @@ def _check_type(name: object, seq: int) -> RecordType:
 
 
 def _run_named_in(line: bytes) -> RunId:
+    """Return the run id in a journal's first line; raise `JournalDamaged` without a valid one."""
     try:
         return check_run_id(str(json.loads(line.decode("utf-8"))["run"]))
     except (ValueError, KeyError, TypeError, RecursionError) as error:
@@ -277,6 +290,7 @@ def _run_named_in(line: bytes) -> RunId:
 
 
 def _describe_torn_line(size: int, seq: int) -> str:
+    """Return the message for a last line that was written only in part: it has no newline."""
     complete_records = f"records 0 to {seq - 1} are complete" if seq else "no record is complete"
     return (
         f"the last line is torn: it ends after {size} bytes without a newline ({complete_records})"
@@ -334,9 +348,11 @@ def parse_fast(batch: Sequence[bytes]) -> list[RecordLine]:
 
 
 def _encode_fast(message: RecordLine) -> tuple[bytes, RecordLine | None]:
-    """Return a message's line, and its content as read back; None if that may differ.
+    """Return a record's line, and its content as read back from that line.
 
-    This fast encoder accepts values that canonical JSON does not. Such values differ when read.
+    The content is None if the fast encoder fails or the line may not be canonical; the line must
+    not be used then. This encoder accepts values that canonical JSON does not, and those differ
+    when read.
     """
     try:
         line = encode_json(message) + b"\n"

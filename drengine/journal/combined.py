@@ -43,6 +43,11 @@ class CopyStore(SqliteStore):
 
 
 def _read_chain(run: RunId, journal: bytes) -> ArrivingChain:
+    """Check a copied journal's content, and return it as a chain that a store can import.
+
+    Raises:
+        JournalDamaged: a record is invalid, or doesn't follow from the one before.
+    """
     lines = journal.splitlines(keepends=True)
     records = list(records_of(lines, run))
     first = records[0]
@@ -83,10 +88,11 @@ class CombinedStore(SqliteStore):
         return str(self.home) if self._own is self._copies else self._own.location
 
     def _store_of(self, run: RunId) -> JournalStore:
+        """Return the store of the copies if it has the run's root run; else the local store."""
         return self._copies if self._copies.exists(root_of(run)) else self._own
 
     def _merge(self, own: Sequence[RunRow], copied: Sequence[RunRow]) -> list[RunRow]:
-        """Return the rows of both stores, the oldest first."""
+        """Return the rows of both stores, oldest first, without local runs that have a copy."""
         copied_roots = {root_of(row.run) for row in copied}
         rows = [*copied, *(row for row in own if root_of(row.run) not in copied_roots)]
         rows.reverse()  # for runs that began in the same millisecond
@@ -97,7 +103,11 @@ class CombinedStore(SqliteStore):
         return listing_order(self._merge(self._own.runs(of), self._copies.runs(of)))
 
     def roots(self, *, routine: bool, only_open: bool = False, limit: int = 2**31) -> list[RunRow]:
-        """Return the routine root runs or the others, newest first. A copy has no saved status."""
+        """Return the top-level runs of the class `routine`, or of all other classes, newest first.
+
+        `only_open` leaves out local runs that have ended. Copies are always included, because they
+        have no saved status.
+        """
         own = self._own.roots(routine=routine, only_open=only_open, limit=limit)
         return self._merge(own, self._copies.roots(routine=routine))[::-1][:limit]
 
@@ -129,7 +139,7 @@ class CombinedStore(SqliteStore):
         return self._store_of(run).living_owner(run)
 
     def peek_signals(self, run: RunId) -> Sequence[Signal]:
-        """Return the inbox, which is empty for a copy."""
+        """Return the run's signals that are not recorded yet; a copy has none."""
         return self._store_of(run).peek_signals(run)
 
     def documents(self, run: RunId) -> Sequence[str]:

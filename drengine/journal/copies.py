@@ -106,13 +106,14 @@ class JournalCopy:
         self._checked_roots.add(root)
 
     def follow(self, run: RunId, kind: R) -> None:
-        """Update the copy if a record of that type requires it.
+        """Update the copy if the record that was just appended has a type (`kind`) in `WHEN`.
 
         At the first record of a process, whatever its type, the copy is checked and all chains are
         updated. A finished child run would otherwise never get into a new folder.
 
         Raises:
-            JournalError, HandedOver: as for `check`; nothing in the copy was changed.
+            JournalError: the copy has records that the local journal lacks; it was not changed.
+            HandedOver: the same, because another host took the run over.
             StoreFailed: the copy cannot be written.
         """
         if root_of(run) not in self._checked_roots:
@@ -124,7 +125,8 @@ class JournalCopy:
         """Update the copy of a run and its children, whatever was recorded last.
 
         Raises:
-            JournalError, HandedOver, StoreFailed: as for `follow`.
+            JournalError, HandedOver: the copy has records that the local journal lacks.
+            StoreFailed: the copy cannot be read or written.
         """
         root = root_of(run)
         self.check(root)
@@ -141,7 +143,8 @@ class JournalCopy:
         before the journal.
 
         Raises:
-            JournalError, HandedOver, StoreFailed: as for `follow`.
+            JournalError, HandedOver: the copy has records that the local journal lacks.
+            StoreFailed: the copy cannot be read or written.
         """
         run_folder = self._run_folder(run)
         path = run_folder / "journals" / run_file_name(run)
@@ -183,8 +186,11 @@ class JournalCopy:
     def _check_beginning(self, run: RunId, copied: bytes, local: bytes | None = None) -> None:
         """Check that the local journal starts with the copied one. `local` is read if it is None.
 
+        An incomplete last line in the copy is accepted if the local journal was imported from it.
+
         Raises:
-            JournalError, HandedOver: as for `check`.
+            JournalError: the copy is longer than the local journal, or differs from it.
+            HandedOver: the same, and the copy shows that another host took the run over.
         """
         if local is None:
             local = b"".join(self._store.lines(run)) if self._store.exists(run) else b""
@@ -212,6 +218,7 @@ class JournalCopy:
         return self._folder / root_of(run)
 
     def _journal_files(self, root: RunId) -> list[Path]:
+        """Return the copy's journal files of a run and its children; empty without a folder."""
         with suppress(FileNotFoundError):
             paths = sorted((self._run_folder(root) / "journals").iterdir())
             return [
@@ -256,6 +263,7 @@ class JournalCopy:
 
     @contextmanager
     def _report_os_errors(self, run: RunId) -> Iterator[None]:
+        """Convert an `OSError` in the block to `StoreFailed`, with a hint on how to resume."""
         try:
             yield
         except OSError as error:
@@ -292,7 +300,10 @@ def _ends_with(path: Path, end: _CopiedEnd) -> bool:
 
 
 def _was_imported_from_torn_copy(local_lines: list[bytes], copied_lines: list[bytes]) -> bool:
-    """Return whether the local chain was imported from this copy, whose last line is torn."""
+    """Return whether the local journal was imported from this copy, whose last line is incomplete.
+
+    The local journal then has the record `run.imported` in place of that line.
+    """
     complete_count = len(copied_lines) - 1
     return (
         not copied_lines[-1].endswith(b"\n")
@@ -303,6 +314,7 @@ def _was_imported_from_torn_copy(local_lines: list[bytes], copied_lines: list[by
 
 
 def _append(path: Path, size: int, content: bytes) -> None:
+    """Write `content` at the offset `size` of an existing file, and flush it to disk."""
     with path.open("r+b") as stream:
         stream.seek(size)
         stream.write(content)

@@ -33,7 +33,7 @@ def other_first_record(run: RunId) -> Locked:
 
 
 def lease_superseded(run: RunId, token: int, newest: int) -> Fenced:
-    """Return the error for a lease that is not the newest."""
+    """Return the error for a process that writes to a run that another one has taken since."""
     return Fenced(
         f"run {run}: this process holds lease {token}, the newest is {newest}: another process "
         "took the run over; nothing was written",

@@ -160,7 +160,15 @@ def import_run(
 
 
 def _spool_run(store: JournalStore, run: RunId, spool: Path) -> Manifest:
-    """Copy the journals of a run and its children to `spool`, and return their manifest."""
+    """Copy the journals of a run and its children to `spool`, and return their manifest.
+
+    Only the journals are copied. The manifest also lists their documents, and the stored objects
+    that either refers to.
+
+    Raises:
+        JournalError: there is no such run.
+        JournalDamaged: a chain is broken.
+    """
     digests: set[str] = set()
     journals = [
         _spool_journal(store, row, spool, digests) for row in _run_with_children(store, run)
@@ -176,6 +184,7 @@ def _spool_run(store: JournalStore, run: RunId, spool: Path) -> Manifest:
 
 
 def _run_with_children(store: JournalStore, run: RunId) -> Iterator[RunRow]:
+    """Yield the row of a run, then those of its children; raise `JournalError` if it is missing."""
     # The parent's chain is copied before its children are listed, so that the export has every
     # child record that the parent refers to.
     if not store.exists(run):
@@ -187,7 +196,13 @@ def _run_with_children(store: JournalStore, run: RunId) -> Iterator[RunRow]:
 def _spool_journal(
     store: JournalStore, row: RunRow, spool: Path, digests: set[str]
 ) -> JournalEntry:
-    """Copy and check one journal, and add the digests in its lines to `digests`."""
+    """Copy one journal to `spool`, check its chain, and return its manifest entry.
+
+    Every SHA-256 in its lines is added to `digests`.
+
+    Raises:
+        JournalDamaged: the chain is broken.
+    """
     journal = JournalEntry(row.run, row.title, row.run_class, row.created_at_ms, row.head)
     with _spool_path(spool, journal).open("wb") as stream:
 
@@ -203,10 +218,12 @@ def _spool_journal(
 
 
 def _spool_path(spool: Path, journal: JournalEntry) -> Path:
+    """Return the temporary file for a journal, which is named by the hash of its run id."""
     return spool / sha256_hex(journal.run.encode())
 
 
 def _export_files(store: JournalStore, run_manifest: Manifest, spool: Path) -> _FileSource:
+    """Return a function that passes the manifest, journals, documents and objects to a writer."""
 
     def send_files(sink: _Sink) -> None:
         _send_bytes(sink, archive.MANIFEST_FILE, run_manifest.to_bytes())
@@ -228,6 +245,7 @@ def _send_bytes(sink: _Sink, name: str, content: bytes) -> None:
 
 
 def _write_tar(send_files: _FileSource, out: Path) -> None:
+    """Write the export's files to the tar file `out`, which appears only when it is complete."""
     with (
         whole_file(out) as stream,
         tarfile.open(fileobj=stream, mode="w", format=tarfile.GNU_FORMAT) as tar,
@@ -242,6 +260,7 @@ def _write_tar(send_files: _FileSource, out: Path) -> None:
 
 
 def _write_folder(send_files: _FileSource, out: Path) -> None:
+    """Write the export's files to a temporary folder, and rename that to `out` when complete."""
     unfinished = Path(tempfile.mkdtemp(prefix=".export-", dir=out.parent))
     try:
 
@@ -266,6 +285,10 @@ def _read_manifest(path: Path, files: ArchiveFiles) -> Manifest:
     """Return the manifest of an export, after checking that exactly its files are present.
 
     A journal copy has no manifest, so one is built from its files.
+
+    Raises:
+        InputFileError: the manifest is missing or invalid, or a file is missing or not listed in
+            it.
     """
     if archive.MANIFEST_FILE not in files.sizes and path.is_dir() and _journal_names(files):
         return _manifest_of_copy(path, files)
@@ -285,7 +308,13 @@ def _read_manifest(path: Path, files: ArchiveFiles) -> Manifest:
 
 
 def _manifest_of_copy(path: Path, files: ArchiveFiles) -> Manifest:
-    """Build the manifest of a journal copy, which `journal/copies` wrote file by file."""
+    """Build the manifest of a journal copy, which `journal/copies` wrote file by file.
+
+    Raises:
+        InputFileError: its journals are not those of one run and its children, or one has no
+            complete record.
+        JournalDamaged: a chain is broken.
+    """
     by_file = {}
     for name in _journal_names(files):
         journal = _entry_of_copy(files, name)
@@ -333,6 +362,7 @@ def _complete_lines(lines: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _check_chains(path: Path, chains: Sequence[ArrivingChain]) -> None:
+    """Raise `JournalDamaged` if an export's chain is broken or doesn't end at its listed head."""
     problems = verify.verify_chains(
         {chain.run: chain.lines for chain in chains}, {chain.run: chain.head for chain in chains}
     )
@@ -345,7 +375,10 @@ def _check_chains(path: Path, chains: Sequence[ArrivingChain]) -> None:
 
 
 def _check_handed_over(chain: ArrivingChain) -> None:
-    """Check that a run has ended or was handed over, so that no other host can continue it."""
+    """Raise `HandedOver` unless the run has ended, or its last record hands it over.
+
+    Otherwise the host that exported it could still continue it.
+    """
     last_type = None
     for record in codec.records_of(chain.lines(), chain.run):
         if record.type in codec.ENDINGS:
@@ -362,6 +395,7 @@ def _check_handed_over(chain: ArrivingChain) -> None:
 
 @contextmanager
 def _report_read_errors(path: Path) -> Iterator[None]:
+    """Convert an `OSError` in the block to `InputFileError`."""
     try:
         yield
     except OSError as error:
@@ -369,6 +403,11 @@ def _report_read_errors(path: Path) -> Iterator[None]:
 
 
 def _arriving_chain(files: ArchiveFiles, journal: JournalEntry) -> ArrivingChain:
+    """Return a journal of an export as a chain to import, whose lines are read on demand.
+
+    In a journal copy, which has no manifest, an incomplete last line is left out.
+    """
+
     def lines() -> Iterator[bytes]:
         with files.open(journal.file) as stream:
             is_copy = archive.MANIFEST_FILE not in files.sizes
@@ -380,6 +419,7 @@ def _arriving_chain(files: ArchiveFiles, journal: JournalEntry) -> ArrivingChain
 
 
 def _read_document(path: Path, files: ArchiveFiles, document: DocumentEntry) -> JsonObject:
+    """Return a document of an export; raise `InputFileError` if its hash or its JSON is wrong."""
     content = _read_file(files, document.file)
     if sha256_hex(content) != document.sha256:
         raise _not_an_export(path, f"{document.file} is not what its manifest says")
@@ -390,6 +430,7 @@ def _read_document(path: Path, files: ArchiveFiles, document: DocumentEntry) -> 
 
 
 def _check_object(path: Path, files: ArchiveFiles, sha256: str) -> None:
+    """Raise `InputFileError` unless an object of an export has the SHA-256 that is its name."""
     name = f"objects/{sha256}"
     with files.open(name) as stream:
         if hashlib.file_digest(stream, "sha256").hexdigest() != sha256:

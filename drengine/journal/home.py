@@ -94,6 +94,7 @@ def prepare_home(home: Path, *, only_reads: bool = False) -> Path:
 
 
 def _refuse_network(home: Path, real_path: Path) -> None:
+    """Raise `JournalError` if the state directory is on a network file system."""
     try:
         mounts = MOUNTS.read_text(encoding="utf-8", errors="surrogateescape")
     except OSError:

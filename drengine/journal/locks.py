@@ -57,7 +57,7 @@ class Owner:
 
 
 def this_process(name: str) -> Owner:
-    """Return this process as an owner."""
+    """Return the host, process id and start time of this process, as the owner of a run's lock."""
     ticks = _started_ticks(os.getpid())
     return Owner(name, socket.gethostname(), os.getpid(), _boot_id(), _started_ms(ticks), ticks)
 
@@ -142,7 +142,10 @@ class LockFolder:
         return RunLock(descriptor, owner_path)
 
     def living_owner(self, run: RunId) -> Owner | None:
-        """Return the process that has locked the run, None if there is none."""
+        """Return the process that has locked the run; None if none has or the lock is unreadable.
+
+        If the process has not written its name yet, the result is a placeholder with process id 0.
+        """
         lock_path, owner_path = self._paths(run)
         try:
             descriptor = os.open(lock_path, os.O_RDONLY)
@@ -156,11 +159,13 @@ class LockFolder:
         return _read_owner(owner_path) or Owner("an unnamed process", "?", 0, "", 0)
 
     def _paths(self, run: RunId) -> tuple[Path, Path]:
+        """Return the paths of a run's lock file and of the file that names the lock's owner."""
         stem = run_file_name(run).removesuffix(".jsonl")
         return self._folder / f"{stem}.lock", self._folder / f"{stem}.owner"
 
 
 def _try_lock(descriptor: int, tries: int, *, shared: bool = False) -> bool:
+    """Try up to `tries` times to lock a file, with short pauses; return whether it is locked."""
     for tries_left in range(tries, 0, -1):
         if try_lock(descriptor, shared=shared):
             return True
@@ -170,6 +175,7 @@ def _try_lock(descriptor: int, tries: int, *, shared: bool = False) -> bool:
 
 
 def _read_owner(path: Path) -> Owner | None:
+    """Return the process that an owner file names; None if the file is missing or invalid."""
     try:
         return Owner(**json.loads(path.read_bytes()))
     except (OSError, ValueError, TypeError):
@@ -177,6 +183,7 @@ def _read_owner(path: Path) -> Owner | None:
 
 
 def _boot_id() -> str:
+    """Return the id of this boot of the host; "" if the system doesn't provide one."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
     except OSError:
@@ -275,6 +282,7 @@ def _identify_owner(read_owner: Callable[[], Owner | None]) -> Owner | None:
 
 
 def _not_ended_error(owner: Owner) -> Locked:
+    """Return the error for a run that is still locked after its owner was sent SIGKILL."""
     if is_running(owner):
         return Locked(
             f"taking the run from {owner}: it does not end; nothing was changed",

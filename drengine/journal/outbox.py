@@ -86,10 +86,15 @@ class Outbox:
                 db.execute(statement)
 
     def change(self, run: str, *changes: Change, receipts: Sequence[JsonObject] = ()) -> bool:
-        """Apply the changes and store the receipts in one commit.
+        """Replace outbox entries, and store the receipts as documents of the run, in one commit.
+
+        Parameters:
+            changes: pairs of an entry as it was read (None to add one) and its replacement (None to
+                delete it).
+            receipts: the records of what was sent.
 
         Returns:
-            False, with nothing changed, if another process has changed one of the entries.
+            True; or False, with nothing changed, if another process has changed one of the entries.
         """
         self.prepare()
         keyed_changes = []
@@ -113,7 +118,13 @@ class Outbox:
 
 
 def receipt_name(documents: Iterable[str], receipt: JsonObject) -> str:
-    """Return the name of a run's next receipt. The digest keeps those of two hosts apart."""
+    """Return the document name for a run's next receipt, the record of a sent notification.
+
+    The name has a serial number and a digest, which keeps the receipts of two hosts apart.
+
+    Parameters:
+        documents: the names of the run's existing documents.
+    """
     number = sum(name.startswith(RECEIPTS) for name in documents) + 1
     return f"{RECEIPTS}{number:05}-{sha256_hex(canonical(receipt))[:8]}"
 

@@ -114,7 +114,10 @@ class _Holder:
         return f"{self.owner}; if that host failed, it loses the run in {SESSION_SECONDS:g} seconds"
 
     def is_dead(self) -> bool:
-        """Return whether the process ran on this host and has ended. Its session is then void."""
+        """Return whether the process is known to have ended, so that its session no longer counts.
+
+        That can be known only for a process of the same boot and PID namespace as this one.
+        """
         is_here = (
             bool(self.owner.boot_id and self.owner.started_ticks and self.processes)
             and self.owner.boot_id == this_process("").boot_id
@@ -174,7 +177,7 @@ class PostgresStore(JournalStore):
         self._database.close()
 
     def remove_lab(self) -> None:
-        """Remove the journals of a lab, when the lab itself is removed."""
+        """Drop this store's schema with all its journals if it is a lab's; otherwise do nothing."""
         _, _, schema, _ = self._open_arguments
         with self._database.writing("removing the journals of a lab") as db:
             if schema.startswith(LAB_SCHEMA):
@@ -183,10 +186,12 @@ class PostgresStore(JournalStore):
     # runs and leases
 
     def acquire(self, run: RunId, owner: str) -> Lease:
-        """Take the run for this process.
+        """Give this process the exclusive right to append to a run, and return that lease.
 
         Raises:
+            JournalError: there is no such run.
             Locked: a process whose session has not ended holds the run; the message names it.
+            Fenced: this process's session has ended while it held other runs.
         """
         owner_json = json.dumps({**asdict(this_process(owner)), "processes": _pid_namespace()})
         with self._database.writing(f"taking run {run}", run) as db:
@@ -207,7 +212,7 @@ class PostgresStore(JournalStore):
                 db.execute(sql, (lease.run, lease.token))
 
     def check_process(self) -> None:
-        """Check that this process's session has not ended.
+        """Check that this process's session has not ended, if it holds any run.
 
         Raises:
             Fenced: the session has ended; another process may have taken its runs.
@@ -343,9 +348,11 @@ class PostgresStore(JournalStore):
     # helpers
 
     def _holds_lease(self, lease: Lease) -> bool:
+        """Return whether this store took the lease and has not released it, without a query."""
         return self._leases.get(lease.run, (0, 0))[1] == lease.token
 
     def _check_lease(self, db: Connection, lease: Lease) -> None:
+        """Raise `Fenced` if the lease is not the newest, was released, or its session has ended."""
         rows = db.execute(_LEASE, (lease.run,)).fetchall()
         newest_token, is_session_alive = rows[0] if rows else (0, False)
         if newest_token != lease.token:
@@ -366,6 +373,7 @@ class PostgresStore(JournalStore):
         db.execute("UPDATE runs SET session = NULL WHERE run = ?", (run,))
 
     def _claim(self, db: Connection, run: RunId, targets: Sequence[str]) -> None:
+        """Reserve targets for a run; raise `Locked` if another unfinished run has reserved one."""
         if targets:  # if two runs claim a target at once, the lock makes the second see the first
             db.execute("LOCK TABLE claims IN SHARE ROW EXCLUSIVE MODE")
         super()._claim(db, run, targets)
@@ -390,6 +398,7 @@ class PostgresStore(JournalStore):
         return self._session
 
     def _renew(self, db: Connection, session: int) -> bool:
+        """Extend a session by `SESSION_SECONDS`; return False if it has already ended."""
         return db.execute(_RENEW, (SESSION_SECONDS, session)).rowcount == 1
 
     def _keep_alive(self) -> None:
@@ -400,6 +409,7 @@ class PostgresStore(JournalStore):
                     self._renew(db, self._session or 0)
 
     def _end_session(self) -> None:
+        """Release this process's runs and delete its session, if it has one."""
         if self._session is not None:
             with self._database.writing("ending this process's session") as db:
                 session_and_runs = self._session, list(self._leases)

@@ -120,6 +120,7 @@ def connection_options(url: str) -> dict[str, str]:
 
 
 def _libpq_defaults() -> dict[str, str]:
+    """Return libpq's default connection options, including those from the environment."""
     return {_decode(option.keyword): _decode(option.val) for option in pq.Conninfo.get_defaults()}
 
 
@@ -189,6 +190,7 @@ class _SqlConnection:
 
 
 def _require_success(result: pq.abc.PGresult) -> pq.abc.PGresult:
+    """Return the result of a successful statement; otherwise raise it as a psycopg error."""
     if result.status != pq.ExecStatus.COMMAND_OK:
         state = _decode(result.error_field(pq.DiagnosticField.SQLSTATE))
         is_denied = state == InsufficientPrivilege.sqlstate
@@ -261,12 +263,19 @@ class PostgresDatabase:
         self.db: Final = _SqlConnection(self._db)
 
     def _set_up(self, *, only_reads: bool) -> None:
+        """Configure the connection for durable commits, and create the tables if they are missing.
+
+        Raises:
+            JournalError: the server is a connection pooler or has fsync off, or the schema has
+                another format or belongs to another program.
+        """
         # A pooler reports a process id of its own, and would give our settings to other clients.
         if self._query_value("SELECT pg_backend_pid()") != self._db.info.backend_pid:
             raise self._unusable_store_error(
                 "a pooler such as PgBouncer answers: use the server's own port"
             )
         for name, value in _SETTINGS.items():
+            # The empty value is that of `search_path`, which is set to the schema.
             self._db.execute("SELECT set_config(%s, %s, false)", (name, value or self._schema))
         if self._read_setting("fsync") != "on":
             raise self._unusable_store_error(
@@ -287,6 +296,12 @@ class PostgresDatabase:
         return str(self._query_value("SELECT current_setting(%s)", name))
 
     def _has_tables(self) -> bool:
+        """Return whether the schema has the store's tables.
+
+        Raises:
+            JournalError: they have another format version.
+            InsufficientPrivilege: this role may not use the schema.
+        """
         # Not `to_regclass`: it may remember from before the wait that there is no such table.
         find_table = "SELECT 1 FROM pg_tables WHERE schemaname = %s AND tablename = 'store'"
         if self._query_value(find_table, self._schema) is None:
@@ -303,6 +318,7 @@ class PostgresDatabase:
         return True
 
     def _create_tables(self) -> None:
+        """Create the schema and its tables; raise `JournalError` if it exists and is not empty."""
         count_schemas = "SELECT count(*) FROM pg_namespace WHERE nspname = %s"
         count_tables = "SELECT count(*) FROM pg_class WHERE relnamespace = %s::regnamespace"
         if not self._query_value(count_schemas, self._schema):
@@ -321,6 +337,7 @@ class PostgresDatabase:
         return row[0] if row else None
 
     def _missing_grant_error(self, doing: str, reason: str) -> StoreFailed:
+        """Return the error for a missing privilege, with the GRANT statements as its hint."""
         role = '"{}"'.format(self.role.replace('"', '""'))
         schema = self._schema
         return StoreFailed(

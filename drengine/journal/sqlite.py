@@ -142,6 +142,7 @@ def open_to_read(home: Path) -> sqlite3.Connection | None:
 
 
 def _connect_to_read(home: Path, uri_query: str) -> sqlite3.Connection | None:
+    """Open the store's file with these URI options; None if it has no tables yet."""
     uri = f"{(home / FILE_NAME).as_uri()}?{uri_query}"
     db = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
     try:
@@ -166,6 +167,11 @@ def _file_size(path: Path) -> int:
 
 
 def _create_file(home: Path, path: Path) -> None:
+    """Create the store's file if it is missing, and make it private to this user.
+
+    Raises:
+        JournalError: the path is a symbolic link.
+    """
     if path.is_symlink():
         raise _unusable_store_error(home, "it is a symbolic link")
     try:
@@ -197,6 +203,7 @@ def _has_tables(home: Path, db: sqlite3.Connection) -> bool:
 
 
 def _apply_settings(home: Path, db: sqlite3.Connection) -> None:
+    """Turn on WAL mode and `_SETTINGS`; raise `JournalError` if one of them doesn't take effect."""
     with closing(db.execute("PRAGMA journal_mode = WAL")) as rows:
         mode = rows.fetchone()[0]
         if mode != "wal":
@@ -376,6 +383,7 @@ class WriteTransaction:
 
 
 def _open_error(path: Path, error: Exception) -> JournalError:
+    """Return `JournalDamaged` if the file is corrupt or no database; otherwise `JournalError`."""
     if getattr(error, "sqlite_errorcode", None) in _NOT_A_STORE:
         return JournalDamaged(
             f"opening the journal store {path}: {error}; nothing was changed",
@@ -456,9 +464,12 @@ class SqliteStore(JournalStore):
     # runs and leases
 
     def acquire(self, run: RunId, owner: str) -> Lease:
-        """Lock the run for this process, with a file lock that ends when the process does.
+        """Lock the run for this process, and return the lease that allows appending to it.
+
+        The file lock ends when the process does.
 
         Raises:
+            JournalError: there is no such run.
             Locked: a running process has locked it; the message names it.
         """
         if not self.exists(run):
@@ -526,7 +537,13 @@ class SqliteStore(JournalStore):
     def adopt(
         self, chains: Sequence[ArrivingChain], owner: str, take_over: Callable[[int], Draft]
     ) -> Head:
-        """Import a run and its children; no other process can take them meanwhile."""
+        """Import a run and its children from another host, and return the run's new head.
+
+        The runs are locked meanwhile. See `JournalStore.adopt` for the parameters and other errors.
+
+        Raises:
+            Locked: a running process has locked one of the runs.
+        """
         with ExitStack() as locks:
             for chain in chains:
                 locks.callback(self._take_lock(chain.run, owner).free)
@@ -535,7 +552,11 @@ class SqliteStore(JournalStore):
     # objects and documents
 
     def put_object(self, data: bytes) -> str:
-        """Save `data` and return its SHA-256."""
+        """Save `data` and return its SHA-256.
+
+        Raises:
+            StoreFailed: the file could not be written. The store then refuses all further queries.
+        """
         try:
             failpoints.reach("object.before_write")
             return self._objects.put(data)
@@ -564,6 +585,7 @@ class SqliteStore(JournalStore):
     # helpers
 
     def _take_lock(self, run: RunId, owner: str) -> RunLock:
+        """Take a run's file lock; raise `Locked` if it is taken, `JournalError` on a file error."""
         try:
             return self._locks.take(run, owner)
         except OSError as error:
@@ -576,9 +598,11 @@ class SqliteStore(JournalStore):
         """Do nothing: `adopt` has locked the run."""
 
     def _check_lease(self, db: Connection, lease: Lease) -> None:
+        """Raise `Fenced` if the lease is not the run's newest, or was released."""
         self._check_token(tables.newest_token(db, lease.run), lease)
 
     def _check_token(self, newest_token: int, lease: Lease) -> _OwnLease:
+        """Return this store's record of a lease; raise `Fenced` if it is superseded or released."""
         if newest_token != lease.token:
             raise errors.lease_superseded(lease.run, lease.token, newest_token)
         own_lease = self._own_lease(lease)
@@ -592,6 +616,12 @@ class SqliteStore(JournalStore):
         return own_lease if own_lease is not None and own_lease.token == lease.token else None
 
     def _check_can_append(self, db: Connection, lease: Lease, expect: Head) -> _OwnLease:
+        """Check the lease and the end of the chain, and return this store's record of the lease.
+
+        Raises:
+            Fenced: the lease is not the newest, or was released.
+            JournalDamaged: the chain doesn't end at `expect`.
+        """
         token, head = tables.checked_end(db, lease.run)
         own_lease = self._check_token(token, lease)
         if head != expect:

@@ -85,13 +85,15 @@ class JournalStore(ABC):
         first_record: Draft,
         targets: Sequence[str] = (),
     ) -> Head:
-        """Write record 0, and reserve targets for the run in the same commit (see `claim`).
+        """Create a run with its first record, and return the head of its chain.
 
-        Creating the same run again is accepted and changes nothing.
+        `targets`, which are resource ids, are reserved for the run in the same commit (see
+        `claim`). Creating the same run again is accepted and changes nothing.
 
         Raises:
-            Locked: the run exists with another first record, or another run has a target; then
-                nothing is written.
+            Locked: the run exists with another first record, or another run has reserved a target;
+                then nothing is written.
+            JournalError: the run id is invalid, or the record is not `run.created`.
             StoreFailed: the commit failed.
         """
         check_first_record(run, first_record)
@@ -117,9 +119,10 @@ class JournalStore(ABC):
 
     @abstractmethod
     def acquire(self, run: RunId, owner: str) -> Lease:
-        """Take the run for this process.
+        """Give this process the exclusive right to append to a run, and return that lease.
 
         Raises:
+            JournalError: there is no such run.
             Locked: a running process holds the run; the message names it.
         """
 
@@ -154,7 +157,7 @@ class JournalStore(ABC):
 
     @abstractmethod
     def append(self, lease: Lease, expect: Head, drafts: Sequence[Draft]) -> Sequence[Record]:
-        """Append in one durable commit and return the records.
+        """Append `drafts` after the head `expect` in one durable commit; return the records.
 
         Raises:
             Fenced: the lease is not the newest, was released or has expired.
@@ -164,10 +167,11 @@ class JournalStore(ABC):
         """
 
     def read(self, run: RunId, after: int = -1) -> Iterator[Record]:
-        """Yield the records after seq `after`, checking seq, chain and hash of each.
+        """Yield the records after number `after`, checking the number and hash chain of each.
 
         Raises:
-            JournalDamaged: names the first record that does not follow.
+            JournalError: there is no such run.
+            JournalDamaged: names the first record that is missing or does not follow.
         """
         with self._database.reading(f"reading run {run}") as db:
             end = tables.run_row(db, run).head
@@ -182,23 +186,36 @@ class JournalStore(ABC):
         return records_until(self._stored_lines(run, start.seq), run, start, end)
 
     def lines(self, run: RunId, after: int = -1) -> Iterator[bytes]:
-        """Yield the stored lines after seq `after`, byte for byte, newline included, unchecked."""
+        """Yield the stored lines after seq `after`, byte for byte, newline included, unchecked.
+
+        Raises:
+            JournalError: there is no such run.
+        """
         if not self.exists(run):
             raise errors.no_run(run)
         return self._stored_lines(run, after)
 
     def head(self, run: RunId) -> Head:
-        """Return the end of the chain, checked against its last line."""
+        """Return the number and hash of a run's last record.
+
+        Raises:
+            JournalError: there is no such run.
+            JournalDamaged: the last stored line is not the one that was appended last.
+        """
         with self._database.reading(f"reading the end of run {run}") as db:
             return tables.checked_head(db, run)
 
     def runs(self, of: str = "") -> Sequence[RunRow]:
-        """Return every run, or one with its children: newest first, each parent first."""
+        """Return all runs, or the run `of` and its children: newest first, each parent first."""
         with self._database.reading("listing runs") as db:
             return listing_order(tables.run_rows(db, of))
 
     def roots(self, *, routine: bool, only_open: bool = False, limit: int = 2**31) -> list[RunRow]:
-        """Return the routine root runs or the others, newest first."""
+        """Return the top-level runs of the class `routine`, or of all other classes, newest first.
+
+        Parameters:
+            only_open: leave out the runs whose saved status says that they have ended.
+        """
         with self._database.reading("listing runs") as db:
             return tables.root_rows(db, routine=routine, only_open=only_open, limit=limit)
 
@@ -222,7 +239,11 @@ class JournalStore(ABC):
             self._check_lease(db, lease)
 
     def set_status(self, lease: Lease, status: str, wake_at_ms: int | None) -> None:
-        """Save the status that listings show."""
+        """Save the status that listings show, and when the run is next due.
+
+        Raises:
+            Fenced: this process no longer holds the lease.
+        """
         with self._database.writing(f"leaving the status of run {lease.run}", lease.run) as db:
             self._check_lease(db, lease)
             tables.set_status(db, lease.run, status, wake_at_ms)
@@ -239,6 +260,9 @@ class JournalStore(ABC):
             chains: the run first, then its children.
             take_over: receives the run's new token, and returns the record to append to its chain.
 
+        Returns:
+            The new head of the first chain, after the record from `take_over`.
+
         Raises:
             Locked: a running process holds one of the runs.
             JournalDamaged: an arriving chain is broken; nothing was imported.
@@ -248,8 +272,8 @@ class JournalStore(ABC):
         with self._database.writing(f"importing run {root}", root) as db:
             for chain in chains:
                 self._check_free(db, chain.run)
-            grown = [self._adopt_chain(db, chain) for chain in chains]
-            if not any(grown):
+            has_new_records = [self._adopt_chain(db, chain) for chain in chains]
+            if not any(has_new_records):
                 raise errors.nothing_new(root)
             tokens = [tables.next_token(db, chain.run, owner)[1] for chain in chains]
             head = tables.checked_head(db, root)
@@ -261,9 +285,10 @@ class JournalStore(ABC):
     # signals and claims
 
     def put_signal(self, signal: Signal) -> None:
-        """Put a signal into the inbox, from any process; the same id again changes nothing.
+        """Add a signal, a request such as an approval or a cancellation, to its run's inbox.
 
-        A child need not exist yet: it can be cancelled before it is created.
+        Any process may do this. A signal whose id is already in the inbox is ignored. A child run
+        need not exist yet: it can be cancelled before it is created.
 
         Raises:
             JournalError: there is no such run, or no such parent of the child.
@@ -275,12 +300,16 @@ class JournalStore(ABC):
             tables.put_signal(db, signal)
 
     def peek_signals(self, run: RunId) -> Sequence[Signal]:
-        """Return the inbox in order of arrival, without removing anything."""
+        """Return the signals in a run's inbox in order of arrival, without removing them."""
         with self._database.reading(f"reading the signals of run {run}") as db:
             return tables.signals_of(db, run)
 
     def delete_signals(self, lease: Lease, ids: Sequence[str]) -> None:
-        """Remove signals from the inbox after the chain has recorded them."""
+        """Remove signals from the inbox after the chain has recorded them.
+
+        Raises:
+            Fenced: this process no longer holds the lease.
+        """
         failpoints.reach("signals.before_delete")
         with self._database.writing(f"deleting signals of run {lease.run}", lease.run) as db:
             self._check_lease(db, lease)
@@ -300,7 +329,10 @@ class JournalStore(ABC):
             self._claim(db, run, targets)
 
     def holders(self, run: RunId, targets: Sequence[str]) -> list[RunId]:
-        """Return the other unfinished root runs that have reserved one of the targets."""
+        """Return the other unfinished top-level runs that have reserved one of these resource ids.
+
+        A child's reservation counts as its root run's. `run`'s own root run is never included.
+        """
         with self._database.reading(f"reading the reservations for run {run}") as db:
             claimants = {
                 holder
@@ -383,6 +415,7 @@ class JournalStore(ABC):
         """
 
     def _stored_lines(self, run: RunId, after: int) -> Iterator[bytes]:
+        """Yield a run's lines after record number `after`, unchecked, reading them in batches."""
         while True:
             with self._database.reading(f"reading run {run}") as db:
                 rows = tables.lines_after(db, run, after, _BATCH)
@@ -392,7 +425,12 @@ class JournalStore(ABC):
             after = rows[-1][0]
 
     def _adopt_chain(self, db: Connection, chain: ArrivingChain) -> bool:
-        """Add the records of an arriving chain that are missing; return whether there were any."""
+        """Add an imported chain's records that are missing here; return whether there were any.
+
+        Raises:
+            JournalError: the local chain differs from it, or is longer.
+            JournalDamaged: either chain is broken.
+        """
         if tables.has_run(db, chain.run):
             tables.checked_head(db, chain.run)  # raises if the end of the local chain is damaged
         else:
@@ -403,6 +441,7 @@ class JournalStore(ABC):
         return tables.add_lines(db, chain.run, missing_records) is not None
 
     def _claim(self, db: Connection, run: RunId, targets: Sequence[str]) -> None:
+        """Reserve targets for a run; raise `Locked` if an unrelated, unfinished run has one."""
         for target in (target.lower() for target in targets):
             for holder in tables.other_claims(db, target, root_of(run)):
                 if self._is_alive(db, holder):

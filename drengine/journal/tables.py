@@ -102,7 +102,7 @@ def has_run(db: Connection, run: RunId) -> bool:
 
 
 def run_rows(db: Connection, of: str = "") -> list[RunRow]:
-    """Return every run, or one with its children, newest last."""
+    """Return all runs, or the run `of` and its children, oldest first."""
     # "0" is the character after "/": this range is every id that begins with `<run>/`.
     where = " WHERE run = ? OR (run > ? AND run < ?)" if of else ""
     values = (of, f"{of}/", f"{of}0") if of else ()
@@ -111,7 +111,11 @@ def run_rows(db: Connection, of: str = "") -> list[RunRow]:
 
 
 def root_rows(db: Connection, *, routine: bool, only_open: bool, limit: int) -> list[RunRow]:
-    """Return the routine root runs or the others, newest first."""
+    """Return the top-level runs of the class `routine`, or of all other classes, newest first.
+
+    Parameters:
+        only_open: leave out the runs whose saved status says that they have ended.
+    """
     excluded_statuses = OVER if only_open else []
     sql = f"{_SELECT_RUNS} WHERE run_class {'=' if routine else '<>'} 'routine' AND run = root"
     for _ in excluded_statuses:
@@ -160,7 +164,8 @@ def checked_end(db: Connection, run: RunId) -> tuple[int, Head]:
     """Return the token of the newest lease and the checked end of the chain, in one read.
 
     Raises:
-        JournalError, JournalDamaged: as for `checked_head`.
+        JournalError: there is no such run.
+        JournalDamaged: the last line is not the one that was appended last.
     """
     number, token, seq, sha256, place, line = _fetch_run_row(db, run, _SELECT_END, run)
     last_seq = -1 if place is None else place - (number << PLACE_BITS)
@@ -218,7 +223,7 @@ def try_append(
 
 
 def lines_after(db: Connection, run: RunId, after: int, limit: int) -> list[tuple[int, bytes]]:
-    """Return at most `limit` lines after seq `after`, each with its seq."""
+    """Return (record number, line) for at most `limit` records after number `after`."""
     number = _run_number(db, run)
     first_place = number << PLACE_BITS
     sql = "SELECT place - ?, line FROM records WHERE place > ? AND place < ? ORDER BY place LIMIT ?"
@@ -226,7 +231,7 @@ def lines_after(db: Connection, run: RunId, after: int, limit: int) -> list[tupl
 
 
 def line_at(db: Connection, run: RunId, seq: int) -> bytes | None:
-    """Return one line, None if it does not exist."""
+    """Return the line of record `seq`, or None; raise `JournalError` if there is no such run."""
     place = (_run_number(db, run) << PLACE_BITS) + seq
     rows = _fetch_all(db, "SELECT line FROM records WHERE place = ?", place)
     return bytes(rows[0][0]) if rows else None
@@ -285,6 +290,7 @@ def signals_of(db: Connection, run: RunId) -> list[Signal]:
 
 
 def _parse_signal_body(run: RunId, signal_id: str, body: bytes) -> dict[str, Any]:
+    """Parse a stored signal's body; raise `JournalDamaged` if it is not canonical JSON."""
     try:
         return parse_canonical(body)
     except ValueError as error:
@@ -306,7 +312,7 @@ def other_claims(db: Connection, target: str, root: str) -> list[RunId]:
 
 
 def add_claim(db: Connection, target: str, run: RunId) -> None:
-    """Add a reservation, unless it exists."""
+    """Reserve a resource id for a run, unless the run already has it. Conflicts aren't checked."""
     db.execute(
         "INSERT INTO claims VALUES (?, ?, ?) ON CONFLICT DO NOTHING",
         (target, run, root_of(run)),
@@ -363,6 +369,7 @@ def document_names(db: Connection, run: RunId) -> list[str]:
 
 
 def _run_number(db: Connection, run: RunId) -> int:
+    """Return the run's integer key in the table; raise `JournalError` if there is no such run."""
     return int(_fetch_run_row(db, run, "SELECT number FROM runs WHERE run = ?", run)[0])
 
 

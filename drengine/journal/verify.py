@@ -120,6 +120,12 @@ def _verify_all(
     pins: dict[RunId, list[_Pin]],
     follower: ChainFollower | None = None,
 ) -> list[Problem]:
+    """Check every chain, and return all problems, including journals that are named but missing.
+
+    Parameters:
+        pins: by run, the record numbers and hashes that other sources expect in its chain. Those
+            that the chains' own records name are added.
+    """
     problems: list[Problem] = []
     # In the order of ids, a parent comes before the children that its records pin.
     for run in sorted(chains):
@@ -133,7 +139,11 @@ def _verify_all(
 def _verify_chain(
     run: RunId, lines: Lines, pins: dict[RunId, list[_Pin]], follower: ChainFollower | None
 ) -> list[Problem]:
-    """Check one chain against its pins, and add the pins that its records contain to `pins`."""
+    """Check one chain, and return its problems; damage is returned, not raised.
+
+    The chain must contain each record that `pins` expects of it. The heads of other chains that its
+    records name are added to `pins`.
+    """
     problems: list[Problem] = []
     unreached_pins: dict[int, list[_Pin]] = {}
     for pin in pins.get(run, []):
@@ -177,7 +187,7 @@ _PINNING_TYPES: Final = frozenset(
 
 
 def _check_pins(record: Record, pins: Sequence[_Pin]) -> list[Problem]:
-    """Return a problem for each pin that has another hash than the record."""
+    """Return a problem for each source in `pins` that expects another hash for this record."""
     return [
         Problem(record.run, f"record {record.seq} is not the one that {pin.source} names")
         for pin in pins
@@ -218,10 +228,13 @@ def _collect_pins(record: Record, pins: dict[RunId, list[_Pin]]) -> list[Problem
 def _add_pin(
     body: object, source: str, run_prefix: str, pins: dict[RunId, list[_Pin]], *, is_end: bool
 ) -> list[Problem]:
-    """Add the head in `body` to `pins`, or return a problem if it is invalid.
+    """Add the run, seq and hash in `body` to `pins`, as a record that the run must have.
 
-    The head's run id must start with `run_prefix`. A new end of a chain supersedes earlier ends,
-    which then only have to be on the chain.
+    The run id must start with `run_prefix`. A new end of a chain supersedes earlier ends, which
+    then only have to be on the chain.
+
+    Returns:
+        One problem if `body` is invalid; otherwise an empty list.
     """
     doc: Mapping[str, Any] = body if isinstance(body, Mapping) else {}
     run = doc.get("run")
@@ -241,6 +254,11 @@ def _add_pin(
 
 
 def _pins_of_manifest(path: Path) -> dict[RunId, list[_Pin]]:
+    """Return the record at which each chain must end, from a manifest file; empty without one.
+
+    Raises:
+        ValueError: the manifest can't be read, or is invalid.
+    """
     run_manifest = archive.read_export_manifest(path)
     if run_manifest is None:
         return {}
