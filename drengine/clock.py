@@ -55,13 +55,16 @@ class Activity:
 
     @contextmanager
     def run_waits(self, *, for_own_steps: bool) -> Iterator[None]:
-        """Enclose the wait of a run for the clock, people, child runs or the work of its steps."""
+        """Wrap the time in which a run waits for the clock, people, child runs or its own steps.
+
+        This base class does nothing; a drill overrides it to learn when the process is idle.
+        """
         del for_own_steps
         yield
 
     @asynccontextmanager
     async def request(self) -> AsyncIterator[None]:
-        """Enclose an HTTP request and its response."""
+        """Wrap an HTTP request and its response. This base class does nothing."""
         yield
 
     async def nap(self, until_ms: int, seconds: float) -> None:

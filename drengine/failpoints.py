@@ -48,10 +48,15 @@ class _Failpoint:
 #   sleep=SECONDS   block the complete process
 #   count=FILE      append the name of the place to a file
 def _parse(text: str) -> _Failpoint | None:
+    """Return the failpoint that a text describes; None if the text is empty.
+
+    Raises:
+        InputError: the text is not `PLACE:N:ACTION` with a known place and action.
+    """
     if not text:
         return None
-    place, _, rest = text.partition(":")
-    number, _, action_text = rest.partition(":")
+    place, _, number_and_action = text.partition(":")
+    number, _, action_text = number_and_action.partition(":")
     action, _, argument = action_text.partition("=")
     is_known_place = place == _EVERY_PLACE or place in PLACES
     if not is_known_place or not number.isdecimal() or action not in _ACTIONS:
@@ -75,7 +80,11 @@ def arm(text: str) -> None:
 
 
 def reach(place: str) -> None:
-    """Carry out the failpoint's action if it is set for this place and is due."""
+    """Note that the code has reached `place`, and act if a test has set a failpoint there.
+
+    The action may kill, freeze or delay this process, or raise OSError. Without a failpoint,
+    nothing happens.
+    """
     if _armed is not None:
         _trigger_if_due(_armed, place)
 
@@ -95,6 +104,7 @@ def refuse_for_incident(run_class: str) -> None:
 
 
 def _trigger_if_due(failpoint: _Failpoint, place: str) -> None:
+    """Count a visit to the failpoint's place; act on the N-th visit, or on each one if N is 0."""
     if failpoint.place not in (_EVERY_PLACE, place):
         return
     failpoint.times_reached += 1
@@ -113,6 +123,7 @@ def _stop(place: str, argument: str) -> None:
 
 
 def _fail(place: str, argument: str) -> None:
+    """Raise the OSError whose errno name is `argument`, such as `ENOSPC`."""
     number = getattr(errno, argument)
     raise OSError(number, f"{os.strerror(number)} (failpoint {place})")
 
@@ -123,6 +134,7 @@ def _sleep(place: str, argument: str) -> None:
 
 
 def _count(place: str, argument: str) -> None:
+    """Append the name of the place as a line to the file `argument`."""
     with Path(argument).open("a", encoding="ascii") as stream:
         stream.write(f"{place}\n")
 

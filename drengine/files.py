@@ -94,8 +94,11 @@ def read_file(
 def read_text(path: Path, what: str, *, max_bytes: int = _MEBIBYTE, if_missing: str = "") -> str:
     """Read a JSON or YAML file that a person named, in UTF-8, UTF-16 or UTF-32.
 
+    No-break spaces and other Unicode blanks in its syntax are replaced with plain spaces.
+
     Raises:
-        InputFileError: as `read_file`, or it is in another encoding.
+        InputFileError: the file is missing, not readable, not a regular file, too large, or in
+            another encoding.
     """
     data = read_file(path, what, max_bytes=max_bytes, if_missing=if_missing)
     try:
@@ -259,7 +262,10 @@ def whole_file(path: Path, *, durable: bool = True) -> Iterator[BinaryIO]:
 
 
 def write_whole(path: Path, data: bytes, *, durable: bool = True) -> None:
-    """Write `data` to `path` so that a reader sees all of it or nothing."""
+    """Create or replace the file `path` so that a reader sees all of `data` or nothing of it.
+
+    The file has mode 0600. If `durable` is true, it is synced to the disk. OSError is not caught.
+    """
     with whole_file(path, durable=durable) as stream:
         stream.write(data)
 
@@ -292,7 +298,7 @@ def _temporary_file(folder: Path, mode: int = 0o600) -> Iterator[Path]:
 
 
 def _sync_content(stream: BinaryIO, mode: int = 0o600) -> None:
-    """Set the file's mode if it isn't private, and sync its content to the disk."""
+    """Sync a file's content to the disk, after setting `mode` if that gives others access."""
     stream.flush()
     if mode & 0o077 and not IS_WINDOWS:
         with suppress(OSError):  # FAT sticks have no modes

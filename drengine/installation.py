@@ -55,7 +55,11 @@ def manual_pages() -> dict[str, Path]:
 
 # The name `drengine` on a package index is not this project's, so the command never asks for it.
 def install_command(extra: str) -> str:
-    """Return the command that installs the packages of an extra into drengine's environment."""
+    """Return the command that installs the packages of an extra into drengine's environment.
+
+    It uses pipx, uv or pip, to match that environment. If the extra's requirements aren't known,
+    the result is a sentence instead of a command.
+    """
     requirements = _requirements_of_extra(extra)
     prefix = Path(sys.prefix)
     if not requirements:
@@ -101,6 +105,11 @@ def _requirements_of_extra(extra: str) -> list[str]:
 
 def _shipped_folder(name: str) -> Path:
     # The wheel's copy comes first: a folder of that name next to site-packages isn't drengine's.
+    """Return a folder that comes with drengine, from the installed wheel or else the checkout.
+
+    Raises:
+        InternalError: neither has it.
+    """
     shipped = _PACKAGE / "_shipped" / name
     if shipped.is_dir():
         return shipped
@@ -115,7 +124,11 @@ def _shipped_folder(name: str) -> Path:
 
 
 def files_sha256(folder: Path | None = None) -> str:
-    """Return the SHA-256 over name and digest of every file of the package, in order."""
+    """Return the SHA-256 over name and digest of each code, template and text file in a folder.
+
+    The folder defaults to the package. Only files with one of `_SUFFIXES` count, so bytecode
+    doesn't.
+    """
     root = folder or _PACKAGE
     names = [
         Path(parent, name).relative_to(root).as_posix()
@@ -141,6 +154,7 @@ def build_name() -> str:
 
 @cache
 def _build() -> str:
+    """Return 12 hex digits of a digest of the package's files and the templates."""
     parts = (files_sha256(), files_sha256(template_folder()))
     return hashlib.sha256("".join(parts).encode()).hexdigest()[:12]
 

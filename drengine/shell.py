@@ -30,7 +30,8 @@ _LOCK_BY_ID: Final = re.compile(
 def command(text: str, *values: object) -> str:
     """Return `text` with a value in the place of each `{}`, quoted as a shell needs it.
 
-    A list stands for several words. An id is written as az takes it: see `name_subscriptions`.
+    A list stands for several words. A resource group's id after `-g` becomes its name and
+    `--subscription`; see `name_subscriptions`.
     """
     word_lists = [value if isinstance(value, list | tuple) else [value] for value in values]
     if IS_POWERSHELL:
@@ -99,7 +100,10 @@ def recorded_command(line: str, why: str = "") -> NextCommand:
 
 
 def _fill_for_powershell(text: str, values: Iterator[list[str]]) -> str:
-    """Put a value at each NUL. Whole words are quoted, because `'a b'.json` isn't one word."""
+    """Replace each NUL in `text` with the next list of words from `values`, quoted for PowerShell.
+
+    If a NUL is only a part of a word, the whole word is quoted: `'a b'.json` isn't one word.
+    """
 
     def fill_word(word: re.Match[str]) -> str:
         if word[0] == "\0":

@@ -116,6 +116,10 @@ def _play_crash(
     Parameters:
         crash: the failpoint, as `failpoints.arm` takes it.
         undo: crash during the rollback, instead of during the action.
+
+    Raises:
+        AssertionError: the action was repeated although it must not be, wasn't undone, or ended
+            neither as succeeded nor with an unknown outcome.
     """
     with tempfile.TemporaryDirectory(prefix="drengine-crash-") as folder:
         run = _CrashRun(action, values, Path(folder))
@@ -235,4 +239,5 @@ class _JumpingClock:
 
 @contextmanager
 def _no_exchanges() -> Iterator[list[Exchange]]:
+    """Stand in for the collector of HTTP requests: these runs record none."""
     yield []

@@ -104,14 +104,19 @@ def json_as_yaml(text: str) -> str:
 
 
 def _replace_blanks_in_line(line: str) -> str:
+    """Return a line of YAML or JSON with plain spaces for the Unicode blanks in its syntax.
+
+    That is in its indentation, after list dashes and its key, at its end, and next to the brackets
+    and commas of a value in `{…}` or `[…]`. Blanks inside a value stay.
+    """
     if not _WIDE_BLANK.search(line):
         return line
     head_match = _LINE_HEAD.match(line)
     head = head_match[0] if head_match else ""
-    rest = _TRAILING_BLANKS.sub(_to_spaces, line[len(head) :])
-    if rest.startswith(("{", "[")):
-        rest = _IN_BRACKETS.sub(lambda part: part[1] or _to_spaces(part), rest)
-    return _WIDE_BLANK.sub(" ", head) + rest
+    value = _TRAILING_BLANKS.sub(_to_spaces, line[len(head) :])
+    if value.startswith(("{", "[")):
+        value = _IN_BRACKETS.sub(lambda part: part[1] or _to_spaces(part), value)
+    return _WIDE_BLANK.sub(" ", head) + value
 
 
 def _to_spaces(match: re.Match[str]) -> str:

@@ -24,8 +24,10 @@ class Board:
     """The state of a fleet at one moment.
 
     Attributes:
-        campaigns: as `open_campaigns` returns them.
+        campaigns: the state and counts of each campaign that hasn't ended; see `open_campaigns`.
         submitted: the runs that were submitted to the workers.
+        holds: the runs and campaigns that are blocked until a person releases them, by name.
+        unreached: the notifications that could not be delivered.
     """
 
     workers: Sequence[Worker] = ()
@@ -35,7 +37,10 @@ class Board:
     unreached: Sequence[Unreached] = ()
 
     def with_fleet_status(self, run: RunSummary) -> RunSummary:
-        """Return a run's summary with its status in the fleet, such as "waits for a worker"."""
+        """Return a run's summary with its status in the fleet, such as "waits for a worker".
+
+        A run that a process is driving now (its `owner`) keeps its own status.
+        """
         fleet_run = self.submitted.get(run.run)
         if run.owner:  # show the owner without the start time and boot id of its process
             return replace(run, owner=run.owner.partition(" (host ")[0])
@@ -59,7 +64,12 @@ class Board:
 def read_board(
     fleet: FleetDatabase, store: JournalStore, now_ms: int, folder: Path | None = None
 ) -> Board:
-    """Return the fleet as it is now; `folder` is as in `open_holds`."""
+    """Return the fleet's workers, campaigns, runs, holds and undelivered notifications.
+
+    Parameters:
+        folder: a state directory. If it shows that the database was restored, the runs and
+            campaigns that will be blocked for that are already shown as held.
+    """
     campaigns = open_campaigns(fleet, now_ms)
     holds = open_holds(fleet, now_ms, folder)
     for progress in campaigns:
@@ -71,10 +81,13 @@ def read_board(
 
 
 def open_holds(fleet: FleetDatabase, now_ms: int, folder: Path | None = None) -> dict[str, Hold]:
-    """Return the holds by name of run or campaign, without those of campaigns that have ended.
+    """Return the runs and campaigns that are blocked until a person releases them, by name.
+
+    Campaigns that have ended are left out.
 
     Parameters:
-        folder: a state directory; include the holds that its next check for a restore will add.
+        folder: a state directory. If it shows that the database was restored, include the holds
+            that will be added for that. Nothing is written.
     """
     pending = fleet.holds.pending(folder) if folder else {}
     holds = pending | fleet.holds.active()

@@ -48,25 +48,31 @@ def note_results(fleet: FleetDatabase, store: JournalStore) -> None:
 
 
 def _read_result(store: JournalStore, run: RunId) -> dict[str, Any]:
-    """Return a drill's result from its journals; `tested` is true only if the evidence shows it."""
+    """Return a drill's result from its journals; `tested` is true only if the evidence shows it.
+
+    A journal that can't be used gives the verdict "unreadable".
+
+    Raises:
+        StoreFailed: the database failed.
+    """
     try:
         view = read_run(store, run)
         root = view.root
-        ended = (
+        run_result = (
             result_from_evidence(store, view) if root.status is RunStatus.FINISHED else RunResult(0)
         )
     except StoreFailed:
         raise
     except DrError as error:  # one damaged journal must not block a campaign
         return {**_NO_RESULT, "verdict": "unreadable", "findings": [error.message]}
-    findings = [*ended.lines(), *_list_findings(store, view)]
-    if more := findings[_MOST_FINDINGS:]:
-        findings[_MOST_FINDINGS:] = [f"and {len(more)} more: see the run"]
+    findings = [*run_result.lines(), *_list_findings(store, view)]
+    if omitted := findings[_MOST_FINDINGS:]:
+        findings[_MOST_FINDINGS:] = [f"and {len(omitted)} more: see the run"]
     gates = (step.gate for state in view.states.values() for step in state.steps.values())
     actors = {actor for gate in gates if gate for actor in gate.approvers}
     return {
-        "tested": ended.verdict in _TESTED_VERDICTS,
-        "verdict": ended.verdict or None,
+        "tested": run_result.verdict in _TESTED_VERDICTS,
+        "verdict": run_result.verdict or None,
         "began": utc_text(root.created_ms),
         "ended": utc_text(root.finished_ms) if root.finished_ms else None,
         "head": root.head.sha256,
@@ -78,7 +84,12 @@ def _read_result(store: JournalStore, run: RunId) -> dict[str, Any]:
 
 
 def _list_findings(store: JournalStore, view: RunView) -> Iterator[str]:
-    """Yield what a check found, why a run did not finish, and whom it waits for."""
+    """Yield the lines that a campaign's report shows about a drill's run.
+
+    For a finished run, these are the things to do that it found, if it is a readiness check. For
+    any other run, they are its errors, who ended it early, whom it waits for, and a rehearsal HSM
+    that isn't purged yet.
+    """
     run = view.root_run
     errors = [str(error.get("message", "")) for *_, error in stuck_steps(view)]
     if view.root.status is RunStatus.FINISHED:
@@ -99,6 +110,7 @@ def _list_findings(store: JournalStore, view: RunView) -> Iterator[str]:
 
 
 def _format_actor(actor: str) -> str:
+    """Return an actor's name without its role: `simulated:approver:ann` is "ann (simulated)"."""
     name = actor.removeprefix("simulated:").partition(":")[2] or actor
     return f"{name} (simulated)" if actor.startswith("simulated:") else name
 
@@ -106,7 +118,14 @@ def _format_actor(actor: str) -> str:
 def build_report(
     store: JournalStore, started: StartedCampaign, held: Sequence[DrillAttempt], now_ms: int
 ) -> dict[str, Any]:
-    """Return the report of a campaign, as `-o json` prints it."""
+    """Return the report of a campaign, as `-o json` prints it.
+
+    In each round in which an HSM was due, it counts as tested, missed, or open if it can still be
+    tested.
+
+    Parameters:
+        held: all attempts at the campaign's drills, the oldest first for each HSM.
+    """
     campaign = started.campaign
     current_round = campaign.number_at(now_ms)
     state, why = campaign_state(started, current_drills(held), now_ms)
@@ -175,7 +194,11 @@ def _can_still_be_tested(attempt: DrillAttempt | None, *, may_begin: bool) -> bo
 
 
 def _new_hsm_entry(name: str, *, is_removed: bool) -> dict[str, Any]:
-    """Return an HSM's report entry with zero counts; `is_missed` is for its latest round."""
+    """Return an HSM's entry for a campaign's report, with zero counts.
+
+    `is_open` will say whether it can still be tested in its latest round, and `is_missed` whether
+    its last counted round was missed. `is_removed` means that the campaign no longer names it.
+    """
     counts = {"due": 0, "tested": 0, "missed": 0, "last": None}
     return {"hsm": name, **counts, "is_open": False, "is_missed": False, "is_removed": is_removed}
 
@@ -186,15 +209,18 @@ def _due_drills(started: StartedCampaign, now_ms: int) -> Iterator[tuple[int, st
     An HSM is due in a round if the campaign's file named it at any time while the round was open.
     """
     campaign = started.campaign
-    files = [(typed_ms(event["at"]), event["hsms"]) for event in started.history if "hsms" in event]
+    # Each submitted version of the campaign's file: when it was submitted, and its HSMs.
+    versions = [
+        (typed_ms(event["at"]), event["hsms"]) for event in started.history if "hsms" in event
+    ]
     if now_ms < campaign.from_ms:
         return
-    for number in range(campaign.number_at(files[0][0]), campaign.number_at(now_ms) + 1):
+    for number in range(campaign.number_at(versions[0][0]), campaign.number_at(now_ms) + 1):
         begin_ms = campaign.begin_of(number)
-        at_begin = [hsms for at_ms, hsms in files if at_ms <= begin_ms][-1:]
+        at_begin = [hsms for at_ms, hsms in versions if at_ms <= begin_ms][-1:]
         during = [
             hsms
-            for at_ms, hsms in files
+            for at_ms, hsms in versions
             if at_ms > begin_ms
             and campaign.number_at(at_ms) == number
             and campaign.has_time(number, at_ms)
@@ -225,6 +251,7 @@ def _describe_history(started: StartedCampaign) -> Iterator[dict[str, Any]]:
 
 
 def _format_summary(hsms: Sequence[Mapping[str, Any]], run_class: str) -> str:
+    """Return the totals of all HSMs, such as "Drills: 8 done, 1 open, 1 missed"."""
     tested = sum(hsm["tested"] for hsm in hsms)
     missed = sum(hsm["missed"] for hsm in hsms)
     still_open = sum(hsm["is_open"] for hsm in hsms)
@@ -237,7 +264,8 @@ def campaign_state(
 ) -> tuple[str, str]:
     """Return a campaign's state, and the reason if it is stopped, waiting or held back.
 
-    The state is `running`, `waiting`, `held back`, `stopped` or `ended`.
+    The state is `running`, `waiting` (for its start, its hours or its next round), `held back` (by
+    failed drills), `stopped` (by a person) or `ended`.
     """
     campaign = started.campaign
     number = campaign.number_at(now_ms)
@@ -286,10 +314,12 @@ def _describe_drill(store: JournalStore, attempt: DrillAttempt) -> dict[str, Any
 
 
 def _drill_status(attempt: DrillAttempt) -> str:
+    """Return a drill's status for the report: that of its run, or why it has no run."""
     if attempt.status == "created":
         return "running"
     if attempt.status:
         return attempt.status
+    # From here on, it has no run.
     if attempt.drill.has_ended:
         return "could not begin"
     return "not planned yet"

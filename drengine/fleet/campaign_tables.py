@@ -103,7 +103,10 @@ class StartedCampaign:
 
 
 class CampaignTables:
-    """The campaigns of a fleet."""
+    """The campaigns of a fleet, and their drills.
+
+    A single statement is executed in `reading` even if it writes: there it is a commit of its own.
+    """
 
     def __init__(self, database: PostgresDatabase) -> None:
         self._database = database
@@ -120,7 +123,15 @@ class CampaignTables:
     def continue_with_file(
         self, name: str, document: str, number: int, event: Mapping[str, Any]
     ) -> list[str]:
-        """Continue a campaign with a new file; return the HSMs that get another attempt."""
+        """Replace a campaign's file, and lift its stop; return the HSMs that get another attempt.
+
+        Those are the HSMs whose drill in round `number` ended without testing them, or has no run
+        because planning failed. Their attempts are marked as replaced.
+
+        Parameters:
+            document: the text of the new file.
+            event: the entry for the campaign's history.
+        """
         sql = (
             "UPDATE fleet_campaigns SET document = ?, is_stopped = false,"
             " history = history || ?::text::jsonb WHERE name = ?"
@@ -149,7 +160,14 @@ class CampaignTables:
             return _read_attempts(db, name, first)
 
     def begin(self, now_ms: int, on_hold: Sequence[str] = ()) -> Sequence[str]:
-        """Begin the drills that are due; return their ids, and the ids of drills to offer again."""
+        """Add a row for each drill that is due; return the ids of the drills to offer to workers.
+
+        These are the new drills, and those that were offered over a minute ago and that no worker
+        is planning or has submitted.
+
+        Parameters:
+            on_hold: the campaigns that must begin no new drills until a person releases them.
+        """
         begun = []
         with self._database.writing("beginning drills") as db:  # one scheduler at a time
             for name, started in _read_campaigns(db).items():
@@ -166,22 +184,30 @@ class CampaignTables:
         return begun
 
     def find_undelivered(self, seconds: int, on_hold: Sequence[str]) -> Sequence[str]:
-        """Return the drills that were offered `seconds` ago or more, and that no worker took."""
+        """Return the drills that were offered at least `seconds` ago, and that no worker took.
+
+        Left out are those of the campaigns `on_hold`, and those that wait for their next try after
+        planning failed.
+        """
         with self._database.reading("finding drills that wait for a worker") as db:
             rows = db.execute(_UNDELIVERED, (seconds, [*on_hold], _PLANNING_SECONDS)).fetchall()
         return [drill for (drill,) in rows]
 
     def take(self, drill: str) -> tuple[Drill, RunId] | None:
-        """Take a drill to plan it; return it with its run, which is empty if it has no plan yet.
+        """Reserve a drill for ten minutes to plan it; return it with the id of its run.
 
-        Return None if the drill is submitted, over or taken already, or its campaign is stopped.
+        That id is empty if it has no plan yet. Return None if the drill is submitted, over or
+        reserved already, or its campaign is stopped.
         """
         with self._database.reading(f"taking the drill {drill}") as db:
             rows = db.execute(_TAKE, (drill, _PLANNING_SECONDS)).fetchall()
         return (Drill(*rows[0][:3]), RunId(rows[0][3])) if rows else None
 
     def record_run(self, drill: Drill, run: RunId) -> bool:
-        """Store the run of a drill; return False if it has another run, or must not begin."""
+        """Store the id of a drill's run; return whether the run may be submitted.
+
+        Nothing is stored if the drill has another run or is over, or if its campaign is stopped.
+        """
         with self._database.reading(f"noting the run of {drill.id}") as db:
             return db.execute(_SET_RUN, (run, drill.id, run)).rowcount > 0
 
@@ -241,6 +267,7 @@ def _read_campaigns(db: Connection) -> Mapping[str, StartedCampaign]:
 
 
 def _read_attempts(db: Connection, name: str, first: int) -> Sequence[DrillAttempt]:
+    """Return a campaign's drills from round `first` on, and older drills that haven't ended."""
     attempts = []
     for row in db.execute(_DRILLS, (name, first)).fetchall():
         campaign, hsm, number, run, problem, status, result_json, is_over, is_replaced = row

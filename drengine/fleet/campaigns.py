@@ -39,7 +39,7 @@ class CampaignStart:
 def start_campaign(
     home: Home, file: Path, *, again: bool = False, reporter: Reporter = SILENT
 ) -> CampaignStart:
-    """Check the campaign in a file, and start it.
+    """Check the campaign in a file, and store it, so that the workers begin its drills when due.
 
     Parameters:
         again: continue the existing campaign of that name.
@@ -80,6 +80,8 @@ def start_campaign(
 def stop_campaigns(home: Home, name: str | None, reason: str) -> list[str]:
     """Stop the named campaign, or all if `name` is None; return the names of those stopped now.
 
+    No more of their drills begin. Campaigns that have ended or are already stopped are left out.
+
     Raises:
         InputError: there is no campaign of that name.
     """
@@ -109,7 +111,11 @@ def read_report(home: Home, name: str) -> dict[str, Any]:
 
 
 def _check_can_continue(existing: Campaign, new: Campaign, file: Path, *, again: bool) -> None:
-    """Refuse to continue a campaign without `again`, or with a file that redefines it."""
+    """Check that a file may continue the existing campaign of the same name.
+
+    Raises:
+        InputError: the file has another runbook, class, `from` or `every`, or `again` is false.
+    """
 
     def fixed_settings(campaign: Campaign) -> tuple[object, ...]:
         return campaign.runbook, campaign.run_class, campaign.from_ms, campaign.every_ms
@@ -128,6 +134,7 @@ def _check_can_continue(existing: Campaign, new: Campaign, file: Path, *, again:
 
 
 def _history_event(home: Home, what: str, **details: object) -> dict[str, object]:
+    """Return an entry for a campaign's history: what this user did now, such as "stopped"."""
     return {
         "what": what,
         "by": f"operator:{home.user}",
@@ -137,6 +144,7 @@ def _history_event(home: Home, what: str, **details: object) -> dict[str, object
 
 
 def _find_campaign(campaigns: Mapping[str, StartedCampaign], name: str) -> StartedCampaign:
+    """Return the campaign of that name; raise InputError if there is none."""
     if name not in campaigns:
         raise InputError(f"there is no campaign {name}; known: {', '.join(campaigns) or 'none'}")
     return campaigns[name]

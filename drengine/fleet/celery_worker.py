@@ -48,8 +48,13 @@ _REDIS_OPTIONS: Final = {
 def serve(setup: WorkerSetup, slots: int) -> int:
     """Run a worker until it is asked to end, and return its exit code.
 
+    Parameters:
+        slots: how many runs it drives at once.
+
     Raises:
-        InputError, JournalError: database or broker cannot be used; the message says why.
+        InputError: the heartbeat or the broker is set wrongly, no database is set, or a worker of
+            this name is running.
+        JournalError: the database cannot be used.
     """
     home = setup.home
     name = home.worker
@@ -72,10 +77,9 @@ def serve(setup: WorkerSetup, slots: int) -> int:
                 f"a worker {name} was seen within the last {ALIVE_SECONDS} seconds",
                 hint="Give this one another --name; if that one was killed, try again after that.",
             )
-        fleet.remove_worker(
-            name
-        )  # an earlier worker of this name may have been killed while draining
-        fleet.holds.detect(home.folder)
+        # An earlier worker of this name may have been killed while draining.
+        fleet.remove_worker(name)
+        fleet.holds.detect(home.folder)  # blocks the open runs if the database was restored
     # Celery's warning about running as root names an option that drengine doesn't have.
     warnings.filterwarnings("ignore", category=SecurityWarning)
     if os.geteuid() == 0:
@@ -152,10 +156,8 @@ def refuse_cluster(app: Celery) -> None:
     if not app.conf.broker_url.startswith("redis"):
         return
     queue = app.conf.task_default_queue
-    short_timeouts = {
-        "socket_timeout": 2,
-        "socket_connect_timeout": 2,
-    }  # due runs wait for this check
+    # The timeouts are short, because due runs wait for this check.
+    short_timeouts = {"socket_timeout": 2, "socket_connect_timeout": 2}
     with app.connection_for_read(transport_options=short_timeouts) as connection:
         try:  # neither list exists, so nothing is moved
             connection.channel().client.rpoplpush(f"{queue}.first", f"{queue}.second")
@@ -219,6 +221,7 @@ def _read_broker_address(text: str) -> tuple[str, dict[str, Any] | None]:
 
 
 def _tls_options(scheme: str, host: str) -> dict[str, Any] | None:
+    """Return the broker options that verify the server's certificate and name; None without TLS."""
     ca_file = os.environ.get(CA_FILE) or None
     if scheme == "amqps":  # without the server's name, any valid certificate would be accepted
         required = {"cert_reqs": ssl.CERT_REQUIRED, "server_hostname": host}

@@ -50,8 +50,13 @@ def with_absolute_paths(text: str, file: Path) -> str:
 def check_campaign(campaign: Campaign, now_ms: int, *, lab: bool = False) -> None:
     """Check runbook, inputs and files of a campaign, as this host has them.
 
+    Parameters:
+        lab: accept HSM names that only a lab allows.
+
     Raises:
-        InputError: names the first problem.
+        InputError: names the first problem. The campaign may have ended, have a class that doesn't
+            fit its runbook, or change production. A file or input may be invalid or have a relative
+            path, or two HSMs may have the same inputs.
     """
     if campaign.until_ms <= now_ms:
         raise InputError(f"the campaign ended {utc_text(campaign.until_ms)}; nothing was started")
@@ -91,7 +96,10 @@ def check_campaign(campaign: Campaign, now_ms: int, *, lab: bool = False) -> Non
 
 
 def _refuse_changes(library: Library, runbook: Runbook) -> None:
-    """Refuse a drill that can change production: no one reads its plan before it starts."""
+    """Raise InputError if a runbook can change production.
+
+    No one reads the plan of a campaign's drill before it starts.
+    """
     if changes := production_changes(runbook, catalogue(), library.by_name):
         harmless = [
             name
@@ -106,11 +114,17 @@ def _refuse_changes(library: Library, runbook: Runbook) -> None:
 
 
 def _describe_file(path: str) -> JsonObject:
+    """Return an input file's path, SHA-256 and size, as a plan records them.
+
+    Raises:
+        InputError: the path is relative, or the file can't be read.
+    """
     data = read_input_file(_require_absolute(path), "input file", max_bytes=_MAX_INPUT_BYTES)
     return {"path": path, "sha256": sha256_hex(data), "size": len(data)}
 
 
 def _require_absolute(text: str) -> Path:
+    """Return a path; raise InputError if it is relative, since workers read it on other hosts."""
     path = Path(text)
     if not path.is_absolute():
         raise InputError(

@@ -80,7 +80,8 @@ class WorkerSetup:
 def continue_run(worker: WorkerSetup, name: str) -> None:
     """Handle a message: drive the run, or plan the drill, that it names.
 
-    Nothing happens if that run or drill is held or isn't due.
+    Nothing happens if that run or drill isn't due, or if it or its campaign is blocked until a
+    person releases it, as after a restore of the database. A DrError is logged and not raised.
     """
     home = worker.home
     try:
@@ -101,9 +102,11 @@ def continue_run(worker: WorkerSetup, name: str) -> None:
 
 
 def _take_turn(worker: WorkerSetup, fleet: FleetDatabase, run: RunId) -> None:
-    """Drive a due run for one turn, and record whether that worked.
+    """Drive a due run for one turn (see `_turn_limits`), and record whether that worked.
 
-    A run that hasn't begun is cancelled instead if its campaign was stopped.
+    Nothing happens if the run isn't due, or another process is driving it. A run that hasn't begun
+    is cancelled instead if its campaign was stopped. An error of the turn is recorded, so that a
+    worker tries again later; it is also raised if it isn't a DrError.
     """
     home = worker.home
     owner = home.process_name()
@@ -123,7 +126,7 @@ def _take_turn(worker: WorkerSetup, fleet: FleetDatabase, run: RunId) -> None:
             _drive_run(worker, plan, taken.options)
     except DrError as error:
         if isinstance(error, Locked) and not error.holder:
-            return  # another process was faster
+            return  # another process has the run; `holder` would name a run that has its target
         # The store's hint is meant for a terminal: a worker opens the store again by itself.
         hint = "" if isinstance(error, StoreFailed) else error.hint
         problem = f"{error.message}\n{hint}".strip()
@@ -141,12 +144,24 @@ def _take_turn(worker: WorkerSetup, fleet: FleetDatabase, run: RunId) -> None:
 
 
 def _turn_limits(run_class: RunClass) -> Turn:
-    """Return when this process must leave a run. It doesn't leave an incident for being idle."""
+    """Return when this process must leave a run, so that it can drive another one.
+
+    That is after `TURN_SECONDS`, or when nothing in the run is due for `IDLE_MS`. The second limit
+    doesn't apply to an incident.
+    """
     idle_ms = sys.maxsize if run_class is RunClass.INCIDENT else IDLE_MS
     return Turn(idle_ms, time.monotonic() + TURN_SECONDS)
 
 
 def _drive_run(worker: WorkerSetup, plan: Plan, options: Mapping[str, Any]) -> None:
+    """Drive a plan's run until it stops, or until this worker's turn ends.
+
+    Parameters:
+        options: `copy_to`, `no_copy` and `tsa`, as they were given when the run was submitted.
+
+    Raises:
+        DrError: the run can't be driven, or the worker was told to end without waiting.
+    """
     copy_to = Path(options["copy_to"]) if options.get("copy_to") else None
     outputs = Outputs(copy_to, bool(options.get("no_copy")), options.get("tsa"))
     # Workers serve every subscription that their account may use.
@@ -165,7 +180,12 @@ def _drive_run(worker: WorkerSetup, plan: Plan, options: Mapping[str, Any]) -> N
 def begin_drill(worker: WorkerSetup, fleet: FleetDatabase, name: str) -> None:
     """Plan a drill of a campaign and submit its run.
 
-    Nothing happens if the run was submitted already, or another worker has taken the drill.
+    Nothing happens if the run was submitted already, another worker has taken the drill, or the
+    campaign is stopped. An unplanned drill whose hours or round have passed is forgotten. A failure
+    to plan or submit is logged and recorded for another try.
+
+    Raises:
+        StoreFailed: the database failed.
     """
     home = worker.home
     taken = fleet.campaigns.take(name)
@@ -201,7 +221,10 @@ def begin_drill(worker: WorkerSetup, fleet: FleetDatabase, name: str) -> None:
 
 
 def submitters(history: Iterable[Mapping[str, Any]]) -> tuple[str, ...]:
-    """Return the account and database role of everyone who submitted a campaign's file."""
+    """Return `submitter:NAME` for each account and database role that submitted a campaign's file.
+
+    They count as having started its runs, and so can't approve them.
+    """
     actors = set()
     for event in history:
         if "hsms" not in event:  # only the events that came with a file list HSMs
@@ -214,6 +237,12 @@ def submitters(history: Iterable[Mapping[str, Any]]) -> tuple[str, ...]:
 
 
 def _plan_drill(worker: WorkerSetup, campaign: Campaign, drill: Drill) -> Plan:
+    """Plan the campaign's runbook for a drill's HSM, whose own inputs override the campaign's.
+
+    Raises:
+        InputError: the campaign no longer has that HSM.
+        DrError: planning fails.
+    """
     member = next((hsm for hsm in campaign.members if hsm.name == drill.hsm), None)
     if member is None:
         raise InputError(f"{drill.hsm} is no longer in the campaign")
@@ -257,7 +286,10 @@ class SharedBudget(Budget):
             self._change(most=0, taken=0)
 
     def _change(self, *, most: int, taken: int) -> float:
-        """Refill the budget up to `most`, subtract `taken`, and return the balance."""
+        """Refill the budget for the time passed, up to `most` reads; subtract `taken` reads.
+
+        Return the balance, which is negative if more reads were taken than the rate limit allows.
+        """
         lab_ms = self._lab_clock.now_ms() if self._lab_clock else 0
         values = self._name, most - taken, lab_ms, most, PER_SECOND, taken
         with self._database.reading("using the budget of reads") as db:

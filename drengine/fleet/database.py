@@ -171,10 +171,10 @@ class Worker:
 
 
 class TakenRun(NamedTuple):
-    """A due run's options, with the counters to pass to `continued` after the turn.
+    """A due run's options, with the counters to pass to `record_turn` after the turn.
 
     Attributes:
-        again: how many submits and failures the turn will answer.
+        again: the number of submits and failures since the run's last successful turn.
         heard: the arrival number of the newest signal when the run was taken.
     """
 
@@ -220,26 +220,30 @@ class FleetDatabase:
         return {row[0]: FleetRun(*row) for row in rows}
 
     def offer(self, now_ms: int) -> Sequence[RunId]:
-        """Mark due runs as offered and return them; no other worker offers them meanwhile.
+        """Mark due runs as offered and return them, for the caller to send to the broker.
 
-        Drills are offered only as workers become free, and one more for each. So the queue stays
-        short, and an incident, which is offered at once, has few runs ahead of it.
+        No other worker offers them for `OFFERED_SECONDS`. Incidents are offered at once. Other runs
+        are offered only as slots become free, plus one for each worker. So the queue stays short,
+        and an incident has few runs ahead of it.
         """
-        room = sum(worker.slots + 1 for worker in self.workers() if not worker.drains)
+        capacity = sum(worker.slots + 1 for worker in self.workers() if not worker.drains)
         with self.database.writing("offering runs to the workers") as db:
-            room -= db.execute(_BUSY, (OFFERED_SECONDS,)).fetchall()[0][0]
+            capacity -= db.execute(_BUSY, (OFFERED_SECONDS,)).fetchall()[0][0]
             due = db.execute(_DUE, (OVER, now_ms, OFFERED_SECONDS)).fetchall()
             chosen = [
                 run
                 for position, (run, is_incident) in enumerate(due)
-                if is_incident or position < room
+                if is_incident or position < capacity
             ]
             if chosen:
                 db.execute("UPDATE fleet_runs SET offered = now() WHERE run = ANY(?)", (chosen,))
         return chosen
 
     def claim(self, now_ms: int, most: int, seconds: int, *, also_new: bool) -> Sequence[RunId]:
-        """Return up to `most` due runs that were offered `seconds` ago, for the caller to drive.
+        """Return up to `most` due runs for the caller to drive without waiting for the broker.
+
+        These are runs that were offered at least `seconds` ago, incidents first. They are marked as
+        offered now, so that no other worker claims them at once.
 
         Parameters:
             also_new: include runs that were not offered yet.
@@ -249,12 +253,18 @@ class FleetDatabase:
         return [run for (run,) in rows]
 
     def take(self, run: RunId, now_ms: int) -> TakenRun | None:
-        """Return the options and counters of a run; None if it wasn't submitted or isn't due."""
+        """Return the options and counters of a run; None if it wasn't submitted or isn't due.
+
+        This only reads: it doesn't keep another worker from taking the same run.
+        """
         rows = self._query(f"reading the options of run {run}", _TAKE, run, OVER, now_ms)
         return TakenRun(json.loads(rows[0][0]), *rows[0][1:]) if rows else None
 
     def record_turn(self, run: RunId, taken: TakenRun) -> None:
-        """Record that a worker has finished a turn of a run without a problem."""
+        """Record that a worker has finished a turn of a run without a problem.
+
+        This clears its failures. A submit or signal that came after `taken` makes it due again.
+        """
         self._execute(f"leaving run {run}", _RECORD_TURN, taken.again, taken.heard, run)
 
     def record_failure(self, run: RunId, problem: str, worker: str = "") -> None:
@@ -269,7 +279,12 @@ class FleetDatabase:
         self._execute(doing, _RECORD_FAILURE, problem, run)
 
     def stuck(self) -> Sequence[tuple[RunId, str, str]]:
-        """Return the runs that keep failing, each with when its failures began and its problem."""
+        """Return the open runs that workers keep failing to continue, as (run, since, problem).
+
+        A run counts after three failures in a row, once five minutes have passed since the first,
+        or one minute if every worker has failed at it. `since` is the time of the first failure, in
+        epoch seconds as text. The result is empty if the table of failures can't be read.
+        """
         if not self.holds.is_readable:
             return ()
         workers = [worker.name for worker in self.workers() if not worker.drains]
@@ -289,7 +304,7 @@ class FleetDatabase:
         self._execute("forgetting a worker", "DELETE FROM fleet_workers WHERE worker = ?", worker)
 
     def workers(self) -> Sequence[Worker]:
-        """Return the workers that were seen lately."""
+        """Return the workers that reported within the last `ALIVE_SECONDS`, sorted by name."""
         sql = (
             "SELECT worker, slots, version, drains, problem FROM fleet_workers"
             " WHERE seen > now() - make_interval(secs => ?) ORDER BY worker"
@@ -297,11 +312,12 @@ class FleetDatabase:
         return [Worker(*row) for row in self._query("listing the workers", sql, ALIVE_SECONDS)]
 
     def drain(self, workers: Sequence[str]) -> None:
-        """Tell workers to end."""
+        """Ask workers to end; each learns of it when it next calls `mark_alive`."""
         sql = "UPDATE fleet_workers SET drains = true WHERE worker = ANY(?)"
         self._execute("draining workers", sql, [*workers])
 
     def _query(self, doing: str, sql: str, *values: object) -> Sequence[Any]:
+        """Execute a statement and return its rows; `doing` describes it in an error message."""
         with self.database.reading(doing) as db:
             return db.execute(sql, values).fetchall()
 

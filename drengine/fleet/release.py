@@ -12,7 +12,13 @@ from drengine.fleet.open import open_fleet
 
 
 def hold_all(home: Home, reason: str) -> list[str]:
-    """Hold all open runs and campaigns; return their names."""
+    """Block all open runs and campaigns until a person releases them.
+
+    Return the names of all that are blocked now, including earlier ones.
+
+    Raises:
+        InputError: the reason is empty.
+    """
     with open_fleet(home) as fleet:
         fleet.holds.detect(home.folder)
         fleet.holds.hold(f"requested by {home.user}: {_require_reason(reason)}")
@@ -20,7 +26,12 @@ def hold_all(home: Home, reason: str) -> list[str]:
 
 
 def release(home: Home, names: Sequence[str], by: str, reason: str) -> list[str]:
-    """Release the named runs and campaigns, or all if none is named; return their names.
+    """Unblock the named runs and campaigns, or all held ones if none is named; return their names.
+
+    They were held by `hold_all`, or because the database was restored.
+
+    Parameters:
+        by: who decided it; recorded together with this user's account. May be empty.
 
     Raises:
         InputError: a named run or campaign is not held, or the reason is empty.

@@ -124,7 +124,7 @@ class Campaign:
     inputs: Mapping[str, Any] = field(default_factory=dict)
 
     def is_open(self, now_ms: int) -> bool:
-        """Whether drills may begin now."""
+        """Whether drills may begin now: between `from` and `until`, in the daily `hours`."""
         if not self.from_ms <= now_ms < self.until_ms:
             return False
         hour = now_ms % DAY_MS // HOUR_MS
@@ -143,7 +143,10 @@ class Campaign:
         return self.from_ms + number * self.every_ms
 
     def has_time(self, number: int, since_ms: int) -> bool:
-        """Whether drills of a round could begin at any time from `since_ms` on."""
+        """Whether round `number` has a moment from `since_ms` on at which drills may begin.
+
+        That is false if the rest of the round is outside the daily `hours`, or after `until`.
+        """
         begin_ms = max(self.begin_of(number), since_ms)
         end_ms = self.until_ms
         if self.every_ms:
@@ -155,7 +158,11 @@ class Campaign:
         return any(map(self.is_open, (begin_ms, *full_hours)))
 
     def held_back(self, begun: Sequence[Drill], now_ms: int) -> str:
-        """Return which failures block the other drills of this round; empty if none do."""
+        """Return why failed drills block the other drills of this round; empty if they don't.
+
+        They do if a canary (an HSM that goes first) has failed, or `stop_after_failures` drills
+        have.
+        """
         number = self.number_at(now_ms)
         failed = [drill.hsm for drill in begun if drill.number == number and drill.has_failed]
         for canary in self._members_by_wave[: self.canary]:
@@ -166,7 +173,9 @@ class Campaign:
         return ""
 
     def next_drills(self, begun: Sequence[Drill], now_ms: int) -> list[Drill]:
-        """Return the drills that begin now.
+        """Return the drills that begin now, so that at most `at_once` are in progress.
+
+        There are none outside the campaign's hours, or while failed drills block the round.
 
         Parameters:
             begun: the drills of this round, and those of earlier rounds that have not ended.
@@ -174,10 +183,12 @@ class Campaign:
         if not self.is_open(now_ms) or self.held_back(begun, now_ms):
             return []
         number = self.number_at(now_ms)
-        in_round = {drill.hsm for drill in begun if drill.number == number}
-        at_work = [drill.hsm for drill in begun if drill.is_at_work]
+        begun_in_round = {drill.hsm for drill in begun if drill.number == number}
+        in_progress = [drill.hsm for drill in begun if drill.is_at_work]
         unfinished = [
-            hsm for hsm in self._members_by_wave if hsm.name not in in_round or hsm.name in at_work
+            hsm
+            for hsm in self._members_by_wave
+            if hsm.name not in begun_in_round or hsm.name in in_progress
         ]
         if not unfinished:
             return []
@@ -185,8 +196,8 @@ class Campaign:
         canaries = self._members_by_wave[: self.canary]
         candidates = [hsm for hsm in unfinished if hsm in canaries] or unfinished
         wave = candidates[0].wave
-        ready = [hsm for hsm in candidates if hsm.wave == wave and hsm.name not in at_work]
-        room = max(self.at_once - len(at_work), 0)
+        ready = [hsm for hsm in candidates if hsm.wave == wave and hsm.name not in in_progress]
+        room = max(self.at_once - len(in_progress), 0)
         return [Drill(self.name, hsm.name, number) for hsm in ready[:room]]
 
     @property
@@ -233,6 +244,7 @@ def read_campaign(text: str | bytes, file: str) -> Campaign:
         notify=doc.get("notify", ""),
         inputs=doc.get("inputs", {}),
     )
+    # With `every_ms=0`, round 0 spans the whole campaign.
     if not replace(campaign, every_ms=0).has_time(0, 0):
         problems.add(("hours",), "none of these hours is between 'from' and 'until'")
     for error in problems.in_order():
@@ -256,6 +268,10 @@ def _read_time_ms(doc: Mapping[str, Any], name: str) -> int:
 
 
 def _check_campaign(problems: Problems, doc: Mapping[str, Any]) -> None:
+    """Add the problems of a campaign's document to `problems`.
+
+    The values are checked only if its kind, its keys and their types are right.
+    """
     if doc.get("kind") != "Campaign":
         problems.add((), "not a campaign: it has no 'kind: Campaign'", hint=_FORMAT_HINT)
         return
@@ -277,6 +293,10 @@ def _check_campaign(problems: Problems, doc: Mapping[str, Any]) -> None:
 
 
 def _check_hsms(problems: Problems, hsms: Sequence[Any]) -> None:
+    """Add the problems of a campaign's list of HSMs to `problems`.
+
+    No two entries may have the same name, `source_hsm` or `target_hsm`, ignoring case.
+    """
     if not 0 < len(hsms) <= MOST_HSMS:
         problems.add(("hsms",), f"a campaign has 1 to {MOST_HSMS} HSMs")
         return
@@ -315,6 +335,13 @@ def _check_keys(
     key_types: Mapping[str, type],
     required: Sequence[str],
 ) -> None:
+    """Add to `problems` each missing or unknown key of a mapping, and each value of a wrong type.
+
+    Numbers must be at least 1, except that `canary` may be 0.
+
+    Parameters:
+        path: where the mapping `doc` is in the file.
+    """
     for name in required:
         if name not in doc:
             problems.add(path, f"'{name}' is missing")
@@ -332,6 +359,7 @@ def _check_keys(
 
 
 def _check_times(problems: Problems, doc: Mapping[str, Any]) -> None:
+    """Add the problems of a campaign's `from`, `until`, `hours` and `every` to `problems`."""
     times = []
     for name in ("from", "until"):
         try:
@@ -351,6 +379,7 @@ def _check_times(problems: Problems, doc: Mapping[str, Any]) -> None:
 
 
 def _is_hour_range(hours: Sequence[Any]) -> bool:
+    """Whether `hours` are two different hours of a day, in either order; the second may be 24."""
     if [type(hour) for hour in hours] != [int, int]:
         return False
     first, end = hours

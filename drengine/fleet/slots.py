@@ -34,7 +34,10 @@ class Slots:
         self._starter.start()
 
     def run(self, name: str) -> None:
-        """Wait for a slot, and work on a run or drill in this process."""
+        """Wait for a slot, and work on a run or drill in this process.
+
+        If the worker shuts down before a slot is free, return without doing the work.
+        """
         while not self.is_closed():
             if any(map(self._try_lock, range(self.count))):
                 try:
@@ -45,7 +48,7 @@ class Slots:
             time.sleep(_POLL_SECONDS)
 
     def start(self, name: str) -> None:
-        """Work on a run or drill in a new process."""
+        """Have a new process wait for a slot and work on a run or drill; return at once."""
         self._sender.send(name)
 
     def can_start(self) -> bool:
@@ -53,7 +56,10 @@ class Slots:
         return not self.is_closed() and bool(self._starter.is_alive())
 
     def free(self) -> int:
-        """Return how many slots `start` can use now."""
+        """Return how many slots are free now; 0 if `start` can't be used.
+
+        The slots are counted by locking each for a moment.
+        """
         free = sum(map(self._try_lock, range(self.count)))
         fcntl.lockf(self._locks, fcntl.LOCK_UN)
         return free if self.can_start() else 0
@@ -75,6 +81,7 @@ class Slots:
         self._starter.join()
 
     def _try_lock(self, slot: int) -> bool:
+        """Take a slot for this process without waiting; return False if another process has it."""
         try:
             fcntl.lockf(self._locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, slot)
         except (BlockingIOError, PermissionError):

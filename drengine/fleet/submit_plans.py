@@ -43,11 +43,20 @@ def submit(
     on_submitted: Callable[[RunId], None] = lambda _: None,
     reporter: Reporter = SILENT,
 ) -> list[RunId]:
-    """Submit plan files and stopped runs; all are checked before the first is submitted.
+    """Submit plan files and stopped runs to the workers; return the ids of the submitted runs.
+
+    All plans are checked before the first is submitted. A run that has ended is left out with a
+    notice.
 
     Parameters:
+        arguments: paths of plan files, or ids of runs.
         find: returns the run that an argument names.
         on_submitted: called after each run, so that the caller knows of it if a later one fails.
+
+    Raises:
+        InputError: an argument names no valid plan or root run.
+        GuardError: a run is blocked until a person releases it.
+        DrError: `check_plan` refuses a plan, or its run can't be created.
     """
     runs = []
     with open_fleet(home) as fleet, home.open() as store:
@@ -65,6 +74,7 @@ def submit(
             if state and state.status.is_over:
                 reporter.notice(f"Run {plan.run_id} has already ended; it is left out.")
                 continue
+            # The run has begun, and not under the principal of a worker.
             if state and state.openings and f"worker:{state.principal}" not in state.begun_by:
                 reporter.notice(
                     f"⚠ Run {plan.run_id} began as the Azure principal {state.principal}. Only"
@@ -86,6 +96,7 @@ def warn_of_addresses(file: Path | None, reporter: Reporter) -> None:
 def _warn_about_hosts(new_plans: Sequence[Plan], outputs: Outputs, reporter: Reporter) -> None:
     """Warn of what may not work on the workers' hosts; none of it stops a submit."""
     warn_of_addresses(outputs.notify, reporter)
+    # True if a runbook has the input `admins`, and its value is empty.
     if any(
         plan.run_class is RunClass.INCIDENT and not plan.root.inputs.get("admins", True)
         for plan in new_plans
@@ -107,7 +118,13 @@ def _warn_about_hosts(new_plans: Sequence[Plan], outputs: Outputs, reporter: Rep
 
 
 def _load_plan(store: JournalStore, argument: str, find: FindRun) -> Plan:
-    """Return the plan in a file, or the stored plan of a run; a child run is refused."""
+    """Return the plan in a file, or the stored plan of the run that `argument` names.
+
+    It names a run if it starts with `r-` or `@`, and there is no such file.
+
+    Raises:
+        InputError: the file is no readable plan, or the run is unknown or is a child run.
+    """
     if not Path(argument).exists() and argument.startswith(("r-", "@")):
         run = find(store, argument)
         if "/" in run:
@@ -131,7 +148,14 @@ def submit_plan(
     start: Start,
     reporter: Reporter = SILENT,
 ) -> None:
-    """Create the run of a plan unless it exists, and leave it to the workers; nothing is sent."""
+    """Create the run of a plan unless it exists, and make it due for the workers.
+
+    No step is carried out. The planner and the submitter are recorded as having started the run, so
+    they can't approve it.
+
+    Raises:
+        DrError: `create` refuses the run, for example because another run has reserved its target.
+    """
     planner = (plan.summary.get("planned_by"), plan.cloud.principal)
     submitter = ((start.initiator or "").rpartition(":")[2], home.user, fleet.database.role)
     names = (

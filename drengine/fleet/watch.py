@@ -96,6 +96,10 @@ class WorkerThreads:
             fleet.remove_worker(self._home.worker)
 
     def _repeat(self, job: Callable[[], None], seconds: float, failure: str) -> None:
+        """Call `job` until the worker ends, with a pause of `seconds` after each call.
+
+        An error of the job is not raised, but logged after the text `failure`.
+        """
         while not self._ending.is_set():
             try:
                 job()
@@ -118,6 +122,7 @@ class WorkerThreads:
                     limitation = f"A restore of the database may go unnoticed: {limitation}."
                     self._warn(limitation)
                 problem = self._broker_problem or limitation
+                # `mark_alive` returns whether this worker was asked to end.
                 if fleet.mark_alive(home.worker, self._slots.count, __version__, problem):
                     os.kill(os.getpid(), signal.SIGTERM)
                     return
@@ -132,10 +137,10 @@ class WorkerThreads:
         """Begin the due drills, fill this worker's idle slots, and offer the rest to the broker."""
         now_ms = self._home.clock().now_ms()
         is_broker_down = bool(self._broker_problem)
-        held = open_holds(fleet, now_ms)
-        for why in {hold.why for hold in held.values()}:
+        holds = open_holds(fleet, now_ms)
+        for why in {hold.why for hold in holds.values()}:
             self._warn(f"Runs and campaigns are held ({why}). Next: drengine fleet status")
-        drills = fleet.campaigns.begin(now_ms, [*held])
+        drills = fleet.campaigns.begin(now_ms, [*holds])
         # A slot that is free only between two messages is not idle.
         free = self._slots.free()
         idle = min(free, self._was_free)
@@ -143,7 +148,7 @@ class WorkerThreads:
         if idle:
             runs = fleet.claim(now_ms, idle, _UNDELIVERED_SECONDS, also_new=is_broker_down)
             seconds = 0 if is_broker_down else _UNDELIVERED_SECONDS
-            waiting_drills = fleet.campaigns.find_undelivered(seconds, [*held])
+            waiting_drills = fleet.campaigns.find_undelivered(seconds, [*holds])
             for name in [*runs, *waiting_drills][:idle]:
                 self._slots.start(name)
                 self._was_free -= 1
@@ -163,6 +168,7 @@ class WorkerThreads:
             raise
 
     def _notify(self) -> None:
+        """Every five seconds until the worker ends, queue its alerts and send due notifications."""
         home = self._home
         with open_fleet(home) as fleet, home.open() as store:
             while not self._ending.wait(5):
@@ -174,6 +180,7 @@ class WorkerThreads:
                     send_due(home, store, self._setup.reporter)
 
     def _warn_of_overdue_checks(self) -> None:
+        """Log a warning for each kit whose daily check is overdue, and queue its notification."""
         for line in estate_status(self._home, KitOptions(), only_queues=True).overdue_checks:
             self._warn(line)
 
@@ -189,6 +196,7 @@ class WorkerThreads:
             raise DrError(problem)
 
     async def _sign_in(self) -> None:
+        """Sign in to Azure and do nothing else, so that a credential that doesn't work raises."""
         async with signed_in(self._home, SignIn(self._setup.auth), SILENT, only_reads=True):
             pass
 
@@ -201,15 +209,19 @@ def queue_alerts(
     *,
     is_lab: bool = False,
 ) -> None:
-    """Queue a notification for each stuck run, each hold and each halted campaign.
+    """Queue a notification for each run or campaign that needs a person.
 
-    Each has a key that is the same on all workers, so that it is sent only once. Queued
-    notifications whose cause is gone are dropped.
+    These are the runs that workers keep failing to continue, the runs and campaigns that are held
+    until a person releases them, and the campaigns that failed drills have halted.
+
+    Each notification has a key that is the same on all workers, so that it is sent only once.
+    Queued notifications whose cause is gone are dropped.
     """
     campaigns = fleet.campaigns.all()
     causes: set[tuple[str, str]] = set()
 
     def find_addresses(name: str) -> Sequence[Address]:
+        """Return whom to notify about a run or campaign; on an error, warn and return none."""
         try:
             if name not in campaigns:
                 return stored_addresses(store, RunId(name))
@@ -220,6 +232,7 @@ def queue_alerts(
             return ()
 
     def queue(name: str, event: str, occurrence: object, title: str, *lines: str) -> None:
+        """Queue one alert about a run or campaign; a new `occurrence` makes it a new alert."""
         causes.add((event, name))
         addresses = find_addresses(name)
         if not addresses:

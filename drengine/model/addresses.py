@@ -62,12 +62,15 @@ class NamedHsm:
 
 
 def is_on_host(uri: str, host: str) -> bool:
-    """Whether a key's URI has an HSM's host name, or that of one of its regions."""
+    """Whether a key's URI is on an HSM's `host`, or on a subdomain such as REGION.`host`."""
     return f".{(urlsplit(uri).hostname or '').lower()}".endswith(f".{host.lower()}")
 
 
 def hsm_name(text: str) -> str:
-    """Return the name of an HSM from its name, its URL, a key's id or its resource id."""
+    """Return the name of an HSM from its name, its URL, a key's id or its resource id.
+
+    Any other text is returned without its surrounding quotes; the name is not validated.
+    """
     text = strip_quotes(text)
     match = _HSM_HOST.fullmatch(text) or _HSM_ID.fullmatch(text)
     return match[1] if match else text
@@ -113,7 +116,11 @@ def web_address(text: str) -> str:
 
 
 def backup_folder(text: str) -> str:
-    """Return the name of a backup's folder from its name or its URL."""
+    """Return the name of a backup's folder from its name or its URL.
+
+    The word "latest" is returned in lower case. If no segment of a URL is named like a backup, the
+    whole path after the container is returned.
+    """
     text = strip_quotes(text)
     host_and_path = _split_blob_url(text)
     if host_and_path is None:
@@ -136,7 +143,7 @@ def azblob_address(text: str) -> str:
 
 
 def _split_blob_url(text: str) -> tuple[str, list[str]] | None:
-    """Return the host and the path of a Blob Storage URL; None for any other text."""
+    """Return a Blob Storage URL's lower-case host and path segments; None for any other text."""
     match = _BLOB_URL.fullmatch(text)
     if match is None:
         return None

@@ -36,12 +36,14 @@ def find_missing_actions(permissions: Sequence[Permission], actions: Iterable[st
 
 
 def _allows(permission: Permission, action: str) -> bool:
+    """Whether an action matches the role's `actions` and none of its `not_actions`."""
     return _matches_any(action, permission.actions) and not _matches_any(
         action, permission.not_actions
     )
 
 
 def _matches_any(action: str, patterns: Iterable[str]) -> bool:
+    """Whether an action matches one of a role definition's wildcard patterns, ignoring case."""
     return any(
         re.fullmatch(_pattern_to_regex(pattern), action, re.IGNORECASE) for pattern in patterns
     )
@@ -76,9 +78,12 @@ class Restriction:
 
 
 def lock_commands(lock: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the command that removes a lock, and the command that creates it again.
+    """Return the command that removes a management lock, and the one that creates it again.
 
     Both work at any scope.
+
+    Parameters:
+        lock: the fields of a `Restriction` whose kind is a lock.
     """
     properties = {"level": lock["kind"].removesuffix(" lock")}
     if lock.get("notes"):

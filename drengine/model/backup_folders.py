@@ -97,7 +97,10 @@ def secondary_url(url: str) -> str:
 
 
 def recorded_container(inventory: Inventory) -> str:
-    """Return the primary URL of an inventory's backup container; empty if it records none."""
+    """Return the primary URL of an inventory's backup container; empty if it records none.
+
+    The member `backup_container` takes precedence over the container of the newest backup.
+    """
     urls = [backup.get("container") for backup in _listed_backups(inventory)]
     urls.append(_container_record(inventory).get("url"))
     last_url = next(filter(None, reversed(urls)), "")
@@ -120,15 +123,18 @@ def recorded_folders(inventory: Inventory) -> list[str]:
 
 
 def _started_ms(folder: str) -> int:
-    """Return when a backup was started, as a sort key."""
+    """Return when a backup was started, as a sort key; 0 if its folder's name has no time."""
     return folder_time_ms(folder) or 0
 
 
 def with_reported(inventory: Inventory, url: str, folders: Iterable[str]) -> Inventory:
-    """Return a copy of an inventory that records the container and the folders reported in it.
+    """Return a copy of an inventory that records backups in a container that it couldn't list.
 
-    Only the newest folders are recorded. Nothing is added if `url` is empty, or if the inventory
-    has a listing of its container.
+    Nothing is added if `url` is empty, or if the inventory has a listing of its container.
+
+    Parameters:
+        url: the container's URL.
+        folders: the folders that backup jobs said they wrote. Only the newest 50 are recorded.
     """
     if not url or _container_record(inventory).get("listed"):
         return {**inventory}
@@ -148,6 +154,7 @@ def _listed_backups(inventory: Inventory) -> list[BackupEntry]:
 
 
 def _container_record(inventory: Inventory) -> BackupContainerEntry:
+    """Return the inventory's member `backup_container`; empty if it is absent or malformed."""
     record = inventory.get(BACKUP_CONTAINER)
     return record if isinstance(record, Mapping) else {}
 

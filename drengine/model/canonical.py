@@ -73,7 +73,10 @@ def canonical(value: object) -> bytes:
 
 
 def _is_plain(value: object, levels_left: int) -> bool:
-    """Whether `value` is already plain, so that it needs no copy; most values are."""
+    """Whether `value` has only dicts with string keys, lists and scalars, so it needs no copy.
+
+    Subclasses and tuples don't count, nor does nesting deeper than `levels_left`.
+    """
     value_type = type(value)
     if value_type in SCALARS:
         return True
@@ -102,7 +105,11 @@ def sha256_hex(data: bytes) -> str:
 
 
 def parse_strict(text: str) -> Any:
-    """Parse JSON that need not be canonical, refusing duplicate keys, floats and NaN."""
+    """Parse JSON that need not be canonical.
+
+    Raises:
+        ValueError: it is not JSON, is nested too deep, or has a duplicate key, a float or NaN.
+    """
     try:
         return _DECODER.decode(text)
     except json.JSONDecodeError as error:
@@ -112,7 +119,11 @@ def parse_strict(text: str) -> Any:
 
 
 def parse_file(text: str) -> Any:
-    """Parse as `parse_strict` does, with error texts that can follow a file's name: "is empty"."""
+    """Parse a file's text with `parse_strict`, which refuses duplicate keys and floats.
+
+    Raises:
+        ValueError: it is refused. The message is worded to follow the file's name: "is empty".
+    """
     try:
         return parse_strict(text)
     except ValueError as error:
@@ -164,13 +175,18 @@ def is_shallow(data: bytes) -> bool:
 
 
 def parse_line(data: bytes) -> dict[str, Any]:
-    """Return the JSON object of a file that is one canonical line, including its newline."""
+    """Return the JSON object of a file that is one canonical line, including its newline.
+
+    Raises:
+        ValueError: the newline is missing, or the line is not a JSON object in canonical form.
+    """
     if not data.endswith(b"\n"):
         raise ValueError("does not end with a newline")
     return parse_canonical(data[:-1])
 
 
 def _refuse_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Build an object for the JSON decoder; raise ValueError if a key appears twice."""
     members = dict(pairs)
     if len(members) != len(pairs):
         names = [name for name, _ in pairs]

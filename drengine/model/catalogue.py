@@ -198,8 +198,9 @@ class ActionSpec:
         outlasts: describes the effect that remains if the target HSM is deleted; empty if none.
         quoted_outputs: the outputs that are parts of shell commands, and are already quoted.
         provides: the known input that it supplies to later steps if the runbook doesn't have it.
-        marks_living: whether a host that continues the run of another host tags the target HSM
-            before this request, even though the run didn't create that HSM.
+        marks_living: whether the request goes to a production or standby HSM that the run didn't
+            create. A host that continues the run of another host first tags that HSM, so that the
+            other host can tell that it must no longer send requests.
         in_production: what it changes in production, phrased to follow "it", such as "switches TDE
             protectors". A drill shows this as a point of no return, and no campaign starts it.
         needs: the inputs and discoveries that it requires.

@@ -308,7 +308,11 @@ class KeyVersion(Fact):
 
     @property
     def validity_seconds(self) -> int | None:
-        """The validity period for a key that replaces this one; None if it never expires."""
+        """The validity period for a key that replaces this one; None if this one never expires.
+
+        It is this version's own period from creation to expiry, or a year if that can't be
+        computed.
+        """
         if self.exp is None:
             return None
         if self.created is None or self.exp <= self.created:
@@ -438,7 +442,7 @@ class Instance(Fact):
 
 @dataclass(frozen=True, slots=True)
 class InstanceKey(Fact):
-    """A key row of an instance; `uri` is empty for the service-managed row."""
+    """A key that an instance has linked (a "key row"); `uri` is empty if service-managed."""
 
     name: str
     type: str
@@ -458,7 +462,11 @@ class Protector(Fact):
     auto_rotation: bool
 
     def with_row(self, rows: Iterable[InstanceKey]) -> Protector:
-        """Return the protector with a missing URI or thumbprint taken from its key row."""
+        """Return the protector, with a missing URI or thumbprint taken from the key of its name.
+
+        Parameters:
+            rows: the keys that its instance has linked.
+        """
         for row in rows:
             if row.name.lower() == self.key_name.lower():
                 return replace(
@@ -692,7 +700,8 @@ def is_by_policy(refusal: str) -> bool:
 class HsmTrace:
     """Whether one HSM exists, is soft-deleted or is gone, as far as Azure shows it.
 
-    At most one of `live`, `deleted` and `why_unknown` is set.
+    `why_unknown` is set only if `live` and `deleted` are both None. During a deletion or an
+    undelete, both `live` and `deleted` may be set, because both of Azure's lists may have the HSM.
 
     Attributes:
         is_name_available: the result of the name check; None if there is none.

@@ -315,7 +315,7 @@ OTHER: Final = Kind("other resources", "resource", Switch.NOT_CONFIRMED, _NO_SOU
 
 
 def kind_of(consumer_type: str) -> Kind:
-    """Return what is known about a resource type."""
+    """Return what is known about a lower-case resource type; `OTHER` if it isn't in `KINDS`."""
     return KINDS.get(consumer_type, OTHER)
 
 
@@ -338,15 +338,20 @@ def consumer_entry(consumer: Consumer) -> ConsumerEntry:
 def is_left_behind(consumer: Consumer, regions: Collection[str]) -> bool:
     """Whether a consumer cannot use an HSM because the HSM is not in the consumer's region.
 
+    This is only ever true for the types that accept no HSM in another region.
+
     Parameters:
-        regions: short names of the HSM's regions; empty if they are not known.
+        regions: short names of the HSM's regions. If empty (not known), the result is false.
     """
     is_regional = kind_of(consumer.type).is_regional
     return is_regional and bool(regions) and consumer.location not in regions
 
 
 def only_names_hsm(consumer: Consumer) -> bool:
-    """Whether a resource has the HSM's address but uses no key, such as an availability test."""
+    """Whether a resource has the HSM's address but uses no key, such as an availability test.
+
+    That is assumed if it is not of a known consumer type, has no identity, and names no key.
+    """
     names_key = any("/keys/" in uri.lower() for uri in (consumer.key_uri, *consumer.linked))
     return consumer.type not in KINDS and not consumer.principals and not names_key
 
@@ -360,8 +365,10 @@ def uses_shared_identity(consumer: Consumer) -> bool:
 def change_command(consumer: Consumer, kid: str, subscription: str) -> str:
     """Return the az command that changes a consumer's key.
 
+    If no such command is known for its type, the result is a command that only shows the resource.
+
     Parameters:
-        kid: the key's URI; parts that are not known are placeholders in capitals.
+        kid: the new key's URI; parts that are not known are placeholders in capitals.
         subscription: the subscription that az uses by default.
     """
     vault, _, key = kid.partition("/keys/")
@@ -383,15 +390,16 @@ def change_command(consumer: Consumer, kid: str, subscription: str) -> str:
     if consumer.subscription.lower() != subscription.lower():
         quoted["group"] += f" --subscription {shlex.quote(consumer.subscription)}"
     kind = kind_of(consumer.type)
-    moved, kept = _move_key_settings(consumer, _host(kid))
-    if not moved and kind.key_property:  # an earlier inventory doesn't record the properties
+    new_settings, other_settings = _move_key_settings(consumer, _host(kid))
+    if not new_settings and kind.key_property:  # an earlier inventory doesn't record the properties
         path, _, value = kind.key_property.partition("=")
-        moved = {f"properties.{path}": value.format(**placeholders)}
-    if not kind.change or ("{sets}" in kind.change and not moved):
+        new_settings = {f"properties.{path}": value.format(**placeholders)}
+    if not kind.change or ("{sets}" in kind.change and not new_settings):
         return f"az resource show --ids {quoted['id']}   # shows where the old address is"
-    sets = shlex.join(f"{path}={value}" for path, value in moved.items())
+    sets = shlex.join(f"{path}={value}" for path, value in new_settings.items())
     properties = {
-        path.rpartition(".")[2].lower(): value for path, value in {**kept, **moved}.items()
+        path.rpartition(".")[2].lower(): value
+        for path, value in {**other_settings, **new_settings}.items()
     }
     return kind.change.format(
         **quoted, sets=sets, **_property_options(properties, kid, quoted["hsm"])
@@ -403,27 +411,31 @@ def _host(uri: str) -> str:
 
 
 def _move_key_settings(consumer: Consumer, host: str) -> tuple[dict[str, str], dict[str, str]]:
-    """Split a consumer's key settings, and return both parts as path -> value.
+    """Point a consumer's key settings at the HSM `host`; return two mappings of path -> value.
 
-    The first part has the settings that name the consumer's HSM, with `host` in its place. The
-    second part has the other settings, unchanged.
+    The first has the settings that named the consumer's current HSM, with `host` in its place. The
+    second has the other settings, unchanged.
     """
-    moved, kept = {}, {}
+    new_settings, other_settings = {}, {}
     for setting in consumer.key_settings:
         path, _, value = setting.partition("=")
         old_host = _host(value)
         if old_host and old_host.lower() == _host(consumer.key_uri).lower():
-            moved[path] = value.replace(old_host, host, 1)
+            new_settings[path] = value.replace(old_host, host, 1)
         else:
-            kept[path] = value
-    return moved, kept
+            other_settings[path] = value
+    return new_settings, other_settings
 
 
 def _property_options(properties: Mapping[str, str], kid: str, hsm: str) -> dict[str, str]:
-    """Return the parts of a command that depend on the consumer's other properties.
+    """Return the values for `{server_keys}`, `{hsm_id}` and `{network_access}` in `Kind.change`.
+
+    They are shell text that repeats the consumer's identities, backup key and network access. An
+    identity that is not known is a placeholder in capitals.
 
     Parameters:
         properties: property name in lower case -> its value after the change.
+        kid: the new key's URI.
         hsm: the name of the new HSM, quoted.
     """
     identity = properties.get("primaryuserassignedidentityid", "IDENTITY")

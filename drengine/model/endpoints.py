@@ -76,12 +76,16 @@ class Endpoint(Fact):
 
     @property
     def place(self) -> str:
-        """Its network and subnet, by name."""
+        """Its virtual network and subnet, as `NETWORK/SUBNET`."""
         return f"{part_of_id(self.subnet, 'virtualNetworks')}/{part_of_id(self.subnet, 'subnets')}"
 
     @staticmethod
     def from_json(doc: EndpointEntry) -> Endpoint:
-        """Return the endpoint that an inventory records. With an invalid field, it is `unread`."""
+        """Return the endpoint that an inventory records.
+
+        An invalid entry raises nothing: the result then has only `id` and `hsm`, and the problem in
+        `unread`.
+        """
         endpoint = Endpoint(str(doc.get("id")), str(doc.get("hsm")), unread=doc.get("unread") or "")
         try:
             return endpoint if endpoint.unread else _parse_entry(endpoint, doc)
@@ -89,7 +93,11 @@ class Endpoint(Fact):
             return replace(endpoint, unread=f"its entry in the inventory is invalid: {error}")
 
     def for_hsm(self, name: str) -> Endpoint:
-        """Return the corresponding endpoint for another HSM, which can exist beside this one."""
+        """Return the corresponding endpoint for the HSM `name`, which can exist beside this one.
+
+        It has a name of its own and no address yet. If this endpoint already connects to that HSM,
+        it is returned itself.
+        """
         if name.lower() == self.hsm.lower():
             return self
         new_name = name_for_hsm(self.name, self.hsm, name, longest=_LONGEST_NAME)
@@ -133,7 +141,8 @@ class Endpoint(Fact):
     def create_command(self, hsm_id: str) -> str:
         """Return the command that creates the endpoint. It needs no permission on the HSM.
 
-        The connection is named after the endpoint, because `approve_command` needs a unique name.
+        The connection is only requested, and must then be approved with `approve_command`. It is
+        named after the endpoint, because that command needs a unique name.
         """
         options = ["--manual-request", "true"]
         if self.is_static:
@@ -195,7 +204,11 @@ def endpoint_entry(endpoint: Endpoint) -> EndpointEntry:
 
 
 def connection_in(document: Mapping[str, Any]) -> tuple[str, bool]:
-    """Return the name of the connection in an endpoint's document, and whether it is manual."""
+    """Return the name of the connection in an endpoint's Azure document, and whether it is manual.
+
+    A manual connection is one that was requested for approval by the HSM's owner. The name is empty
+    if there is no connection.
+    """
     properties = document.get("properties") or {}
     manual = properties.get("manualPrivateLinkServiceConnections") or ()
     connections = manual or properties.get("privateLinkServiceConnections") or [{}]
@@ -203,7 +216,7 @@ def connection_in(document: Mapping[str, Any]) -> tuple[str, bool]:
 
 
 def subnet_in(document: Mapping[str, Any]) -> str:
-    """Return the id of the subnet in an endpoint's document."""
+    """Return the id of the subnet in an endpoint's Azure document."""
     properties = document.get("properties") or {}
     subnet = properties.get("subnet") or {}
     return str(subnet.get("id"))
@@ -239,10 +252,13 @@ def zone_name(hsm_suffix: str) -> str:
 
 
 def _parse_entry(endpoint: Endpoint, doc: EndpointEntry) -> Endpoint:
-    """Return `endpoint` with the other fields of its inventory entry; raise if one is invalid.
+    """Return `endpoint` with the other fields of its inventory entry.
 
     The ids become request paths and command lines, and an inventory is written by an unattended
-    job, so each id must match its pattern.
+    job, so each id must match its pattern. Unsafe tags and an odd connection name are dropped.
+
+    Raises:
+        KeyError, TypeError, ValueError, AttributeError: another field is missing or invalid.
     """
     zone_pattern = rf"{_NETWORK}/privateDnsZones/privatelink\.managedhsm\.{_NAME}"
     # An endpoint works with any name for its connection, so an odd one doesn't make it invalid.
@@ -288,7 +304,10 @@ def _require_match(pattern: str, text: str) -> str:
 
 
 def _is_plain_tag(name: str, value: str) -> bool:
-    """Whether a tag isn't drengine's own, and az won't read it as an option or a file name."""
+    """Whether a tag may be copied: it is printable, not drengine's own, and safe to pass to az.
+
+    az would read a leading `-` as an option, and a leading `@` as a file name.
+    """
     is_special = name.lower().startswith(("drengine-", "-", "@")) or value.startswith("@")
     return (name + value).isprintable() and not is_special
 
@@ -306,8 +325,14 @@ def choose_first_endpoints(
     after the other, and each takes minutes. A wrong choice only costs time: the run creates the
     others next, and its first request waits for a path to the HSM.
 
+    The choice is `resolved` if there are any. Otherwise, if `needs_endpoint` is true, it is the
+    first endpoint in `region`, or the first of all. Endpoints that share a DNS zone with a chosen
+    one are included.
+
     Parameters:
-        resolved: the endpoints that replace one to which this machine resolves the source's name.
+        endpoints: all endpoints that the new HSM will get.
+        resolved: those that replace an endpoint to whose address this machine resolves the source
+            HSM's name.
         needs_endpoint: whether the firewall isn't known to allow this machine's public address.
         region: the region of the new HSM.
     """
@@ -339,4 +364,5 @@ def _with_shared_zones(chosen: Sequence[Endpoint], endpoints: Sequence[Endpoint]
 
 
 def _zones_of(endpoint: Endpoint) -> set[str]:
+    """Return the lower-case ids of the DNS zones in which an endpoint gets a record."""
     return {zone.lower() for zone in (*endpoint.zones, *endpoint.records)}

@@ -61,7 +61,13 @@ def _properties(doc: Any) -> Mapping[str, Any]:
 
 
 def _enabled_categories(settings: Any) -> tuple[tuple[str, str], ...]:
-    """Return the enabled logs or metrics, each as `category` or `categoryGroup` and its name."""
+    """Return the enabled entries of a diagnostic setting's `logs` or `metrics`, sorted.
+
+    Each is a pair such as `("categoryGroup", "audit")` or `("category", "AllMetrics")`.
+
+    Raises:
+        ValueError: an enabled entry has no valid name.
+    """
     enabled = set()
     for setting in settings if isinstance(settings, list) else ():
         if isinstance(setting, Mapping) and setting.get("enabled") is True:
@@ -126,19 +132,21 @@ class DiagnosticSetting:
 
     @property
     def kinds_of_streams(self) -> set[tuple[str, str]]:
-        """The pairs of a kind of destination and a category that it receives."""
+        """The pairs of a kind of destination, such as `workspaceId`, and a category sent to it."""
         return {(kind, category) for kind in self.destinations for category in self._categories}
 
     @property
     def _categories(self) -> set[str]:
+        """Its lower-case log and metric categories; audit log groups become `auditevent`."""
         names = (name.lower() for _, name in (*self.logs, *self.metrics))
         return {"auditevent" if name in _AUDIT else name for name in names}
 
     def split_for(self, region: str) -> list[DiagnosticSetting]:
         """Split the setting into a part that works in every region, and a regional part.
 
-        The name of the regional part ends with `region`. A setting with destinations of only one
-        of the two kinds is returned whole.
+        The regional part has the storage account and the event hub, which Azure accepts only in the
+        HSM's region. Its name ends with `region`. A setting with destinations of only one of the
+        two kinds is returned whole.
         """
         regional = {
             key: target for key, target in self.destinations.items() if key in REGIONAL_DESTINATIONS

@@ -586,7 +586,10 @@ class EvidenceFacts:
 
     @property
     def restore_blobs(self) -> tuple[DeliveryFacts, ...]:
-        """The delivered restore blobs; other files and notes are irrelevant to custody."""
+        """The accepted deliveries of a restore blob, the file that a custodians' ceremony creates.
+
+        Other files and notes are irrelevant to custody.
+        """
         blobs = [
             delivery
             for delivery in self.deliveries

@@ -95,7 +95,13 @@ class GroupHistory:
 
 
 def decide_fail_back(group: GroupHistory) -> FailBack:
-    """Return whether the group's roles must be swapped before its key is revalidated."""
+    """Return whether the group's roles must be swapped before its key is revalidated.
+
+    The result is `NOW` only if the activity log proves that the present secondary was the primary
+    when each database lost its key. The roles stay if there was no failover, if no database is
+    inaccessible, or if the failover came before the loss. The result is then `WOULD_LOSE_WRITES` if
+    they differ from the recorded roles, and otherwise `NOT_NEEDED`.
+    """
     if group.roles_differ and group.is_written_off:
         return FailBack.IMPOSSIBLE
     keep_roles = FailBack.WOULD_LOSE_WRITES if group.roles_differ else FailBack.NOT_NEEDED
@@ -116,11 +122,15 @@ def decide_fail_back(group: GroupHistory) -> FailBack:
 
 
 def _is_last_failover_logged(group: GroupHistory) -> bool:
+    """Whether the activity log is up to date: its last failover led to the present primary."""
     return bool(group.logged) and group.logged[-1].new_primary == group.present_primary
 
 
 def _primary_at(group: GroupHistory, time: str) -> str:
-    """Return the instance that was the primary at a time; empty unless the log proves it."""
+    """Return the id of the instance that was the primary at a UTC time; empty if not proved.
+
+    Before the first failover in the activity log, that is the recorded primary.
+    """
     time_ms = instant_ms(time)
     if time_ms is None or group.unread:
         return ""
@@ -131,18 +141,26 @@ def _primary_at(group: GroupHistory, time: str) -> str:
 
 
 def set_primary_command(group: str, instance: str, location: str) -> str:
-    """Return the planned failover to an instance. az does nothing if that is the primary already.
+    """Return the az command for a planned failover that makes `instance` the group's primary.
 
-    The request goes to the resource group and region of the instance that becomes the primary.
+    az does nothing if it is the primary already. The request goes to the resource group and region
+    of that instance.
+
+    Parameters:
+        group: the name of the failover group.
+        instance, location: the instance's id and region.
     """
     return command(SET_PRIMARY + " -g {} -l {} -n {}", group_of(instance), location, group)
 
 
 def fail_back_command(group: str, instance: str, location: str, *, is_certain: bool) -> str:
-    """Return the command line that fails back a group whose databases are inaccessible.
+    """Return the command for a forced failover back to `instance`, with a comment for people.
+
+    It is for a group whose databases are inaccessible, and has `--allow-data-loss`.
 
     Parameters:
         is_certain: whether the instance is known to have been the primary at the loss of the key.
+            If not, the comment says to run the command only in that case.
     """
     # Azure refuses a planned failover while databases are inaccessible. It may refuse a forced one,
     # too (ManagedInstanceContainsInaccessibleDatabases), and then suggests dropping them.

@@ -49,7 +49,10 @@ class Finding:
     refusal: Refusal | None = field(default=None, compare=False)
 
     def refusing(self, refusal: Refusal = Refusal.CERTAIN) -> Finding:
-        """Return the warning, marked as a cause for which Azure would or might refuse a step."""
+        """Return a copy of this warning that says Azure would or might refuse a step for its cause.
+
+        This only affects forecasts; the finding still doesn't block a step.
+        """
         return replace(self, refusal=refusal)
 
     @property
@@ -130,8 +133,8 @@ def warn(rule: str, message: str, advice: str = "", **facts: object) -> Finding:
 def reminder(rule: str, message: str, advice: str) -> Finding:
     """Return a finding about a task that people must do each time, and drengine can't check.
 
-    Plans and gates show it. A warning would also be a deviation in every report, and would keep
-    a standing approval from counting.
+    Plans and gates show it, but its severity is `info`. A warning would also be a deviation in
+    every report, and would keep a standing approval (one signed in advance) from counting.
     """
     return Finding(rule, Severity.INFO, message, advice, {REMINDER: True})
 
@@ -147,7 +150,11 @@ def all_hold(findings: Findings) -> bool:
 
 
 def warnings_of(request: JsonObject) -> tuple[str, ...]:
-    """Return what a person must read in a gate's request: warnings, failed checks and marks."""
+    """Return the sentences that an approver must read in a gate's request.
+
+    These are the messages of its warnings and failed checks, and then one sentence for each value
+    that the plan relies on although no owner of the kit has signed it.
+    """
     findings: Any = request.get("findings") or ()
     context: Any = request.get("context") or {}
     warnings = (

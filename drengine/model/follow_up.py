@@ -60,6 +60,8 @@ _Change = TypeVar("_Change", bound=HsmChange)
 def follow_recoveries(hsm: str, recoveries: Iterable[_Change]) -> list[_Change]:
     """Return the chain of recoveries that leads from an HSM to its latest successor.
 
+    Each one's source is the previous one's target. The list is empty if `hsm` was never recovered.
+
     Parameters:
         recoveries: the oldest first.
     """
@@ -73,18 +75,19 @@ def follow_recoveries(hsm: str, recoveries: Iterable[_Change]) -> list[_Change]:
 
 
 def task_key(task: str) -> str:
-    """Return the key of a manual task in `TASK_KINDS`."""
+    """Return the short hash of a manual task's text, which is its key in `TASK_KINDS`."""
     return sha256_hex(task.encode())[:12]
 
 
 def mark_tasks(
     kind: str, tasks: Iterable[str], marked: Mapping[str, Any] | None = None
 ) -> dict[str, Json]:
-    """Return the `TASK_KINDS` output with which a follow-up run can close these manual tasks.
+    """Return the step output `TASK_KINDS`, which says what kind of resource each task is about.
+
+    A follow-up run that compares that kind with Azure then closes these manual tasks.
 
     Parameters:
-        kind: the kind of resource that the tasks are about. Several kinds are separated by spaces,
-            and must all be compared.
+        kind: the kind of resource. Several kinds are separated by spaces, and must all be compared.
         marked: an earlier result of this function for other tasks, whose entries are kept.
     """
     earlier_kinds = marked[TASK_KINDS] if marked else {}
@@ -92,7 +95,12 @@ def mark_tasks(
 
 
 def protect_command(recovery: str, run_class: str, left_out: Collection[str] = ()) -> str:
-    """Return the command that plans the follow-up of a recovery, without the items `left_out`."""
+    """Return the command that plans the follow-up run of a recovery.
+
+    Parameters:
+        recovery: the id of the recovery's run.
+        left_out: the ids of missing items that the follow-up run is not to restore.
+    """
     inputs = ["--input", f"recovery={recovery}"]
     if left_out:
         inputs += ["--input", f"{ACCEPT_MISSING}={','.join(sorted(left_out))}"]
@@ -101,13 +109,17 @@ def protect_command(recovery: str, run_class: str, left_out: Collection[str] = (
 
 
 def is_rejected_with(step: StepState, fact: str) -> bool:
-    """Whether a step is a gate that showed this fact, and was rejected."""
+    """Whether a step is a gate that a person rejected, and whose request showed the named fact."""
     is_rejected = (step.error or {}).get("code") == REJECTED
     return is_rejected and step.gate is not None and fact in step.gate.facts
 
 
 def still_unwanted(follow_up: RunState) -> set[str]:
-    """Return the ids of the items that a follow-up run left out; none if that was rejected."""
+    """Return the ids of the missing items that a follow-up run was told not to restore.
+
+    They come from its input `accept_missing`. The set is empty if a person rejected the gate that
+    asked to accept them.
+    """
     if any(is_rejected_with(step, ACCEPTED_FACT) for step in follow_up.steps.values()):
         return set()
     return accepted_ids(follow_up.first_record["inputs"].get(ACCEPT_MISSING))
@@ -124,5 +136,8 @@ def accepted_ids(value: Json) -> set[str]:
 
 
 def with_item_id(text: str, planned_change: Mapping[str, str]) -> str:
-    """Return a text with the id of a planned change. Plans of earlier releases have no ids."""
+    """Return `text` followed by the id with which a person can accept a planned change as missing.
+
+    Plans of earlier releases have no ids; the text is then unchanged.
+    """
     return f"{text} (id {planned_change['item']})" if "item" in planned_change else text

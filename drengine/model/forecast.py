@@ -40,7 +40,10 @@ class OptionForecast:
 
     Attributes:
         way: its runbook.
+        keeps_name: whether the HSM has its old name, and so its old address, afterwards.
         is_compared: false if no backup was compared with the keys in use.
+        left_behind, probably_left, possibly_left: the consumers that would certainly, probably or
+            possibly stay without their key.
         waits_for_region: consumers that have no key until the second region is added again.
         stopped: managed instances that the run would leave to a manual task.
     """
@@ -78,6 +81,10 @@ class LossForecast:
     """The forecast for one kind of loss: one row of the table.
 
     Attributes:
+        loss: `DELETED`, `PURGED` or `REGION_LOST`.
+        state: `OPEN` if the recovery would work, `BLOCKED` if it wouldn't, `UNKNOWN` if it couldn't
+            be planned, or `SURVIVES` if the HSM stays available.
+        left_behind, may_be_left: the consumers that would, or might, stay without their key.
         way: the runbook that `recover` would propose.
         other_way: the runbook of an option that is possible although `way` is blocked.
         measured_ms, measured_in: the part of `keys_back_ms` that the owner's runs measured.
@@ -136,8 +143,8 @@ class LossForecast:
             return f"the recovery is {BLOCKED}"
         if self.state == UNKNOWN:
             return "it couldn't be planned"
-        lost = (*self.without_partner, *self.left_behind)
-        return f"not recovered: {format_names(lost)}" if lost else ""
+        not_recovered = (*self.without_partner, *self.left_behind)
+        return f"not recovered: {format_names(not_recovered)}" if not_recovered else ""
 
     @property
     def is_too_slow(self) -> bool:
@@ -161,6 +168,7 @@ class LossForecast:
         }
 
     def _describe_way(self) -> str:
+        """Return the state with the proposed recovery option: "open: 1. TITLE (RUNBOOK)"."""
         text = self.state
         if self.state == OPEN and self.risks:
             text += ", with risks"
@@ -172,11 +180,13 @@ class LossForecast:
         return text
 
     def _describe_other_way(self) -> str:
+        """Return the option that would work although the proposed one is blocked; empty if none."""
         if not self.other_option:
             return self.other_way
         return f"option {self.other_option} ({self.other_way})"
 
     def _describe_without_key(self) -> str:
+        """Return who stays without a key under the proposed option, and how far the search went."""
         if self.state == SURVIVES:
             return "none outside the lost region"
         if self.option:
@@ -189,6 +199,7 @@ class LossForecast:
         return ". ".join(filter(None, (without_key, self._describe_search())))
 
     def _describe_search(self) -> str:
+        """Return how many subscriptions were searched for consumers; empty without a search."""
         if self.subscriptions is None:
             return ""
         searched = f"Searched {format_count(self.subscriptions, 'subscription')}"
@@ -198,6 +209,11 @@ class LossForecast:
         return f"{searched}; the role Reader on any others would show their consumers, too"
 
     def _describe_left(self, option: OptionForecast) -> str:
+        """Return the consumers that a recovery option would leave without their key.
+
+        Instances that are lost with the region are added. If the search left scopes unchecked
+        (`gaps`), the text says that there may be more.
+        """
         without_key = option.without_key
         if self.without_partner:  # whichever option is chosen
             lost = (
@@ -213,6 +229,7 @@ class LossForecast:
         return f"unknown: none was found, but {gaps}"
 
     def _describe_other_options(self) -> Iterator[str]:
+        """Yield a line for each recovery option but the proposed one, with who would lack a key."""
         for number, option in enumerate(self.options, 1):
             if number == self.option:
                 continue
@@ -222,6 +239,7 @@ class LossForecast:
             yield text
 
     def _describe_time(self) -> str:
+        """Return the time until the keys are available, with its source; empty if unknown."""
         if self.keys_back_ms is None:
             return ""
         if self.measured_in:
@@ -264,7 +282,10 @@ class Forecast:
 
     @property
     def exceptions(self) -> str:
-        """The losses that "ready" doesn't cover, as the end of a headline; may be empty."""
+        """The clause ", except after …" for a headline that says the HSM is ready for a recovery.
+
+        It names each loss whose recovery would be blocked, unknown or incomplete; empty if none.
+        """
         losses = [f"after {row.event} ({row.shortfall})" for row in self.losses if row.shortfall]
         return f", except {' and '.join(losses)}" if losses else ""
 
@@ -284,4 +305,5 @@ class Forecast:
 
 
 def _with_tuples(doc: Any) -> dict[str, Any]:
+    """Return stored fields with each list turned into the tuple that the dataclasses expect."""
     return {key: tuple(value) if isinstance(value, list) else value for key, value in doc.items()}

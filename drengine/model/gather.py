@@ -65,8 +65,8 @@ async def each(
 ) -> list[T]:
     """Await `call` for each item, at most `at_once` at a time; return the results in order.
 
-    Only `at_once` tasks are created, however many items there are. Errors are raised as by
-    `gather`.
+    Only `at_once` tasks are created, however many items there are. If a call fails, the others are
+    cancelled and its error is raised.
     """
     pending = enumerate(items)
     results: dict[int, T] = {}
@@ -140,7 +140,11 @@ class Listing(Generic[T]):
 async def read_subscriptions(
     subscriptions: Iterable[str], read: Callable[[str], Awaitable[Sequence[T]]]
 ) -> Listing[T]:
-    """Read each subscription. An AzureError isn't raised: it becomes a gap of the listing."""
+    """Call `read` for each subscription concurrently, and return the entries and the failures.
+
+    An AzureError isn't raised, but stored in the listing's `gaps`. It is dropped if its code proves
+    that the subscription has no such resources.
+    """
 
     async def attempt(subscription: str) -> Sequence[T] | AzureError:
         try:

@@ -81,7 +81,10 @@ BUILT_IN: Final = {
 
 
 def allows_key_use(actions: Iterable[str]) -> bool:
-    """Return whether data actions let a principal depend on a private or secret key."""
+    """Return whether a role's data actions may let a principal use a private or secret key.
+
+    That is true of unwrap, decrypt, sign, derive, release and export, and of any wildcard.
+    """
     return any("*" in action or _KEY_USES & {*action.lower().split("/")} for action in actions)
 
 
@@ -101,7 +104,11 @@ def _covers(patterns: list[str], operation: str) -> bool:
 
 
 def roles_for(actions: Iterable[str]) -> list[str]:
-    """Return the names of built-in roles that together allow some data actions."""
+    """Return the names of built-in roles that together allow some data actions.
+
+    Only Administrator, Crypto User, Backup User and Restore User are considered. An action that
+    none of them allows is ignored.
+    """
     uncovered = set(actions)
     roles = [CRYPTO_USER, BACKUP_USER, RESTORE_USER]
     if uncovered.difference(*(BUILT_IN[role][1] for role in roles)):

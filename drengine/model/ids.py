@@ -87,5 +87,8 @@ def run_file_name(run: RunId) -> str:
 
 
 def run_of_file(name: str) -> RunId:
-    """Return the run that an exported journal's file name stands for; run ids contain no `~`."""
+    """Return the id of the run whose exported journal has this file name.
+
+    This reverses `run_file_name`, which works because run ids contain no `~`.
+    """
     return RunId(name.removesuffix(".jsonl").replace("~", "/"))

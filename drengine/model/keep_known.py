@@ -55,17 +55,31 @@ _MergedList = Literal[
 
 
 def path_of(*names: object) -> str:
-    """Return the path of a member, a resource, or a part of one."""
+    """Join names into a lower-case path such as `INSTANCE_ID#databases#sales`.
+
+    Such a path identifies a value of an inventory: a member, a resource, or a part of one.
+    """
     return _SEPARATOR.join(map(str, names)).lower()
 
 
 def is_kept(inventory: Inventory, *names: object) -> bool:
-    """Whether a value, or a part of it, comes from an earlier inventory."""
+    """Whether a value, or a part of it, couldn't be read and was copied from an earlier inventory.
+
+    Parameters:
+        names: the parts of the value's path, such as an instance's id and "databases".
+    """
     return any(_contains(path_of(*names), path) for path in inventory.get(KEPT) or ())
 
 
 def last_read_at(inventory: Inventory, *names: object) -> str:
-    """Return when a value was last read, as UTC text. For a kept value, it precedes `taken_at`."""
+    """Return when a value of an inventory was last read from Azure, as UTC text.
+
+    That is `taken_at`, unless the value or one that contains it was copied from an earlier
+    inventory. It is empty if the inventory has no time.
+
+    Parameters:
+        names: the parts of the value's path, such as an instance's id and "databases".
+    """
     path = path_of(*names)
     kept = inventory.get(KEPT) or {}
     dates = [str(read_at) for kept_path, read_at in kept.items() if _contains(kept_path, path)]
@@ -75,11 +89,13 @@ def last_read_at(inventory: Inventory, *names: object) -> str:
 def keep_known(inventory: Inventory, previous: Inventory, unread: Collection[str]) -> Inventory:
     """Return a new inventory with the previous one's values for what could not be read.
 
+    Its member `kept` lists each value that was copied, with when it was last read.
+
     Parameters:
-        previous: empty if there is none. If it is the inventory of a predecessor, only the values
-            that don't belong to the HSM itself are kept.
-        unread: the paths that could not be read. A recorded resource that is neither in the new
-            inventory nor among these paths is gone.
+        previous: empty if there is none. If it is the inventory of a predecessor, only instances,
+            failover groups and other consumers are copied, and nothing of the HSM itself.
+        unread: the paths (see `path_of`) that could not be read. A recorded resource that is
+            neither in the new inventory nor among these paths is gone.
     """
     merge = _Merge(previous, unread)
     merged: Inventory = {**inventory}
@@ -107,7 +123,10 @@ def keep_known(inventory: Inventory, previous: Inventory, unread: Collection[str
 
 
 def kept_resources(inventory: Inventory) -> dict[str, str]:
-    """Return id -> time of the last read, for the resources that could not be read at all."""
+    """Return the resources that couldn't be read at all, and come from an earlier inventory.
+
+    The result maps each lower-case resource id to the time of its last successful read.
+    """
     kept: Mapping[str, str] = inventory.get(KEPT) or {}
     return {
         path: read_at
@@ -119,7 +138,8 @@ def kept_resources(inventory: Inventory) -> dict[str, str]:
 def unsearched_users(inventory: Inventory) -> list[str]:
     """Return the ids of the consumers in subscriptions that were not searched completely.
 
-    Not all of them are kept: Resource Graph may still show one that can't be read by its id.
+    These may be more than were copied from an earlier inventory: Resource Graph may still show a
+    consumer that can't be read by its id.
     """
     searched = {subscription.lower() for subscription in inventory.get("subscriptions") or ()}
     consumers = _index_by_id(inventory.get("instances")) | _index_by_id(inventory.get("consumers"))
@@ -131,22 +151,33 @@ def unsearched_users(inventory: Inventory) -> list[str]:
 
 
 def gone_keys(kept: Mapping[str, str]) -> dict[str, str]:
-    """Return, for each of `kept_resources`, the key with which a person accepts it as gone.
+    """Return resource id -> the text under which a person's acceptance that it is gone is stored.
 
-    The key has the time of the last read, so it doesn't count once the resource is read again.
+    The text has the time of the last read, so an acceptance lapses once the resource is read again.
+
+    Parameters:
+        kept: id of an unreadable resource -> when it was last read, from `kept_resources`.
     """
     return {resource: f"{resource} {read_at}" for resource, read_at in kept.items()}
 
 
 def declared_gone(kept: Mapping[str, str], accepted: Collection[object]) -> set[str]:
-    """Return the ids of the `kept_resources` whose key from `gone_keys` is in `accepted`."""
+    """Return the ids of the unreadable resources that a person has accepted as gone.
+
+    Parameters:
+        kept: id of an unreadable resource -> when it was last read, from `kept_resources`.
+        accepted: the stored acceptances, in the form that `gone_keys` gives them.
+    """
     return {resource for resource, key in gone_keys(kept).items() if key in accepted}
 
 
 def without_gone(inventory: Inventory, accepted: Collection[object]) -> Inventory:
-    """Return an inventory without the unreadable resources that are accepted as gone.
+    """Return an inventory without the unreadable resources that a person has accepted as gone.
 
     Azure never reports a resource as gone if its whole subscription is, so a person has to.
+
+    Parameters:
+        accepted: the stored acceptances, in the form that `gone_keys` gives them.
     """
     return without_resources(inventory, declared_gone(kept_resources(inventory), accepted))
 
@@ -162,18 +193,24 @@ def without_resources(inventory: Inventory, ids: Collection[str]) -> Inventory:
 
 
 def describe_kept(inventory: Inventory) -> list[str]:
-    """Return one sentence for each day from which the inventory keeps values, the oldest first."""
+    """Return sentences that name the values which were copied from earlier inventories.
+
+    There is one for each day on which such values were last read, the oldest first.
+    """
     return [f"{_KEPT_PREFIX} {day}" for day in _kept_by_day(inventory)]
 
 
 def summarize_kept(inventory: Inventory) -> str:
-    """Return `describe_kept` as one sentence; empty if every value was read when it was taken."""
+    """Return one sentence that names the values copied from earlier inventories; empty if none."""
     days = _kept_by_day(inventory)
     return f"{_KEPT_PREFIX} {'; '.join(days)}" if days else ""
 
 
 def _kept_by_day(inventory: Inventory) -> list[str]:
-    """Return texts such as "on 2026-12-29: locks, mi-a (databases, keys)", the oldest first."""
+    """Describe the values copied from earlier inventories, by the day of their last read.
+
+    The texts are like "on 2026-12-29: locks, mi-a (databases, keys)", the oldest first.
+    """
     by_day: defaultdict[str, defaultdict[str, set[str]]] = defaultdict(lambda: defaultdict(set))
     for path, read_at in (inventory.get(KEPT) or {}).items():
         owner, *parts = path.split(_SEPARATOR)
@@ -188,13 +225,22 @@ def _kept_by_day(inventory: Inventory) -> list[str]:
 
 
 def _describe_part(names: Sequence[str]) -> str:
+    """Return a word for the part of a resource, from the segments of its path after the id.
+
+    The word is empty if there are none, which stands for the whole resource.
+    """
     if not names:
         return ""
     return "DNS record" if names[0] == "records" else names[-1]
 
 
 def _describe_value(owner: str, parts: Collection[str]) -> str:
-    """Return a name for people, such as "mi-a (databases)" or "diagnostic settings"."""
+    """Return a name for people, such as "mi-a (databases)" or "diagnostic settings".
+
+    Parameters:
+        owner: a resource id, or the name of a member of the inventory.
+        parts: the parts of that resource; an empty one stands for the whole resource.
+    """
     if not owner.startswith("/"):
         return owner.replace("_", " ")
     name = owner.rpartition("/")[2]
@@ -215,7 +261,10 @@ def _index_by_id(entries: Sequence[_Resource] | None) -> dict[str, _Resource]:
 
 
 class _Merge:
-    """Takes values from the previous inventory, and notes in `kept` when each was last read."""
+    """Copies values from the previous inventory in place of those that could not be read.
+
+    `kept` collects the path of each copied value, with when it was last read.
+    """
 
     def __init__(self, previous: Inventory, unread: Collection[str]) -> None:
         self._previous = previous
@@ -224,18 +273,24 @@ class _Merge:
         self.kept: dict[str, str] = {}
 
     def _record_kept(self, *names: object) -> None:
-        """Note that a value is kept. If the previous inventory had kept it too, its date stays."""
+        """Note in `kept` that a value is copied from the previous inventory, with its last read.
+
+        If that inventory had itself copied the value or parts of it, their older dates are used.
+        """
         path = path_of(*names)
-        earlier: Mapping[str, str] = self._previous.get(KEPT) or {}
+        previously_kept: Mapping[str, str] = self._previous.get(KEPT) or {}
         self.kept[path] = last_read_at(self._previous, path)
-        for part, read_at in earlier.items():
+        for part, read_at in previously_kept.items():
             if part != path and _contains(path, part):
                 self.kept[part] = read_at
 
     def resources(
         self, entries: Sequence[_Resource], previous: Sequence[_Resource] | None
     ) -> list[_Resource]:
-        """Return the resources, with the previous entry for each one that could not be read."""
+        """Return the resources, with the previous entry for each one that could not be read.
+
+        A previous entry that only records a failed read is not used.
+        """
         merged = _index_by_id(entries)
         for resource, recorded in _index_by_id(previous).items():
             if resource in self._unread and not recorded.get("unread"):
@@ -246,7 +301,11 @@ class _Merge:
         return [merged[resource] for resource in sorted(merged)]
 
     def instance(self, instance: InstanceEntry) -> InstanceEntry:
-        """Return an instance with its previous keys and databases, if those are unread."""
+        """Return an instance with the previous values for its parts that could not be read.
+
+        These are its keys, its list of databases, or a database's retention or canary. An instance
+        that is new, or was copied whole from the previous inventory, is returned unchanged.
+        """
         recorded = self._instances.get(path_of(instance["id"]))
         if recorded is None or path_of(instance["id"]) in self.kept:
             return instance
@@ -267,7 +326,11 @@ class _Merge:
     def _with_recorded_keys(
         self, instance: InstanceEntry, recorded: InstanceEntry
     ) -> InstanceEntry:
-        """Return a stopped instance with its recorded keys. It shows only its protector's URI."""
+        """Return a stopped instance with the keys and protector of its previous entry.
+
+        Azure shows only the protector's URI for a stopped instance. If that shows a change of the
+        protector, only the auto-rotation setting of the previous protector is copied.
+        """
         protector = recorded["protector"]
         uri = likely_protector(instance["protector"]["uri"], protector["uri"])
         if uri.lower() != protector["uri"].lower():
@@ -279,6 +342,10 @@ class _Merge:
     def _merge_database(
         self, instance_id: str, database: DatabaseEntry, recorded: DatabaseEntry
     ) -> DatabaseEntry:
+        """Return a database with its previous retention and canary, where those are unreadable.
+
+        `recorded` is its entry in the previous inventory, and is empty for a new database.
+        """
         merged: DatabaseEntry = {**database}
         path = path_of(instance_id, "databases", database["name"])
         # Every database has a retention, so None means unread. Most have no canary row.
@@ -293,6 +360,7 @@ class _Merge:
     def endpoint(self, endpoint: EndpointEntry) -> EndpointEntry:
         """Return an endpoint with its recorded DNS record in each zone that could not be read."""
         recorded = _index_by_id(self._previous.get("endpoints")).get(path_of(endpoint["id"]), {})
+        # It is `recorded` itself if the whole endpoint was copied from the previous inventory.
         if endpoint is recorded or endpoint.get("unread"):
             return endpoint
         records = {
@@ -306,7 +374,10 @@ class _Merge:
         return {**endpoint, "records": {**endpoint["records"], **records}, "in_dns": True}
 
     def members_of_hsm(self, inventory: Inventory) -> Inventory:
-        """Return the previous locks, settings and Azure roles that could not be read now."""
+        """Return the previous values of the HSM's own members that could not be read now.
+
+        These are its locks, diagnostic settings, Azure role assignments and HSM settings.
+        """
         members: Inventory = {}
         for member in _HSM_MEMBERS:
             if inventory[member] is None and self._previous.get(member) is not None:
@@ -317,7 +388,10 @@ class _Merge:
         return members
 
     def backups(self, inventory: Inventory) -> Inventory:
-        """Return the recorded backups and their account, if the container is still the same."""
+        """Return the previous `backups` and `backup_account`, each only if it couldn't be read now.
+
+        The result is empty unless both inventories name the same container.
+        """
         container = recorded_container(inventory).lower()
         if not container or container != recorded_container(self._previous).lower():
             return {}
@@ -331,7 +405,10 @@ class _Merge:
         return members
 
     def roles(self, inventory: Inventory) -> list[RoleEntry]:
-        """Return the role assignments. If those of single keys are unread, keep the old ones."""
+        """Return the HSM's role assignments, with the previous ones of single keys if unreadable.
+
+        These are added only for keys that still exist, and for which no assignment was read now.
+        """
         if inventory["key_roles_known"]:
             return list(inventory["roles"])
         scopes = {f"/keys/{key['name']}".lower() for key in inventory["keys"]}
@@ -344,7 +421,10 @@ class _Merge:
         return sorted([*inventory["roles"], *recorded], key=lambda role: str(role["name"]))
 
     def canaries(self, canaries: Sequence[CanaryEntry]) -> list[CanaryEntry]:
-        """Return the canaries, with the previous one for each key version that is unread."""
+        """Return the new canaries, plus previous ones where Azure failed to create a new one.
+
+        A canary is the recorded test that proves a key version by using it.
+        """
         merged = list(canaries)
         for recorded in self._previous.get("canaries") or ():
             path = path_of("canaries", recorded["name"], recorded["version"])
@@ -374,7 +454,13 @@ _MERGED_LISTS: Final[Mapping[_MergedList, Callable[[Any], object]]] = {
 
 
 def with_earlier(inventory: Inventory, earlier: Inventory) -> Inventory:
-    """Return the inventory with the protection that only the earlier one records."""
+    """Return an inventory plus the safeguards and consumers that only an earlier one records.
+
+    Locks, diagnostic settings, Azure roles, standbys, failover groups and consumers are added, and
+    the HSM's additional regions if it has none now. Instances and databases are not added, but get
+    their earlier tags and auto-rotation. For `hsm_settings` and the retention of backups, the
+    earlier value wins.
+    """
     merged = dict(inventory)
     earlier = _with_log_region(earlier, inventory["hsm"].get("location"))
     for name, key_of in _MERGED_LISTS.items():
@@ -412,12 +498,15 @@ def _with_log_region(earlier: Inventory, later_region: object) -> Inventory:
 
 
 def with_supplied(own: Inventory, supplied: Inventory, *, is_before_loss: bool) -> Inventory:
-    """Return a recovery's own inventory with what a supplied one adds. Nothing is removed.
+    """Return a recovery's own inventory plus what one that a person supplied adds to it.
+
+    Nothing is removed, and the HSM settings and retention in `own` take precedence.
 
     Parameters:
         is_before_loss: whether the supplied inventory was taken before the loss. Only then can it
-            fill in what the recovery's inventory could not read.
+            add standbys, or fill in what the recovery's inventory could not read.
     """
+    # Where `with_earlier` lets its second argument win, the outer call restores `own`'s values.
     merged = dict(with_earlier(with_earlier(own, supplied), own))
     if not is_before_loss:
         # A standby built since then replaces a recorded one, and must not count as recorded itself.

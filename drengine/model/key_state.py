@@ -93,7 +93,10 @@ class KeyState:
 
     @property
     def answer(self) -> HasKey:
-        """Yes, no or unknown."""
+        """Whether the consumer has its key: yes, no or unknown.
+
+        It is also unknown for one that is deleted or stopped, or uses another key store or no key.
+        """
         if self.cause in _CAUSES_OF_YES:
             return HasKey.YES
         if self.cause in _CAUSES_OF_NO:
@@ -107,12 +110,12 @@ class KeyState:
 
     @property
     def is_counted(self) -> bool:
-        """Whether it is a running consumer: not deleted, stopped, or using another key store."""
+        """Whether it is a running consumer: not deleted, stopped, or using another key or none."""
         return self.cause not in _NOT_COUNTED
 
     @property
     def is_open(self) -> bool:
-        """Whether the consumer counts against a result: it runs, and may lack its key."""
+        """Whether it is a running consumer that lacks its key, or isn't known to have it."""
         return self.is_counted and not self.has_key
 
 
@@ -134,7 +137,7 @@ class KeyHomes:
         return self.production is not None and self.production.holds(key_uri)
 
     def find_lost(self, key_uri: str) -> NamedHsm | None:
-        """Return the lost HSM that a key is on, if any."""
+        """Return the lost or replaced HSM that a key is on; None if it is anywhere else."""
         if self.is_in_production(key_uri):
             return None
         return next((hsm for hsm in self.lost if hsm.holds(key_uri)), None)
@@ -177,7 +180,10 @@ class ConsumerReading:
 
 
 def decide_key_state(reading: ConsumerReading, homes: KeyHomes) -> KeyState:
-    """Return whether a consumer has its key."""
+    """Return whether a consumer has its key, and why, from what was read of it.
+
+    Only a running consumer whose key is on the production HSM can have it.
+    """
     cause, reason = _decide_by_address(reading, homes) or _decide_on_production(reading)
     return KeyState(
         cause,
@@ -192,7 +198,11 @@ def decide_key_state(reading: ConsumerReading, homes: KeyHomes) -> KeyState:
 
 
 def _decide_by_address(reading: ConsumerReading, homes: KeyHomes) -> tuple[Cause, str] | None:
-    """Return the cause and the reason; None for a running consumer of the production HSM."""
+    """Decide the cases that don't depend on the production HSM; return the cause and the reason.
+
+    The consumer may be gone, stopped or unreadable, or use a lost HSM, another key store or no key.
+    The result is None if it is running and its key is on the production HSM.
+    """
     if not reading.exists:
         return Cause.GONE, "it no longer exists"
     if reading.only_names_hsm:
@@ -212,10 +222,12 @@ def _decide_by_address(reading: ConsumerReading, homes: KeyHomes) -> tuple[Cause
 
 
 def _decide_on_production(reading: ConsumerReading) -> tuple[Cause, str]:
-    """Decide by a known obstacle, else by the health that Azure shows, else by what is proved.
+    """Return the cause and the reason for a running consumer whose key is on the production HSM.
 
-    An obstacle comes first. Databases stay online for some minutes with a cached key, and no
-    revalidation helps until the obstacle is removed.
+    An unusable key or a missing role decides first: databases stay online for some minutes with a
+    cached key, and no revalidation helps until that is corrected. Next comes the health that Azure
+    shows. Only for a consumer without such a status do the HSM's firewall and regions count, and
+    whether its key and role could be checked.
     """
     if reading.key_problem:
         return Cause.KEY_UNUSABLE, f"its key {reading.key_uri} {reading.key_problem}"
@@ -227,6 +239,7 @@ def _decide_on_production(reading: ConsumerReading) -> tuple[Cause, str]:
     if reading.inaccessible:
         databases = format_count(len(reading.inaccessible), "database is", "databases are")
         return Cause.INACCESSIBLE, f"{databases} inaccessible: {format_names(reading.inaccessible)}"
+    # The list is empty here, unless it is None because Azure shows no health for this kind.
     if reading.inaccessible is not None:
         return Cause.HEALTHY, "Azure shows no database that is inaccessible for lack of the key"
 

@@ -130,7 +130,7 @@ class KeyUsers:
 
     @property
     def applications(self) -> list[str]:
-        """The named applications that one of `roles` allows to use a key."""
+        """The applications named in `drengine.yaml` that have a role for using a key, as texts."""
         allowed = {role.principal.lower() for role in self.roles or ()}
         return sorted(
             f"{APPLICATION} {name} (principal {principal})"
@@ -150,25 +150,31 @@ class KeyUsers:
 
     @property
     def gaps(self) -> tuple[str, ...]:
-        """What may hide a consumer: unreadable resources, and principals of no known resource.
+        """A sentence for each reason why the search may have missed a consumer.
 
-        A resource in a subscription that the caller can't read shows up only as such a principal.
+        The reasons are resources that couldn't be read, and principals that may use a key but
+        belong to no resource that was found. A resource in a subscription that the caller can't
+        read shows up only as such a principal.
         """
         return (*self.unread, *self._unknown_principals())
 
     @property
     def gap_subjects(self) -> dict[str, str]:
-        """The text of a gap -> the data that identifies it, however the text is worded."""
+        """A sentence of `gaps` -> an identifier of its cause that doesn't depend on the wording."""
         return _error_subjects(self.errors) | self._unknown_principals()
 
     def _unknown_principals(self) -> dict[str, str]:
-        """Return the text -> the subject of the gap for each principal of no known resource."""
-        scopes: dict[str, set[str]] = {}
+        """Describe each principal that may use a key, but belongs to no resource that was found.
+
+        The result maps a sentence for people to a stable identifier: the principal's id, followed
+        by the names of its keys unless it may use all.
+        """
+        keys_by_principal: dict[str, set[str]] = {}
         for role in self.roles or ():
             if role.principal.lower() not in self.principals and role.role not in self.without_use:
-                scopes.setdefault(role.principal.lower(), set()).add(key_of_role(role))
+                keys_by_principal.setdefault(role.principal.lower(), set()).add(key_of_role(role))
         gaps = {}
-        for principal, keys in sorted(scopes.items()):
+        for principal, keys in sorted(keys_by_principal.items()):
             keys_text = _describe_keys(keys)
             text = (
                 f"principal {principal} may use {keys_text}, and belongs to no resource that"
@@ -181,7 +187,10 @@ class KeyUsers:
         return gaps
 
     def protected_by_hsm(self) -> KeyUsers:
-        """Return the result without the instances that only have a key of the HSM linked."""
+        """Return a copy with only those managed instances whose TDE protector is on the HSM.
+
+        Instances that merely have one of its keys linked are dropped. Other consumers all stay.
+        """
         return replace(
             self,
             instances=tuple(
@@ -195,7 +204,11 @@ class KeyUsers:
         )
 
     def with_stopped_as_gaps(self) -> KeyUsers:
-        """Return the result for a destructive step: any stopped instance may have a key linked."""
+        """Return a copy that lists in `unread` each stopped instance that is no known consumer.
+
+        This is for destructive steps: the keys of a stopped instance can't be read, so any of them
+        may have a key of the HSM linked.
+        """
         consumers = {stopped.instance.id for stopped in self.stopped}
         gaps = sorted(
             f"the SQL managed instance {instance.name} is stopped, so its keys can't be read"
@@ -207,9 +220,14 @@ class KeyUsers:
     def with_roles(
         self, roles: Iterable[RoleAssignment], operator: str, without_use: Iterable[str] = ()
     ) -> KeyUsers:
-        """Return the result with those role assignments of the HSM that may allow using a key.
+        """Return a copy whose `roles` are the given assignments that may allow using a key.
 
-        The HSM's administrators and the operator become known principals, so they cause no gap.
+        The HSM's administrators and the operator become known principals, so they aren't reported
+        as possible consumers in `gaps`.
+
+        Parameters:
+            operator: the operator's object id.
+            without_use: the ids of custom roles that are known to allow no use of a key.
         """
         roles = tuple(roles)
         known_people = {
@@ -225,26 +243,35 @@ class KeyUsers:
         )
 
     def with_errors(self, errors: Mapping[str, AzureError]) -> KeyUsers:
-        """Return the result with more failed reads. Those with the same cause are one gap."""
+        """Return a copy with more failed reads in `errors`, and their sentences in `unread`.
+
+        Listings of one subscription that fail for the same cause share one sentence.
+        """
         all_errors = {**self.errors, **errors}
-        without_error = set(self.unread).difference(describe_gaps(self.errors))
-        unread = without_error.union(describe_gaps(all_errors))
+        other_reasons = set(self.unread).difference(describe_gaps(self.errors))
+        unread = other_reasons.union(describe_gaps(all_errors))
         return replace(self, errors=all_errors, unread=tuple(sorted(unread)))
 
     def with_named(self, named: Mapping[str, str]) -> KeyUsers:
-        """Return the result in which these principals are `applications`, and no longer gaps."""
+        """Return a copy that knows these applications, so `gaps` no longer lists their principals.
+
+        Parameters:
+            named: the name of an application in `drengine.yaml` -> its principal id.
+        """
         principals = self.principals | {principal.lower() for principal in named.values()}
         return replace(self, named=named, principals=principals)
 
     def of_key(self, name: str, versions: Collection[str] | None = None) -> KeyUsers:
-        """Return the consumers and gaps of one key, or of some of its versions.
+        """Return a copy narrowed to what may use one key, or some of its versions.
 
-        A consumer whose key or version is not known is included.
+        A consumer whose key or version is not known is included, and so are all stopped instances.
+        A resource of an unknown type that has no identity is listed in `unread` instead.
         """
         name = name.lower()
         wanted_versions = None if versions is None else {version.lower() for version in versions}
 
         def may_be_wanted(uri: str) -> bool:
+            """Whether a URI names the key, and either no version or one of the wanted versions."""
             key, version = key_and_version(uri)
             if key != name:
                 return False
@@ -288,7 +315,10 @@ class KeyUsers:
 
 
 def gap_text(error: AzureError) -> str:
-    """Return an error without the service's message, which can contain times and tracking ids."""
+    """Return an error's message up to its status and code, so that equal causes have equal texts.
+
+    The service's own message is cut off, because it can contain times and tracking ids.
+    """
     match = _RESPONSE.match(error.message)
     return match[0] if match else error.message
 
@@ -299,15 +329,21 @@ def list_path(subscription: str, kind: str) -> str:
 
 
 def describe_gaps(errors: Mapping[str, AzureError]) -> tuple[str, ...]:
-    """Return one text for each gap, sorted.
+    """Return a sentence for each failed read of a search for consumers, sorted.
 
-    Listings of one subscription that fail for the same cause are one gap.
+    Listings of one subscription that fail for the same cause share one sentence.
     """
     return tuple(sorted(_error_subjects(errors)))
 
 
 def _error_subjects(errors: Mapping[str, AzureError]) -> dict[str, str]:
-    """Return the text of each gap that the errors cause -> its subject; see `gap_subject`."""
+    """Return a sentence for each failed read -> its identifier from `gap_subject`.
+
+    Listings of one subscription that fail for the same cause share one entry.
+
+    Parameters:
+        errors: the path that was read -> its error.
+    """
     subjects = {}
     failed_lists: dict[tuple[str, str], dict[str, str]] = {}
     for path, error in sorted(errors.items()):
@@ -334,21 +370,25 @@ def gap_subject(path: str, error: AzureError) -> str:
 
 
 def note_failure(notes: Notes, consequence: str, path: str, error: AzureError) -> None:
-    """Note what an inventory lacks because a read has failed."""
+    """Add to `notes` what an inventory lacks (`consequence`) because reading `path` has failed."""
     notes[f"{consequence}: {gap_text(error)}"] = gap_subject(path, error)
 
 
 def principal_of(gap: str) -> str:
-    """Return the unknown principal that a gap is about; empty if it is about a failed read.
+    """Return the principal's id in a sentence of `KeyUsers.gaps`; empty if it is a failed read.
 
-    Inventories and journals of released versions have only the text of a gap.
+    The text is parsed because inventories and journals of released versions have nothing else.
     """
     match = _PRINCIPAL.match(gap)
     return match[1] if match else ""
 
 
 def gap_remedy(gap: str) -> str:
-    """Return the command or the line of `drengine.yaml` that closes a gap; empty if none does."""
+    """Return the remedy for a sentence of `KeyUsers.gaps`; empty if none is known.
+
+    For an unknown principal, that is to name it in `drengine.yaml`. For a read that was refused
+    with 403, it is to get the role Reader on the subscription.
+    """
     if principal := principal_of(gap):
         return (
             f"If it is an application, an owner adds 'NAME: {principal}' under 'consumers' in"
@@ -361,13 +401,13 @@ def gap_remedy(gap: str) -> str:
 
 
 def with_remedy(gap: str) -> str:
-    """Return a gap for display, followed by its remedy if it has one."""
+    """Return a sentence about an unchecked scope, followed by its remedy if it has one."""
     remedy = gap_remedy(gap)
     return f"{gap}. {remedy}" if remedy else gap
 
 
 def _keys_of(consumer: Consumer) -> list[str]:
-    """Return the keys that a consumer is known to use.
+    """Return the URIs of the keys that a consumer is known to use; empty if none is known.
 
     A consumer that follows the newest version of a key counts only with the version that it
     reports, if it reports one.
@@ -393,6 +433,7 @@ def key_of_role(role: RoleAssignment) -> str:
 
 
 def _describe_keys(keys: Collection[str]) -> str:
+    """Return key names for a sentence. An empty name stands for a role that covers all keys."""
     if "" in keys:
         return "every key"
     noun = "key" if len(keys) == 1 else "keys"

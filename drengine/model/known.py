@@ -88,23 +88,32 @@ class SignedEstate:
         return next((entry for entry in self.known if entry.lower().endswith(ending)), "")
 
     def new_among(self, ids: Iterable[str]) -> list[str]:
-        """Return the ids among these that no owner has signed; none without a kit."""
+        """Return the principal or resource ids among these that no owner of the kit has signed.
+
+        Without a kit there is nothing to compare with, so the list is empty.
+        """
         if not self.version:
             return []
         signed = {party.lower() for party in (*self.known, *self.consumers.values())}
         return [party for party in dict.fromkeys(ids) if party and party.lower() not in signed]
 
     def mark(self, changes: Iterable[Change]) -> dict[str, list[str]]:
-        """Return `{"new": ids}` with the changes' unsigned parties, for a fact or discovery.
+        """Return `{"new": ids}`, for a fact or discovery to show what no owner has signed.
 
-        The result is empty if an owner has signed all parties.
+        The ids are those of the unsigned principals, subnets, DNS zones and log destinations that
+        the changes would connect to the HSM. The result is empty if there are none, or there is no
+        kit.
         """
         new_parties = self.new_among(party for change in changes for party in change.parties)
         return {"new": new_parties} if new_parties else {}
 
 
 def entries_to_sign(inventory: Inventory) -> tuple[str, ...]:
-    """Return what an owner signs of an inventory: its parties, regions, firewall and roles."""
+    """Return the sorted entries of an inventory that an owner signs as `SignedEstate.known`.
+
+    These are the ids of the principals and resources connected to the HSM, and a text for each of
+    its regions, firewall settings and role assignments.
+    """
     settings = [*regions_in(inventory), *firewall_in(inventory)] if inventory.get("hsm") else []
     entries = {setting.known_as for setting in settings}
     entries |= {assignment.known_as for assignment in role_assignments_in(inventory)}
@@ -132,7 +141,7 @@ def regions_in(inventory: Inventory) -> list[Setting]:
 
 
 def firewall_in(inventory: Inventory) -> list[Setting]:
-    """Return the firewall that a rebuild would set. What isn't recorded gets Azure's default."""
+    """Return the firewall settings of an inventory's HSM; an absent one has Azure's default."""
     hsm = inventory["hsm"]
     network = hsm["network"] if isinstance(hsm.get("network"), Mapping) else {}
     settings = [

@@ -125,10 +125,14 @@ _ALSO_AS_TEXT: Final = frozenset(
 
 
 def can_be_read_as(input_name: str, kind: InputType) -> bool:
-    """Return whether the code that reads a known input accepts a value of this type."""
+    """Return whether a runbook may declare one of the `KNOWN_INPUTS` with the type `kind`.
+
+    It may if values of that type have the form in a plan that the code which reads them expects.
+    """
     form = _FORMS.get(kind, _TEXT)
     if form == _FORMS.get(KNOWN_INPUTS[input_name].type, _TEXT):
         return True
+    # These inputs may also be declared as a plain string.
     return form == _TEXT and input_name in _ALSO_AS_TEXT
 
 
@@ -143,7 +147,10 @@ def as_names(value: Json) -> list[str]:
 
 
 def given_object(inputs: JsonObject, input_name: str) -> JsonObject:
-    """Return a known input that is an object; empty if the runbook uses the name differently."""
+    """Return an input's value if it is an object; empty if it is absent or of another type.
+
+    A runbook may use the name of a known input for something else.
+    """
     value = inputs.get(input_name)
     return value if isinstance(value, Mapping) else {}
 

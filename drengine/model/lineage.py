@@ -98,7 +98,7 @@ class Lineage:
         return any(event.hsm == hsm.lower() for event in self.successions)
 
     def names(self, hsm: str) -> list[str]:
-        """Return the HSM and its predecessors in lower case; their folders have to be listed."""
+        """Return the lower-case names of the HSM and of its predecessors, the latest first."""
         return list(dict.fromkeys(name for name, _, _ in self.periods(hsm)))
 
     def periods(self, hsm: str) -> Iterator[tuple[str, Succession | None, float]]:
@@ -139,13 +139,19 @@ def _sort_key(event: Succession) -> tuple[int, str, str, str]:
 
 
 def succession(hsm: str, predecessor: str, at_ms: int, since: Since = Since.SUCCEEDED) -> Lineage:
-    """Return the lineage of one succession. Its time is in whole seconds, like that of a folder."""
+    """Return a lineage with the one event that `hsm` got the keys of `predecessor` at a time.
+
+    The time is rounded down to whole seconds, like that in the name of a backup folder.
+    """
     event = Succession(at_ms - at_ms % 1000, hsm.lower(), predecessor.lower(), since)
     return Lineage(frozenset({event}))
 
 
 def predecessor_tag(predecessor: str, at_ms: int) -> dict[str, str]:
-    """Return the tag for an HSM that is created, or a standby that takes over, at that time."""
+    """Return the Azure tag that records whose keys an HSM has, and since when.
+
+    `at_ms` is when the HSM is created, or when a standby takes over.
+    """
     return {PREDECESSOR_TAG: f"{predecessor}@{utc_seconds(at_ms)}"}
 
 
@@ -167,7 +173,11 @@ def lineage_of_tags(hsm: str, tags: Mapping[str, Any]) -> Lineage:
 
 
 def lineage_of(document: Mapping[str, Any]) -> Lineage:
-    """Return the lineage in an inventory or a planned backup. Damaged entries are ignored."""
+    """Return the lineage in an inventory or a planned backup. Damaged entries are ignored.
+
+    It combines the HSM's tags with the member `lineage`. If the planned backup is of another HSM
+    with the same key material, its folder is in `accepted`.
+    """
     hsm = _as_mapping(document.get("hsm"))
     recorded = _as_mapping(document.get(LINEAGE))
     lineage = lineage_of_tags(str(hsm.get("name")), _as_mapping(hsm.get("tags")))
@@ -206,25 +216,32 @@ class Backups:
 
 
 def backups_for(hsm: str, folders: Iterable[str], lineage: Lineage) -> Backups:
-    """Return which of a container's folders are valid backups for an HSM."""
-    times: dict[str, int] = {}
+    """Return which of a container's folders are valid backups for an HSM, and which it sets aside.
+
+    A folder is valid if the HSM or a predecessor wrote it while it held the keys, unless it is a
+    restore point: the backup taken just before a restore, which holds what the restore replaced.
+    Folders without a time in their name are ignored.
+    """
+    start_times: dict[str, int] = {}
     for folder in folders:
         if started_ms := folder_time_ms(folder):
-            times[folder] = started_ms
-    newest_first = sorted(times, key=lambda folder: (times[folder], folder), reverse=True)
+            start_times[folder] = started_ms
+    newest_first = sorted(
+        start_times, key=lambda folder: (start_times[folder], folder), reverse=True
+    )
 
     usable: list[str] = []
     for name, began, until_ms in lineage.periods(hsm):
-        own = [
+        period_folders = [
             folder
             for folder in newest_first
-            if is_folder_of(name, folder) and times[folder] < until_ms
+            if is_folder_of(name, folder) and start_times[folder] < until_ms
         ]
         if began is not None:
-            own = _after_succession(own, began, times)
+            period_folders = _after_succession(period_folders, began, start_times)
         usable += [
             folder
-            for folder in own
+            for folder in period_folders
             if folder not in lineage.restore_points and folder not in usable
         ]
     set_aside = [
@@ -242,6 +259,7 @@ def _after_succession(own: list[str], began: Succession, times: Mapping[str, int
     """
     since_ms = began.at_ms
     if began.since is Since.REFRESHED:
+        # Skip the restore point that the standby's refresh took after that time.
         since_ms += _REFRESH_MS
     later = [folder for folder in own if times[folder] >= since_ms]
     if began.since is not Since.CREATED:
@@ -257,7 +275,11 @@ def _after_succession(own: list[str], began: Succession, times: Mapping[str, int
 
 
 def is_restorable(hsm: str, folder: str, lineage: Lineage) -> bool:
-    """Whether a folder is the HSM's own, a predecessor's before the succession, or accepted."""
+    """Whether a backup folder may be restored for an HSM.
+
+    That is true of all its own folders, even restore points, of a relative's folder that a plan has
+    accepted, and of a predecessor's backups from before the succession.
+    """
     if is_folder_of(hsm, folder) or folder in lineage.accepted:
         return True
     return folder in backups_for(hsm, [folder], lineage).usable
@@ -266,11 +288,11 @@ def is_restorable(hsm: str, folder: str, lineage: Lineage) -> bool:
 def relative_of(
     folder: str, relatives: Iterable[Relative], predecessors: Iterable[str]
 ) -> Relative | None:
-    """Return the relative that a folder is a backup of; None if there is none.
+    """Return which other HSM with the same key material wrote a backup folder; None if none did.
 
     Parameters:
-        predecessors: the recorded predecessors. They don't count as relatives, because the time
-            of the succession decides whether their backups are valid.
+        predecessors: the recorded predecessors. They don't count as relatives, because the time of
+            the succession decides whether their backups are valid.
     """
     if any(is_folder_of(name, folder) for name in predecessors):
         return None
@@ -278,7 +300,12 @@ def relative_of(
 
 
 def doubt_text(hsm: str, folder: str, doubt: Mapping[str, str]) -> tuple[str, str]:
-    """Return the warning and the advice for a backup that may be an empty restore point."""
+    """Return the warning and the advice for a backup that may be from before its HSM had keys.
+
+    Parameters:
+        doubt: the result of `why_may_be_empty`. `why` and `evidence` are the reasons, `relative` is
+            another HSM with the same keys, and `instead` is a larger backup of it, or empty.
+    """
     text = f"BACKUP MAY BE EMPTY: {folder} may be the restore point from before {hsm} got its keys."
     text += f" {doubt['why']}, and {doubt['evidence']}"
     if doubt["instead"]:

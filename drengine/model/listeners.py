@@ -44,9 +44,10 @@ class LostListener:
 
     @classmethod
     def of_group(cls, group: str, primary: str, host: str, *, is_serving: bool) -> LostListener:
-        """Return the listener of a group.
+        """Return the listener of a group that is gone, with the task to connect to its primary.
 
         Parameters:
+            group, primary: the names of the failover group and of its primary instance.
             host: the primary's host name, `INSTANCE.ZONE.database.windows.net`; empty if unknown.
             is_serving: whether the primary's databases were read, and are accessible.
         """
@@ -59,7 +60,10 @@ class LostListener:
 
     @classmethod
     def without_primary(cls, group: str, member_host: str) -> LostListener:
-        """Return the listener of a group that failed over, so that its last primary is unknown."""
+        """Return the listener of a group that is gone, if a failover left its last primary unknown.
+
+        `member_host` is the host name of either instance; it gives the listener's DNS zone.
+        """
         listener = _listener_host(group, member_host)
         target = "the instance that was the primary after the last failover"
         return cls(group, listener, "", "", _format_task(group, listener, target))
@@ -70,12 +74,14 @@ class LostListener:
 
 
 def _listener_host(group: str, member_host: str) -> str:
+    """Return the listener's host name, from that of either instance; empty if that is unknown."""
     # Both members and the listener are in one DNS zone.
     zone = member_host.partition(".")[2]
     return f"{group}.{zone}" if zone else ""
 
 
 def _format_task(group: str, listener: str, target: str) -> str:
+    """Return the manual task to connect applications to `target` until the listener works again."""
     name = listener or f"of {group}"
     return (
         f"{_TEAM}: connect to {target} instead of the listener {name}, which doesn't work until"
@@ -85,9 +91,10 @@ def _format_task(group: str, listener: str, target: str) -> str:
 
 
 def listener_outputs(listeners: Iterable[LostListener]) -> dict[str, Any]:
-    """Return the outputs with which a step reports lost listeners; empty if there are none.
+    """Return the outputs with which a step reports the listeners of deleted failover groups.
 
-    A run's result then begins with these listeners.
+    They list the listeners, and a manual task for each. A run's result then begins with these
+    listeners. Without listeners there are no outputs.
     """
     rows = [listener.to_json() for listener in listeners]
     if not rows:

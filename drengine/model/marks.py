@@ -67,27 +67,28 @@ class Mark:
 
 
 def marks_in(document: Mapping[str, Any]) -> list[Mark]:
-    """Return the marks of a plan's summary or a gate's context."""
+    """Return the unsigned values that a plan's summary or a gate's context lists."""
     return [Mark.from_json(doc) for doc in document.get(UNSIGNED, ())]
 
 
 def summarize_marks(marks: Collection[Mark]) -> Iterator[str]:
-    """Yield the lines that summarize the marks for the operator.
+    """Yield lines that tell the operator which values of a plan no owner of the kit has signed.
 
-    New role assignments are mentioned only as a whole; gates name each one.
+    New role assignments are mentioned only as a whole; gates name each one. Values that were not
+    compared with the kit are left out.
     """
     yield from (mark.sentence for mark in marks if mark.kind in (MarkKind.EDIT, MarkKind.FILE))
-    new = [f"{mark.name} {mark.value}" for mark in marks if mark.kind is MarkKind.NEW]
+    new_values = [f"{mark.name} {mark.value}" for mark in marks if mark.kind is MarkKind.NEW]
     if any(mark.kind is MarkKind.NEW_ROLE for mark in marks):
-        new.append("role assignments")
-    if new:
-        yield f"{_NEW_PREFIX} {', '.join(new)}"
+        new_values.append("role assignments")
+    if new_values:
+        yield f"{_NEW_PREFIX} {', '.join(new_values)}"
 
 
 def marks_at_gate(
     marks: Iterable[Mark], facts: Collection[str], *, is_first: bool
 ) -> Iterator[Mark]:
-    """Yield the marks that a gate shows.
+    """Yield those of a plan's marks (values that no owner has signed) that a gate shows.
 
     Parameters:
         facts: the names of the facts that the gate shows. The marks of role assignments appear only

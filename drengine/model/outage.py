@@ -30,7 +30,8 @@ class InaccessibleDatabase:
         lost_at: when it lost its key, as UTC text; empty if the activity log doesn't show it.
         has_window_ended: the log shows that it no longer heals automatically.
         online_ms: when the inventory or the activity log last showed it online; else 0.
-        is_left_over: it was already inaccessible in the inventory, and past its window.
+        is_left_over: it belongs to an earlier outage: the inventory already shows it as
+            inaccessible, and past its auto-heal window.
     """
 
     instance: str
@@ -60,7 +61,10 @@ class Outage:
 
     @property
     def is_partly_logged(self) -> bool:
-        """Whether a database may have lost its key before the first known entry of the log."""
+        """Whether the outage may have begun earlier than the activity log shows.
+
+        That is so if the log has no entry for one of the databases, or if some weren't listed.
+        """
         return not (self.is_complete and all(database.lost_at for database in self.databases))
 
 
@@ -109,6 +113,10 @@ def _last_loss(losses: Iterable[KeyLoss], online_ms: int) -> tuple[str, bool]:
     """Return when a database last lost its key, and whether that auto-heal window has ended.
 
     The time is empty if the log shows no loss since the database was last online.
+
+    Parameters:
+        losses: the database's entries in the activity log, the oldest first.
+        online_ms: when it was last known to be online; earlier entries are ignored.
     """
     lost_at, has_window_ended = "", False
     for loss in losses:
@@ -155,8 +163,11 @@ def awaits_reseeding(
 ) -> bool:
     """Return whether a database is a secondary that has been down ever since a recovery.
 
+    Such a database needs reseeding, and is no sign of a new outage.
+
     Parameters:
-        lost_copies: the secondary databases that the recovery left inaccessible, in lower case.
+        lost_copies: the secondary databases that the recovery left inaccessible, each as
+            `instance/database` in lower case.
         recovered_ms: when the recovery ended.
     """
     if database.name.lower() not in lost_copies:

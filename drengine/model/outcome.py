@@ -80,7 +80,10 @@ class KeyCount:
 
 
 def qualify_verdict(verdict: str, count: KeyCount | None) -> str:
-    """Return a verdict for people. "Recovered" alone would mislead if no consumer has its key."""
+    """Return a verdict for people: "only the HSM recovered" if no consumer has its key.
+
+    "Recovered" alone would mislead then. In every other case the verdict is unchanged.
+    """
     has_no_key = count is not None and count.total > 0 and count.with_key == 0
     if has_no_key and verdict.lower().startswith("recovered"):
         return f"only the HSM {verdict.lower()}"
@@ -107,7 +110,7 @@ class UsersFacts:
 
     @property
     def gaps_with_remedies(self) -> list[str]:
-        """The gaps, each followed by its remedy if it has one."""
+        """A sentence for each scope that the search couldn't check, with its remedy if known."""
         return [with_remedy(gap) for gap in self.gaps]
 
 

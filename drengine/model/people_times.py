@@ -17,7 +17,9 @@ ASSUMPTION: Final = (
 
 
 def ceremony_ms(since_start_ms: int) -> int:
-    """Return how long a run is expected to wait for a restore blob.
+    """Return how long a run is expected to wait for the custodians' ceremony and its restore blob.
+
+    That is the rest of the time that they need to gather, plus the ceremony itself.
 
     Parameters:
         since_start_ms: how long after its start the run requests the blob.

@@ -103,7 +103,10 @@ class DerivedStep:
         return step if step.needs is None else replace(step, needs=tuple(step.needs))
 
     def applied_to(self, step: Step) -> Step:
-        """Return `step` with the derived values."""
+        """Return `step` with the values that the planner derived in place of the runbook's.
+
+        If the planner found it irreversible, it gets `is_unmarked`, so a gate is optional.
+        """
         return replace(
             step,
             needs=step.needs if self.needs is None else self.needs,
@@ -226,6 +229,7 @@ class Plan:
         return {**doc, "digest": digest(doc)}
 
     def _body(self) -> JsonObject:
+        """Return the plan as JSON without its digest: the part that the digest covers."""
         return {
             "schema": PLAN_SCHEMA,
             "class": str(self.run_class),

@@ -85,9 +85,11 @@ class Protected:
         If so, the resource is gone or no longer uses the HSM. If not, its absence proves nothing.
 
         Parameters:
-            harmless: gaps of the search that last found the resource, so they can't hide it.
+            harmless: what couldn't be read when the resource was last found. These failures didn't
+                hide it then, so they are ignored now.
         """
         if resource.is_safeguard and resource.kind not in self.listed:
+            # Safeguards of this kind could not be read.
             return False
         if resource.is_safeguard and resource.kind != FAILOVER_GROUP:
             return True  # the HSM lists it, so it doesn't depend on the search
@@ -124,14 +126,14 @@ class Protected:
 def protected_in(inventory: Inventory, hsm: NamedHsm, standby_ids: Iterable[str]) -> Protected:
     """Return the standbys, and the consumers and safeguards of an inventory that was just taken."""
     resources = {Resource(standby_id.lower(), STANDBY) for standby_id in standby_ids}
-    moved = {}
+    other_protectors = {}
     for instance in inventory["instances"]:
         uri = instance["protector"]["uri"] or ""
         if hsm.holds(uri):
             resources.add(Resource(instance["id"].lower(), kind_of(MANAGED_INSTANCE).singular))
         else:
             host = uri.partition("://")[2].partition("/")[0].partition(":")[0]
-            moved[instance["id"].lower()] = host
+            other_protectors[instance["id"].lower()] = host
     for consumer in inventory.get("consumers") or ():
         resources.add(Resource(consumer["id"].lower(), kind_of(consumer["type"]).singular))
     resources.update(_safeguards(inventory))
@@ -142,13 +144,14 @@ def protected_in(inventory: Inventory, hsm: NamedHsm, standby_ids: Iterable[str]
     # An unknown principal hides nothing that a search has found before: deleting a consumer
     # leaves exactly such a role assignment behind.
     unread = frozenset(gap for gap in inventory.get("gaps") or () if not principal_of(gap))
-    listed = frozenset(
+    readable_kinds = frozenset(
         kind for kind, member in _SAFEGUARD_MEMBERS.items() if inventory.get(member) is not None
     )
-    return Protected(frozenset(resources), moved, subscriptions, unread, listed)
+    return Protected(frozenset(resources), other_protectors, subscriptions, unread, readable_kinds)
 
 
 def _safeguards(inventory: Inventory) -> Iterator[Resource]:
+    """Yield an inventory's locks, diagnostic settings, private endpoints and failover groups."""
     for kind in (Lock, DiagnosticSetting):
         for extension in inventory.get(kind.MEMBER) or ():
             path = f"{inventory['hsm']['id']}/providers/{kind.TYPE}/{extension['name']}"

@@ -69,7 +69,11 @@ def consumer_of(task: str) -> str:
 
 
 def repeats_failed_switch(task: str) -> bool:
-    """Return whether a comparison's task only refers to the task of a switch that has failed."""
+    """Return whether a manual task merely points to the task of a consumer's failed switch.
+
+    The comparison with the inventory writes such a task if a child run couldn't switch the
+    consumer.
+    """
     return "this run tried and failed; " in task
 
 
@@ -92,25 +96,35 @@ FOR_SOMEONE_WITH: Final = "for someone who has the permission"
 
 
 def is_delegated(line: str) -> bool:
-    """Return whether a line of an error's hint is a command that the operator may not run."""
+    """Return whether a line of an error's hint is an az command for someone else to run.
+
+    Such a command is offered if the operator lacks the permission for it.
+    """
     return line.startswith("az ") and f"# {FOR_SOMEONE_WITH} " in line
 
 
 def is_standing_refusal(reason: str) -> bool:
-    """Return whether the engine cancelled a run because its standing approval didn't count."""
+    """Return whether a cancel's reason says that a gate refused the run's standing approval.
+
+    A standing approval is signed in advance. The caller must check that the engine wrote the
+    reason.
+    """
     return reason.startswith("refused at ")
 
 
 def needs_same_home(hint: str, run: str) -> bool:
-    """Return whether an error's hint needs the state directory of the run.
+    """Return whether an error's hint works only with the state directory that has the run.
 
-    That is true of hints about `resume` and `ready`.
+    That is assumed if it names the run, as `drengine resume RUN` does, or `drengine ready`.
     """
     return run in hint or "drengine ready" in hint
 
 
 def unchecked_result(finding: str) -> str:
-    """Return what the finding of a command without `check` reports; empty for other findings."""
+    """Return "the command wrote: …" from the finding of a command step that has no `check`.
+
+    The result is empty for any other finding.
+    """
     before, _, result = finding.partition("nothing checks it; ")
     return "" if before else result
 

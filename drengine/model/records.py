@@ -200,7 +200,10 @@ class Signal:
 
 
 def is_version_note(record: Record) -> bool:
-    """Return whether a record attaches a version of the kit."""
+    """Return whether a record is a note that attaches a version of the kit to the run.
+
+    The approvers of that version count from this record on.
+    """
     return record.type is RecordType.NOTE and KIT_VERSION in record.body
 
 
@@ -216,9 +219,10 @@ def register_in(envelope: Any) -> Any:
 
 
 def with_excerpts(value: Any, keep: Callable[[bytes], str]) -> Any:
-    """Return `value` with each long list replaced by an excerpt.
+    """Return `value` with each long list replaced by an excerpt, so that it fits into a record.
 
-    Equal values have equal excerpts, so facts can be compared by their excerpts.
+    An excerpt has the number of rows, the first rows, and the SHA-256 of a document with the full
+    list. Equal values have equal excerpts, so facts can be compared by their excerpts.
 
     Parameters:
         keep: stores the document with a full list, and returns its SHA-256.
@@ -231,11 +235,12 @@ def with_excerpts(value: Any, keep: Callable[[bytes], str]) -> Any:
     if len(document) <= LONG_BYTES:
         return value
     first = list(_first_rows(value))
-    more = len(value) - len(first)
-    return {"rows": len(value), "first": first, "more": more, "sha256": keep(document)}
+    omitted_count = len(value) - len(first)
+    return {"rows": len(value), "first": first, "more": omitted_count, "sha256": keep(document)}
 
 
 def _first_rows(rows: list[Any] | tuple[Any, ...]) -> Iterator[Any]:
+    """Yield the leading rows that together fit into `_SHOWN_BYTES` of canonical JSON."""
     bytes_left = _SHOWN_BYTES
     for row in rows:
         bytes_left -= len(canonical(row))
@@ -250,7 +255,7 @@ def is_excerpt(value: Any) -> bool:
 
 
 def documents_of(value: Any) -> Iterator[str]:
-    """Yield the SHA-256 of each document that excerpts in `value` name."""
+    """Yield the SHA-256 of the stored full list behind each excerpt in `value`."""
     if is_excerpt(value):
         yield str(value["sha256"])
     elif isinstance(value, Mapping):

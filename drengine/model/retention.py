@@ -46,7 +46,7 @@ def recorded_retention(recorded: object) -> RetentionEntry | None:
 def lengthen_retention(current: RetentionEntry, earlier: RetentionEntry) -> RetentionEntry:
     """Return `current` with each field raised to its earlier value; nothing is ever shortened.
 
-    A period that isn't understood is kept, because it may be the longer one.
+    A current period that can't be parsed stays as it is, because it may be the longer one.
     """
     longest: RetentionEntry = {**current}
     if earlier.get("days", 0) > current.get("days", 0):
@@ -66,7 +66,7 @@ def long_term(retention: RetentionEntry) -> dict[str, str]:
 
 
 def unknown_periods(retention: RetentionEntry) -> list[str]:
-    """Return the periods that can't be compared."""
+    """Return the long-term periods that can't be parsed, and so can't be compared."""
     return [
         str(period) for period in long_term(retention).values() if _period_length(period) is None
     ]
@@ -84,4 +84,5 @@ def _period_length(period: object) -> int | None:
 
 
 def _is_int_up_to(value: object, most: int) -> bool:
+    """Whether a value is an int, and not a bool, from 1 to `most`."""
     return type(value) is int and 1 <= value <= most

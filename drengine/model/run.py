@@ -157,7 +157,10 @@ class GateState:
 
     @property
     def takes_any_role(self) -> bool:
-        """Whether the next approval can be in any role, or in none."""
+        """Whether the next approval can be in any role, or in none.
+
+        That is so if the gate needs a second person, and nobody without its roles has approved yet.
+        """
         return self.needs_second_person and not self.has_second_person
 
     def approvals_needed(self, required: int) -> int:
@@ -165,7 +168,10 @@ class GateState:
         return max(required, TWO_PEOPLE) if self.needs_second_person else required
 
     def suffices(self, required: int) -> bool:
-        """Whether the gate has the required number of approvals."""
+        """Whether the gate has enough approvals, given the number that the runbook requires.
+
+        One is enough in an emergency (`break_glass`).
+        """
         if self.break_glass:
             return len(self.approvers) >= 1
         return len(self.approvers) >= self.approvals_needed(required)
@@ -237,7 +243,10 @@ _SERVER_ERROR: Final = 500
 
 
 def _outage_cause(error: JsonObject) -> str:
-    """Return the key that distinguishes outages. All server errors have the same cause."""
+    """Return the key by which errors count as the same outage: code, status and time limit.
+
+    All HTTP statuses from 500 up count as the same.
+    """
     status = min(int(error.get("status") or 0), _SERVER_ERROR)
     return f"{error.get('code')} {status} {error['patience_ms']}"
 
@@ -337,9 +346,11 @@ class StepState:
     children: Mapping[str, ChildState] = field(default_factory=dict)
 
     def outages_after(self, error: JsonObject, at_ms: int) -> dict[str, Any]:
-        """Return the outage fields after an error.
+        """Return the new values of the step's outage fields after an error at `at_ms`.
 
-        Each cause has its own time limit, and only the time that was spent on it counts.
+        An outage is a failure that is retried for a limited time, rather than a number of times.
+        Its error has `patience_ms`; any other error resets the fields. Each cause has its own time
+        limit, and only the time that was spent on it counts.
         """
         if "patience_ms" not in error:
             return {"outage_since_ms": None, "outages": {}}
@@ -348,9 +359,11 @@ class StepState:
         if cause not in self.outages:
             waited_ms = 0
         elif self.outage_since_ms is not None and cause == self.outage_cause:
+            # The current outage continues.
             since_ms = self.outage_since_ms
             waited_ms = self.outages[cause] + at_ms - self.outage_seen_ms
         else:
+            # An earlier outage has returned after another one.
             waited_ms = self.outages[cause] + _RETURNED_OUTAGE_MS
         return {
             "outage_since_ms": since_ms,
@@ -401,7 +414,7 @@ class StepState:
 
     @property
     def progress(self) -> str:
-        """How many custodians of the newest ceremony have contributed; empty if none is known."""
+        """A text such as "2 of 3 contributed" about the newest ceremony; empty if unknown."""
         if not self.attested:
             return ""
         newest_request = self.attested[-1][0]
@@ -475,7 +488,7 @@ class RunState:
 
     @property
     def unverified(self) -> UnverifiedOperator | None:
-        """Who last drove the run without an operator's key; None if nobody ever did."""
+        """Who last drove the run without an admitted operator's key; None if nobody ever did."""
         return self.unverified_marks[-1].operator if self.unverified_marks else None
 
     @property
@@ -485,20 +498,20 @@ class RunState:
 
     @property
     def clean_up(self) -> Mapping[str, str]:
-        """The clean-up steps, which run however the run ends, with their actions; usually none.
+        """Step id -> action, for the clean-up steps that apply now; usually none.
 
-        With `clean_up_until`, they apply only until that step has started, and only if there is
-        something to clean up.
+        Clean-up steps run however the run ends. With `clean_up_until`, they apply only until that
+        step has sent a request or is done, and only once another step has sent something.
         """
-        steps: Mapping[str, str] = self.first_record.get("clean_up") or {}
+        clean_up_steps: Mapping[str, str] = self.first_record.get("clean_up") or {}
         until = self.clean_up_until
         if not until:
-            return steps
-        limit = self.steps[until]
-        if limit.sends or limit.status.is_done:
+            return clean_up_steps
+        limit_step = self.steps[until]
+        if limit_step.sends or limit_step.status.is_done:
             return {}
-        has_sent = any(step.sends for step in self.steps.values() if step.id not in steps)
-        return steps if has_sent else {}
+        has_sent = any(step.sends for step in self.steps.values() if step.id not in clean_up_steps)
+        return clean_up_steps if has_sent else {}
 
     @property
     def clean_up_until(self) -> str:
@@ -511,7 +524,10 @@ class RunState:
 
     @property
     def must_clean_up(self) -> bool:
-        """Whether the run has created something that must be deleted before the run may end."""
+        """Whether the run may not end yet, because its clean-up steps have something to delete.
+
+        That is so while a clean-up step isn't done, and another step may have changed something.
+        """
         if self.status.is_over or all(self.steps[step].status.is_done for step in self.clean_up):
             return False
         return any(
@@ -552,7 +568,7 @@ class UnverifiedMark:
 
 
 def unverified_operator(body: Mapping[str, Any]) -> UnverifiedOperator | None:
-    """Return the unverified operator that the body of a record names; None if it names none."""
+    """Return who, by a record's body, drove the run without an admitted key; None if nobody."""
     mark = body.get(UNVERIFIED)
     if not isinstance(mark, Mapping):
         return None
@@ -560,7 +576,10 @@ def unverified_operator(body: Mapping[str, Any]) -> UnverifiedOperator | None:
 
 
 def how_to_sign(run: str, name: str) -> str:
-    """Return how the journal of an unverified person's run gets an operator's signature."""
+    """Return the instructions for getting a run's journal signed by its operator `name`.
+
+    They are for a person who drove the run without being admitted to the kit as an operator.
+    """
     give_role = command("drengine people --role {}", f"{name}=operator")
     return (
         f"An owner admits {name} with 'drengine people', and gives the role: '{give_role}'. Then"

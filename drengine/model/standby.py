@@ -58,7 +58,10 @@ def standby_of(hsm: HsmResource) -> Standby | None:
 
 
 def standbys_for(source: str, hsms: Iterable[HsmResource]) -> list[HsmResource]:
-    """Return the standbys of an HSM, the most recently refreshed one first."""
+    """Return those of `hsms` whose tags make them standbys of `source`, last refreshed first.
+
+    Standbys that have already taken over are included.
+    """
     standbys = []
     for hsm in hsms:
         standby = standby_of(hsm)
@@ -70,7 +73,10 @@ def standbys_for(source: str, hsms: Iterable[HsmResource]) -> list[HsmResource]:
 def inherited_standbys(
     predecessors: Iterable[str], hsms: Sequence[HsmResource]
 ) -> list[HsmResource]:
-    """Return the unused standbys of an HSM's predecessors, in the order of the predecessors."""
+    """Return the standbys of an HSM's predecessors that are still tagged as ready.
+
+    They are in the order of the predecessors.
+    """
     standbys = (hsm for name in predecessors for hsm in standbys_for(name, hsms))
     return [hsm for hsm in standbys if hsm.tags.get(STATE_TAG) == StandbyState.READY]
 

@@ -25,10 +25,14 @@ def is_stopped(state: str) -> bool:
 
 
 def likely_protector(key_id: str, recorded: str) -> str:
-    """Return the URI of a stopped instance's protector, from its `keyId` and an earlier read.
+    """Return the most likely URI of a stopped instance's TDE protector.
 
     It isn't confirmed that `keyId` follows the protector. It may still name the key vault from
-    which the instance was moved, so it never outweighs a recorded key in a Managed HSM.
+    which the instance was moved, so a vault never outweighs a recorded key in a Managed HSM.
+
+    Parameters:
+        key_id: the `keyId` that Azure shows for the instance now; may be empty.
+        recorded: the protector's URI from an earlier read; may be empty.
     """
     if _HSM_HOST in recorded.lower() and _HSM_HOST not in key_id.lower():
         return recorded

@@ -165,5 +165,5 @@ def expiring_rules(policy: Mapping[str, Any]) -> list[LifecycleRule]:
 
 
 def _days_until_action(conditions: Mapping[str, Any]) -> float:
-    """Return the age that satisfies all conditions of an action."""
+    """Return the age in days from which a blob meets all conditions of a lifecycle action."""
     return max((days for days in conditions.values() if isinstance(days, int | float)), default=0)

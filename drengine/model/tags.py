@@ -41,8 +41,9 @@ class ChosenTags:
 def choose_tags(given: object, of_source: object) -> ChosenTags:
     """Return the tags for a new HSM: first the given tags, then the tags of its source.
 
-    A given tag replaces the source's tag of the same name, and removes it if its value is null.
-    An argument that is not a mapping counts as no tags.
+    A given tag replaces the source's tag of the same name, and removes it if its value is null. An
+    argument that is not a mapping counts as no tags. A tag that is invalid or doesn't fit raises
+    nothing, but is listed in the result. The source's `drengine-` tags are dropped silently.
     """
     chosen = ChosenTags({}, [], [])
     seen_names: set[str] = set()  # Azure compares names without case

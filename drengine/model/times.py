@@ -47,8 +47,12 @@ def utc_text(ms: int) -> str:
     """
     if type(ms) is not int or not 0 <= ms <= _MAX_MS:
         raise ValueError(f"{ms!r} is not a time in epoch milliseconds from 1970 to 9999")
-    minute, rest = divmod(ms, 60_000)
-    return _minute_text(minute) + _SECOND_TEXTS[rest // 1000] + _THOUSANDTH_TEXTS[rest % 1000]
+    minute, ms_in_minute = divmod(ms, 60_000)
+    return (
+        _minute_text(minute)
+        + _SECOND_TEXTS[ms_in_minute // 1000]
+        + _THOUSANDTH_TEXTS[ms_in_minute % 1000]
+    )
 
 
 def utc_seconds(ms: int) -> str:
@@ -67,7 +71,7 @@ def describe_clock_ahead(signer: str, signed_ms: int, now_ms: int) -> str:
 
 @lru_cache(maxsize=256)
 def _minute_text(minute: int) -> str:
-    """Return `2026-11-22T10:00:` for a count of minutes; see `_minute_ms`."""
+    """Return `2026-11-22T10:00:` for minutes since 1970; cached, since records share minutes."""
     return (_EPOCH + timedelta(minutes=minute)).isoformat(timespec="seconds")[:17]
 
 
@@ -87,7 +91,14 @@ def utc_ms(text: object) -> int:
 
 @lru_cache(maxsize=256)
 def _minute_ms(text: str) -> int:
-    """Return when a minute begins; cached, since thousands of records share a few minutes."""
+    """Return the epoch milliseconds of a text such as `2026-11-22T10:00:`.
+
+    It is cached, since thousands of records share a few minutes.
+
+    Raises:
+        KeyError: the text has another form.
+        ValueError: the date doesn't exist, or is before 1970.
+    """
     if not _MINUTE.fullmatch(text):
         raise KeyError(text)
     ms = (datetime.fromisoformat(text[:-1]) - _EPOCH) // _MILLISECOND
@@ -109,7 +120,11 @@ def typed_time(text: str) -> str:
 
 
 def _parse_typed_time(text: str) -> datetime:
-    """Parse a time that has a time zone, and return it as a naive UTC datetime."""
+    """Parse a time that has a time zone, and return it as a naive UTC datetime.
+
+    Raises:
+        ValueError: it is not a time, has no time zone, or is out of range.
+    """
     match = _TYPED.fullmatch(" ".join(strip_quotes(text).split()))
     if match is None:
         raise ValueError("expected a UTC time such as 2026-11-22T03:00:00Z")

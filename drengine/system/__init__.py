@@ -69,6 +69,10 @@ def exposure(descriptor: int, path: Path) -> Exposure | None:
 
 
 def _acl_exposure(descriptor: int, path: Path) -> Exposure | None:
+    """Return why others may read an open file on Windows; None if its ACL admits no one else.
+
+    An ACL that can't be read, or a drive without ACLs, counts as exposed.
+    """
     if windows.lacks_acls(descriptor):
         return _NO_PERMISSIONS
     user = windows.user_sid()
@@ -83,6 +87,7 @@ def _acl_exposure(descriptor: int, path: Path) -> Exposure | None:
 
 
 def _is_fat(device: int) -> bool:
+    """Whether a device is mounted as FAT or exFAT; false if the mount table can't be read."""
     with suppress(OSError):
         for line in MOUNTS.read_bytes().decode(errors="replace").split("\n"):
             if line.split(" ")[2:3] == [f"{os.major(device)}:{os.minor(device)}"]:
@@ -96,10 +101,13 @@ def stays_below(name: str) -> bool:
 
 
 def create_file(path: Path, *, private: bool = True) -> int:
-    """Create a file that only its owner can open, and return a descriptor for writing.
+    """Create a new file that only its owner can open, and return a descriptor for writing.
 
     Parameters:
         private: if false, it has its folder's permissions on Windows, where modes mean nothing.
+
+    Raises:
+        OSError: the path exists already, or the file can't be created.
     """
     if IS_WINDOWS and private:
         return windows.create_private(path)
@@ -115,7 +123,10 @@ def read_at(descriptor: int, size: int, offset: int) -> bytes:
 
 
 def try_lock(descriptor: int, *, shared: bool = False) -> bool:
-    """Lock a file until it is closed; return false if another process has locked it."""
+    """Lock a file until it is closed; return false at once if another process has locked it.
+
+    `shared` allows other shared locks, except on Windows, where every lock is exclusive.
+    """
     if IS_WINDOWS:
         return windows.try_lock(descriptor)
     import fcntl  # noqa: PLC0415 - Windows has none

@@ -44,7 +44,10 @@ class _SecurityAttributes(ctypes.Structure):
 
 
 def others_in(sddl: str, user: str) -> list[str]:
-    """Name the other users and groups that own a file or have access, from its SDDL text."""
+    """Return who but `user` owns a file or has access to it, from the SDDL text of its ACL.
+
+    The system and administrators are left out. A file without an ACL is open to "Everyone".
+    """
     if "D:" not in sddl or "NO_ACCESS_CONTROL" in sddl:
         return [_GROUP_NAMES["WD"]]
     sids = re.findall(r"^O:(S-[\d-]+|\w\w)", sddl)
@@ -105,12 +108,15 @@ def acl_of(descriptor: int) -> str:
 
 
 def try_lock(descriptor: int) -> bool:
-    """Lock a file's first byte, which need not exist."""
+    """Lock a file's first byte, which need not exist; return false at once if that fails."""
     return bool(_kernel.LockFile(_handle(descriptor), 0, 0, 1, 0))
 
 
 def has_input(seconds: float) -> bool:
-    """Poll standard input, because `select` takes only sockets here."""
+    """Wait up to `seconds`; return whether standard input has data or has ended.
+
+    It polls, because on Windows `select` takes only sockets.
+    """
     deadline = time.monotonic() + seconds
     waiting = c_ulong()
     while True:
