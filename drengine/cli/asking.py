@@ -47,7 +47,8 @@ def ask(
 ) -> T:
     """Prompt until `read` accepts the answer, and return what `read` returns.
 
-    Without a default, an empty answer repeats the prompt.
+    `read` rejects an answer by raising `mistake`. An empty answer selects `default`; without a
+    default, it repeats the prompt.
     """
     printable_default = None if default is None else output.make_printable(default)
 
@@ -84,7 +85,7 @@ def read_or_ask(
 
 
 def confirm(kind: str, *, can_ask: bool) -> None:
-    """Ask the person to type the name of the command before the decision is sent.
+    """Ask the person to type `kind`, the name of the command, before a decision is sent.
 
     Raises:
         InputError: something else was typed, or no one can be asked.

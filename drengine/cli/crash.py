@@ -79,7 +79,10 @@ def crashes_in(folder: Path) -> Iterator[None]:
 
 
 def _write_crash_file(text: str) -> str:
-    """Write to the first folder that works. Return the path, or words that say why none did."""
+    """Write `text` to a new crash file in the first folder that can be written.
+
+    Returns the file's path or, if every folder fails, a phrase that says so.
+    """
     name = f"crash-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{os.getpid()}.txt"
     for folder in _candidate_folders():
         try:
@@ -96,6 +99,7 @@ def _write_crash_file(text: str) -> str:
 
 
 def _candidate_folders() -> list[Path]:
+    """Return the folders for a crash file: the usual one, then a temporary one as a fallback."""
     from drengine.app.home import Home  # noqa: PLC0415 - load little until a crash is written
 
     configured = os.environ.get(_FOLDER_VARIABLE)

@@ -58,8 +58,10 @@ def init_command(*, path: Path, passphrase: str | None, output_format: str) -> i
     if IS_WINDOWS:
         output.say(f"Next: send {public.name} to the person who keeps the trust folder.")
         return 0
-    enter = command("drengine key trust FOLDER NAME --public {}", public)
-    output.say(f"Next: {enter}   # with --role ROLE for an approver, --sealer for sealing evidence")
+    trust_hint = command("drengine key trust FOLDER NAME --public {}", public)
+    output.say(
+        f"Next: {trust_hint}   # with --role ROLE for an approver, --sealer for sealing evidence"
+    )
     return 0
 
 
@@ -187,6 +189,11 @@ def trust_command(
 
 
 def _print_trusted(folder: Path, entry: KeyToEnrol, trusted: TrustFolderKey) -> None:
+    """Print what the key of `entry` may now do according to the trust folder.
+
+    `trusted` is the folder's listing of that key after the change. If a sealing key can also
+    approve, the command that removes it as an approver's key is suggested.
+    """
     name, keyid = entry.name, trusted.key.keyid
     if entry.revoked:
         output.say(
@@ -209,6 +216,7 @@ def _print_trusted(folder: Path, entry: KeyToEnrol, trusted: TrustFolderKey) -> 
 
 
 def _print_passkey(folder: Path, trusted: TrustFolderKey) -> None:
+    """Print a passkey's code and the web addresses where it may sign; nothing for other keys."""
     code = trusted.key.code
     if not code:  # only a passkey has one
         return
@@ -225,6 +233,12 @@ def _print_passkey(folder: Path, trusted: TrustFolderKey) -> None:
 
 
 def _remove_key(folder: Path, name: str, keyid: str, output_format: str, *, sealer: bool) -> int:
+    """Remove a key from a trust folder, print the result, and return the exit code 0.
+
+    Raises:
+        InputError: `keyid`, which may be a prefix, doesn't match exactly one key.
+        GuardError: a run in this state directory lists the key as an approver's.
+    """
     from drengine.app.keys import remove_key  # noqa: PLC0415 - loads cryptography
 
     full_keyid = remove_key(Home.from_environment(), folder, name, keyid, sealer=sealer)

@@ -263,6 +263,10 @@ class MainGroup(LazyGroup):
         return super().resolve_command(ctx, args)
 
     def _require_works_on_windows(self, ctx: click.Context, args: list[str]) -> None:
+        """Raise `UsageError` if `ON_WINDOWS` lacks the command or subcommand that `args` names.
+
+        An unknown subcommand or an option such as `--help` passes, so that click handles it.
+        """
         name = args[0]
         if name not in ON_WINDOWS:
             raise _needs_linux_error(name)
@@ -299,6 +303,7 @@ def _needs_linux_error(name: str) -> UsageError:
 
 
 def _print_all_commands(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
+    """Handle `--help-all`: print the help with every command, and exit."""
     if is_given and not ctx.resilient_parsing:
         ctx.meta[SHOWS_ALL] = True
         click.echo(ctx.get_help())
@@ -346,7 +351,10 @@ def main() -> None:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Run one command line and return its exit code."""
+    """Run one command line, print any error that it raises, and return its exit code.
+
+    An unexpected exception is written to a crash file, and gives the exit code 1.
+    """
     if "#" in arguments:  # zsh passes on the comments of commands that are pasted
         arguments = arguments[: arguments.index("#")]
     output.prepare_streams()
@@ -380,6 +388,7 @@ def run(arguments: Sequence[str]) -> int:
         output.show_error(record_crash(error), as_json=as_json)
         return 1
     finally:
+        # Don't let this command's kit appear in the `plan` commands that a later one suggests.
         name_kit_in_plans("")
     return exit_code if isinstance(exit_code, int) else 0
 
@@ -398,6 +407,7 @@ _PLACEHOLDERS: Final = {"--as": "NAME", "--reason": "TEXT"}
 
 
 def _sends_decision(arguments: Sequence[str]) -> bool:
+    """Return whether the command is in the section "Decide", such as `approve` or `cancel`."""
     lazy = COMMANDS.get(arguments[0]) if arguments else None
     return lazy is not None and lazy.section == DECIDE
 
@@ -408,7 +418,10 @@ def _changes_state(name: str) -> bool:
 
 
 def _call_command(arguments: Sequence[str]) -> Any:
-    """Call the command and flush stdout. After a first error, stream errors are ignored.
+    """Call the command, flush stdout, and return the command's result.
+
+    If the command raises, later write errors of stdout and stderr are ignored, so that they can't
+    interrupt the error message.
 
     Raises:
         BrokenPipeError: the reader of stdout has closed the pipe.

@@ -72,7 +72,10 @@ def record_answers_option(command: Callable[..., Any]) -> Any:
 
 
 def _current_command(home: Home) -> RecordedCommand:
-    """Describe the command that is running, without any value that the user typed."""
+    """Return the running command's name, its flags and whether it has a kit, for a recording.
+
+    The result contains no value that the user typed.
+    """
     from drengine.app.kit.find import candidate_kits  # noqa: PLC0415 - on this path only
     from drengine.app.record_answers import RecordedCommand  # noqa: PLC0415 - as above
 
@@ -86,6 +89,7 @@ def _current_command(home: Home) -> RecordedCommand:
     ]
     has_kit = False
     if "kit" in parameters and not parameters.get("no_kit"):
+        # These two commands don't use a kit merely because this machine has joined it.
         uses_joined = context.command.name not in ("plan", "run")
         has_kit = bool(
             candidate_kits(

@@ -119,9 +119,10 @@ def remove_style(text: str) -> str:
 
 
 def make_printable(text: str) -> str:
-    """Return `text` ready to print: control characters are spelled out, except for styles.
+    """Return `text` with its control characters escaped, and the styles of `apply_style` active.
 
-    Commands in the text get their prefix, such as that of a lab.
+    Suggested commands in the text get the prefix that they need here, such as
+    `drengine lab exec --` in a lab.
     """
     return visible(add_prefix(text)).replace(_ESCAPE, "\x1b")
 
@@ -140,6 +141,7 @@ def _print(text: str, *, err: bool) -> None:
 
 
 def _echo(text: str, *, err: bool) -> None:
+    """Print text without wrapping it, made printable and fitted to the stream's encoding."""
     stream = sys.stderr if err else sys.stdout
     # A live screen replaces the stream with a proxy that prints above the screen. By default click
     # bypasses the proxy, and the next frame then erases the line.
@@ -169,7 +171,11 @@ def wrap_line(line: str, width: int) -> list[str]:
 
 
 def _unbreakable_parts(line: str) -> list[str]:
-    """Split a line at the blanks that are outside its commands."""
+    """Split a line at spaces, but keep each shell command in it in one part.
+
+    A quoted command ends at its closing quote. An unquoted one is taken to run from the last
+    ": " before it, or else from the start, to the end of the line.
+    """
     # Hiding a command's blanks keeps every position, and styles contain no blanks.
     plain = remove_style(line)
     masked = _QUOTED_COMMAND.sub(lambda quoted: "_" * len(quoted[0]), plain)
@@ -178,10 +184,10 @@ def _unbreakable_parts(line: str) -> list[str]:
         label, colon, _ = masked[: unquoted.start()].rpartition(": ")
         start = len(label + colon)
         masked = masked[:start] + "_" * (len(masked) - start)
-    blanks = [position for position, character in enumerate(plain) if character == " "]
+    space_positions = [position for position, character in enumerate(plain) if character == " "]
     first, *words = line.split(" ")
     parts = [first]
-    for position, word in zip(blanks, words, strict=True):
+    for position, word in zip(space_positions, words, strict=True):
         if masked[position] == " ":
             parts.append(word)
         else:
@@ -200,7 +206,11 @@ def say_wrapped(lines: Iterable[str], *, err: bool = False) -> None:
 
 
 def is_news(subject: str) -> bool:
-    """Return whether this command has not reported a subject yet, and mark it as reported."""
+    """Return whether a subject has yet to be reported, and if so, record it as reported.
+
+    `subject` is any text that identifies a message. It counts as new again after 24 hours, or
+    after `forget_reported`.
+    """
     now = time.monotonic()
     if subject in _reported_at and now - _reported_at[subject] < _REMINDER_SECONDS:
         return False
@@ -218,7 +228,11 @@ def is_repeated_warning(text: str) -> bool:
 
 
 def brief_text(finding: Mapping[str, Any]) -> str | None:
-    """Return the short form of a warning; None if it has none, and "" if it was returned before."""
+    """Return the short form of a finding, and record that text as reported.
+
+    None means that the finding has no short form. "" means that nothing is to be printed: the short
+    form was returned before, or is empty because another line says the same.
+    """
     brief: str | None = finding.get("facts", {}).get(BRIEF)
     if brief and not is_news(brief):
         return ""
@@ -226,7 +240,7 @@ def brief_text(finding: Mapping[str, Any]) -> str | None:
 
 
 def forget_reported() -> None:
-    """Forget which subjects were reported, because a command begins or a problem has ended."""
+    """Forget which subjects and warnings were reported, so that they can be printed again."""
     _reported_at.clear()
 
 
@@ -235,11 +249,11 @@ def talk(text: str = "") -> None:
     _print(text, err=True)
 
 
-# Every result has a `schema` field, which tells programs what they read.
 def emit(schema: str, document: Mapping[str, Any]) -> int:
-    """Print a JSON result, and return the exit code 0.
+    """Print a JSON result to stdout, and return the exit code 0.
 
-    Characters that would act on a terminal are escaped in it.
+    `schema` is added as a field that tells programs which format they read. Characters that would
+    act on a terminal are escaped.
     """
     # PowerShell decodes a pipe with the console's code page, which only ASCII survives.
     with_schema = {"schema": schema, **prefixed_json(document)}
@@ -278,7 +292,7 @@ _CLASS_COLOURS: Final = {
 
 
 def banner(run_class: str, *, lab: bool) -> str:
-    """Return the label that every screen shows: the run's class, and LAB in a lab."""
+    """Return the coloured label with a run's class, such as INCIDENT, followed by LAB in a lab."""
     colour = _CLASS_COLOURS.get(run_class, "white")
     label = apply_style(f" {run_class.upper()} ", bg=colour, fg="white", bold=True)
     return label + apply_style(" LAB ", bg="yellow", fg="black", bold=True) if lab else label

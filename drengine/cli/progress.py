@@ -47,7 +47,8 @@ if TYPE_CHECKING:
 _REQUESTS_TO_PEOPLE: Final = (R.GATE_REQUESTED, R.DELIVERY_REQUESTED, R.RUN_WAITING)
 
 _RULES_IN_RESULT: Final = {"protected", "seeding", "users"}
-"""The rules whose warnings the result of `recover` shows, or its follow-up run settles."""
+"""The rules whose warnings `recover` hides during a run, because its final result shows them or the
+follow-up run resolves them."""
 
 _LOST_GROUP_RULE: Final = "T02"
 """The rule with which a step warns that Azure has removed a failover group."""
@@ -66,6 +67,7 @@ class Lines(Events):
             self._print_line(state, record, f"{event.symbol} {event.name}: {event.text}")
 
     def _print_line(self, state: RunState, record: Record, text: str) -> None:
+        """Print `text` after the run's class and the time from the run's start to the record."""
         label = output.banner(str(state.run_class), lab=bool(state.first_record["cloud"]["lab"]))
         elapsed = clock_ms(record.at_ms - (self._since_ms or 0))
         output.say(f"{label} {elapsed} {one_line(text)}")
@@ -87,7 +89,11 @@ class RunLines(Lines):
         self._printed_texts: list[str] = []
 
     def show(self, state: RunState, record: Record, event: Event | None) -> None:
-        """Print an event, and what people have to do because of it."""
+        """Print an event, and then what people have to do if the record asks them for something.
+
+        Without `verbose`, the event is shortened, or left out if it is a detail. When the root run
+        is started or resumed, the auto-heal deadline is printed, too.
+        """
         view = self._view
         if event and not self._verbose:
             event = condense_event(view, record, event)
@@ -95,13 +101,16 @@ class RunLines(Lines):
         if record.type is R.RUN_OPENED and record.run == view.root_run:
             for line in heal_lines(estimate_for_run(view, record.at_ms), with_people=False):
                 self._print_line(state, record, line)
-            if not view.inbox:  # otherwise the answers are about to be read
+            if not view.inbox:  # otherwise submitted answers are about to be read
                 self.offer()
         elif record.type in _REQUESTS_TO_PEOPLE:
             self.offer()
 
     def offer(self) -> None:
-        """Print who is needed and what they can run, except for texts that were just printed."""
+        """Print who the run waits for and, with `stays`, the commands that they can run.
+
+        Texts that already applied at the previous call aren't repeated.
+        """
         texts = ["\n".join(need) for need in describe_needed(self._view)]
         if self._stays:
             texts += _awaited_commands(self._view, verbose=self._verbose)
@@ -115,7 +124,10 @@ class PhaseLines(RunLines):
     _announced_phases: frozenset[str] = frozenset()
 
     def show(self, state: RunState, record: Record, event: Event | None) -> None:
-        """Print the phases that have begun, and whatever needs attention."""
+        """Print the phases that have begun, and any warnings, waits, rejections and failures.
+
+        Events that only say that a step is running (●) or done (✓) are left out.
+        """
         view = self._view
         for phase in phases_of(view):
             if phase.state in ("running", "waiting") and phase.id not in self._announced_phases:
@@ -140,11 +152,15 @@ class PhaseLines(RunLines):
             super().show(state, record, event)
 
     def _is_resumed(self) -> bool:
+        """Return whether a step of the root run has already begun, so that the run isn't new."""
         return any(step.began_ms for step in self._view.root.steps.values())
 
 
 def _show_step_warnings(view: RunView, state: RunState, record: Record, *, is_brief: bool) -> None:
-    """Print the warnings of a step that has succeeded, unless another step had the same ones."""
+    """If the record says that a step has succeeded, print its warnings that are new.
+
+    With `is_brief`, a warning may be shortened or hidden, as `_brief_warning_lines` decides.
+    """
     if record.type is not R.STEP_SUCCEEDED:
         return
     title = view.title(state, str(record.body["step"]))
@@ -167,11 +183,12 @@ def _brief_warning_lines(view: RunView, finding: Mapping[str, Any]) -> list[str]
     if rule == _LOST_GROUP_RULE:
         listeners = lost_listener_lines(view)
         return [line for line in listeners if not output.is_repeated_warning(f"⚠ {line}")]
-    is_unread = rule == UNREAD and SUBJECT in finding.get("facts", {})
+    # The warning says that a particular item couldn't be read for the inventory.
+    is_failed_read = rule == UNREAD and SUBJECT in finding.get("facts", {})
     is_follow_up = RECOVERY in view.root.first_record["inputs"]
     if rule in _RULES_IN_RESULT:
         return []
-    if is_unread and not is_follow_up:  # the follow-up run reads the subject again
+    if is_failed_read and not is_follow_up:  # the follow-up run reads the subject again
         return []
     brief = output.brief_text(finding)
     if brief is None:
@@ -180,7 +197,10 @@ def _brief_warning_lines(view: RunView, finding: Mapping[str, Any]) -> list[str]
 
 
 def _awaited_commands(view: RunView, *, verbose: bool) -> list[str]:
-    """Return the commands that a run waits for, even while other steps are running."""
+    """Return `Next:` lines if the run is waiting or paused, or a step waits for people.
+
+    A step can wait while others are running. Otherwise the list is empty.
+    """
     is_waiting = view.root.status in (RunStatus.WAITING, RunStatus.PAUSED)
     if is_waiting or any(view.asks(run, step) for run, step in view.requests):
         return next_lines(view, verbose=verbose, is_watching=True)
@@ -219,7 +239,10 @@ class Live:
         self.offer()
 
     def offer(self) -> None:
-        """Print the commands that the run waits for above the board, where they aren't wrapped."""
+        """With `stays`, print the commands that the run waits for, if they have changed.
+
+        They go above the board, where they aren't wrapped and so can be copied.
+        """
         if self._stays and self._view.root_run in self._view.states:
             commands = _awaited_commands(self._view, verbose=self._verbose)
             output.say_wrapped(commands if commands != self._printed_commands else ())
@@ -237,6 +260,10 @@ class Live:
         return Text.from_ansi(text, no_wrap=False, overflow="fold")
 
     def _board_lines(self) -> list[str]:
+        """Return the lines of the current frame; only "…" until the run has its first record.
+
+        Every frame but the last is shortened to the height of the terminal.
+        """
         if self._view.root_run not in self._view.states:
             return ["…"]
         columns, rows = shutil.get_terminal_size()
@@ -253,7 +280,14 @@ class Live:
 def progress_for(
     home: Home, plan: Plan, view: RunView | None, *, stays: bool, verbose: bool, is_brief: bool
 ) -> Iterator[Listener]:
-    """Yield a listener that shows a run: as a live board on a terminal, otherwise as lines."""
+    """Yield a listener that shows a run: as a live board on a terminal, otherwise as lines.
+
+    Parameters:
+        view: the state of a run that is resumed; None for a new run.
+        stays: the command keeps running while the run waits, so it prints the next commands.
+        is_brief: the command prints a result afterwards, so less is shown. This has no effect with
+            `verbose`, or if stdout isn't a terminal.
+    """
     is_brief = is_brief and not verbose and sys.stdout.isatty()  # a log has every step
     since_ms = view.started_ms() if view else instant_ms(plan.root.inputs.get("incident_at"))
     live_view = view or RunView(plan.run_id)
@@ -262,6 +296,7 @@ def progress_for(
     def listen(show: Listener, state: RunState, record: Record) -> None:
         live_view.owner = "this process"
         live_view.take(state, record)
+        # A new version of the kit can change who may approve.
         may_have_new_people = record.type is R.RUN_OPENED or is_version_note(record)
         if may_have_new_people and state is live_view.root and "approvers" in state.first_record:
             with suppress(DrError), home.open() as store:

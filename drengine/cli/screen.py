@@ -64,8 +64,12 @@ def render(
 
 
 def footer_lines(view: RunView, *, verbose: bool) -> list[str]:
-    """Return the lines below the board: why steps are stuck, in full, and what comes next."""
-    has_verdict = view.root.status.is_over  # the verdict already names the lost listeners
+    """Return the lines below the board: errors of stuck steps, manual tasks and next commands.
+
+    They also include failed checks, notices, people's notes, and who is needed.
+    """
+    # The verdict already names the failover group listeners that don't work.
+    has_verdict = view.root.status.is_over
     return [
         *(() if has_verdict else lost_listener_lines(view)),
         *_stuck_lines(view),
@@ -116,14 +120,16 @@ def screen(
 
     Parameters:
         width: in columns.
+        ended: the result of a finished run according to its evidence, if that has been read.
         height: the number of lines of a live screen, which ends with who is needed. Rows of the
             board are folded or left out to make room for that.
     """
-    deadline = heal_lines(estimate_for_run(view, now_ms), with_people=verbose)
+    deadline_lines = heal_lines(estimate_for_run(view, now_ms), with_people=verbose)
     header = [
         *_header_lines(view, now_ms, ended),
+        # A warning about a temporary HSM of this run that hasn't been purged.
         *in_red(copy_lines(view.root, now_ms)),
-        *deadline,
+        *deadline_lines,
         "",
     ]
     by_step = verbose or view.runbook(view.root) is None
@@ -139,8 +145,10 @@ def screen(
         max_rows = max(height - used_height, 1)
         rows = fold_rows(rows, max_rows)
         if len(rows) > max_rows:
-            more = f"({len(rows) - max_rows + 1} more)"
-            rows[max_rows - 1 :] = [BoardRow(0, more, "…", "", "", "", "see drengine status")]
+            hidden_label = f"({len(rows) - max_rows + 1} more)"
+            rows[max_rows - 1 :] = [
+                BoardRow(0, hidden_label, "…", "", "", "", "see drengine status")
+            ]
 
     if by_step:
         body = [_step_row(row, width) for row in rows]
@@ -166,12 +174,17 @@ def fold_rows(rows: list[BoardRow], max_rows: int) -> list[BoardRow]:
         positions = [position for position, row in enumerate(rows) if row.symbol in symbols]
         if len(rows) > max_rows and len(positions) > 1:
             summary = BoardRow(0, f"({len(positions)} {word})", symbols[0], "", "", "", "")
-            kept = [row for row in rows if row.symbol not in symbols]
-            rows = [*kept[: positions[0]], summary, *kept[positions[0] :]]
+            other_rows = [row for row in rows if row.symbol not in symbols]
+            rows = [*other_rows[: positions[0]], summary, *other_rows[positions[0] :]]
     return rows
 
 
 def _header_lines(view: RunView, now_ms: int, ended: RunResult | None) -> tuple[str, str]:
+    """Return a run's title line, and the line with its status, elapsed time, RTO and HSMs.
+
+    `ended` is the result according to the evidence. Without it, a finished run isn't shown as a
+    success.
+    """
     state = view.root
     symbol, word, colour = run_word(view, ended)
     if symbol == "✓" and ended is None:  # the verdict is still to come, and may be a bad one
@@ -194,8 +207,9 @@ def _header_lines(view: RunView, now_ms: int, ended: RunResult | None) -> tuple[
 def _rto_text(state: RunState, elapsed_ms: int, ended: RunResult | None) -> str:
     """Return the recovery time objective (RTO) and the share of it that the run has used.
 
-    The text is empty if the run has no RTO. A finished run has also watched the databases after
-    they were online again, so only its evidence (`ended`) has the recovery time.
+    The text is empty if the run has no RTO. A run keeps monitoring the databases after they are
+    online again, so `elapsed_ms` can exceed the recovery time. That time is taken from `ended`, the
+    result according to the evidence; without it, a finished run is never marked as MISSED.
     """
     rto_ms = state.first_record["objectives"].get("rto_ms")
     if not rto_ms:
@@ -228,6 +242,7 @@ def _missed_label(used_ms: int, rto_ms: int) -> str:
 
 
 def _phase_row(line: BoardRow, name_width: int, width: int) -> str:
+    """Format a row of the board by phases: a phase with its duration, or an indented detail."""
     symbol = apply_style(line.symbol, fg=line.colour or None)
     if line.depth:
         text = ": ".join(filter(None, (line.name, line.word, line.note)))
@@ -242,6 +257,7 @@ def _shorten_at_word(text: str, width: int) -> str:
 
 
 def _step_row(line: BoardRow, width: int) -> str:
+    """Format a row of the board by steps: symbol, indented name, status, duration and note."""
     indent = "  " * line.depth
     name = f"{indent}{line.name}".ljust(_NAME_WIDTH)
     word = apply_style(line.word.ljust(16), fg=line.colour or None)
@@ -252,6 +268,7 @@ def _step_row(line: BoardRow, width: int) -> str:
 
 
 def _stuck_lines(view: RunView) -> Iterator[str]:
+    """Yield the full error of each stuck step, and the earlier steps that people have skipped."""
     for state, step, error in stuck_steps(view):
         yield from _full_error_lines(state.run, step, error)
         if skipped := _skipped_before(view, state, step.id):
@@ -277,7 +294,10 @@ def _full_error_lines(run: RunId, step: StepState, error: JsonObject) -> Iterato
 
 
 def failed_check_lines(view: RunView, *, verbose: bool) -> list[str]:
-    """Return a red line for each failed check of the gates that are waiting."""
+    """Return a red line for each failed check of the gates that are waiting.
+
+    The ids of step and rule are shown only with `verbose`, or if the plan can't be read.
+    """
     lines = []
     has_ids = verbose or view.plan is None
     for wait in waits_of(view):

@@ -127,7 +127,10 @@ def serve_command(
 
 
 def _check_name(name: str) -> None:
-    """Refuse a name that cannot be shown beside a note in the journal and the report."""
+    """Raise `InputError` unless a name is one line of 1 to 100 visible characters.
+
+    The name is shown beside its owner's notes in the journal and the report.
+    """
     is_one_line = visible(name) == name and not {"\n", "\t"} & {*name}
     if not (name.strip() and is_one_line and len(name) <= _LONGEST_NAME):
         raise InputError(
@@ -161,9 +164,10 @@ def _lock_or_find_server(file: Path) -> Iterator[dict[str, Any]]:
 def _print_links(
     home: Home, sign_ins: SignIns, names: Sequence[str], site: str, *, may_note: bool
 ) -> None:
-    """Print a sign-in link for each name. It leads to the newest open run, or else the newest.
+    """Create and print a single-use sign-in link to the pages at `site` for each name.
 
-    Open incidents come before other runs, and routine runs come last.
+    The links lead to the newest open incident. Without one, they lead to the newest open run that
+    isn't routine, or else to the newest such run, or else to the newest routine run.
     """
     from drengine.app.status.home_runs import open_incidents  # noqa: PLC0415 - loads the engine
 
@@ -181,10 +185,12 @@ def _print_links(
 def serve(
     home: Home, sign_ins: SignIns, port: int, address: str, print_links: Callable[[str], None]
 ) -> None:
-    """Print links and serve the pages until this process is interrupted.
+    """Print sign-in links, and serve the pages on loopback until this process is interrupted.
+
+    `address` is the URL that browsers use. Notifications that are due are sent meanwhile.
 
     Raises:
-        InputError: the extra is not installed, or another program uses the port.
+        InputError: the optional `web` packages are not installed, or the port can't be used.
     """
     try:
         import uvicorn  # noqa: PLC0415 - an extra
@@ -208,6 +214,7 @@ def serve(
         timeout_graceful_shutdown=1,
     )
     sockets = _listen_on_loopback(port)
+    # Other `serve` commands read this file to find the running server.
     served = json.dumps({"address": address, "port": port})
     (sign_ins.folder / "serving.json").write_text(served, encoding="utf-8")
     print_links(address)

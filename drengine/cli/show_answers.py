@@ -20,7 +20,7 @@ _ERASE_LINE: Final = "\r\x1b[K"
 
 @asynccontextmanager
 async def show_answers(activity: str) -> AsyncIterator[None]:
-    """Show on stderr how many responses have arrived, until the block ends.
+    """Show on stderr how many responses from Azure have arrived, until the block ends.
 
     A terminal has one line that is redrawn; a log gets a line every 30 seconds.
     """
@@ -34,6 +34,7 @@ async def show_answers(activity: str) -> AsyncIterator[None]:
 
 
 async def _print_count(activity: str, responses: Sized) -> None:
+    """Print the number of responses and the elapsed time repeatedly, until cancelled."""
     began = time.monotonic()
     is_log = output.is_plain(sys.stderr)
     try:

@@ -42,7 +42,10 @@ class Stream(io.FileIO):
         self.background: BackgroundWriter | None = None
 
     def write(self, data: Any, /) -> int:
-        """Write data, or queue it if there is a background writer."""
+        """Write data, or queue it if there is a background writer; return the bytes accepted.
+
+        An error is stored in `last_error`, and raised unless `ignores_errors` is set.
+        """
         if self.background is not None:
             self.background.enqueue(self, bytes(data))
             return len(data)
@@ -91,6 +94,7 @@ class BackgroundWriter:
         written.wait(seconds)
 
     def _write_queued(self) -> None:
+        """Write the queued data in order, forever. A queued `Event` is set when it is reached."""
         while True:
             queued = self._queue.get()
             if isinstance(queued, Event):
@@ -102,7 +106,11 @@ class BackgroundWriter:
 
 
 def prepare() -> None:
-    """Replace Python's stdout and stderr with `Stream` objects."""
+    """Put a `Stream` under stdout and stderr, so that their write errors can be controlled.
+
+    A closed stream is replaced with the null device, and a Windows console is left as it is. On
+    Windows, pipes and files are read and written as UTF-8.
+    """
     if IS_WINDOWS and isinstance(sys.stdin, io.TextIOWrapper) and not sys.stdin.isatty():
         sys.stdin.reconfigure(encoding="utf-8-sig", errors="replace")
     for name in ("stdout", "stderr"):
@@ -161,6 +169,7 @@ def finish(*, soon: bool) -> None:
 
 
 def _installed_streams() -> Sequence[Stream]:
+    """Return the `Stream` objects that `prepare` has put under stdout and stderr, if any."""
     raw_streams = [
         getattr(getattr(stream, "buffer", None), "raw", None) for stream in (sys.stdout, sys.stderr)
     ]

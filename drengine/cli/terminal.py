@@ -42,7 +42,7 @@ class Terminal(Reporter):
     is_brief: bool = False
 
     def notice(self, text: str) -> None:
-        """Print a line to standard error."""
+        """Print a line to standard error, unless it repeats a warning."""
         _report(text)
 
     def warning(self, text: str) -> None:
@@ -70,7 +70,10 @@ class Terminal(Reporter):
         return typed_words()
 
     def name_kit_in_plans(self, address: str) -> None:
-        """Add `--kit` to the `plan` commands that are printed from now on."""
+        """Add `--kit ADDRESS` to the `plan` commands that are suggested from now on.
+
+        It is left out if the current folder has a `drengine.yaml`.
+        """
         # Without a flag, `plan` finds a kit only through the file in the current folder.
         command_prefix.name_kit_in_plans("" if Path(CONFIG_FILE).exists() else address)
 
@@ -79,13 +82,16 @@ class Terminal(Reporter):
         streams.write_in_background()
 
     def reading(self, what: str) -> AbstractAsyncContextManager[None]:
-        """Count the responses from Azure on standard error."""
+        """Return a context manager that counts Azure's responses on standard error."""
         from drengine.cli.show_answers import show_answers  # noqa: PLC0415 - loads asyncio
 
         return show_answers(what)
 
     def following(self, plan: Plan, view: RunView | None) -> AbstractContextManager[Listener]:
-        """Show a live board on a terminal, and plain lines elsewhere."""
+        """Return a context manager that yields a listener which shows a run's progress.
+
+        A terminal gets a live board, and other output gets plain lines. `quiet` shows nothing.
+        """
         if self.quiet:
             return super().following(plan, view)
         from drengine.cli.progress import progress_for  # noqa: PLC0415 - loads the engine
@@ -141,7 +147,7 @@ def refuse_ctrl_v(typed: str) -> str:
 
 
 def warn_of_system() -> None:
-    """Warn on stderr before a custodian's key is opened on a system other than Linux."""
+    """Warn on stderr that a custodian's key is less protected here, unless this is Linux."""
     from drengine.ceremony.workers.hardening import system_name  # noqa: PLC0415 - lazy
 
     system = system_name()
@@ -154,8 +160,8 @@ def warn_of_system() -> None:
 
 
 def _report(text: str, styled_text: str = "") -> None:
-    """Print a notice, unless it repeats a warning."""
-    if text.startswith("✓"):  # a problem has ended, so report it again if it returns
+    """Print a notice to stderr, as `styled_text` if given, unless it repeats a warning."""
+    if text.startswith("✓"):  # a problem has ended, so any warning may be printed again
         output.forget_reported()
     if not output.is_repeated_warning(text):
         output.say_wrapped([styled_text or text], err=True)

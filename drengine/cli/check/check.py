@@ -173,6 +173,14 @@ def _accept_findings(
     note: str,
     output_format: str,
 ) -> int:
+    """Sign into the kit that an operator accepts the named findings, print them, and return 0.
+
+    The loss of an incident run's journal can be accepted in the same way.
+
+    Raises:
+        UsageError: no one has joined on this machine.
+        InputError: a name doesn't match exactly one finding, or the person is no operator.
+    """
     home = person.home
     with open_kit(home, kit_choice, sign_in, KitUse.CHANGE, Terminal(home)) as kit:
         signer = person.signer(person.require_identity())
@@ -192,7 +200,11 @@ def _run_job_option(
     schedule: str | None,
     **flags: bool,
 ) -> int:
-    """Do what one of `_job_options` asks for, and return the exit code."""
+    """Run `--schedule`, `--refresh-standby` or `--test-notify`, and return the exit code.
+
+    Raises:
+        UsageError: several of them were given, or an option lacks the one that it modifies.
+    """
     if bool(schedule) + flags["test_notify"] + flags["refresh_standby"] > 1:
         raise UsageError("give only one of --schedule, --test-notify and --refresh-standby")
     if flags["overwrite"] and not schedule:
@@ -221,7 +233,7 @@ def _show_schedule(schedule: Schedule, output_format: str) -> int:
             "notes": schedule.notes,
         },
         *(f"✓ Wrote {path.name}" for path in schedule.files),
-        *(f"⚠ {note}" for note in schedule.notes),
+        *(f"⚠ {warning}" for warning in schedule.notes),
         "",
         "Nothing is installed yet. Next, run these commands in bash:",
         *schedule.install.splitlines(),
@@ -229,6 +241,7 @@ def _show_schedule(schedule: Schedule, output_format: str) -> int:
 
 
 def _test_notify(kit: Kit, heartbeat: str, output_format: str) -> int:
+    """Send test notifications, print each result, and return an exit code: 0 if none failed."""
     from drengine.app.schedule.notify import send_test  # noqa: PLC0415 - not for --help
 
     attempts = send_test(kit, heartbeat)
@@ -246,6 +259,11 @@ def _test_notify(kit: Kit, heartbeat: str, output_format: str) -> int:
 
 
 def _refresh_standby(kit: Kit, sign_in: SignIn, output_format: str, *, if_due: bool) -> int:
+    """Restore a new backup of the production HSM into its standby; return the exit code.
+
+    The run is driven in this process, and its result is printed. With `if_due`, nothing is run if
+    the standby already has every key version that is in use.
+    """
     from drengine.app.schedule.refresh import refresh_standby  # noqa: PLC0415 - not for --help
 
     home = foreground.home_for_driving()

@@ -89,6 +89,10 @@ def recovery_plan_command(
 
 
 def _show_plan(plan: RecoveryPlan, files: list[Path], output_format: str) -> int:
+    """Print the recovery plan's files, its warnings and the next step; return the exit code 0.
+
+    The plan is shown as signed only if an owner's approval exists and isn't out of date.
+    """
     approval = plan.approval
     lines = [f"✓ {file}" for file in files]
     outdated = approval.findings(plan.substance, plan.at_ms) if approval else []

@@ -163,7 +163,7 @@ def sign_command(
 
 
 def _signing_time_ms(home: Home, at: str | None) -> int:
-
+    """Return the time of `--at`, or else the current time; raise `InputError` if it is invalid."""
     if at is None:
         return home.clock().now_ms()
     try:
@@ -278,8 +278,16 @@ def show_command(*, file: Path, trust: Path | None, details: bool, output_format
 def _show_standing(
     envelope: Envelope, standing: Standing, trust: Path | None, output_format: str
 ) -> int:
-    """Print what a standing approval allows, and until when."""
-    # It belongs to no run. Only a passkey's signature needs one, and passkeys don't sign these.
+    """Print what a standing approval allows, until when, and who signed it; return 0.
+
+    A standing approval answers a gate in advance, for every run with the same runbook and inputs.
+    The signature is checked only if `trust` names a trust folder.
+
+    Raises:
+        GuardError: the signature is invalid, or isn't that of the person that the approval names.
+    """
+    # None stands for the gate's request. Only a passkey's signature needs one, and passkeys don't
+    # sign standing approvals.
     signed_by = describe_signer(envelope, None, standing.by, trust)
     runbook_name = standing.runbook["name"]
     until = utc_seconds(standing.expires_ms)
@@ -402,6 +410,13 @@ def _store_standing_in_kit(
     output_format: str,
     keys: dict[str, Any],
 ) -> int:
+    """Sign an approval of all future standby refreshes, store it in the kit, and return 0.
+
+    The name and key of the person who has joined here are used unless the options give others.
+
+    Raises:
+        DrError: the kit has no standby or can't be written, or the person lacks a key or the role.
+    """
     from drengine.app.kit.open import KitUse, open_kit  # noqa: PLC0415 - only with a kit
     from drengine.app.schedule.standing import approve_refreshes  # noqa: PLC0415 - as above
     from drengine.cli.kit.person import TerminalPerson as KeyOwner  # noqa: PLC0415 - as above
@@ -444,4 +459,8 @@ def _show_result(
 
 
 def _next_command(home: Home, store: JournalStore, run: RunId) -> str:
+    """Return the command to suggest after a decision: `status` if the run is being driven.
+
+    Otherwise it is the command that resumes the run.
+    """
     return after_signal(read_run(store, run, home.clock()))

@@ -138,16 +138,20 @@ def reject_command(**params: Any) -> int:
 
 
 def _dispatch(kind: str, valid_ms: int, *, kit: Any, auth: Any, **params: Any) -> int:
-    """Check which form of the command was typed, and call the function for it."""
+    """Approve or reject (`kind`) in the form that was typed, and return the exit code.
+
+    RUN and STEP name a gate on this machine. Without them, the requests come from the kit, or from
+    a request file. An option of the other form, or a missing STEP or reason, is a usage error.
+    """
     context = click.get_current_context()
     kit_params = {name: params.pop(name) for name in _KIT_FORM_OPTIONS if name in params}
     reason = params.pop("reason")
 
     if params["step"] is not None:
-        for name, is_given in kit_params.items():
-            if is_given:
+        for name, option_value in kit_params.items():
+            if option_value:
                 context.fail(f"--{name.replace('_', '-')} can't be used with RUN and STEP.")
-        if reason is None:
+        if reason is None:  # only `reject` has no default
             context.fail("Missing option '--reason'.")
         return _decide_local_gate(kind, valid_ms=valid_ms, reason=reason, **params)
 
@@ -184,11 +188,21 @@ def _decide_local_gate(
     break_glass: bool = False,
     **keys: Any,
 ) -> int:
-    """Show a gate of a run on this machine, have the decision confirmed, then sign and send it."""
+    """Show a gate of a run on this machine, have the decision confirmed, then sign and send it.
+
+    Returns the exit code. Nothing is sent if the decision would change nothing. `sure` is `--yes`,
+    which skips the confirmation.
+
+    Raises:
+        InputError: the step isn't waiting for a decision, or the person didn't confirm.
+        GuardError: the person may not decide this, a signature is missing or wouldn't be accepted,
+            or the request has changed.
+    """
     home = Home.from_environment()
     check_keys(**keys)
     with home.open() as store:
         question = read_question(home, store, *find_step(store, run, step))
+        # A run with a list of approvers accepts only signed decisions.
         if question.state.first_record.get("approvers"):
             name, keys = with_own_key(home, name, keys)
         answer = GateAnswer(

@@ -124,12 +124,25 @@ def answer_waiting(
     sign_in: SignIn,
     keys: dict[str, Any],
 ) -> int:
-    """Find the gates that wait for this person, and have each one decided; return the exit code."""
+    """Find the gates that wait for this person, and have each one decided; return the exit code.
+
+    With `--request`, only that request is answered. Otherwise JSON output only lists the requests.
+    At a terminal, the person can then keep waiting for further ones.
+
+    Parameters:
+        intended: the answer that the command line names. A prompt can still change it.
+        keys: the values of the options that name a signing key.
+
+    Raises:
+        GuardError: the kit doesn't list the person with a valid key, or a confirmation has failed.
+        KitUnavailable: the kit can't be read, or a damaged file in it may hide a request.
+    """
     home = Home.from_environment()
     name = intended.person.name.strip() or KeyOwner(home, None).require_identity().name
     files = [choices.file] if choices.file else []
     with open_with_files(home, kit_options, sign_in, Terminal(home), files) as kit:
         # The gates are read first, because a request file can bring a newer list of people.
+        # `calls` are the runs' signed messages, which carry the requests of their gates.
         gates, calls = waiting.open_gates(kit, choices.file)
         me = waiting.approver_in(kit, name)
         session = _ApproverSession(kit, me, intended, choices, _key_for_session(kit, keys))
@@ -153,6 +166,7 @@ def answer_waiting(
         elif len(unanswered) > 1:
             _say(f"{len(unanswered)} requests wait for {me.name}.")
 
+        # `needs_code`: the sender has no operator's key, and must first read a code to the person.
         exit_codes = [session.decide(gate) for gate in unanswered if not gate.needs_code]
         if unverified := [gate for gate in unanswered if gate.needs_code]:
             exit_codes += [session.decide(gate) for gate in _ask_for_code(unverified, choices)]
@@ -180,8 +194,12 @@ class _ApproverSession:
     def decide(self, gate: OpenGate) -> int:
         """Show a request, ask for the decision, sign it and send it; return the exit code.
 
+        The code is `NOT_ACCEPTED` if the run has replaced the request meanwhile. Otherwise it is 0,
+        also if nothing was signed because the person declined or the run no longer waits.
+
         Raises:
-            GuardError: a confirmation has failed, or the person may not sign with this key.
+            GuardError: the gate wouldn't accept this role or reason, a confirmation has failed, or
+                the person may not sign with this key.
             InputError: the answer is incomplete, or no one answers the question.
         """
         kit = self.kit
@@ -241,7 +259,8 @@ class _ApproverSession:
     def has_answered(self, gate: OpenGate) -> bool:
         """Return whether the kit has an answer by this person that the run can still accept.
 
-        An earlier approval doesn't count if the person now wants to reject.
+        An earlier approval doesn't count if the person now wants to reject. With `--again`,
+        `--break-glass` or a request file, the result is always False.
         """
         if self.choices.again or self.choices.file or self.intended.break_glass:
             return False
@@ -249,13 +268,24 @@ class _ApproverSession:
         return pending is not None and pending.decision in (self.intended.kind, "reject")
 
     def refresh_person(self) -> None:
-        """Read the kit's newest version, and raise if it no longer admits this person."""
+        """Update `me` from the kit's newest version, or from the local copy if the kit is down.
+
+        Raises:
+            GuardError: the kit no longer lists this person with a valid key.
+        """
         if self.kit.is_reachable():
             self.kit.refresh()
         self.me = waiting.approver_in(self.kit, self.me.name)
 
     def _require_open(self, gate: OpenGate) -> None:
-        """Lock an expired key, and raise if the request on the screen can no longer be answered."""
+        """Check that the request on the screen can still be answered, and drop an expired key.
+
+        A request from a file or from `--request` isn't checked.
+
+        Raises:
+            _QuestionEndedError: the run has withdrawn or replaced the request.
+            GuardError: the kit no longer lists this person with a valid key.
+        """
         self.key.drop_if_expired()
         if self.choices.file or self.choices.request:
             return
@@ -283,7 +313,11 @@ class _ApproverSession:
 
 
 def _describe_age(call: KitCall | None, now_ms: int) -> Iterator[str]:
-    """Yield notes on how old a request is, because a run that was killed can't withdraw it."""
+    """Yield notes on who sent a request and how long ago, and on clocks that may differ.
+
+    The age matters because a run that was killed can't withdraw its request. `call` is the signed
+    message that carried the request; without one, nothing is yielded.
+    """
     if call is None:
         return
     if call.at_ms > now_ms + SKEW_MS:
@@ -351,9 +385,12 @@ def _confirm_failed_checks(gate: OpenGate, choices: Choices, prompt: Callable[[s
 
 
 def _confirm_blob_words(gate: OpenGate, choices: Choices, prompt: Callable[[str], str]) -> None:
-    """Raise `GuardError` unless the person gives the words of the blob that the gate approves.
+    """Raise `GuardError` unless the person gives the fingerprint words of the restore blob.
 
-    The words are never shown here, because people would copy them.
+    That blob is the re-encrypted security domain that the run uploads. The person who created it
+    in the ceremony (the combiner) reads its words aloud, which shows that it wasn't swapped. They
+    come from `--blob-words` or up to three prompts, and are never shown here, because people would
+    copy them. A gate without a blob needs none.
     """
     if not gate.blob:
         return
@@ -378,7 +415,11 @@ def _confirm_blob_words(gate: OpenGate, choices: Choices, prompt: Callable[[str]
 
 
 def _key_for_session(kit: Kit, keys: dict[str, Any]) -> UnlockedKey:
-    """Return the person's key, which is opened only when the first answer is signed."""
+    """Return the person's key, which is opened only when the first answer is signed.
+
+    A key with a typed passphrase must be unlocked again when it expires. With a passphrase
+    reference such as env:NAME, it is opened only once.
+    """
 
     def open_signer() -> Signer:
         owner = KeyOwner(kit.home, keys["passphrase"])  # a new one, because it keeps the passphrase
@@ -391,7 +432,12 @@ def _key_for_session(kit: Kit, keys: dict[str, Any]) -> UnlockedKey:
 
 
 def _find_requested_gate(gates: list[OpenGate], choices: Choices) -> OpenGate:
-    """Return the gate that --request names. An unverified operator's gate needs their code."""
+    """Return the gate whose id `--request` names.
+
+    Raises:
+        InputError: none of `gates` has that id.
+        GuardError: its sender has no operator's key, and `--operator-code` is missing or wrong.
+    """
     request_id = choices.request.strip().lower()
     matching = [gate for gate in gates if gate.id == request_id]
     if not matching:
@@ -406,9 +452,14 @@ def _find_requested_gate(gates: list[OpenGate], choices: Choices) -> OpenGate:
 
 
 def _ask_for_code(gates: list[OpenGate], choices: Choices) -> list[OpenGate]:
-    """Ask for an unverified operator's code, and return their requests; empty if skipped.
+    """Ask for the code of a sender without an operator's key, and return that sender's requests.
 
-    Nothing of a request is shown before that, because anyone who can write to the kit can add one.
+    The list is empty if the person skips the question. Nothing of a request is shown before the
+    code matches, because anyone who can write to the kit can add one.
+
+    Raises:
+        GuardError: `--operator-code` or three typed codes are wrong, or there is neither that
+            option nor a terminal.
     """
     _say("⚠ Someone without an operator's key asks for approval. Continue only if you know them.")
     if choices.operator_code or not can_ask("text"):
@@ -428,7 +479,9 @@ def _ask_for_code(gates: list[OpenGate], choices: Choices) -> list[OpenGate]:
 
 
 def _match_operator_code(gates: list[OpenGate], code: str, attempt: int = 1) -> list[OpenGate]:
-    """Return the requests of the unverified operator with this code.
+    """Return the requests whose sender has no operator's key, and has this spoken code.
+
+    `attempt` counts the tries, and only affects the error's hint.
 
     Raises:
         GuardError: the code is empty, or matches no request.
@@ -455,7 +508,13 @@ def _match_operator_code(gates: list[OpenGate], code: str, attempt: int = 1) -> 
 def _describe_other_waits(
     answered: list[OpenGate], others: list[OpenGate], calls: list[KitCall]
 ) -> Iterator[str]:
-    """Yield what the open runs are waiting for, without the requests of unverified people."""
+    """Yield what the open runs wait for, to a person who has nothing to answer.
+
+    Parameters:
+        answered: the gates that this person has already answered.
+        others: the gates for other people. Those of unverified senders are left out.
+        calls: the runs' signed messages, which show whether custodians are needed.
+    """
     verified_others = [gate for gate in others if not gate.needs_code]
     for gate in answered + verified_others:
         asked = gate.request.asked
@@ -483,7 +542,11 @@ def _suggest_where_to_look(gates: list[OpenGate], calls: list[KitCall], file: Pa
 
 
 def _offer_to_wait(session: _ApproverSession) -> str:
-    """Offer to wait for further requests. Return the incident's run if accepted, otherwise ""."""
+    """Offer to keep waiting for requests; return the id of the run to follow, or "" to exit.
+
+    There is an offer only at a terminal, for an ordinary approval through the kit, and if a request
+    was shown or a run is open. No answer within a minute means no.
+    """
     if session.choices.file or session.intended.kind != "approve" or session.intended.break_glass:
         return ""
     if not _is_terminal():
@@ -503,7 +566,11 @@ def _offer_to_wait(session: _ApproverSession) -> str:
 
 
 def _keep_waiting(session: _ApproverSession, run: str) -> int:
-    """Have each new request decided, until the run's incident ends or none comes for hours."""
+    """Poll the kit, and have each new request decided; return the exit code 0.
+
+    This ends when the incident of `run` ends, or after eight hours without a request. Pressing
+    Enter shows the requests that were left open again.
+    """
     # The options applied only to the requests that were waiting when the command started.
     session.intended = GateAnswer("approve", ActingPerson(session.me.name))
     session.choices = replace(
@@ -539,7 +606,8 @@ class _Inbox:
     """The requests that arrive while a person waits.
 
     Attributes:
-        forgotten_count: how many of the session's first requests may be shown again.
+        forgotten_count: how many entries at the start of `session.shown` count as not shown, so
+            that those requests can be offered again.
     """
 
     session: _ApproverSession
@@ -547,9 +615,15 @@ class _Inbox:
     _is_unreadable: bool = False
 
     def next_request(self) -> OpenGate | None:
-        """Return a request that the person hasn't seen; None if there is none.
+        """Return a request for this person that they haven't seen; None if there is none now.
 
-        An outage of the kit is only reported. A refusal to read it is raised.
+        A request from someone without an operator's key is returned only if this session has
+        already shown one from that sender; otherwise it causes a warning. An outage of the kit is
+        reported once, and gives None.
+
+        Raises:
+            KitUnavailable: drengine refuses to trust the kit, which waiting won't change.
+            GuardError: the kit no longer lists this person with a valid key.
         """
         try:
             gates = self._read_new_gates()
@@ -573,6 +647,12 @@ class _Inbox:
         return None
 
     def _read_new_gates(self) -> list[OpenGate]:
+        """Read the kit, and return this person's requests that are neither shown nor answered.
+
+        Raises:
+            KitUnavailable: the kit can't be read, or a damaged file in it may hide a request.
+            GuardError: the kit no longer lists this person with a valid key.
+        """
         session = self.session
         session.refresh_person()
         gates, calls = waiting.open_gates(session.kit, None)

@@ -95,7 +95,13 @@ def cancel_command(*, run: str, reason: str, sure: bool, output_format: str) -> 
 
 
 def _confirm_cancel(store: JournalStore, run: RunId) -> None:
-    """Show what a cancel leaves in Azure and how to undo that instead, then ask to confirm it."""
+    """Show what a cancel leaves in Azure and how to undo that instead, then ask to confirm it.
+
+    Nothing is asked if the run has already ended.
+
+    Raises:
+        InputError: the person didn't type "cancel".
+    """
     view = read_run(store, run)
     if view.states[run].status.is_over:
         return
@@ -114,6 +120,10 @@ def _confirm_cancel(store: JournalStore, run: RunId) -> None:
 
 
 def _show_cancelled(cancelled: Cancellation, actor: str, output_format: str) -> int:
+    """Print the result of a cancel that has ended the run at once; return the exit code 0.
+
+    It lists the changes that stay in Azure, and the submitted signals that the run never read.
+    """
     view = cancelled.view
     run = view.root_run
     leftovers = cancelled.left
@@ -142,7 +152,7 @@ def _show_cancelled(cancelled: Cancellation, actor: str, output_format: str) -> 
 def _leftover_lines(
     leftovers: Sequence[RemainingChange], view: RunView, run: RunId, qualifier: str = ""
 ) -> tuple[str, ...]:
-    """Return what a cancel leaves in Azure, and what would have undone it.
+    """Return lines on the changes that a cancel leaves in Azure, and how to undo or reuse them.
 
     A `qualifier` marks the list as provisional, because the run has not ended yet.
     """

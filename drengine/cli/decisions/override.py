@@ -172,7 +172,11 @@ def resolve_command(
 
 
 def ask_for_outcomes(home: Home, view: RunView) -> bool:
-    """Ask about each request whose outcome is unknown; return whether any was resolved."""
+    """Ask at the terminal whether each request with an unknown outcome took effect.
+
+    Each answer is submitted to the run as with `drengine resolve`. Returns whether the run will
+    accept at least one of them.
+    """
     is_resolved = False
     for run, state in view.states.items():
         for step in state.steps.values():
@@ -210,7 +214,11 @@ def _ask_for_outcome(step: StepState) -> Resolution | None:
 
 
 def _describe_last_request(step: StepState) -> str:
-    """Describe what an answer refers to: the step's last request, or one the run didn't send."""
+    """Return a sentence on how often and when a step's request was sent, for `resolve`.
+
+    It tells the person that their answer is about the last request or, if this run has sent none,
+    about the one that was sent before or outside it.
+    """
     if not step.sends:
         explanation = "which found it under way or was taken over; your answer is about that."
         return f"{step.id} was not sent by this run, {explanation}"

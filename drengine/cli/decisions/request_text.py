@@ -32,6 +32,7 @@ def request_text(
     banner = output.banner(one_line(asked.run_class), lab=asked.lab)
     yield f"{banner}  {one_line(f'{asked.run} {asked.step}')}"
     if details:
+        # Without the first line, which the heading above replaces.
         yield from [*request_lines(shown, "see the warning below")][1:]
         yield f"Request   record {asked.seq}, digest {asked.digest}"
     passed_count = sum(finding["severity"] == "ok" for finding in shown.get("findings", ()))

@@ -37,7 +37,11 @@ def show_sent(
 ) -> int:
     """Print the result of a signal and the next command; return the exit code.
 
+    The code is 0 if the run will accept the signal, and also if nothing was sent because it would
+    change nothing. It is `NOT_ACCEPTED` if the signal was submitted, but the run will ignore it.
+
     Parameters:
+        next_command: suggested only if the run will accept the signal.
         kind: the name of the command, if it differs from the kind of the signal.
         how: words to print after the step, such as "as ABSENT".
         notes: lines to print if the run will accept the signal.

@@ -66,9 +66,10 @@ def joined_identity(home: Home) -> Identity | None:
 def with_own_key(
     home: Home, name: str | None, keys: dict[str, Any]
 ) -> tuple[str | None, dict[str, Any]]:
-    """Return `--as` and the key options, filled in with the name and key of the joined person.
+    """Return the name and key options to sign with: by default those from `drengine join`.
 
-    Both are returned unchanged if they name a key or another person, or if no one has joined.
+    `name` is the value of `--as`. Both arguments are returned unchanged if they name a key or
+    another person, or if no one has joined in this state directory.
     """
     if keys["key"] or keys["ssh_key"] or keys["certificate"]:
         return name, keys
@@ -103,7 +104,9 @@ def signer_from_options(
 
 
 def open_key(path: Path, passphrase: str | None) -> Any:
-    """Open a key file. `passphrase` is a reference such as env:NAME; None prompts for it.
+    """Decrypt a key file, and return the private key.
+
+    `passphrase` is a reference such as env:NAME; None prompts for it.
 
     Raises:
         Waiting: the passphrase is not available.
@@ -123,6 +126,7 @@ def open_key(path: Path, passphrase: str | None) -> Any:
 
 
 def _load_ssh_signer(path: Path) -> Signer:
+    """Return a signer for an SSH key. `path` is its `.pub` file, or the key next to that file."""
     from drengine.trust.keys import public_text  # noqa: PLC0415 - on this path only
 
     public = path if path.suffix == ".pub" else path.with_name(f"{path.name}.pub")

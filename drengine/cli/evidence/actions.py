@@ -49,7 +49,11 @@ def actions(context: click.Context) -> Any:
 def _open_tasks(
     kit: KitOptions, output_format: str, names: Sequence[str] = (), passphrase: str | None = None
 ) -> AbstractContextManager[TaskList]:
-    """Open the manual tasks. A command that names only corrective actions needs no kit."""
+    """Return a context manager that yields the manual tasks of this machine and of the kit.
+
+    `names` are the ids that the command was given. If all of them are corrective actions, which the
+    kit doesn't store, the `kit` options are ignored.
+    """
     from drengine.app.evidence.corrective_actions import is_task_name  # noqa: PLC0415 - loads the evidence
     from drengine.app.incident.task_list import open_task_list  # noqa: PLC0415 - loads the kit
     from drengine.cli.runs.kit_access import kit_access  # noqa: PLC0415 - as above
@@ -91,6 +95,7 @@ def list_command(*, everything: bool, kit: KitOptions, output_format: str) -> in
         )
     for line in _format_tasks(tasks, classes):
         output.say(line)
+    # `unknown` says why the list may be incomplete.
     for line in task_list.unknown:
         output.say(f"⚠ {line}")
     if not (all_rows or task_list.unknown):
@@ -101,7 +106,10 @@ def list_command(*, everything: bool, kit: KitOptions, output_format: str) -> in
 
 
 def _format_tasks(tasks: Sequence[dict[str, Any]], classes: Mapping[str, str]) -> Iterator[str]:
-    """Yield the manual tasks by run, each with its command on a line of its own."""
+    """Yield the manual tasks by run, each with its command on a line of its own.
+
+    `classes` maps each run's id to its class, so that drills are labelled.
+    """
     for run in dict.fromkeys(row["run"] for row in tasks):
         label = " (a drill)" if classes.get(run) == RunClass.DRILL else ""
         yield output.apply_style(f"Manual tasks of run {run}{label}", bold=True)

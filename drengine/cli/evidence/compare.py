@@ -66,6 +66,11 @@ def _format_coverage(
     *,
     count_lab: bool,
 ) -> Iterator[str]:
+    """Yield a line for each tested scenario, and then the controls in `rows` by framework.
+
+    A control is marked if it is in `overdue`. If a lab run supports one, a last line says whether
+    that counts as a test.
+    """
     from drengine.evidence.text import utc  # noqa: PLC0415 - on this path only
 
     for scenario in scenarios:
@@ -158,7 +163,11 @@ def trends_command(*, output_format: str) -> int:
 
 
 def _format_recovery_time(status: str, ms: int | None) -> str:
-    """Format a run's RTO or RPO. If it has none, return `status`: `not shown` or `not yet`."""
+    """Format a measured RTO or RPO as a duration.
+
+    `status` says whether the objective was reached. It is returned instead if nothing was measured,
+    or if it is `not yet` because the run hasn't ended.
+    """
     from drengine.evidence.text import duration  # noqa: PLC0415 - on this path only
 
     return status if ms is None or status == "not yet" else duration(ms)

@@ -246,7 +246,11 @@ def attach_command(
 def _add_statement(
     bundle: Path, key_options: dict[str, Any], output_format: str, **statement: Any
 ) -> int:
-    """Sign a statement about a bundle, write it next to the seal, and print where it is."""
+    """Sign a finding or an attachment, add it to a sealed bundle, and return the exit code 0.
+
+    The seal stays valid. `statement` has the fields of a `ReviewRequest`, and `key_options` the
+    values of the options that name the signing key.
+    """
     from drengine.app.evidence.review import ReviewRequest, add_review  # noqa: PLC0415 - loads the evidence
 
     check_keys(**key_options)

@@ -69,15 +69,18 @@ def inventory_command(*, out: Path, auth: AuthKind, output_format: str, **given:
 
 
 def _print_inventory(out: Path, inventory: TakenInventory) -> None:
+    """Print a summary of the inventory that was written to `out`; its warnings go to stderr."""
     document, counts, notes = inventory.document, inventory.counts, inventory.notes
     for note in notes[:_MOST_NOTES]:
         output.talk(f"⚠ {note}")
     if len(notes) > _MOST_NOTES:
         output.talk(f"⚠ and {len(notes) - _MOST_NOTES} more like these; -o json has them all")
     key_names = {key["name"] for key in document["keys"]}
+    # `counts["keys"]` counts key versions, so the keys are counted by name.
     other_counts = {name: count for name, count in counts.items() if name != "keys"}
     all_counts = {"keys": len(key_names), "key_versions": counts["keys"], **other_counts}
     output.say(f"✓ {out}: {format_counts(all_counts)}")
+    # A canary is recorded test data with which a recovery checks that a restored key works.
     if unproved := inventory.keys_without_canary:
         output.say(f"  No canary, so a recovery cannot prove them by use: {format_names(unproved)}")
     for line in _format_switchability(document.get("consumers") or ()):
@@ -105,7 +108,7 @@ def format_counts(counts: Mapping[str, int]) -> str:
 
 
 def _format_switchability(consumers: Iterable[ConsumerEntry]) -> Iterator[str]:
-    """Yield a line for each kind of consumer: whether it could be switched after a loss."""
+    """Yield a line for each kind of consumer: whether it could be switched to another HSM."""
     from drengine.model.consumers import kind_of  # noqa: PLC0415 - `--help` doesn't need it
 
     kinds = Counter(str(consumer["type"]) for consumer in consumers)

@@ -32,7 +32,10 @@ def print_readiness(
     inventory: Path | None,
     output_format: str,
 ) -> int:
-    """Print the findings of each HSM, and return the exit code: 0 only if all are ready."""
+    """Print the findings of each HSM, and return the exit code: 0 only if all are ready.
+
+    An HSM isn't ready if it has an open finding, or if its kit can't be read.
+    """
     from drengine.app.evidence.readiness import ReadinessRequest, assess_readiness  # noqa: PLC0415 - loads the evidence rules
 
     home = Home.from_environment()
@@ -54,9 +57,11 @@ def print_findings(readiness: HsmReadiness) -> None:
 
     output.say(readiness.headline)
     for finding in readiness.todo:
+        # `stops`: a recovery would fail because of this finding, or may fail.
         mark = "✗" if finding.stops else "⚠"
         line = f"  {mark} {finding.message} (since {utc(finding.since_ms)[:10]})"
         output.say_wrapped([line, f"    {one_line(finding.advice)}"], err=True)
+    # `known` has the notes that don't count as findings, such as accepted ones.
     output.say_wrapped((f"  · {remark}" for remark in readiness.known), err=True)
 
 
@@ -70,7 +75,13 @@ def accept(
     passphrase: str | None,
     output_format: str,
 ) -> int:
-    """Record that a person accepts the named findings of an HSM, and return the exit code 0."""
+    """Record that a person accepts the named findings of an HSM, and return the exit code 0.
+
+    If the HSM has a kit, the person who has joined here signs the acceptance, and `by` is ignored.
+
+    Raises:
+        InputError: a name doesn't match exactly one finding, or the signer is no operator.
+    """
     from drengine.app.evidence.readiness import accept_findings  # noqa: PLC0415 - loads the evidence rules
     from drengine.cli.kit.person import TerminalPerson  # noqa: PLC0415 - loads cryptography
 
@@ -90,7 +101,14 @@ def accept(
 
 
 def print_standby(hsm: str, auth: AuthKind, output_format: str) -> int:
-    """Print what the standby of an HSM lacks, and return the exit code: 10 if a refresh is due."""
+    """Print which needed key versions an HSM's standby lacks; return 10 if any, otherwise 0.
+
+    This signs in to Azure, and changes nothing. Consumers or standby keys that can't be read only
+    cause a warning.
+
+    Raises:
+        InputError: the HSM is no longer the production HSM, or has no standby that is ready.
+    """
     from drengine.app.evidence.standby import check_standby  # noqa: PLC0415 - loads Azure's libraries
     from drengine.app.kit.config_file import configured_hsm  # noqa: PLC0415 - not for --help
 
@@ -100,8 +118,10 @@ def print_standby(hsm: str, auth: AuthKind, output_format: str) -> int:
     standby = check_standby(home, hsm, sign_in, Terminal(home))
     if output_format == "json":
         facts = {"ready": not standby.lacks, "standby": standby.name, "lacks": list(standby.lacks)}
-        times = {"refreshed_at": standby.refreshed_at, "unread": list(standby.unread)}
-        output.emit("drengine/standby/v1", {**facts, **times, "keys_unread": standby.keys_unread})
+        read_state = {"refreshed_at": standby.refreshed_at, "unread": list(standby.unread)}
+        output.emit(
+            "drengine/standby/v1", {**facts, **read_state, "keys_unread": standby.keys_unread}
+        )
     elif standby.lacks:
         count = format_count(len(standby.lacks), "key version")
         lacking = f"{count} in use or about to be: {format_names(standby.lacks)}"

@@ -198,7 +198,10 @@ _PAGE_NOT_SEALED: Final = (
 
 
 def _print_incident(folder: Path, check: IncidentCheck) -> None:
-    """Print the result that an incident's runs prove, for an auditor to compare with the report."""
+    """Print the result that an incident's runs prove, for an auditor to compare with the report.
+
+    Also warns of the runs whose evidence in the folder isn't sealed.
+    """
     from drengine.evidence.report.outcome import loss_lines  # noqa: PLC0415 - loads the evidence rules
 
     if outcome := check.outcome():
@@ -229,7 +232,11 @@ def _print_incident(folder: Path, check: IncidentCheck) -> None:
 def _incident_json(
     folder: Path, check: IncidentCheck, runs: Sequence[Mapping[str, Any]]
 ) -> dict[str, Any]:
-    """Return the result for an incident: that of its recovery, with the findings of all runs."""
+    """Return the verification result of an incident's folder as JSON.
+
+    `runs` has the result of `_run_json` for each run, the recovery first. The verdict and seal are
+    those of the recovery; the problems, notes, losses and break-glass approvals cover all runs.
+    """
     outcome = check.outcome()
     recovery = runs[0] if runs else {"verdict": None, "sums_sha256": ""}
     distinct_notes = dict.fromkeys(note for run in runs for note in run["notes"])
@@ -258,7 +265,10 @@ def _outcome_json(outcome: IncidentOutcome) -> dict[str, Any]:
 
 
 def _run_json(folder: Path, report: VerifyReport | BundleReport, names_from: str) -> dict[str, Any]:
-    """Return the result for one run; `names_from` says where the sealer's name was read."""
+    """Return the verification result of one run's evidence folder as JSON.
+
+    `names_from` says where the sealer's name was looked up: in a trust folder or in the kit.
+    """
     from drengine.app.evidence.verify import break_glass_uses  # noqa: PLC0415 - loads the evidence rules
     from drengine.evidence.bundle.verify_bundle import BundleReport  # noqa: PLC0415 - as above
     from drengine.evidence.report.outcome import losses_of  # noqa: PLC0415 - as above
@@ -291,6 +301,7 @@ def _seal_json(sealed: BundleReport) -> dict[str, Any]:
         "sealed_by": sealed.sealed_by or None,
         "signers": signers,
         "stamps": [{"file": file, "time": time} for file, time in sealed.stamps],
+        # The records that no approver's signature and no time stamp covers.
         "unanchored": list(sealed.unanchored),
         "manifest_sha256": sealed.manifest_sha256,
         "sums_sha256": sealed.sums_sha256,
@@ -338,7 +349,7 @@ def _print_valid_run(
 
 
 def _format_review(review: Mapping[str, Any]) -> str:
-    """Return a signed statement about the bundle as text."""
+    """Return a line for a signed finding or attachment, with a warning if it isn't trusted."""
     role = f" ({review['role']})" if review["role"] else ""
     if review["attached"]:
         text = f"attached {review['attached']} ({review['kind']})"
@@ -349,7 +360,11 @@ def _format_review(review: Mapping[str, Any]) -> str:
 
 
 def _format_break_glass(uses: Sequence[Mapping[str, Any]]) -> Iterator[str]:
-    """Yield a warning about break-glass approvals: they must be noticed in valid evidence, too."""
+    """Yield a warning that lists the break-glass approvals; nothing if there are none.
+
+    With break-glass, one person passes a gate in an emergency, whatever approvals it asks for. That
+    must be noticed in valid evidence, too.
+    """
     if not uses:
         return
     times = "once" if len(uses) == 1 else f"{len(uses)} times"
@@ -364,7 +379,10 @@ def _format_break_glass(uses: Sequence[Mapping[str, Any]]) -> Iterator[str]:
 
 
 def print_first_runs(lines: Sequence[str], subject: str, where: str) -> None:
-    """Print the lines of the first ten runs, and then how many others there are and `where`."""
+    """Print the first ten lines, one for each run, and then how many runs are left out.
+
+    That last line reads "`subject` N more runs: `where`".
+    """
     for line in lines[:_MOST_RUNS]:
         output.say(f"  {line}")
     if len(lines) > _MOST_RUNS:

@@ -84,6 +84,7 @@ def start_command(*, file: Path, again: bool, output_format: str) -> int:
 
 
 def _stopped_lines(hsm: str, run: str, file: Path) -> Iterator[str]:
+    """Yield a warning that an HSM's drill has stopped, and how to continue or replace it."""
     yield f"  ⚠ The run of {hsm} has stopped, and keeps the inputs of its plan."
     yield f"    To continue it: {command('drengine fleet submit {}', run)}"
     restart = (
@@ -157,16 +158,21 @@ def _report_lines(report: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _hsm_lines(hsm: Mapping[str, Any]) -> Iterator[str]:
+    """Yield an HSM's lines in a campaign's report: its latest drill, and any missed rounds.
+
+    The symbol is ✗ if its latest round that was due has no successful drill, · if it can still be
+    tested or never was, and otherwise ✓.
+    """
     if hsm["is_missed"]:
-        mark = "✗"
+        symbol = "✗"
     elif hsm["is_open"] or not hsm["tested"]:
-        mark = "·"
+        symbol = "·"
     else:
-        mark = "✓"
+        symbol = "✓"
     name = f"{hsm['hsm']}{' (taken out)' if hsm['is_removed'] else ''}"
     last_drill = hsm["last"]
     if last_drill is None:
-        yield f"  {mark} {name}: {'missed, no drill began' if hsm['missed'] else 'not begun'}"
+        yield f"  {symbol} {name}: {'missed, no drill began' if hsm['missed'] else 'not begun'}"
         return
     ended = last_drill["ended"] and _format_minute(last_drill["ended"])
     parts = (
@@ -175,7 +181,7 @@ def _hsm_lines(hsm: Mapping[str, Any]) -> Iterator[str]:
         ended,
         last_drill["run"],
     )
-    yield f"  {mark} {name}: {'  '.join(filter(None, parts))}"
+    yield f"  {symbol} {name}: {'  '.join(filter(None, parts))}"
     if approvers := ", ".join(last_drill["approved_by"]):
         yield f"      approved by {approvers}{'' if last_drill['signed'] else '; not signed'}"
     for finding in last_drill["findings"]:
@@ -187,4 +193,5 @@ def _hsm_lines(hsm: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _format_minute(iso_time: str) -> str:
+    """Shorten an ISO time in UTC to the form `2026-11-22 03:00Z`."""
     return f"{iso_time[:16].replace('T', ' ')}Z"

@@ -71,6 +71,7 @@ def status_command(*, everything: bool, output_format: str) -> int:
 
 
 def _run_facts(board: Board, run: RunSummary) -> dict[str, Any]:
+    """Return a run's entry in the JSON output of `fleet status`."""
     submission = board.submitted.get(run.run)
     needed = [
         {
@@ -92,6 +93,7 @@ def _run_facts(board: Board, run: RunSummary) -> dict[str, Any]:
         "due": bool(submission and submission.is_due),
         "driven_by": run.owner,
         "needed": needed,
+        # A rehearsal HSM of this run that isn't purged yet.
         "copy": run.copy or None,
         "problem": board.problem(run.run) or None,
         "submitted_by": submission.submitted_by if submission else None,
@@ -99,6 +101,11 @@ def _run_facts(board: Board, run: RunSummary) -> dict[str, Any]:
 
 
 def _fleet_lines(board: Board, *, lab: bool) -> Iterator[str]:
+    """Yield the workers, the campaigns, undelivered notifications, and what is on hold.
+
+    Runs and campaigns are put on hold, for example after a restore of the database, until a person
+    releases them.
+    """
     if lab:
         yield "LAB"
     if not board.workers:
@@ -121,13 +128,14 @@ def _fleet_lines(board: Board, *, lab: bool) -> Iterator[str]:
 
 
 def _run_lines(board: Board, runs: Sequence[RunSummary], now_ms: int) -> Iterator[str]:
+    """Yield each run's status, who it waits for, and how to continue it if no worker does."""
     if not runs:
         yield "No run is open."
     for run in runs:
         status = f"{run.word}, driven by {run.owner}" if run.owner else run.word
         subject = one_line(run.hsm or run.title)
         yield f"{run.symbol or ' '} {run.run}  {run.run_class.upper():8}  {subject}: {status}"
-        if run.copy:
+        if run.copy:  # a rehearsal HSM that isn't purged yet
             yield f"    ⚠ {run.copy}"
         for wait in run.needed[:_MAX_WAITS_SHOWN]:
             duration = spell_ms(max(now_ms - wait.since_ms, 0))

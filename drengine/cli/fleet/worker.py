@@ -67,10 +67,12 @@ def worker_command(*, slots: int, name: str, heartbeat: str) -> int:
 
 
 def _auth_from_environment() -> AuthKind | None:
-    """Return how this host signs in; None if each run signs in the way it was submitted.
+    """Return the sign-in method in `DRENGINE_AUTH`; None if that variable is unset or empty.
+
+    With None, each run signs in with the method that it was submitted with.
 
     Raises:
-        InputError: `DRENGINE_AUTH` names no credential.
+        InputError: the variable names an unknown method.
     """
     auth_name = os.environ.get("DRENGINE_AUTH")
     if auth_name and auth_name not in AUTH_KINDS:

@@ -80,6 +80,11 @@ class _InitUser(TerminalPerson):
     agrees: bool = False
 
     def answer(self, questions: Sequence[InitQuestion]) -> None:
+        """Ask the questions at a terminal. Without one, skip those that are optional.
+
+        Raises:
+            UsageError: a required question can't be asked. The hint lists the options to add.
+        """
         if self.can_answer:
             for question in questions:
                 default = question.default or ("" if question.is_optional else None)
@@ -90,6 +95,7 @@ class _InitUser(TerminalPerson):
         }
         identity = read_identity(self.home)
         has_ssh_key = identity and identity.kind == "ssh"
+        # `reference` is the value of --passphrase.
         if missing and not self.reference and not has_ssh_key:
             missing["--passphrase REF"] = "Your key's passphrase: env:NAME, file:PATH or fd:N"
         if missing:
@@ -99,9 +105,11 @@ class _InitUser(TerminalPerson):
             raise UsageError(f"options are missing: {flags}; nothing was written", hint=hint)
 
     def check(self, question: InitQuestion, given: str) -> None:
+        """Accept an option's value as the answer. If it is invalid, ask the question, or raise."""
         read_or_ask(given, question.text, question.accept, can_ask=self.can_answer)
 
     def confirm(self, changes: Sequence[str]) -> None:
+        """Print the changes, and raise `UsageError` unless `--yes` or the person agrees to sign."""
         output.talk("\n  ".join(["Changes:", *changes]))
         if self.agrees:
             return
@@ -153,6 +161,7 @@ def _next_steps(outcome: InitOutcome) -> list[tuple[str, str]]:
     """Return what to do after `init`, as pairs of an explanation and a command."""
     if outcome.result == "proposed":
         return [("Next, a second owner signs:", "drengine people")]
+    # A new kit, or a repeated `init` on its first version that could read the HSM.
     if outcome.result == "created" or (outcome.version == 1 and outcome.inventory):
         join = "Next, each person joins. Custodians add --custodian-key FILE --sd-file FILE:"
         if outcome.kit.startswith("https://"):
@@ -166,7 +175,7 @@ def _next_steps(outcome: InitOutcome) -> list[tuple[str, str]]:
             ("Then check the estate; --schedule sets up the daily job:", "drengine check"),
         ]
     steps = [("Next, check the estate:", "drengine check")]
-    if not outcome.inventory:
+    if not outcome.inventory:  # the HSM wasn't read
         steps.append(("Or, if the HSM is lost:", "drengine recover"))
     return steps
 
@@ -187,6 +196,10 @@ def _next_steps_after_new_kit(outcome: InitOutcome) -> list[tuple[str, str]]:
 
 
 def _format_outcome(outcome: InitOutcome) -> Iterator[str]:
+    """Yield the text result of `init`: the settings, what was signed and written, and warnings.
+
+    It ends with the twelve words that are the fingerprint of the kit's version.
+    """
     config = outcome.config
     counts = outcome.inventory or {}
     nouns = {

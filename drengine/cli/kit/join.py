@@ -132,6 +132,7 @@ def join_command(
     use = KitUse.READ if given["key"] and kit.config_path else KitUse.CHANGE
     kit_context = open_typed_kit(home, kit_with_address, SignIn(auth), use, asks=asks)
     with nullcontext() if out else kit_context as opened:
+        # The kit is down or refused, and its address isn't the one in drengine.yaml.
         if opened and opened.problem and opened.file and opened.address != opened.file.address:
             raise opened.problem  # the address may be mistyped, so it must not be remembered
         roles = _read_roles(opened, given["roles"], asks=asks)
@@ -167,13 +168,17 @@ def join_command(
 
 
 def _submit(kit: Kit, request: JoinRequest, signed_request: bytes, *, brings_key: bool) -> bool:
-    """Write the request to the kit, and return whether that succeeded.
+    """Write a signed request to join into the kit, and return whether that succeeded.
 
-    A failure is only a warning if the key is already admitted, or if the kit is unavailable and
-    the person brought no key: they can start a recovery without being admitted.
+    A failure only prints a warning in two cases: the person's key is already admitted, or the kit
+    is unavailable and `brings_key` is false. Someone who isn't admitted can still start a recovery.
+
+    Parameters:
+        brings_key: the person gave an existing key, with `--key` or `--ssh-key`.
 
     Raises:
         KitRefused, KitUnavailable: in every other case, and always for a custodian.
+        InputError: the key is retired, or is another person's.
     """
     try:
         if kit.problem:
@@ -193,6 +198,7 @@ def _submit(kit: Kit, request: JoinRequest, signed_request: bytes, *, brings_key
 
 
 def _check_options(params: dict[str, Any]) -> None:
+    """Refuse options that conflict or are incomplete, and an `--out` file that already exists."""
     if sum(bool(params[name]) for name in ("key", "ssh_key", "new_key")) > 1:
         raise UsageError("give only one of --key, --ssh-key and --new-key")
     is_token_described = params["cert"] and params["token_label"]
@@ -203,7 +209,10 @@ def _check_options(params: dict[str, Any]) -> None:
 
 
 def _check_files(params: dict[str, Any], *, asks: bool) -> None:
-    """Check the paths of key files before any other question, and correct them in `params`."""
+    """Check that the key files in `params` exist, before any other question is asked.
+
+    With `asks`, a wrong path is asked for again and corrected in `params`; otherwise it raises.
+    """
     for option, description in _FILE_OPTIONS.items():
         if params[option]:
             read = partial(_require_typed_file, description=description)
@@ -216,7 +225,10 @@ def _check_files(params: dict[str, Any], *, asks: bool) -> None:
 
 
 def _require_typed_ssh_key(text: str) -> Path:
-    """Return the path of an SSH key if its public half exists; the other may be in an agent."""
+    """Return the path of an SSH key; raise `InputError` unless it has a valid `.pub` file.
+
+    The private key need not exist as a file, because an SSH agent may have it.
+    """
     path = typed_path(text)
     public_key_of(_public_half(path))
     return path
@@ -231,6 +243,10 @@ def _require_typed_file(text: str, description: str) -> Path:
 
 
 def _read_roles(kit: Kit | None, typed: Sequence[str], *, asks: bool) -> tuple[str, ...]:
+    """Return the roles of `--role`, each of which must be owner, operator or a gate's role.
+
+    With `asks`, an unknown role is asked for again; otherwise it raises `InputError`.
+    """
     if not typed:
         return ()
     allowed_roles = known_roles(gates_of(kit))
@@ -241,7 +257,11 @@ def _read_roles(kit: Kit | None, typed: Sequence[str], *, asks: bool) -> tuple[s
 
 
 def _read_domain(kit: Kit | None, params: dict[str, Any], *, asks: bool) -> SecurityDomain | None:
-    """Read the file of `--sd-file`; None without that option. A corrected path goes to `params`."""
+    """Read the security domain file of `--sd-file`; None without that option.
+
+    A file that is unusable, or isn't the one that the kit describes, raises an error. With `asks`,
+    another path is asked for instead, and stored in `params`.
+    """
 
     def read(text: str) -> SecurityDomain:
         params["sd_file"] = typed_path(text)
@@ -307,7 +327,7 @@ def _require_acknowledgement(*, is_given: bool, asks: bool) -> None:
 def _choose_identity(person: TerminalPerson, name: str, params: dict[str, Any]) -> Identity:
     """Return an unsaved identity with the key that the options name, or else the present key.
 
-    A person who has no key yet gets a new one.
+    A person who has no key yet gets a new one. With `--new-key`, the old key files are renamed.
     """
     if path := params["ssh_key"]:
         public = public_key_of(_public_half(path))
@@ -324,7 +344,10 @@ def _choose_identity(person: TerminalPerson, name: str, params: dict[str, Any]) 
 def _custodian_key_source(
     person: TerminalPerson, params: dict[str, Any]
 ) -> KeySource | TokenSource | None:
-    """Return the token or file with the custodian key; None if the person is no custodian."""
+    """Return the PKCS#11 token or the file that has the custodian key, with its secret.
+
+    This may prompt for the PIN or passphrase. The result is None if the options name neither.
+    """
     resolve = SecretResolver(reporter=Terminal(person.home))
     reference = params["custodian_secret"]
     if params["module"]:
@@ -336,6 +359,7 @@ def _custodian_key_source(
         return TokenSource(params["module"], params["token_label"], params["cert"], pin=pin)
     if not params["custodian_key"]:
         return None
+    # Without an existing signing key, one will be created, so the passphrase is typed twice.
     is_new = not (params["signing_key"] or join.signing_key_file(person.home).exists())
     secret = resolve.read_untrimmed(reference) if reference else person.passphrase(is_new=is_new)
     return KeySource(params["custodian_key"], params["cert"], secret.reveal().encode())
@@ -349,28 +373,33 @@ def _with_custody(
     *,
     asks: bool,
 ) -> JoinRequest:
-    """Add the proof that the person has the custodian key to a request.
+    """Return the join request with a proof that the person has their custodian key.
 
-    At a terminal, a passphrase that doesn't open a key is asked again.
+    With `asks`, a passphrase that doesn't open a key is asked for again. A wrong `--passphrase` for
+    the signing key is not.
+
+    Raises:
+        ShareError: a key can't be opened, or the key has no share of the security domain.
     """
     while True:
         try:
             custody = join.prove_custody(person.home, kit, request, custodian, person.passphrase())
             return replace(request, custody=custody)
         except ShareError as error:
-            if not error.locked_file:
+            if not error.locked_file:  # the error isn't about a wrong passphrase
                 raise
-            holder = custodian.holder
-            is_custodian_key_locked = (
-                isinstance(holder, KeySource) and holder.path.name == Path(error.locked_file).name
+            key_source = custodian.holder
+            is_custodian_passphrase_wrong = (
+                isinstance(key_source, KeySource)
+                and key_source.path.name == Path(error.locked_file).name
             )
-            if not asks or (person.reference and not is_custodian_key_locked):
+            if not asks or (person.reference and not is_custodian_passphrase_wrong):
                 error.hint = _IF_OWN_PASSPHRASE
                 raise
             show_mistake(error)
-        if isinstance(holder, KeySource) and is_custodian_key_locked:
-            secret = person.ask_secret(f"Passphrase of {holder.path.name}").reveal().encode()
-            custodian = replace(custodian, holder=replace(holder, passphrase=secret))
+        if isinstance(key_source, KeySource) and is_custodian_passphrase_wrong:
+            secret = person.ask_secret(f"Passphrase of {key_source.path.name}").reveal().encode()
+            custodian = replace(custodian, holder=replace(key_source, passphrase=secret))
         else:
             person.forget_passphrase()
 
@@ -385,6 +414,14 @@ def _print_result(
     *,
     is_delivered: bool,
 ) -> int:
+    """Print the person's key file, and their code and next steps unless they are admitted.
+
+    Returns the exit code 0.
+
+    Parameters:
+        kit: None if the request was written to the file of `--out`.
+        is_delivered: the request was written, to the kit or to that file.
+    """
     admitted = kit is not None and is_admitted(kit.content.people, request)
     lines = [f"✓ Your key is {identity.key_file}. Keep a copy of it."]
     if custody := request.custody:

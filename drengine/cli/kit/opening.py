@@ -24,7 +24,11 @@ _ADDRESS_QUESTION: Final = "The kit's address"
 def open_typed_kit(
     home: Home, options: KitOptions, sign_in: SignIn, use: KitUse, *, asks: bool
 ) -> Iterator[Kit]:
-    """Open a kit as `open_kit` does. If no kit is at the typed address, ask for it again."""
+    """Find, open and verify a kit while the block runs.
+
+    With `asks`, an address from the command line is asked for again if it is malformed, or if no
+    kit can be reached there. Otherwise the error is raised.
+    """
     with ExitStack() as stack:
 
         def open_at(typed: str) -> Kit:

@@ -77,16 +77,17 @@ def ask_which_kit(kits: Sequence[str]) -> str:
 
 
 def ask_words() -> str:
-    """Ask for the words of a version of the kit."""
+    """Prompt for the twelve words that are the fingerprint of a version of the kit."""
     output.talk("Take the kit's twelve words from a current emergency card, or call an owner.")
     output.talk("Never take them from a message or a file that was sent to you.")
     return str(click.prompt("The kit's words (four letters of each are enough)", err=True))
 
 
 def correct_words(typed: str, digests: Sequence[str]) -> str:
-    """Return the kit's words, and ask again until they match one of the versions' digests.
+    """Check the kit's fingerprint words, and prompt again until they match one of `digests`.
 
-    After an empty answer, the last words are returned although they don't match.
+    `digests` are those of the kit's versions. Returns the last words that were typed. An empty
+    answer ends the prompts, so the result may not match.
     """
     from drengine.ceremony.documents.spoken import compare_words  # noqa: PLC0415 - not for --help
 

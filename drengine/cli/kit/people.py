@@ -137,14 +137,16 @@ def people_command(
 
 
 def _submit_request_file(kit: Kit, typed: str) -> None:
+    """Read a request to join from the typed path, and store it in the kit."""
     path = typed_path(typed)
     submit(kit, read_file(path, "the request"), str(path))
 
 
 def _update_copies(kit: Kit, before: Version) -> None:
-    """Write the newest version to the kit and to the local files, where it is missing.
+    """Upload versions that the kit has lost, and update `drengine.yaml` and `drengine.lock`.
 
-    Also warns if the changes since version `before` make the emergency cards outdated.
+    The local files are left alone while a newer version waits for its second signature. Also warns
+    if the changes since version `before` make the emergency cards outdated.
     """
     with suppress(KitUnavailable):  # an owner may only be able to read here
         kit.put_versions_back()
@@ -160,7 +162,11 @@ def _update_copies(kit: Kit, before: Version) -> None:
 
 
 def _depends_on_one_owner(kit: Kit, listing: dict[str, Any]) -> bool:
-    """Return whether a proposal or a request waits for an owner who has no substitute."""
+    """Return whether something waits for an owner, in a kit that has no owner to spare.
+
+    That is a kit with at most two owners, and with an open proposal, or with a request to join that
+    the person here can't admit because they are no owner.
+    """
     owner_count = len(kit.content.people.with_role(OWNER))
     if owner_count > _REQUIRED_SIGNATURES:
         return False
@@ -176,10 +182,18 @@ def _own_owner_name(kit: Kit) -> str:
 def _apply_options(
     kit: Kit, person: TerminalPerson, changes: dict[str, Any], roles: Sequence[str], *, asks: bool
 ) -> None:
-    """Make the changes that the options ask for, and sign them as an owner."""
-    wishes = _read_wishes(kit, changes, roles, asks=asks)
+    """Make the changes that the options in `changes` ask for, and sign them as an owner.
+
+    `roles` are the roles that may be given.
+
+    Raises:
+        GuardError: the person who has joined here isn't an owner.
+        InputError: `--sign` names no open proposal.
+    """
+    people_changes = _read_wishes(kit, changes, roles, asks=asks)
     owner = publish.require_owner(kit.content, person.require_identity().key.keyid)
     if changes["withdraw"]:
+        # Proposing the unchanged content replaces this owner's earlier proposal.
         publish.propose(kit, kit.content, person.signer(person.require_identity()))
         output.talk("✓ You have no open proposal now.")
     if proposal_id := changes["sign"].strip().lower():
@@ -188,19 +202,23 @@ def _apply_options(
             raise InputError(f"there is no open proposal {proposal_id}", hint="drengine people")
         _countersign(kit, person, matches[0], asks=asks)
     if changes["new_job_key"]:
-        wishes.job_key = create_job_key(kit.home)
-    if not wishes:
+        people_changes.job_key = create_job_key(kit.home)
+    if not people_changes:
         return
-    is_signed = _sign(kit, person, owner, wishes, asks=asks)
-    if is_signed and wishes.job_key:
-        path = job_key_file(kit.home, wishes.job_key)
+    is_signed = _sign(kit, person, owner, people_changes, asks=asks)
+    if is_signed and people_changes.job_key:
+        path = job_key_file(kit.home, people_changes.job_key)
         output.talk(f"When the change is in effect, give the daily job its new key: {path}")
 
 
 def _read_wishes(
     kit: Kit, changes: dict[str, Any], roles: Sequence[str], *, asks: bool
 ) -> people.PeopleChanges:
-    """Return what the options ask for. A mistyped code, name or role is asked again."""
+    """Parse the options in `changes` into admissions, role changes and removals.
+
+    `roles` are the roles that may be given; any role that someone has can also be dropped. With
+    `asks`, a wrong code, name or role is asked for again; otherwise it raises an error.
+    """
     requests = people.pending_join_requests(kit)
     held_roles = [role for member in kit.content.people.register.people for role in member.roles]
     droppable = list(dict.fromkeys((*roles, *held_roles)))
@@ -232,40 +250,49 @@ def _read_wishes(
 
 
 def _code_reader(requests: Sequence[JoinRequest]) -> Callable[[str], JoinRequest]:
-    """Return a function that finds the request with a code, and counts how often it was tried."""
+    """Return a function that finds the join request with a spoken code, or raises `GuardError`.
+
+    The function counts its calls, because the error's hint depends on the number of attempts.
+    """
     attempts = count(1)
     return lambda code: people.find_request_by_code(requests, code, next(attempts))
 
 
 def _signable_proposals(kit: Kit) -> list[publish.VersionProposal]:
-    """Return the proposals that a second owner can sign now."""
+    """Return the proposed versions of the kit that a second owner can sign now.
+
+    While a newer version lacks its second signature, only that one can be signed.
+    """
     proposed = [] if kit.is_held_back else publish.proposals(kit)
     return [*publish.half_signed_proposals(kit), *proposed]
 
 
 def _guide_owner(kit: Kit, person: TerminalPerson, owner: str, gates: Sequence[Gate]) -> None:
-    """Ask an owner to sign another owner's proposal, and then to admit each person who waits."""
+    """Ask an owner to sign another owner's proposal, and then to admit each person who waits.
+
+    No one is admitted while a newer version of the kit still lacks its second signature.
+    """
     for proposal in _signable_proposals(kit):
         if proposal.by != owner and _countersign(kit, person, proposal, asks=True):
             break
     if kit.is_held_back:
         return
-    planned = publish.proposed_content(kit, owner).people
+    planned_people = publish.proposed_content(kit, owner).people
     requests = [
         request
         for request in people.pending_join_requests(kit)
-        if not is_admitted(planned, request)
+        if not is_admitted(planned_people, request)
     ]
-    wishes = people.PeopleChanges(kit.home.clock().now_ms())
+    people_changes = people.PeopleChanges(kit.home.clock().now_ms())
     if requests:
         output.talk(
             fill(f"Roles: {', '.join(roles_with_counts(gates))}", 98, break_on_hyphens=False)
         )
     for name in dict.fromkeys(request.name for request in requests):
         requests_of_person = [request for request in requests if request.name == name]
-        _ask_to_admit(kit, wishes, requests_of_person, known_roles(gates))
-    if wishes:
-        _sign(kit, person, owner, wishes, asks=True)
+        _ask_to_admit(kit, people_changes, requests_of_person, known_roles(gates))
+    if people_changes:
+        _sign(kit, person, owner, people_changes, asks=True)
 
 
 def _ask_to_admit(
@@ -305,7 +332,11 @@ def _confirm_changes(title: str, before: Content, after: Content, *, asks: bool)
 def _sign(
     kit: Kit, person: TerminalPerson, owner: str, wishes: people.PeopleChanges, *, asks: bool
 ) -> bool:
-    """Sign or propose the changes; return False if nothing changes, or if the owner declines."""
+    """Show the changes in `wishes`, and sign them as a new version of the kit or as a proposal.
+
+    Returns True in both cases, although a proposal takes effect only when a second owner signs it.
+    Returns False if nothing would change, or if the owner declines.
+    """
     planned = publish.proposed_content(kit, owner)
     content = wishes.apply(planned)
     if content == planned:

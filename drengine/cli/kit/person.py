@@ -53,7 +53,10 @@ class TerminalPerson:
     _passphrase: Secret | None = None
 
     def passphrase(self, *, is_new: bool = False) -> Secret:
-        """Return the passphrase, and read it on first use. A new one must be typed twice."""
+        """Return the passphrase, which is read on first use from `reference` or a prompt.
+
+        With `is_new`, the prompt requires at least 12 characters, typed twice.
+        """
         if self._passphrase is not None:
             return self._passphrase
         if self.reference:
@@ -116,7 +119,11 @@ class TerminalPerson:
         return self.with_key(name)
 
     def signer(self, identity: Identity) -> Signer:
-        """Open the key of an identity, and return a signer for it."""
+        """Open the key of an identity, and return a signer for it.
+
+        Except for an SSH key, this needs the passphrase, and raises an error if the key file is
+        missing or the passphrase is wrong.
+        """
         if identity.kind == "ssh":
             return ssh_signer(Path(identity.key_file), identity.public)
         path = Path(identity.key_file)
@@ -128,7 +135,12 @@ class TerminalPerson:
         return key_signer(key)
 
     def _unlock(self, open_key: Callable[[Secret], T]) -> T:
-        """Open a key with the passphrase, and ask again for one that was mistyped."""
+        """Call `open_key` with the passphrase, and ask again for one that was mistyped.
+
+        Raises:
+            WrongPassphrase: it came from `reference`, or was wrong three times without
+                `keeps_asking`.
+        """
         tries = 0
         while True:
             try:

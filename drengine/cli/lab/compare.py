@@ -112,6 +112,11 @@ def _read_recordings(folder: Path) -> list[_RecordingFile]:
 
 
 def _read_recording(file: Path) -> _RecordingFile:
+    """Read one JSON Lines file of `--record-answers`; an incomplete last line is ignored.
+
+    Raises:
+        InputFileError: the file can't be read, or isn't a header followed by responses.
+    """
     from drengine.app.record_answers import FORMAT  # noqa: PLC0415 - as above
 
     data = utf8_bytes(read_file(file, "recorded answers", max_bytes=_MOST_BYTES))
@@ -141,6 +146,7 @@ def _recorded_command(header: dict[str, Any]) -> RecordedCommand:
 
 
 def _is_response(line_json: Any) -> bool:
+    """Return whether a parsed line has the fields of a recorded response, with their types."""
     return (
         isinstance(line_json, dict)
         and "body" in line_json
@@ -151,7 +157,10 @@ def _is_response(line_json: Any) -> bool:
 def _record_lab(
     recorded: list[_RecordingFile], estate: Path | None, settings: dict[str, Any] | None
 ) -> list[_RecordingFile]:
-    """Repeat the recorded commands in a new lab, and return that lab's recordings."""
+    """Repeat the recorded commands in a temporary lab, and return that lab's recordings.
+
+    If a recorded command can't be repeated, a drill is run and recorded in its place.
+    """
     from drengine.drills import repeat_commands  # noqa: PLC0415 - loads the lab
     from drengine.drills.processes import raise_on_termination  # noqa: PLC0415 - as above
     from drengine.lab import estatefile  # noqa: PLC0415 - as above

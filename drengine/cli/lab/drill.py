@@ -204,7 +204,14 @@ def _choose_drill(
     shipped_runbook: bool,
     config: Path | None,
 ) -> tuple[str, OwnRunbooks]:
-    """Return the drill's name and the user's own runbooks, after asking about their commands."""
+    """Return the drill to run for a name or runbook file, and the user's runbooks that it uses.
+
+    Commands in those runbooks really run on this machine, so they are listed, and need
+    `--run-commands` or a confirmation. `protects` says that the follow-up run is part of the drill.
+
+    Raises:
+        DrError: a runbook can't be used, or the commands of a given file weren't accepted.
+    """
     from drengine.cli.terminal import Terminal  # noqa: PLC0415 - lazy for --help
     from drengine.drills.own_runbooks import choose_runbooks  # noqa: PLC0415 - as above
 
@@ -234,6 +241,7 @@ def _wait_for_enter() -> None:
 
 
 def _drill_json(result: DrillResult, code: int) -> dict[str, Any]:
+    """Return a drill's result as JSON, with that of its follow-up run if there was one."""
     run_seconds = None if result.run_seconds is None else round(result.run_seconds, 1)
     document: dict[str, Any] = {
         "run": result.run,
@@ -258,6 +266,6 @@ def _drill_json(result: DrillResult, code: int) -> dict[str, Any]:
 
 @contextmanager
 def follow_silently(view: RunView, clock: Clock) -> Iterator[Callable[[RunState, Record], None]]:
-    """Follow a run without showing it."""
+    """Yield a listener that ignores every record, for a drill that shows no progress."""
     del view, clock
     yield lambda _state, _record: None

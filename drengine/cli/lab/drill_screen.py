@@ -43,6 +43,7 @@ class DrillScreen:
     """Prints the progress, and an ending of at most 20 rows of 100 columns unless it is verbose.
 
     Parameters:
+        has_rebuilt: whether the drill is the full recovery, which creates a new HSM.
         creates_quickly: whether the drill itself chose the shorter time for creating an HSM.
     """
 
@@ -67,7 +68,10 @@ class DrillScreen:
 
     @contextmanager
     def follow(self, view: RunView, clock: Clock) -> Iterator[Listen]:
-        """Print each phase of a run when it ends; with --verbose, each event."""
+        """Yield a listener that prints each phase of a run as it ends; with --verbose, each event.
+
+        The first run that is followed counts as the recovery, and any later one as its follow-up.
+        """
         is_follow_up = self._is_follow_up
         self._is_follow_up = True  # the first run is the recovery, and any other its follow-up
         if not is_follow_up:
@@ -93,10 +97,10 @@ class DrillScreen:
             if is_first and self._has_rebuilt and not is_follow_up:
                 self._print_event(began_ms - view.started_ms(), _REBUILD_BEGINS)
             if not has_shown_keys:
-                back_ms = keys_back_at(view)
-                if back_ms:
+                key_access_ms = keys_back_at(view)
+                if key_access_ms:
                     has_shown_keys = True
-                    self._print_event(back_ms - view.started_ms(), _keys_back_event(view))
+                    self._print_event(key_access_ms - view.started_ms(), _keys_back_event(view))
             if state.run == view.root_run:
                 show(*states_to_print)
 
@@ -130,13 +134,17 @@ class DrillScreen:
         self._print_progress(f" {output.apply_style(symbol, fg=colour)} {text.rstrip()}")
 
     def _print_progress(self, line: str) -> None:
+        """Print a line, unless the rows for progress are used up; then say once that more exist."""
         if self._printed_rows < _PROGRESS_ROWS:
             self.say(line)
         elif self._printed_rows == _PROGRESS_ROWS:
             self.say("   … (--verbose shows every step)")
 
     def print_result(self, result: DrillResult, code: int, drill_name: str = FULL_RECOVERY) -> None:
-        """Print how the drill ended. Only the explanation is shortened, never the verdict."""
+        """Print how the drill ended. Only the explanation is shortened, never the verdict.
+
+        `code` is the drill's exit code, and `drill_name` is repeated in the suggested commands.
+        """
         verdict = f"{output.banner('drill', lab=True)}  {_format_verdict(result, code)}"
         explanation = self._wrap(self._explanation_lines(result))
         closing = [*self._file_lines(result)]
@@ -150,6 +158,10 @@ class DrillScreen:
             self.say(line)
 
     def _explanation_lines(self, result: DrillResult) -> list[str]:
+        """Return the texts below the verdict: failed verifications, outcomes and manual tasks.
+
+        They cover the recovery and, if there was one, its follow-up run.
+        """
         follow_up = result.follow_up
         runs = [result] if follow_up is None else [result, follow_up]
         texts = [f"✗ {problem}" for run in runs for problem in run.problems]
@@ -180,6 +192,7 @@ class DrillScreen:
         ]
 
     def _file_lines(self, result: DrillResult) -> Iterator[str]:
+        """Yield where the report is, and how to verify the evidence and stop a lab that is kept."""
         program = command_prefix.program()
         bundle = _relative_to_cwd(result.evidence)
         if result.lab:
@@ -199,11 +212,16 @@ class DrillScreen:
 
 
 def _is_protected(follow_up: DrillResult) -> bool:
+    """Return whether a follow-up run found the estate protected, and its evidence verifies."""
     return follow_up.protection == "protected" and not follow_up.problems
 
 
 def _format_verdict(result: DrillResult, code: int) -> str:
-    """Return the one line that says how the recovery and its follow-up ended."""
+    """Return the one line that says how the recovery and its follow-up run ended.
+
+    It begins with ✗ if the exit code `code` isn't 0, with ⚠ if something is lost, still open or
+    unprotected, and otherwise with ✓.
+    """
     took = f"{result.seconds:.0f} s"
     if result.simulated_ms is not None:
         took = f"{spell_ms(result.simulated_ms)} (simulated; {took} here)"
@@ -223,7 +241,11 @@ def _format_verdict(result: DrillResult, code: int) -> str:
 
 
 def _combine_outcomes(recovery: DrillResult, follow_up: DrillResult) -> list[str]:
-    """Return the outcomes of a recovery and its follow-up run, without repeated or old lines."""
+    """Return the outcome lines of a recovery, followed by those of its follow-up run.
+
+    A line that both have appears once. If the estate is protected again, the recovery's lines that
+    no longer apply are left out.
+    """
     follow_up_lines = [*follow_up.outcome, *follow_up.reasons]
     if not follow_up.protection:
         follow_up_lines.insert(0, f"The result of {PROTECT_AGAIN} is: {follow_up.verdict}.")
@@ -240,7 +262,10 @@ def _combine_outcomes(recovery: DrillResult, follow_up: DrillResult) -> list[str
 
 
 def _keys_back_lines(back: KeysBack | None) -> list[str]:
-    """Return a line that compares the keys' return with the auto-heal window; none if unknown."""
+    """Return a line on whether key access was restored in time for auto-heal; none if unknown.
+
+    Within the auto-heal window, Azure brings inaccessible databases online by itself.
+    """
     if back is None:
         return []
     when = f"The keys were back at {clock_ms(back.after_loss_ms)}"
@@ -254,7 +279,10 @@ def _keys_back_lines(back: KeysBack | None) -> list[str]:
 
 
 def _keys_back_event(view: RunView) -> str:
-    """Return the line that explains why the run takes so long after the keys are back."""
+    """Return the line that says that key access is restored, and why the run still continues.
+
+    The input `soak` is how long the databases must then stay online.
+    """
     soak_ms = view.root.first_record["inputs"].get("soak")
     if not soak_ms:
         return "The keys are back"
@@ -262,7 +290,7 @@ def _keys_back_event(view: RunView) -> str:
 
 
 def _slow_rebuild_line(drill_name: str) -> str:
-    """Return the command for the rebuild with the longer of the recorded times."""
+    """Return a line that suggests repeating the drill with the longer time to create an HSM."""
     program = command("{}", command_prefix.program())
     setting = f"--set create_hsm={SLOW_CREATION_SECONDS}"
     return (
@@ -278,6 +306,11 @@ def _drill_arguments(drill_name: str) -> str:
 def _next_lines(
     result: DrillResult, code: int, drill_name: str, *, has_rebuilt: bool
 ) -> Iterator[str]:
+    """Yield the one command to try after a drill.
+
+    After a failure (`code` isn't 0), it helps to find the cause. After a success, it plans the
+    follow-up run in a lab that was kept, or suggests another drill or a lab of one's own.
+    """
     program = command("{}", command_prefix.program())
     home = command("{}", result.lab / "lab") if result.lab else ""
     in_lab = f"{program} lab exec --home {home} -- {program}"

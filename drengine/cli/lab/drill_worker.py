@@ -30,6 +30,7 @@ def main() -> None:
     with os.fdopen(os.dup(1), "w", encoding="ascii", buffering=1) as responses:
 
         def hand_over(wait: IdleReport) -> bool:
+            """Report that the run waits, and block for a line of input; False if it has ended."""
             responses.write(json.dumps({"wait": wait._asdict()}) + "\n")
             if lines.get():
                 return True

@@ -100,7 +100,7 @@ def _refuse_if_run_is_driven(home: Path) -> None:
     if not own_home.lab_has_runs(home):
         return
     with own_home.in_lab(home).open(only_reads=True) as store:
-        for run in (row.run for row in store.runs() if "/" not in row.run):
+        for run in (row.run for row in store.runs() if "/" not in row.run):  # root runs only
             if owner := read_run(store, run).owner:
                 raise Locked(
                     f"building a fresh lab in {home}: {owner} is driving run {run} in the old"
@@ -277,6 +277,7 @@ def disaster_command(*, home: Path, kind: str, target: str, output_format: str) 
 
 
 def _next_lines(home: Path, status: dict[str, Any]) -> list[str]:
+    """Return the next commands of a rehearsal in this lab, labelled `Next:` and `Then:`."""
     from drengine.drills import rehearsal  # noqa: PLC0415 - loads the store
 
     next_commands = rehearsal.next_commands(Home.from_environment(), home, status)
@@ -286,6 +287,10 @@ def _next_lines(home: Path, status: dict[str, Any]) -> list[str]:
 
 
 def _print_status(home: Path, status: dict[str, Any], output_format: str) -> int:
+    """Print the status document of the lab in `home`, and return the exit code 0.
+
+    The text ends with the commands to try next, which depend on whether the source HSM is lost.
+    """
     if output_format == "json":
         output.emit("drengine/lab-status/v1", status)
         return 0
@@ -302,8 +307,8 @@ def _print_status(home: Path, status: dict[str, Any], output_format: str) -> int
     for subscription in status["subscriptions"][1:]:
         unreadable = "" if subscription["readable"] else ", unreadable"
         output.say(f"Subscription    {subscription['id']} ({subscription['name']}{unreadable})")
-    loss = "" if source["state"] == "there" else f": {source['state']}"
-    output.say(f"Source HSM      {source['name']} in {source['location']}{loss}")
+    loss_suffix = "" if source["state"] == "there" else f": {source['state']}"
+    output.say(f"Source HSM      {source['name']} in {source['location']}{loss_suffix}")
     key_count = len(domain["keys"])
     output.say(f"Security domain {domain['file']} ({domain['required']} of {key_count} keys)")
     output.say(f"Backup          {storage['account']}/{storage['container']}")
@@ -314,7 +319,7 @@ def _print_status(home: Path, status: dict[str, Any], output_format: str) -> int
         if instance["subscription"] in subscription_names:
             where = f", in {subscription_names[instance['subscription']]}"
         output.say(f"Instance        {instance['name']} ({instance['role']}{where}): {databases}")
-    if loss:
+    if loss_suffix:
         fresh_command = command("drengine lab up --fresh --home {}", status["home"])
         output.say(f"A fresh lab     {fresh_command}")
     else:
@@ -362,7 +367,11 @@ _FLOAT_MEMBERS = dict.fromkeys(("probability", "seconds"), float)
 
 
 def _parse_fault_rule(words: tuple[str, ...]) -> dict[str, Any]:
-    """Return the rule that `[NAME] [MEMBER=VALUE]...` describes; raise if a number is invalid."""
+    """Parse `[NAME] [MEMBER=VALUE]...` into the rule of a fault, with NAME under `name`.
+
+    Raises:
+        InputError: the value of a numeric member isn't a number.
+    """
     rule: dict[str, Any] = {}
     for word in words:
         member, equals, text = word.partition("=")

@@ -16,6 +16,10 @@ from drengine.errors import InputError
 def _find_estate_file(
     _context: click.Context, _option: click.Parameter, name: str | None
 ) -> Path | None:
+    """Convert the value of `--estate` to a path: that file, or else a built-in estate.
+
+    Returns None if the option wasn't given, and raises `UsageError` if there is neither.
+    """
     if name is None:
         return None
     from drengine.lab import estatefile  # noqa: PLC0415 - only where an estate is given

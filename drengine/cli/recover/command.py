@@ -207,12 +207,13 @@ def _create_operator(
     standing: Path | None,
     **outputs: Any,
 ) -> TerminalOperator:
+    """Return the object that asks and prints for `recover`, set up from the command's options."""
     # These modules load Azure's libraries, too.
     from drengine.cli.recover.operator import TerminalOperator  # noqa: PLC0415
     from drengine.cli.runs.foreground import home_for_driving  # noqa: PLC0415
 
     home = home_for_driving()
-    source = click.get_current_context().get_parameter_source
+    source_of = click.get_current_context().get_parameter_source
     return TerminalOperator(
         home=home,
         sign_in=SignIn(auth),
@@ -223,6 +224,6 @@ def _create_operator(
         output_format=output_format,
         starts=start,
         verbose=verbose,
-        has_out=source("out") is not ParameterSource.DEFAULT,
-        has_auth=source("auth") is not ParameterSource.DEFAULT,
+        has_out=source_of("out") is not ParameterSource.DEFAULT,
+        has_auth=source_of("auth") is not ParameterSource.DEFAULT,
     )

@@ -109,7 +109,11 @@ class TerminalOperator:
     def _find_options(
         self, request: RecoverRequest, *, in_full: bool
     ) -> tuple[RecoverySituation, Recovery]:
-        """Find and print the recovery options, and collect the inputs for the chosen one."""
+        """Find and print the recovery options, and collect the inputs for the chosen one.
+
+        Returns the lost HSM with its options, and the request to plan the chosen option. Without
+        `in_full`, only a summary of the loss is printed; with JSON output, nothing.
+        """
         questions = self.questions
         terminal = Terminal(self.home)
         situation = find_options(self.home, request, self.sign_in, questions, terminal)
@@ -124,7 +128,11 @@ class TerminalOperator:
         return situation, recovery
 
     def _make_plan(self, request: RecoverRequest) -> tuple[RecoverySituation, Recovery, Planned]:
-        """Plan and print the chosen recovery option; save the plan with --verbose or --out."""
+        """Plan and print the chosen recovery option; save the plan with --verbose or --out.
+
+        Returns the lost HSM with its options, the request that was planned, and the plan with the
+        results of its checks. Nothing is changed in Azure.
+        """
         situation, recovery = self._find_options(request, in_full=self.verbose)
         recovery_request = replace(recovery.request, find_run=run_to_act_on)
         with show.hint_at_other_options(situation, is_needed=not self.verbose):
@@ -138,6 +146,10 @@ class TerminalOperator:
     def _show_plan(
         self, situation: RecoverySituation, recovery: Recovery, planned: Planned
     ) -> None:
+        """Print the planned option with its risks and checks, and a line for each other option.
+
+        With --verbose, the whole plan comes first, and replaces the summary of risks and checks.
+        """
         now_ms = self.home.clock().now_ms()
         if self.verbose:
             show_plan(planned, self.out, self.sign_in.kind or USUAL_AUTH, now_ms)
@@ -160,17 +172,20 @@ class TerminalOperator:
         """Show the recovery options and the best one's plan, and ask whether to start it.
 
         The person can also have another option planned. Returns the plan to start, or None after
-        saving a plan that isn't to be started.
+        saving a plan that isn't to be started. With `--start` or `is_agreed`, the plan is returned
+        without a question. Otherwise, without a kit, it is saved without a question.
         """
         situation, recovery, planned = self._make_plan(request)
         if self.starts or is_agreed:
             return planned.plan
-        ways = {str(number): outcome.option for number, outcome in enumerate(situation.possible, 1)}
+        options_by_number = {
+            str(number): outcome.option for number, outcome in enumerate(situation.possible, 1)
+        }
         planned_number = str(situation.number)
         despite = " although a check failed" if planned.blocking else ""
-        other = "another option's number, or " if len(ways) > 1 else ""
+        other = "another option's number, or " if len(options_by_number) > 1 else ""
         question = f"Start option {planned_number}{despite}? Or type {other}d for details. [y/N]"
-        choices = ("y", "yes", "n", "no", "d", *ways)
+        choices = ("y", "yes", "n", "no", "d", *options_by_number)
         answer = _ask_choice(question, *choices) if situation.kit else ""
         while answer == "d":
             show.show_situation(situation)
@@ -179,16 +194,16 @@ class TerminalOperator:
             answer = _ask_choice(question, *choices)
         if answer in ("y", "yes", planned_number):
             return planned.plan
-        if answer in ways:
-            way = ways[answer]
+        if answer in options_by_number:
+            option = options_by_number[answer]
             output.forget_reported()  # each option is shown with all its own warnings
-            request = replace(request, way=way.runbook, keeps_name=way.keeps_name)
+            request = replace(request, way=option.runbook, keeps_name=option.keeps_name)
             return self.choose_plan(request, is_agreed=False)
         self._save_without_starting(planned)
         return None
 
     def show_follow_up(self, planned: Planned) -> None:
-        """Print the warnings of the next run that are new."""
+        """Print the warnings and failed checks of the run that starts next, without repeats."""
         if self.is_text:
             in_full = self.verbose or not sys.stdout.isatty()
             if in_full:
@@ -196,7 +211,11 @@ class TerminalOperator:
             show.show_checks(planned, (), self.home.clock().now_ms(), in_full=in_full)
 
     def agrees(self, question: str, *, unattended: bool) -> bool:
-        """Ask a question whose default is no. `unattended` is the answer if no one is asked."""
+        """Ask a yes-or-no question whose default is no, and return whether the answer is yes.
+
+        Without a terminal, the result is `unattended`. With `--start`, the question is also skipped
+        at a terminal if `unattended` is true.
+        """
         if not self.can_ask:
             return unattended
         if self.starts and unattended:
@@ -204,7 +223,11 @@ class TerminalOperator:
         return _ask_choice(f"{question} [y/N]", "y", "yes", "n", "no").startswith("y")
 
     def keeps_run(self, run: RunId, doubt: str, *, may_retry: bool) -> bool:
-        """Return True to continue a run, or False to cancel it.
+        """Ask what to do with an open run; return True to continue it, or False to cancel it.
+
+        Parameters:
+            doubt: the reason for asking, which completes the sentence "Run ID …".
+            may_retry: with `--start`, the run is continued without a question.
 
         Raises:
             GuardError: no one can be asked, or the person chose neither.
@@ -222,7 +245,14 @@ class TerminalOperator:
         raise GuardError(f"run {run} {doubt}; nothing was changed", hint=hint)
 
     def confirm_take_over(self, head: CopyHead) -> None:
-        """Ask for the id of another machine's open run, and raise unless the person types it."""
+        """Have the person confirm, by typing its id, that another machine's run continues here.
+
+        `head` is the signed summary of the run's journal copy in the kit.
+
+        Raises:
+            GuardError: there is no terminal or no kit.
+            InputError: the person didn't type the id.
+        """
         import_command = command("drengine journal import {} --take-over REASON", head.run)
         hint = (
             f"If that machine is lost: {import_command}\nThen run this command again. {_NEW_HINT}"
@@ -233,7 +263,14 @@ class TerminalOperator:
         confirm_take_over(self.kit, head, hint)
 
     def drive(self, run: Plan | RunId) -> DriveResult:
-        """Drive a run, and stay while it waits for people."""
+        """Start a plan or resume a run, and drive it until it ends or can't continue.
+
+        Waiting for people doesn't end this. If a request's outcome is unknown, a person at the
+        terminal is asked about it, except with `--start`, and the run is then resumed.
+
+        Raises:
+            KeyboardInterrupt: a stop was requested, and the run has ended nevertheless.
+        """
         if isinstance(run, Plan):
             run_id = run.run_id
             sign_in = self.sign_in
@@ -268,12 +305,16 @@ class TerminalOperator:
         # As during a run, a closed terminal doesn't stop the recovery between two runs.
         signal.signal(signal.SIGHUP, lambda *_: None)
         # The result is shown after the last run, which can be days away. Applications can't wait.
+        # `listeners` has the lines about failover group listeners that don't work now.
         if self.is_text and result.evidence:
             show.print_new_lines(f"⚠ {line}" for line in result.evidence.listeners)
         return result
 
     def show_end(self, session: RecoverySession, *, has_failed: bool = False) -> int:
         """Print how the session's recovery ended, and return the exit code.
+
+        If a run stopped and nothing can follow it, that run's result is shown. Otherwise the
+        incident's final report is written, too. Without any run, nothing is printed.
 
         Parameters:
             has_failed: an error follows, which says what to do next.
@@ -287,7 +328,7 @@ class TerminalOperator:
                 return 0
             recovery = session.runs[0]
             view = read_run(store, RunId(recovery.run))
-            if view.protection:
+            if view.protection:  # it becomes "unknown" if a newer run can't be read
                 view.protection = view.protection.outdated_by(
                     recovery.unreadable_run, recovery.run_class
                 )
@@ -353,7 +394,10 @@ class TerminalQuestions:
             output.talk(f"✗ It is none of these: {', '.join(names)}")
 
     def is_permanently_lost(self, hsm: HsmResource) -> bool:
-        """Ask whether to write off an HSM that Azure lists but that does not respond."""
+        """Ask whether to treat an HSM as lost that Azure lists but that does not respond.
+
+        The result is False if no one can be asked.
+        """
         return self.can_ask and click.confirm(
             f"Azure lists {hsm.name} in {hsm.location}, and it does not answer. Is that region lost"
             " for good, or not waited for?",
@@ -362,7 +406,11 @@ class TerminalQuestions:
         )
 
     def is_one_region_lost(self, hsm: HsmResource, region: str, *, is_known_silent: bool) -> bool:
-        """Ask whether a region is lost, although the HSM responds from its other region."""
+        """Ask whether a region is lost, although the HSM responds from its other region.
+
+        The result is False if no one can be asked. `is_known_silent` means that the HSM is known
+        not to respond in `region`, and only changes the wording.
+        """
         if is_known_silent:
             observation = f"but not in {region}"
         else:
@@ -374,7 +422,10 @@ class TerminalQuestions:
         )
 
     def is_region_lost_unseen(self, hsm: HsmResource, region: str) -> bool:
-        """Ask whether a region is lost, if this machine reaches the HSM in neither region."""
+        """Ask whether a region is lost, if this machine reaches the HSM in neither of its two.
+
+        The result is False if no one can be asked.
+        """
         return self.can_ask and click.confirm(
             f"{hsm.name} does not answer this machine. One of its two regions is {region}. Is that"
             " region lost for good, or not waited for?",
@@ -383,7 +434,7 @@ class TerminalQuestions:
         )
 
     def are_lost_too(self, region: str, instances: Sequence[str]) -> bool:
-        """Ask whether to write off the instances in the HSM's region, too."""
+        """Ask whether the SQL instances in the HSM's region are lost, too; False by default."""
         return self.can_ask and click.confirm(
             f"Are its instances in {region} lost, too ({format_names(instances)})? Then their"
             " failover"
@@ -393,7 +444,7 @@ class TerminalQuestions:
         )
 
     def incident_time(self, now_ms: int, hsm: str, state: str) -> str:
-        """Show the diagnosis, and ask when the loss began; empty if unknown."""
+        """Show the HSM's state, and ask when the loss began; return UTC text, empty if unknown."""
         if not self.can_ask:
             return ""
         if output.is_news(hsm):
@@ -401,7 +452,11 @@ class TerminalQuestions:
         return ask_incident_time(now_ms)
 
     def documents_path(self, hsm: str, domain_files: Sequence[str]) -> Path | None:
-        """Ask for the HSM's security-domain file or its folder; None if unknown."""
+        """Ask for the HSM's security-domain file or its folder, until the path exists.
+
+        `domain_files` are files that were found, but may belong to any HSM. The result is None if
+        the answer is empty, or no one can be asked.
+        """
         question = f"Which folder has the security-domain file of {hsm}, and its inventory if any?"
         if domain_files and self.can_ask:
             output.talk(f"These are security-domain files: {', '.join(domain_files)}")
@@ -419,7 +474,7 @@ class TerminalQuestions:
         return None
 
     def input_value(self, name: str, description: str, check: CheckInputs) -> str:
-        """Ask for an input until it is valid; empty if unknown."""
+        """Ask for an input until `check` accepts it; empty if skipped, or without a terminal."""
         while self.can_ask:
             question = f"{name}: {description}"
             typed: str = click.prompt(question, default="", show_default=False, err=True)
@@ -435,7 +490,10 @@ class TerminalQuestions:
         return ""
 
     def accepts_shipped(self, why: str) -> bool:
-        """Ask whether to use the shipped runbook."""
+        """Print why the user's own runbook can't be used, and ask whether to use the shipped one.
+
+        The result is False if no one can be asked.
+        """
         if self.can_ask:
             output.talk(f"✗ {why}")
         question = (

@@ -73,12 +73,15 @@ def print_new_lines(lines: Iterable[str]) -> None:
 
 
 def continue_command() -> str:
-    """Return the command that continues this recovery."""
+    """Return the command that continues this recovery: the typed one, without `--new`."""
     return command("drengine {}", [word for word in typed_words() if word != "--new"])
 
 
 def show_loss(situation: RecoverySituation) -> None:
-    """Print what happened to the HSM and when, and what the operator must not do."""
+    """Print what happened to the HSM and when, and what the operator must not do.
+
+    Also warns of the recovery options that are ruled out only because Azure couldn't be read.
+    """
     proposal = situation.proposal
     lost = proposal.lost
     banner = output.banner(str(situation.run_class), lab=situation.azure.where.lab)
@@ -92,12 +95,15 @@ def show_loss(situation: RecoverySituation) -> None:
         since += f": {source}"
     output.say_wrapped([f"{banner}  {diagnosis}{since}."])
     advice = _PAUSE_PIPELINES
+    # Managed instances use the HSM, or there may be some in a scope that wasn't checked.
     if situation.users.instances or situation.users.gaps:
         advice = f"{_LEAVE_INSTANCES} {advice}"
     print_new_lines([advice, *loss_warnings(situation)])
-    ways = (outcome.option for outcome in situation.outcomes)
+    options = (outcome.option for outcome in situation.outcomes)
     print_new_lines(
-        f"⚠ Not checked: {way.title}: {way.why_not}" for way in ways if not way.is_checked
+        f"⚠ Not checked: {option.title}: {option.why_not}"
+        for option in options
+        if not option.is_checked
     )
 
 
@@ -108,21 +114,21 @@ def show_option(situation: RecoverySituation, planned: Planned, *, has_own_appro
         has_own_approvers: --approvers replaces the kit's people.
     """
     outcome = situation.possible[situation.number - 1]
-    way = outcome.option
+    option = outcome.option
     target = planned.plan.root.inputs.get("target_hsm")
     title = _option_title(situation.number, outcome)
     if target and str(target) not in title:
         title += f" ({target})"
-    people = people_for(situation, way, planned.plan)
-    if people and not has_own_approvers and needs_second_person(situation, way):
+    people = people_for(situation, option, planned.plan)
+    if people and not has_own_approvers and needs_second_person(situation, option):
         people.append(_SECOND_PERSON)
     needs = f" Needs {', '.join(people)}." if people else ""
     takes = f"Takes {outcome.range_text}"
     if situation.users.found:
         takes += f" for {format_count(situation.users.found, 'known consumer')}"
-    if situation.users.gaps:
-        more = "more" if situation.users.found else "consumers"
-        takes += f" (there may be {more}: see --verbose)"
+    if situation.users.gaps:  # scopes that the search for consumers couldn't check
+        possible_consumers = "more" if situation.users.found else "consumers"
+        takes += f" (there may be {possible_consumers}: see --verbose)"
     print_new_lines([f"{title}.", f"{takes}.{needs}", _format_irreversible(planned)])
 
 
@@ -130,7 +136,7 @@ def show_risks(situation: RecoverySituation, planned: Planned, now_ms: int) -> N
     """Print the auto-heal deadline, and who may stay without a key with the planned option."""
     lost = situation.proposal.lost
     doubts = [*option_doubts(situation.expected)]
-    if situation.is_region_lost and lost.live:
+    if situation.is_region_lost and lost.live:  # `live` is the HSM as Azure still lists it
         doubts += RegionLoss(lost.live.location, lost.local_instances).describe()
     print_new_lines(
         [*_deadline_lines(situation, planned, now_ms), *(f"⚠ {doubt}" for doubt in doubts)]
@@ -138,29 +144,38 @@ def show_risks(situation: RecoverySituation, planned: Planned, now_ms: int) -> N
 
 
 def _may_have_waiting_databases(situation: RecoverySituation) -> bool:
-    """Return whether a database may be waiting for the key that the planned option restores."""
+    """Return whether a database may be waiting for the key that the planned option restores.
+
+    That is so if a SQL server or managed instance uses the HSM, or if the search for consumers left
+    a scope unchecked.
+    """
     if situation.chosen.only_fails_over:
-        return False  # the HSM has served all the time
+        return False  # the HSM has kept working in its second region
     has_server = any(consumer.type == SQL_SERVER for consumer in situation.consumers)
     return has_server or bool(situation.users.instances or situation.users.gaps)
 
 
 def _deadline_lines(situation: RecoverySituation, planned: Planned, now_ms: int) -> list[str]:
-    """Return the lines about the auto-heal deadline; none if no database can be waiting."""
-    way, lost = situation.chosen, situation.proposal.lost
+    """Return the lines about the auto-heal deadline; none if no database can be waiting.
+
+    Until that deadline, Azure brings inaccessible databases online by itself once they have their
+    key. The lines also name those databases or, if there are none yet, warn that a new HSM with the
+    old name can start the countdown.
+    """
+    option, lost = situation.chosen, situation.proposal.lost
     estimate = estimate_key_back(planned, now_ms)
     findings: Any = chain(*planned.findings.values())
-    databases = {
+    inaccessible_databases = {
         name for finding in findings for name in (finding.facts or {}).get(INACCESSIBLE, ())
     }
-    if not (databases or _may_have_waiting_databases(situation)):
+    if not (inaccessible_databases or _may_have_waiting_databases(situation)):
         return []
     lines = [deadline_line(estimate, now_ms)] if estimate else []
     if not estimate or lost.is_unresponsive:
         lines.append("The auto-heal deadline is 30 min after a database becomes inaccessible.")
-    if databases:  # their deadline has begun, so the old name adds no risk
-        lines.insert(0, f"Inaccessible now: {abbreviate_names(sorted(databases))}.")
-    elif way.rebuilds and way.keeps_name:
+    if inaccessible_databases:  # their deadline has begun, so the old name adds no risk
+        lines.insert(0, f"Inaccessible now: {abbreviate_names(sorted(inaccessible_databases))}.")
+    elif option.rebuilds and option.keeps_name:
         lines.append(_OLD_NAME)
     return lines
 
@@ -188,12 +203,17 @@ def show_other_options(situation: RecoverySituation) -> None:
     """Print a line for each option that isn't planned. Choosing one shows it in full."""
     for number, outcome in enumerate(situation.possible, 1):
         if number != situation.number:
+            # `stranded`: the consumers that are expected to stay without a key permanently.
             risk = "; not every consumer gets its key" if outcome.at_risk.stranded else ""
             print_new_lines([f"{_option_title(number, outcome)} ({outcome.range_text}{risk})."])
 
 
 def show_checks(planned: Planned, warnings: Iterable[str], now_ms: int, *, in_full: bool) -> None:
-    """Print a plan's warnings, failed checks, unsigned values and commands."""
+    """Print `warnings`, then a plan's own warnings and failed checks, and the commands it runs.
+
+    Warnings that were printed before are left out. Without `in_full`, so are those that the summary
+    of `recover` covers.
+    """
     print_new_lines(f"⚠ {warning}" for warning in warnings)
     print_new_lines(plan_warnings(planned, now_ms, in_full=in_full))
     show_commands(planned.plan)
@@ -214,13 +234,14 @@ def show_end(
     """
     view = recovery.view
     protection = view.protection
+    # An open task that blocks the daily check: an operator or an owner must still sign something.
     unsigned = protection.unsigned if protection else None
     output.say()
     if ended := recovery.evidence:
         banner = output.banner(str(view.root.run_class), lab=view.lab)
         output.say(f"{banner}  {'; '.join(filter(None, (ended.headline, ended.caveat)))}")
         lines = _result_lines(session, ended, verbose=verbose)
-        # The last lines say how to get the signature.
+        # Leave out the command for that signature, because the next steps show it.
         output.say_wrapped(
             one_line(line) for line in lines if not (unsigned and line.endswith(unsigned.command))
         )
@@ -239,12 +260,17 @@ def show_end(
 
 
 def _result_lines(session: RecoverySession, ended: RunResult, *, verbose: bool) -> Iterator[str]:
-    """Yield the estate's present state, and then the other results of the recovery run itself."""
+    """Yield the estate's present state, and then the other results of the recovery run itself.
+
+    Once a follow-up run has compared the estate, only the recovery's lines that still apply are
+    yielded, unless `verbose` is set.
+    """
     if ended.lasting is not None and not verbose:
         ended = ended._replace(outcome=(), reasons=(), results=(*ended.results, *ended.lasting))
     yield from ended.results
     for run, verdict in session.late_verdicts().items():
         yield f"Result for the instances found later: {verdict} (run {run})."
+    # The objectives that couldn't be assessed, and why.
     yield from ended.unknown
     recovery_lines = ended._replace(results=(), is_followed_up=False).lines()
     earlier = [line for line in recovery_lines if line not in ended.results]
@@ -254,29 +280,37 @@ def _result_lines(session: RecoverySession, ended: RunResult, *, verbose: bool) 
 
 
 def next_steps(session: RecoverySession, protection: Protection) -> list[str]:
-    """Return what to do about an estate that isn't protected."""
-    again = continue_command()
+    """Return the lines that say what to do about an estate that isn't protected again yet.
+
+    A missing signature comes first. If the estate couldn't be compared because there was no
+    inventory from before the loss, the lines say how to supply one, or to accept that it is
+    missing. In all other cases, the same command is to be run again.
+    """
+    same_command = continue_command()
     kit = session.request.kit
     if protection.unsigned:
         return [
             f"Next: {protection.unsigned.command}",
-            f"Then, to seal the evidence and continue: {again}",
+            f"Then, to seal the evidence and continue: {same_command}",
         ]
-    comparison = next(
+    missing_comparison = next(
         (missing for missing in protection.missing if missing.is_whole_comparison), None
     )
-    if comparison is None:
-        return [f"Next: {again}   # at a terminal, once what is missing is in place"]
+    if missing_comparison is None:
+        return [f"Next: {same_command}   # at a terminal, once what is missing is in place"]
     with session.home.open(only_reads=True) as store:
         if kit and inventory_before_loss(kit, store, protection.recovery):
-            return [f"Next: {again}   # at a terminal, to compare with the kit's inventory"]
-    accept_command = command("drengine {}", _arguments_accepting(comparison.id))
+            return [f"Next: {same_command}   # at a terminal, to compare with the kit's inventory"]
+    accept_command = command("drengine {}", _arguments_accepting(missing_comparison.id))
     condition = "after you have compared the estate with your own records; an approver must agree"
     with_file = f"If you have an inventory from before the loss: {protection.command}"
     lines = [f"{with_file} --input inventory=FILE"]
-    if kit and kit.problem:
+    if kit and kit.problem:  # only this machine's copy of the kit could be read
         lines.append(f"Without any inventory: {accept_command}   # {condition}")
-        return [*lines, f"Next: {again}   # at a terminal, once the kit with its inventory is back"]
+        return [
+            *lines,
+            f"Next: {same_command}   # at a terminal, once the kit with its inventory is back",
+        ]
     return [*lines, f"Next: {accept_command}   # {condition}"]
 
 
@@ -296,6 +330,7 @@ def show_bundles(session: RecoverySession, *, offers_sealing: bool = True) -> No
     Parameters:
         offers_sealing: False while no operator has signed the journal; a seal wouldn't verify.
     """
+    # A run's folder is set only if its sealed evidence has been verified.
     if verified := [run for run, folder in session.bundles.items() if folder]:
         output.say(f"Sealed and verified: the evidence of {format_count(len(verified), 'run')}.")
     for run in session.bundles:
@@ -317,7 +352,11 @@ def show_bundles(session: RecoverySession, *, offers_sealing: bool = True) -> No
 
 
 def proposal_json(situation: RecoverySituation, recovery: Recovery) -> dict[str, Any]:
-    """Return the member `proposal` of the plan's JSON output."""
+    """Return what `recover` found, for the member `proposal` of the plan's JSON output.
+
+    That is the lost HSM, every recovery option (`ways`), the search for consumers (`users`), the
+    source of each input, and the warnings.
+    """
     proposal, chosen = situation.proposal, situation.chosen
     takeovers = [
         outcome
@@ -341,27 +380,32 @@ def proposal_json(situation: RecoverySituation, recovery: Recovery) -> dict[str,
 
 
 def _option_json(outcome: OptionOutcome, ranked: Sequence[OptionOutcome]) -> dict[str, Any]:
-    way, at_risk = outcome.option, outcome.at_risk
+    """Return a recovery option as JSON. `ranked` has the possible options, the best first.
+
+    `number` is the option's position in `ranked`, and None if it isn't possible. `open` says
+    whether it is possible. To "leave behind" a consumer means to leave it without a key.
+    """
+    option, at_risk = outcome.option, outcome.at_risk
     return {
-        "runbook": way.runbook,
-        "title": way.title,
+        "runbook": option.runbook,
+        "title": option.title,
         "number": ranked.index(outcome) + 1 if outcome in ranked else None,
-        "keeps_name": way.keeps_name,
-        "open": not way.why_not,
-        "checked": way.is_checked,
-        "why": way.why_not,
+        "keeps_name": option.keeps_name,
+        "open": not option.why_not,
+        "checked": option.is_checked,
+        "why": option.why_not,
         "key_back_after_ms": outcome.key_back_after_ms,
         "key_back_shortest_ms": outcome.shortest_ms,
         "key_back_longest_ms": outcome.longest_ms,
         "heals": outcome.heals,
-        "keys_compared": way.coverage.has_source,
+        "keys_compared": option.coverage.has_source,
         "protectors_missing": outcome.protectors_missing,
         "leaves_behind": list(at_risk.certain),
         "may_leave_behind": at_risk.uncertain,
         "probably_leaves_behind": list(at_risk.probable),
         "waits_for_region": list(at_risk.delayed),
         "stopped": list(at_risk.stopped),
-        "keys_not_confirmed": [*map(str, way.coverage.unconfirmed)],
+        "keys_not_confirmed": [*map(str, option.coverage.unconfirmed)],
         "failovers": list(outcome.failovers),
     }
 
@@ -385,17 +429,18 @@ def show_situation(situation: RecoverySituation) -> None:
     output.say_wrapped(map(one_line, (_consumers_line(situation.users), *loss_warnings(situation))))
     for gap in situation.users.gaps[:_GAPS_SHOWN]:
         output.say(one_line(f"⚠ There may be more users: {with_remedy(gap)}"))
-    if other_gaps := situation.users.gaps[_GAPS_SHOWN:]:
+    if hidden_gaps := situation.users.gaps[_GAPS_SHOWN:]:
         output.say(
-            f"⚠ The search has {format_count(len(other_gaps), 'more gap')}; -o json lists them all"
+            f"⚠ The search has {format_count(len(hidden_gaps), 'more gap')}; -o json lists them all"
         )
     for outcome in situation.outcomes:
-        way = outcome.option
-        if way.why_not:
-            mark = "✗ Not possible" if way.is_checked else "⚠ Not checked"
-            output.say_wrapped([one_line(f"{mark}: {way.title}: {way.why_not}")])
+        option = outcome.option
+        if option.why_not:
+            label = "✗ Not possible" if option.is_checked else "⚠ Not checked"
+            output.say_wrapped([one_line(f"{label}: {option.title}: {option.why_not}")])
             continue
-        output.say(f"{'⚠' if outcome.at_risk.stranded else '✓'} Possible: {way.title}")
+        # Warn if consumers are expected to stay without a key permanently.
+        output.say(f"{'⚠' if outcome.at_risk.stranded else '✓'} Possible: {option.title}")
         for line in _option_lines(
             outcome, situation.users, is_repeated=bool(situation.already_recovered)
         ):
@@ -406,6 +451,7 @@ def show_situation(situation: RecoverySituation) -> None:
 
 
 def _other_option_commands(situation: RecoverySituation) -> Iterator[str]:
+    """Yield a line with the command that plans each possible option except the chosen one."""
     for outcome in rank_options(situation.outcomes):
         if outcome.option != situation.chosen:
             yield f"To plan the other way: {situation.proposal.retry_with(outcome.option)}"
@@ -423,7 +469,10 @@ def hint_at_other_options(situation: RecoverySituation, *, is_needed: bool) -> I
 
 
 def loss_warnings(situation: RecoverySituation) -> Iterator[str]:
-    """Yield the warnings that apply to every recovery option."""
+    """Yield the warnings that apply to every recovery option.
+
+    They say that Azure has another time for the loss, or that the HSM was already recovered.
+    """
     began = situation.proposal.began
     began_in_azure, source = situation.proposal.lost.began
     azure_ms = instant_ms(began_in_azure)
@@ -436,6 +485,7 @@ def loss_warnings(situation: RecoverySituation) -> Iterator[str]:
 
 
 def _consumers_line(users: UserSearch) -> str:
+    """Return a sentence on how many consumers of the HSM's keys were found, and where."""
     searched = format_count(users.subscriptions, "subscription")
     text = f"Users of its keys: {users.found or 'none'} found in {searched}"
     if not users.whole_tenant:
@@ -444,12 +494,16 @@ def _consumers_line(users: UserSearch) -> str:
 
 
 def _option_lines(outcome: OptionOutcome, users: UserSearch, *, is_repeated: bool) -> Iterator[str]:
-    """Yield when a recovery option gives the databases their key, and whom it may leave out."""
-    missing = outcome.protectors_missing
-    if missing and missing == users.instances:
+    """Yield when a recovery option gives the databases their key, and whom it may leave out.
+
+    `users` is the result of the search for consumers. `is_repeated` says that the HSM was already
+    recovered once.
+    """
+    instances_without_key = outcome.protectors_missing
+    if instances_without_key and instances_without_key == users.instances:
         yield "No SQL managed instance gets its key this way"
     else:
-        if missing:
+        if instances_without_key:
             claim = "The databases of the other instances have their key"
         elif is_repeated:
             claim = "Databases that still lack their key have it"
@@ -472,7 +526,10 @@ def _covers_everyone(outcome: OptionOutcome, users: UserSearch) -> bool:
 
 
 def option_doubts(outcome: OptionOutcome) -> Iterator[str]:
-    """Yield who is or may be left without a key, and what must still be done afterwards."""
+    """Yield the consumers that an option leaves or may leave without a key, grouped by reason.
+
+    Also yields the keys that it isn't known to restore, and the failovers that must follow it.
+    """
     coverage, at_risk = outcome.option.coverage, outcome.at_risk
     doubts = {
         "Left without a key": at_risk.certain,
@@ -482,7 +539,7 @@ def option_doubts(outcome: OptionOutcome) -> Iterator[str]:
         f"Without a key until {PROTECT} adds their region": at_risk.delayed,
         "Stopped, so not counted in the result, and left as a manual task": at_risk.stopped,
     }
-    if not coverage.has_source:  # no backup was found, or a quicker way made it unnecessary
+    if not coverage.has_source:  # no backup was found, or a quicker option made it unnecessary
         del doubts[_UNCONFIRMED]
         yield "No backup has been compared with the keys in use"
     yield from (f"{doubt}: {format_names(names)}" for doubt, names in doubts.items() if names)

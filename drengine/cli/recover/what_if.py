@@ -22,10 +22,12 @@ _READS_SHOWN = 5
 def show_forecast(
     table: Forecast, readiness: HsmReadiness | None, output_format: str, *, verbose: bool
 ) -> int:
-    """Print the table, with one block for each loss so that it fits a terminal.
+    """Print how each kind of loss would end today, and return the exit code 0.
+
+    The text has one block for each loss, so that it fits a terminal.
 
     Parameters:
-        readiness: what `ready` says about the HSM; None if no check is known.
+        readiness: the result of the HSM's last daily check; None if no check is known.
     """
     document = {"what_if": table.to_json(), "readiness": readiness and readiness.to_json()}
     lines = _format_forecast(table, readiness, verbose)
@@ -51,6 +53,7 @@ def _format_forecast(
 
 
 def _format_findings(readiness: HsmReadiness | None) -> Iterator[str]:
+    """Yield the last daily check's open and accepted findings, or that no check was read."""
     if readiness is None:
         yield from (
             "",
@@ -66,6 +69,11 @@ def _format_findings(readiness: HsmReadiness | None) -> Iterator[str]:
 
 
 def _choose_mark(row: LossForecast) -> str:
+    """Return the symbol for a loss: ✗ if its recovery is blocked, ? if it couldn't be planned.
+
+    Otherwise it is ✓, or ⚠ if there are risks, consumers left without a key or unchecked scopes, if
+    the RTO would be missed, or if the auto-heal deadline isn't known to be met.
+    """
     if row.state == BLOCKED:
         return "✗"
     if row.state == UNKNOWN:
@@ -86,23 +94,26 @@ def _format_unknowns(
         reported_by_check |= {finding.message for finding in readiness.todo}
         reported_by_check |= {accepted.finding.message for accepted in readiness.accepted}
     failed_reads = {read for unread in table.unread for read in unread.reads}
-    gaps = sorted(
+    unchecked_scopes = sorted(
         {gap for row in table.losses for gap in row.gaps} - failed_reads - reported_by_check
     )
-    if gaps or failed_reads - reported_by_check:
+    if unchecked_scopes or failed_reads - reported_by_check:
         yield from ("", "? What is unknown")
     for unread in table.unread:
         if reads := [read for read in unread.reads if read not in reported_by_check]:
             yield from _format_cell("Not read", _shorten(reads, verbose))
             yield from _format_cell("To settle it", unread.remedy)
-    yield from _format_cell("Gaps", _shorten([with_remedy(gap) for gap in gaps], verbose))
+    yield from _format_cell(
+        "Gaps", _shorten([with_remedy(gap) for gap in unchecked_scopes], verbose)
+    )
 
 
 def _shorten(texts: Sequence[str], verbose: bool) -> str:
+    """Join texts into lines. Without `verbose`, only the first five and a count of the others."""
     if verbose or len(texts) <= _READS_SHOWN:
         return "\n".join(texts)
-    more = f"{len(texts) - _READS_SHOWN} more; --verbose shows them"
-    return "\n".join((*texts[:_READS_SHOWN], more))
+    hidden_note = f"{len(texts) - _READS_SHOWN} more; --verbose shows them"
+    return "\n".join((*texts[:_READS_SHOWN], hidden_note))
 
 
 def _format_cell(label: str, text: str) -> Iterator[str]:

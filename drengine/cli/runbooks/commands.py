@@ -80,6 +80,7 @@ def runbooks_command(*, runbook: str | None, output_format: str) -> int:
 
 
 def _print_runbook(runbook: str, output_format: str) -> int:
+    """Describe a runbook, given by name or path, as text, JSON, Markdown or Mermaid; return 0."""
     from drengine.app.runbooks import show  # noqa: PLC0415 - loads the actions
 
     description = show.description_of(runbook)
@@ -146,7 +147,11 @@ def new_command(
 
 
 def _extension_text(name: str, extends: str) -> str:
-    """Return the text of a new runbook that adds steps to the shipped runbook `extends`."""
+    """Return the text of a new runbook that adds steps to the shipped runbook `extends`.
+
+    The template refers to the phase of that runbook's last step that isn't a clean-up, or to the
+    step itself if it has no phase.
+    """
     from drengine.app.library import Library, catalogue  # noqa: PLC0415 - loads the document model
 
     last_step = [

@@ -38,6 +38,7 @@ _SCOPES: Final = {
 
 
 def _action_json(spec: ActionSpec) -> dict[str, Any]:
+    """Return the description of a runbook action as JSON; `rest` is its REST operation."""
     parameters = [
         {
             "name": parameter.name,
@@ -73,6 +74,7 @@ def _format_action(spec: ActionSpec) -> Iterator[str]:
     yield f"  Repeat    {_REPEATS[spec.repeat]}"
     yield f"  Expected  {spell_ms(spec.expected_ms)} ({spec.expected_source})"
     if spec.quiet_ms:
+        # For this long after a request, Azure may not show its effect yet.
         yield f'  Quiet     "absent" is not believed before {spell_ms(spec.quiet_ms)}'
     if spec.irreversible:
         yield f"  Undo      {_format_irreversible(spec.irreversible)}"
@@ -159,6 +161,7 @@ def explain_command(*, code: str, output_format: str) -> int:
 
 
 def _print_page(name: str, text: str, output_format: str) -> int:
+    """Print a Markdown page of the manual, and return 0. In JSON, its first line is the title."""
     if output_format == "json":
         title, _, body = text.partition("\n")
         document = {"code": name, "title": title.lstrip("# "), "text": body.strip()}
@@ -233,6 +236,7 @@ def _find_explanation(code: str) -> tuple[str, str] | None:
 
 
 def _find_rule(code: str) -> tuple[str, str] | None:
+    """Return the title and explanation of the rule with this id; None if there is no such rule."""
     from drengine.actions.registry import REGISTRY  # noqa: PLC0415 - only where it is asked for
 
     if rule := REGISTRY.rules.get(code):

@@ -40,10 +40,13 @@ _MOST_NOTES: Final = 50
 
 
 def run_to_act_on(store: JournalStore, text: str) -> RunId:
-    """Return the run that a command changes; `@latest` is refused where it is ambiguous.
+    """Return the run that the argument `text` names, for a command that changes something.
+
+    `text` is an id, a unique prefix of one, or `@latest`, which may be followed by the path of a
+    child run. The run that `@latest` stands for is printed to stderr.
 
     Raises:
-        InputError: no run matches, or several do.
+        InputError: no run matches, several do, or `@latest` may not be the run that is meant.
     """
     if text.partition("/")[0] == LATEST:
         resumes = typed_command().endswith(" resume")
@@ -107,18 +110,34 @@ class _TerminalNote(NamedTuple):
 
 
 def note_run(home: Path, run: str, words: Sequence[str], *, is_scheduled: bool = False) -> None:
-    """Record which run this terminal works on, and with which command. Failures are ignored."""
+    """Record which run this terminal works on, so that `@latest` can be checked later.
+
+    Only the newest 50 terminals are remembered. Failures are ignored.
+
+    Parameters:
+        run: empty if the command couldn't start a run.
+        words: the command's arguments.
+        is_scheduled: the run is a daily check or a standby refresh.
+    """
     notes = _read_notes(home)
     previous = notes.pop(_terminal_id(), None)  # the newest note is the last one
     earlier = [*dict.fromkeys((previous.run, *previous.earlier))][:_MOST_NOTES] if previous else []
     notes[_terminal_id()] = _TerminalNote(run, list(words), earlier, is_scheduled)
-    kept = dict(list(notes.items())[-_MOST_NOTES:])
+    newest_notes = dict(list(notes.items())[-_MOST_NOTES:])
     with suppress(DrError, OSError):
-        replace_file(home / _NOTES_FILE, json.dumps(kept).encode())
+        replace_file(home / _NOTES_FILE, json.dumps(newest_notes).encode())
 
 
 def latest_to_show(store: JournalStore, *, for_person: bool) -> RunRow:
-    """Return the run that `status` and `watch` show by default."""
+    """Return the run that `status` and `watch` show by default: the newest that isn't routine.
+
+    If only checks and standby refreshes are newer than an open incident, the incident is returned
+    instead: to the terminal that last worked on it and, with `for_person`, to any terminal whose
+    last run wasn't one of those newer runs.
+
+    Raises:
+        InputError: there is no run that isn't routine.
+    """
     own_note = _read_notes(store.home).get(_terminal_id())
     incident, checks = _incident_behind_checks(store)
     if incident is None:
@@ -131,9 +150,10 @@ def latest_to_show(store: JournalStore, *, for_person: bool) -> RunRow:
 
 
 def _incident_behind_checks(store: JournalStore) -> tuple[RunRow | None, list[str]]:
-    """Return the newest open incident and the newer runs, if all those are checks or refreshes.
+    """Return an open incident that is hidden from `@latest` by newer checks, and their ids.
 
-    Otherwise, and if there is no newer run, return None and an empty list.
+    This is the newest open incident, if there are newer runs and all of them are daily checks or
+    standby refreshes. Otherwise the result is None and an empty list. Routine runs are ignored.
     """
     from drengine.app.status.home_runs import is_scheduled, open_incidents  # noqa: PLC0415 - loads the engine
 
@@ -152,9 +172,16 @@ def _incident_behind_checks(store: JournalStore) -> tuple[RunRow | None, list[st
 def _newest_for_terminal(
     store: JournalStore, own_note: _TerminalNote | None, *, resumes: bool
 ) -> tuple[RunRow, bool]:
-    """Return the run that is the newest for this terminal, and whether checks were skipped for it.
+    """Return the run that `@latest` means in this terminal, and whether a check was passed over.
 
-    Warns if an incident is open and a newer check is returned instead.
+    This is the newest run that isn't routine, with two exceptions, for which the flag is True. An
+    open incident is preferred to newer checks and standby refreshes if this terminal last worked on
+    it. And `resume` passes over a check that can't be the run to resume. If a check is returned
+    although an incident is open, a warning is printed.
+
+    Parameters:
+        own_note: the run that this terminal last worked on, if any.
+        resumes: the command is `resume`.
     """
     newest = latest_run(store)
     incident, checks = _incident_behind_checks(store)
@@ -180,8 +207,12 @@ def _newest_for_terminal(
 def latest_to_act_on(store: JournalStore, *, resumes: bool = False) -> RunRow:
     """Return and print the run that `@latest` means for a command that changes something.
 
+    `resumes` says that the command is `resume`.
+
     Raises:
-        InputError: another run may be meant; the hint has the command with a run's id.
+        InputError: there is no run, or the caller may mean another: the run last used here is a
+            routine run, is an older run that is still open, or never started. The hint then has the
+            command with a run's id.
     """
     notes = _read_notes(store.home)
     own_note = notes.get(_terminal_id())
@@ -224,11 +255,18 @@ def _note_of_current_work(
 ) -> _TerminalNote | None:
     """Return the note of the run that the caller may still be working on; None if there is none.
 
-    A terminal that has no note, or whose run has ended, gets the newest note of any terminal.
+    This is the terminal's own note if its run hasn't ended or never started, or if that run is
+    routine and the terminal has never worked on `newest`. Otherwise it is the newest note of any
+    terminal, apart from those of routine runs, unless that note's run has ended.
+
+    Parameters:
+        notes: the note of each terminal, the newest last.
+        stored_runs: the noted runs that exist, by id. A run that never started is missing.
+        newest: the run that `@latest` would select.
     """
     candidates = [note for note in notes.values() if not _is_routine(stored_runs.get(note.run))]
     if resumes or (sys.stdin and sys.stdin.isatty()):
-        # A refused check counts only for scripts, because this may be the next step of its job.
+        # A check that never started counts only for a script, which may be the check's own job.
         candidates = [
             note for note in candidates if note.run in stored_runs or not note.is_scheduled
         ]

@@ -103,7 +103,12 @@ def card_command(
 def _read_recovery_plan(
     home: Home, options: KitOptions, auth: AuthKind, kit_id: str = ""
 ) -> RecoveryPlan:
-    """Read the recovery plan from a kit. With `kit_id`, any other kit is refused."""
+    """Read the recovery plan of the production HSM from a kit.
+
+    Raises:
+        KitRefused: `kit_id` is given, and the kit has another id.
+        DrError: there is no kit, or it can't be read.
+    """
     with read_kit(home, options, Terminal(home), sign_in=SignIn(auth)) as reading:
         kit = reading.kit
         if kit is None:

@@ -64,7 +64,7 @@ def start_plan(path: Path, start: Start, **options: Any) -> int:
     try:
         plan = read_plan_file(path)
     except DrError:
-        note_run(home.folder, "", words)
+        note_run(home.folder, "", words)  # so that `@latest` doesn't select an earlier run
         raise
     with home.open() as store:  # creates the folder for the note
         note_run(store.home, plan.run_id, words, is_scheduled=is_scheduled_plan(plan))
@@ -76,6 +76,7 @@ def resume_run(argument: str, **options: Any) -> int:
     home = home_for_driving()
     with home.open() as store:
         run = run_to_act_on(store, argument)
+        # Remember an open root run as the one that this terminal works on.
         if "/" not in run and not read_run(store, run).root.status.is_over:
             note_run(store.home, run, ["resume", run])
     return _drive(home, run, None, **options)
@@ -87,10 +88,10 @@ def home_for_driving() -> Home:
 
 
 def lab_variables(lab: Path, own: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the environment for a runbook's command in a lab.
+    """Return the environment for a runbook's command in the lab whose folder is `lab`.
 
     The lab's variables override the command's `own`, except for PATH. Variables that could lead
-    out of the lab are removed.
+    out of the lab, such as NO_PROXY, are removed.
     """
     from drengine.lab.commands import env, to_unset  # noqa: PLC0415 - only in a lab
 
@@ -153,7 +154,8 @@ class StopOnSignals(Stop):
         loop = asyncio.get_running_loop()
         for number, code in _SIGNAL_EXIT_CODES.items():
             loop.add_signal_handler(number, self._on_signal, code)
-        # A broken connection or a closed window doesn't mean that a recovery should stop.
+        # A broken connection or a closed window doesn't mean that a recovery should stop, so the
+        # handler is `int`, which does nothing.
         loop.add_signal_handler(signal.SIGHUP, int)
         try:
             with super().while_driving(stopping, work):
@@ -168,6 +170,10 @@ class StopOnSignals(Stop):
             self.request()
 
     def _on_signal(self, code: int) -> None:
+        """Request a clean stop at the first signal, and an immediate one at any later signal.
+
+        `code` is the signal's exit code; that of the first signal is kept.
+        """
         if self._had_signal:
             self.request()
             return
@@ -181,7 +187,10 @@ class StopOnSignals(Stop):
 
 @contextmanager
 def stop_in_worker() -> Iterator[Stop]:
-    """Yield the `Stop` for one turn of a worker's process, which ignores SIGINT when idle."""
+    """Yield the `Stop` with which SIGINT cleanly stops the run that a fleet worker is driving.
+
+    After the block, the process ignores SIGINT again.
+    """
     stop = StopOnSignals()
     signal.signal(signal.SIGINT, lambda *_: stop.request_first())  # during the sign-in
     try:
@@ -191,7 +200,7 @@ def stop_in_worker() -> Iterator[Stop]:
 
 
 def exit_code(result: DriveResult, interrupted: int) -> int:
-    """Return the exit code of a result.
+    """Return the exit code of a run: from its evidence if it has finished, else why it stopped.
 
     Parameters:
         interrupted: the code for a run that a signal has stopped.
@@ -201,6 +210,7 @@ def exit_code(result: DriveResult, interrupted: int) -> int:
         return result.evidence.code
     if status is RunStatus.ROLLED_BACK:
         return EXIT_OF[StopReason.ROLLED_BACK]
+    # Without a stop reason, the run had already ended, or a second signal ended `drive` at once.
     if result.stopped is None and status.is_over:
         return EXIT_OF[StopReason.CANCELLED]
     if result.stopped is None or result.stopped is StopReason.INTERRUPTED:
@@ -221,9 +231,10 @@ def show_result(store: JournalStore, result: DriveResult, code: int, output_form
     banner = output.banner(str(state.run_class), lab=view.lab)
     output.say()
     output.say(f"{banner}  {state.run}  {ended.headline or _describe_stop(result)}")
+    # Failover group listeners that don't work; `ended.lines` has them if the evidence names any.
     listeners = () if ended.listeners else lost_listener_lines(view)
     output.say_wrapped(f"  {line}" for line in (*listeners, *result.reasons, *ended.lines()))
-    if ended.is_rto_open:
+    if ended.is_rto_open:  # the time is within the RTO, but a consumer still lacks its key
         output.say_wrapped(f"  {line}" for line in ended.unknown)
     notices = in_flight_lines(view) if code in _SIGNAL_EXIT_CODES.values() else []
     if not state.status.is_over:
@@ -244,7 +255,7 @@ def show_result(store: JournalStore, result: DriveResult, code: int, output_form
 
 
 def _describe_stop(result: DriveResult) -> str:
-    """Return one word that says why a run without a verdict has stopped."""
+    """Return a word or two on why a run without a verdict has stopped, such as `rejected`."""
     if result.stopped in (None, StopReason.NEEDS):  # the reasons say what is needed
         return str(result.view.root.status)
     if result.stopped is StopReason.FAILED and is_stopped_by_rejection(result.view):
@@ -253,7 +264,7 @@ def _describe_stop(result: DriveResult) -> str:
 
 
 def result_json(result: DriveResult, code: int) -> dict[str, Any]:
-    """Return a result as `-o json` prints it."""
+    """Return how a run has ended or stopped, with the exit code `code`, for `-o json`."""
     view = result.view
     state = view.root
     ended = result.evidence or RunResult(code)

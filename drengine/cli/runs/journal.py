@@ -113,6 +113,7 @@ def copy_command(
         review = partial(confirm_review, confirmed=confirm, output_format=output_format)
         address = copy_to_kit(home, store, run_id, access, Terminal(home), review)
         has_ended = fold(store.read(run_id)).status.is_over
+        # Until an operator signs a run that was driven without a key, the kit gets only its end.
         is_only_closed = has_ended and unsigned_starter(store, run_id)
     if output_format == "json":
         return output.emit("drengine/journal-copied/v1", {"run": run_id, "kit": address})

@@ -21,7 +21,11 @@ if TYPE_CHECKING:
 def kit_access(
     home: Home, kit: KitOptions, passphrase: str | None, output_format: str
 ) -> KitAccess:
-    """Return how a run reaches the kit. It asks for a passphrase only if a person is there."""
+    """Return the kit's options with callbacks that open or create the operator's key on demand.
+
+    Nothing is opened yet. Each key is opened only once. Opening a key file raises `UsageError` if
+    there is neither a `passphrase` reference nor a person to ask.
+    """
     signers: dict[str, Signer] = {}  # by key id; `recover` drives several runs, and asks once
 
     def open_own_key(identity: Identity) -> Signer:
@@ -47,6 +51,7 @@ def kit_access(
 
 
 def _record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> None:
+    """Queue a run's signed result in the kit, where the daily check reads it."""
     from drengine.app.kit.results import record_result  # noqa: PLC0415 - only with a kit
 
     record_result(kit, store, run, signer)

@@ -31,13 +31,23 @@ if TYPE_CHECKING:
 def take_from_kit(
     run: str, access: KitAccess, sign_in: SignIn, *, reason: str, typed: str, output_format: str
 ) -> ImportedRun | None:
-    """Import a run after a confirmation; without `run`, list the kit's runs and return None."""
+    """Import a run from its journal copy in the kit, so that this machine can continue it.
+
+    If `run` is empty, the kit's runs are only listed, and the result is None. An open run needs a
+    `reason`, and its id again: in `typed` (the value of `--confirm`) or at a prompt.
+
+    Raises:
+        InputError: the kit has no such run, or its id wasn't confirmed.
+        UsageError: the run is open, and there is no reason.
+        KitRefused, KitUnavailable: the kit or the copy can't be used.
+    """
     home = Home.from_environment()
     with open_kit(home, access.options, sign_in, KitUse.CHANGE, Terminal(home)) as kit:
         runs = kit_runs(kit)
         named_run = next((kit_run for kit_run in runs if kit_run.run.lower() == run.lower()), None)
+        # A head is the signed summary of a run's journal copy.
         heads = [newest_head(kit, kit_run) for kit_run in ([named_run] if named_run else runs)]
-        if kit.problem:
+        if kit.problem:  # only this machine's copy of the kit could be read
             raise kit.problem
         if not run:
             _print_copies(heads, output_format)
@@ -55,7 +65,11 @@ def take_from_kit(
 
 
 def confirm_take_over(kit: Kit, head: CopyHead, hint: str) -> None:
-    """Describe another machine's open run, and raise `InputError` unless its id is typed."""
+    """Describe another machine's open run, and have the person type its id to continue it here.
+
+    Raises:
+        InputError: the id wasn't typed. The error has `hint` as its hint.
+    """
     for line in (
         *_format_copy(head).splitlines(),
         *(f"⚠ {doubt}" for doubt in retired_key_warnings(kit, head)),
@@ -69,7 +83,9 @@ def confirm_take_over(kit: Kit, head: CopyHead, hint: str) -> None:
 
 
 def confirm_review(view: RunView, *, confirmed: Sequence[str], output_format: str) -> None:
-    """Describe a run that an unverified person has driven, and ask for its id.
+    """Describe a run that was driven without an operator's key, before an operator signs it.
+
+    The operator confirms with the run's id: in `confirmed` (`--confirm`) or at a prompt.
 
     Raises:
         InputError: the id is neither in `confirmed` nor typed.
@@ -95,6 +111,7 @@ def confirm_review(view: RunView, *, confirmed: Sequence[str], output_format: st
 
 
 def _format_copy(head: CopyHead) -> str:
+    """Return two lines about a run's journal copy in the kit: the run, and who copied it when."""
     return (
         f"{head.run}  {head.run_class}, {'ended' if head.is_over else 'open'}  {head.title}\n"
         f"  Last copied at {utc_seconds(head.at_ms)}, signed by {head.by}"
@@ -131,6 +148,10 @@ def _require_confirmation(head: CopyHead, reason: str, typed: str, output_format
 
     Parameters:
         typed: the value of `--confirm`. If it is empty, the id is asked at a terminal.
+
+    Raises:
+        UsageError: `reason` is blank.
+        InputError: the id wasn't given, or isn't that of the run.
     """
     if not reason.strip():
         raise UsageError(

@@ -125,7 +125,11 @@ def status_command(
 def _open_estate(
     home: Home, store: JournalStore | None, options: KitOptions, stack: ExitStack
 ) -> IncidentOverview | None:
-    """Start reading the incidents and the last check; None without a kit or a recovery."""
+    """Start reading the incidents and the last daily check in the background.
+
+    Returns None if there is no kit, and no local run belongs to a recovery. What the overview opens
+    is closed with `stack`.
+    """
     if not (candidate_kits(home, options) or (store and list_runs(store))):
         return None
     from drengine.cli.runs.status_incidents import IncidentOverview  # noqa: PLC0415 - loads cryptography
@@ -144,12 +148,16 @@ def _report_run(
 ) -> dict[str, Any]:
     """Print one run and return only its id; for JSON output, print nothing and return its status.
 
+    The run is in this machine's `own_store` or, with `estate`, may be another machine's journal
+    copy in a kit. The text for a local run doesn't wait long for a slow kit.
+
     Raises:
         InputError: neither the state directory nor a kit has a readable run with that name.
     """
     index = estate.index(is_urgent=is_text and _has_run(own_store, run)) if estate else None
     store = index.store if index else own_store
     if index and estate and not _has_run(store, run):
+        # If a copy or a kit can't be read, say so rather than that the run doesn't exist.
         if any(unread.startswith(run) for unread in index.copies.unreadable):
             reasons = index.copies.describe_unreadable()
         else:
@@ -166,7 +174,7 @@ def _report_run(
     view = index.view(run_id, home.clock()) if index else read_run(store, run_id, home.clock())
     ended = verdict_of(store, view) if view.root.status is RunStatus.FINISHED else None
     incidents = open_incidents(own_store, besides=view.root_run) if own_store else []
-    hold = find_hold(home, view.root_run)
+    hold = find_hold(home, view.root_run)  # blocks a fleet's run after a restore of the database
     if not is_text:
         facts = status_json(store, view, ended, now_ms)
         if is_elsewhere:
@@ -196,20 +204,28 @@ def _report_run(
 
 
 def _warn_of_unread_kit(view: RunView, advice: str) -> None:
-    """Warn that a run's result "protected" may be outdated, because the kit wasn't read."""
+    """If a run shows the estate as protected, warn that only this machine's runs were read.
+
+    The kit may have a newer run with another result. `advice` is appended to the warning.
+    """
     if view.protection and view.protection.is_protected:
         text = "⚠ Only this machine's runs were read. A newer run may have another result."
         output.say_wrapped([f"{text} {advice}"])
 
 
 def _has_run(store: JournalStore | None, run: str) -> bool:
+    """Return whether `run`, an id, a prefix or `@latest`, names exactly one run in the store."""
     with suppress(InputError):
         return store is not None and bool(find_run(store, run))
     return False
 
 
 def _report_undelivered(store: JournalStore, run: str, *, is_text: bool) -> dict[str, Any]:
-    """Report the undelivered notifications of a run and those of no run; all if `run` is empty."""
+    """Return the undelivered notifications as JSON fields, and print them if `is_text`.
+
+    These are the notifications of `run` and those that belong to no run; all if `run` is empty. The
+    result is empty if there are none.
+    """
     messages = [
         message for message in unreached_notifications(store) if not run or message.run in (run, "")
     ]
@@ -226,7 +242,10 @@ def _warn_of_open_runs(rows: list[RunRow]) -> None:
 
 
 def _report_only_routine(home: Home, store: JournalStore, *, is_text: bool) -> dict[str, Any]:
-    """Report the newest routine run of a state directory that has no other runs."""
+    """Return the JSON for a state directory that has only routine runs, or none.
+
+    With `is_text`, also print the newest routine run, and warn if one is still open.
+    """
     newest = store.roots(routine=True, limit=1)
     if not newest:
         return _report_no_runs(home, store.location, is_text=is_text)
@@ -297,7 +316,8 @@ def _follow_until_stopped(
     """Pass each new record to `show` until the run stops, and return the exit code.
 
     Parameters:
-        offer: called before each poll.
+        offer: prints who the run waits for, or the next commands; called before each poll.
+        through_waits: keep following a run that waits for people or is paused.
         every: the seconds between two polls of the journal.
     """
     while True:
@@ -311,7 +331,10 @@ def _follow_until_stopped(
 
 
 def _exit_code_if_stopped(view: RunView, *, through_waits: bool) -> int | None:
-    """Return the exit code of a run that has stopped, None while it continues."""
+    """Return the exit code of a run that has stopped, None while it continues.
+
+    With `through_waits`, a run that waits for people or is paused counts as continuing.
+    """
     reason = stop_reason_of(view)
     if reason is None:
         return None
@@ -321,7 +344,10 @@ def _exit_code_if_stopped(view: RunView, *, through_waits: bool) -> int | None:
 
 
 def _print_ending(follower: RunFollower, code: int, *, verbose: bool) -> int:
-    """Print the next steps, and return `code`; for a finished run, its evidence's exit code."""
+    """Print the end of `watch`: the verdict, if there is one, and the next steps.
+
+    Returns the exit code: that of the evidence for a finished run, and otherwise `code`.
+    """
     view = follower.view
     if view.root.status is RunStatus.FINISHED:
         ended = result_from_evidence(follower.store, view)
@@ -332,6 +358,10 @@ def _print_ending(follower: RunFollower, code: int, *, verbose: bool) -> int:
 
 
 def _report_no_runs(home: Home, where: str, *, is_text: bool) -> dict[str, Any]:
+    """Report that there is no run in `where`: print how to start one, or return the JSON.
+
+    With `is_text`, the result is empty.
+    """
     if not is_text:
         return {"home": where, "runs": []}
     output.say(f"There is no run in {where} yet; set DRENGINE_HOME to use another home.")
@@ -350,7 +380,10 @@ def _report_no_runs(home: Home, where: str, *, is_text: bool) -> dict[str, Any]:
 def _report_runs(
     home: Home, store: JournalStore, *, every: bool, routine: bool, is_text: bool
 ) -> dict[str, Any]:
-    """Report the runs that aren't routine (`every`), the routine runs (`routine`), or both."""
+    """Return a list of runs as JSON, and print it if `is_text`.
+
+    `every` selects the runs that aren't routine, and `routine` the routine runs; both may be set.
+    """
     rows = store.roots(routine=False) if every else []
     rows += store.roots(routine=True) if routine else []
     summary = routine_summary(store)
@@ -376,6 +409,7 @@ def _row_json(row: RunRow) -> dict[str, Any]:
 
 
 def _print_rows(home: Home, store: JournalStore, rows: list[RunRow]) -> None:
+    """Print a line for each run, followed by a bad verdict or a warning if it has one."""
     for row, remarks in remarks_on(store, rows, home.clock()):
         at = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(row.created_at_ms / 1000))
         output.say(f"{row.run}  {row.run_class.upper():8}  {row.status:10}  {at}  {row.title}")

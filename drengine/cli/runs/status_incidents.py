@@ -47,7 +47,10 @@ class IncidentOverview:
                 output.talk(describe_kit(self._home, kit))
 
     def index(self, *, is_urgent: bool = False) -> Index:
-        """Return the index of all runs; if `is_urgent` and a kit is slow, only the local runs."""
+        """Wait for the kits to be read, and return the index of local runs and the kits' copies.
+
+        With `is_urgent`, wait for at most 1.5 seconds, and after that index only the local runs.
+        """
         wait([self._reading], _SECONDS_BEFORE_OWN_RUN if is_urgent else None)
         sys.stdout = self._stdout  # a sign-in that hangs in the background has redirected it
         if not self._reading.done():
@@ -59,7 +62,7 @@ class IncidentOverview:
 
     @property
     def has_read_kits(self) -> bool:
-        """Whether `index` has returned more than the runs of this home."""
+        """Whether `index` has returned the complete index, after the kits' reading had ended."""
         return self._index is not None
 
     @property
@@ -73,28 +76,36 @@ class IncidentOverview:
         return bool(index.incidents or index.copies.unreadable or self.unknown)
 
     def show(self, shown_run: str, *, every: bool) -> None:
-        """Print the current incidents or all of them, and the last check."""
+        """Wait for the kits, and print the current incidents and the last daily check.
+
+        Parameters:
+            shown_run: the run that `status` has printed above; empty if there is none.
+            every: print all incidents, not only the current ones.
+        """
         index, status = self.index(), self._reading.result()
         output.say_wrapped([f"⚠ {line}" for line in status.unknown])
         summaries = summarize_incidents(index)
         if status.unknown and (summaries or status.last_check):
             output.say("As far as this machine knows:")
-        shown = summaries if every else current_incidents(summaries, self._home.clock().now_ms())
-        for summary in shown:
-            is_shown = index.incident_of(shown_run) is summary.incident
-            has_next = is_shown and not index.is_elsewhere(RunId(shown_run))
-            output.say_wrapped(summary.lines(shown_run, has_next=has_next))
+        listed_summaries = (
+            summaries if every else current_incidents(summaries, self._home.clock().now_ms())
+        )
+        for summary in listed_summaries:
+            has_shown_run = index.incident_of(shown_run) is summary.incident
+            has_printed_next = has_shown_run and not index.is_elsewhere(RunId(shown_run))
+            output.say_wrapped(summary.lines(shown_run, has_next=has_printed_next))
         output.say_wrapped([f"⚠ {line}" for line in index.copies.describe_unreadable()])
-        has_output = shown or shown_run or index.copies.unreadable or status.unknown
+        has_output = listed_summaries or shown_run or index.copies.unreadable or status.unknown
         if summaries and not has_output:
             output.say("No incident is open. To list the earlier ones: drengine status --all")
         if status.last_check:
             output.say("Last check: " + "\n  ".join(status.last_check))
+        # `without_copy` describes open recoveries of other machines that the kit has no copy of.
         for line in (*status.overdue_checks, *status.without_copy):
             output.say(f"⚠ {line}")
 
     def to_json(self) -> dict[str, Any]:
-        """Return all incidents, and the sentences from the kit."""
+        """Wait for the kits, and return all incidents and the last daily check as JSON fields."""
         index, status = self.index(), self._reading.result()
         return {
             "incidents": [summary.to_json() for summary in summarize_incidents(index)],

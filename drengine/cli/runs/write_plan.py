@@ -76,7 +76,9 @@ def write_plan(
     output_format: str,
     proposal: JsonObject | None = None,
 ) -> None:
-    """Create the plan, write it to `out`, and show it.
+    """Read the state in Azure, create the plan, write it to `out`, and show it.
+
+    A plan whose checks fail now is written, too. An existing file is replaced.
 
     Parameters:
         proposal: what `recover` found, for the JSON output.
@@ -107,10 +109,11 @@ def request_from_arguments(
     *,
     asks: bool,
 ) -> PlanRequest:
-    """Return the request for a runbook, with the inputs of the command line.
+    """Return the request to plan the runbook `name`, a shipped one or a file.
 
     Parameters:
-        asks: ask at a terminal for the time of the incident, if it is missing.
+        file, pairs: the inputs of `--inputs` and of `--input NAME=VALUE`, which override them.
+        asks: ask at a terminal for the time of the incident if it is missing, except in a tabletop.
     """
     document = find_document(name)  # read only once: it may be a pipe
     runbook, _ = load_runbook(document)
@@ -120,9 +123,8 @@ def request_from_arguments(
         incident_at = ask_incident_time(home.clock().now_ms())
         if incident_at:
             inputs = with_own_names(runbook, inputs) | {runbook.name_of("incident_at"): incident_at}
-    source = (
-        name if name in shipped_runbook_names() else document
-    )  # a kit may have its own for that name
+    # A shipped runbook is passed by name, because a kit may have its own version of it.
+    source = name if name in shipped_runbook_names() else document
     return PlanRequest(source, run_class, inputs, find_run=run_to_act_on)
 
 
@@ -251,7 +253,7 @@ def show_commands(plan: Plan) -> None:
 
 
 def plan_warnings(planned: Planned, now_ms: int, *, in_full: bool) -> Iterator[str]:
-    """Yield the warnings about a plan, and then its failed checks, without rule ids.
+    """Yield a plan's warnings (⚠), reminders (○) and failed checks (✗), without rule ids.
 
     Parameters:
         in_full: include what the summary of `recover` says in fewer words.
@@ -263,20 +265,21 @@ def plan_warnings(planned: Planned, now_ms: int, *, in_full: bool) -> Iterator[s
     for warning in summary["warnings"]:
         if in_full or not warning.endswith((FOR_PEOPLE, NO_CHILD_RUN, SIMULATED)):
             yield f"⚠ {warning}"
+    # Marks are the values in the plan that no owner has signed.
     yield from (f"⚠ {line}" for line in summarize_marks(marks_in(summary)))
-    findings_by_mark = {
+    findings_by_symbol = {
         "○": planned.reminders,
         "⚠": chain(*planned.warnings.values()),
         "✗": chain(*planned.blocking.values()),
     }
     names = names_in([planned.plan.root.inputs, planned.plan.root.discovery])
-    for mark, findings in findings_by_mark.items():
+    for symbol, findings in findings_by_symbol.items():
         texts = (
             _format_finding(finding) if in_full else _format_finding_briefly(finding, names)
             for finding in findings
         )
         # Several steps may have the same check.
-        yield from (f"{mark} {text}" for text in dict.fromkeys(texts) if text)
+        yield from (f"{symbol} {text}" for text in dict.fromkeys(texts) if text)
 
 
 def _format_finding(finding: Finding) -> str:
@@ -284,7 +287,11 @@ def _format_finding(finding: Finding) -> str:
 
 
 def _format_finding_briefly(finding: Finding, names: set[str]) -> str:
-    """Format a finding for the summary of `recover`; empty if the summary already covers it."""
+    """Format a finding for the summary of `recover`; empty if the summary already covers it.
+
+    A failed check, or a warning that Azure is certain to refuse a step, is never hidden or replaced
+    with its short form. `names` are the words that must not be capitalized.
+    """
     if finding.holds and finding.refusal is not Refusal.CERTAIN:
         if finding.rule in _SUMMARIZED or finding.advice.endswith(KEEP_CACHED_KEY):
             return ""
@@ -295,6 +302,10 @@ def _format_finding_briefly(finding: Finding, names: set[str]) -> str:
 
 
 def _time_warnings(planned: Planned, now_ms: int, *, in_full: bool = True) -> Iterator[str]:
+    """Yield a warning if the RTO has already passed, and one if the incident has no time.
+
+    The latter is yielded only with `in_full`.
+    """
     if planned.clock_begins_now and in_full:
         yield _clock_warning(planned.plan)
     if late_ms := rto_overrun_ms(planned.plan, now_ms):
@@ -305,6 +316,7 @@ def _time_warnings(planned: Planned, now_ms: int, *, in_full: bool = True) -> It
 
 
 def _show_changes(plan: Plan) -> None:
+    """Print the settings and resources that a plan will restore; nothing if it has no such list."""
     changes = plan.root.discovery.get("changes")
     if isinstance(changes, Mapping) and "by_run" in changes:
         _print_section(
@@ -317,6 +329,7 @@ def _show_changes(plan: Plan) -> None:
 
 
 def _clock_warning(plan: Plan) -> str:
+    """Return the warning that the RTO counts from now, because the incident's time is missing."""
     return (
         f"⚠ RTO clock begins now, {plan.root.inputs['incident_at']}: no time was given for the"
         " incident, so the report cannot show the objective as met. Make a new plan with --input"
@@ -326,7 +339,10 @@ def _clock_warning(plan: Plan) -> str:
 
 
 def format_locks(targets: list[str]) -> str:
-    """Return the names of the resources that the run locks; only the first few of many."""
+    """Return a sentence that names the resources that a run reserves; "nothing" if none.
+
+    Only the last part of each target's id is shown, and only the first few of many.
+    """
     names = format_names([target.rpartition("/")[2].rpartition(":")[2] for target in targets])
     return f"{names}: no other run can change them until this one ends" if names else "nothing"
 
@@ -339,7 +355,10 @@ def _findings_json(findings: Mapping[str, Findings]) -> dict[str, list[dict[str,
 
 
 def _show_findings(findings: Mapping[str, Findings], heading: str, mark: str) -> None:
-    """Print a section for each step, without the warnings that were printed before."""
+    """Print each step's findings under the title "STEP `heading`", with the symbol `mark`.
+
+    Warnings that were printed before are left out, and so is a section that has no others.
+    """
     for step, step_findings in findings.items():
         lines = (
             one_line(f"{mark} {finding.rule}: {finding.message.rstrip('.')}. {finding.advice}")
@@ -352,10 +371,16 @@ def _show_findings(findings: Mapping[str, Findings], heading: str, mark: str) ->
 def next_command(
     plan: Plan, out: Path, refused: Mapping[str, Findings], auth: AuthKind = USUAL_AUTH
 ) -> str:
-    """Return the command that runs a plan, or that plans again with corrected inputs."""
+    """Return the command that runs the plan in `out`, or that plans again with other inputs.
+
+    `refused` has the checks that fail now, by step. The command plans again if the advice of one of
+    them asks for that. An incident without a kit gets placeholders for `--copy-to` and
+    `--approvers`.
+    """
     advice = (finding.advice for findings in refused.values() for finding in findings)
     if any(text.startswith(("Plan again", "Correct the")) for text in advice):
         again = "drengine plan {} --class {} --inputs FILE --out {}   # with corrected inputs"
+        # With an origin, the runbook is based on another, so its name may not be a shipped one.
         runbook = "RUNBOOK" if "origin" in plan.summary else plan.root.runbook_name
         return command(again, runbook, plan.run_class, out)
     command_line = command("drengine run {}", out)
@@ -405,7 +430,11 @@ def _print_section(title: str, rows: Sequence[T], format_row: Callable[[T], str]
 
 
 def estimate_key_back(planned: Planned, now_ms: int) -> auto_heal.AutoHealEstimate | None:
-    """Return when the keys will be back and the auto-heal deadline; None if no database waits."""
+    """Estimate when databases get their key if a plan is run now, and the auto-heal deadline.
+
+    Returns None if no database waits, if no step restores key access, or if the auto-heal window
+    is unknown.
+    """
     all_findings = [
         finding.to_json() for findings in planned.findings.values() for finding in findings
     ]
@@ -416,6 +445,7 @@ def estimate_key_back(planned: Planned, now_ms: int) -> auto_heal.AutoHealEstima
 
 
 def _format_duration_estimate(summary: PlanSummary) -> str:
+    """Return a plan's expected duration, the longest step on its critical path, and the RTO."""
     rto_ms = summary["objectives"]["rto_ms"]
     legs = summary["critical_path"]
     longest = max(legs, key=lambda leg: leg["expected_ms"] * leg["times"], default=None)
@@ -442,6 +472,7 @@ def _format_command(planned_command: PlannedCommand) -> str:
 
 
 def _format_point(point: PlannedPoint) -> str:
+    """Describe a point of no return: the step, the gate before it, and its condition."""
     when = f", if {point['when']}" if point["when"] else ""
     title = point["title"] + (" (changes production)" if PRODUCTION in point else "")
     gate = f"after gate {point['gate']}" if point["gate"] else "without an approval"
