@@ -160,7 +160,7 @@ def _build() -> str:
 
 
 def tool_facts() -> dict[str, str]:
-    """Return the details of drengine and its platform that a run's first record stores."""
+    """Return the details of the program and its platform that a run's first record stores."""
     import ssl  # noqa: PLC0415 - slow to load, and most commands start no run
 
     return {

@@ -1,6 +1,6 @@
 """Build the catalogue of all actions, facts, discoveries and rules.
 
-A module of drengine exports any of `ACTIONS`, `FACTS` and `DISCOVERIES`. Add a new module to
+A shipped module exports any of `ACTIONS`, `FACTS` and `DISCOVERIES`. Add a new module to
 `MODULES`. Other installed packages add theirs through entry points. An entry point that can't be
 used is left out, with the reason: it must not block a recovery.
 """

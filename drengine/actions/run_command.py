@@ -61,7 +61,7 @@ class RunCommand(Action):
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Find out whether the command's work is done, by running its `check` command.
 
-        The result is `Busy` while a command from an earlier drengine process still runs. It is
+        The result is `Busy` while a command from an earlier process still runs. It is
         `Undecidable` if the check gives no clear answer, or if there is no check and the command
         was started before.
 
@@ -159,7 +159,7 @@ def _resume_hint(ctx: StepContext, subject: str) -> str:
 
 
 def _process_name(ctx: StepContext) -> str:
-    """Return the name by which a later drengine process finds this step's running command."""
+    """Return the name by which a later process finds this step's running command."""
     return f"{ctx.run} {ctx.step}"
 
 

@@ -124,13 +124,13 @@ _CODES: Final = {
         ),
     )
 }
-"""The error codes that drengine acts on, spelled as in Azure's documentation."""
+"""The error codes that callers act on, spelled as in Azure's documentation."""
 
 
 def normalize_code(value: object) -> str:
     """Return an error code or an id from a service, redacted and cut to `_MAX_CODE` characters.
 
-    A code that drengine acts on is spelled as documented, whatever its letter case was, so that
+    A code that callers act on is spelled as documented, whatever its letter case was, so that
     callers can compare it with `==`.
     """
     code = redact(str(value or ""))[:_MAX_CODE]

@@ -944,7 +944,7 @@ class Operations(Protocol):
         Returns:
             A status whose `state` is RUNNING, SUCCEEDED, FAILED or LOST. LOST means that the
                 service no longer knows the operation, so its outcome is unknown. A status that
-                drengine doesn't recognize counts as RUNNING.
+                is not recognized counts as RUNNING.
 
         Raises:
             GuardError: the status URL is on another host than the service.

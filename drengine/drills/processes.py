@@ -1,4 +1,4 @@
-"""Start and stop a drill's child processes, which run drengine against the lab.
+"""Start and stop a drill's child processes, which run commands against the lab.
 
 The children have sessions of their own, so Ctrl-C doesn't reach them. `raise_on_termination` turns
 a termination signal into an exception, which lets the drill stop them before it exits.

@@ -123,7 +123,7 @@ def entries_to_sign(inventory: Inventory) -> tuple[str, ...]:
 def has_signed_settings(known: Iterable[str]) -> bool:
     """Return whether a kit version's signed entries include regions, firewall and roles.
 
-    Kits that released versions of drengine wrote have only principals and resources.
+    Kits that released versions wrote have only principals and resources.
     """
     return any(entry.startswith(f"{_REGION} ") for entry in known)
 

@@ -31,7 +31,7 @@ class Change:
         team: who is responsible for it if drengine can't restore it.
         body: what a PUT sends. It is built from named fields, and never copied from an inventory.
         permissions: each scope and action that is needed to restore it.
-        commands: complete az commands that restore it.
+        commands: complete `az` commands that restore it.
         last_commands: further commands that may need another person, so they must not block others.
         why: with `Next.PEOPLE`, what differs or why it can't be read.
         parties: the principals, subnets, zones and log destinations that it connects to the HSM.

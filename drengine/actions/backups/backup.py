@@ -170,7 +170,7 @@ class BackUpHsm(OfOneHsm):
         return Verified((finding,), outputs, evidence)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Never delete the backup in a rollback: drengine deletes nothing from that container."""
+        """Never delete the backup in a rollback: nothing is deleted from that container."""
         folder = (ctx.outputs.get(ctx.step) or {}).get("folder") or "of the target"
         return Kept(f"the backup {folder} is in the container, and does no harm")
 

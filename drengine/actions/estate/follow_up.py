@@ -64,11 +64,11 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
     """
     recovery = ctx.past_run(str(ctx.values["run"]))
     name = str(ctx.values["hsm"])
-    recovery_inputs = recovery.state.first_record["inputs"]
+    recovered_with = recovery.state.first_record["inputs"]
     run = recovery.state.run
-    if str(recovery_inputs["target_hsm"]).lower() != name.lower():
+    if str(recovered_with["target_hsm"]).lower() != name.lower():
         raise InputError(
-            f"run {run} recovered {recovery_inputs['target_hsm']}, not {name}; nothing was sent",
+            f"run {run} recovered {recovered_with['target_hsm']}, not {name}; nothing was sent",
             hint="Leave the input target_hsm out: it is taken from that run.",
         )
     hsms = await ctx.cloud.hsms.all()
@@ -86,7 +86,7 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
     backup_folder = ""
     if backup and not backup.outputs.get("problem"):
         backup_folder = str(backup.outputs.get("folder") or "")
-    tags = recovery_inputs.get("tags") or {}
+    tags = recovered_with.get("tags") or {}
     return {
         "run": str(run),
         "incident_at": recovery.incident_at,
@@ -96,7 +96,7 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
         "hsm_id": hsm.id,
         "lost_region": declared_region(recovery, hsms),
         "removed_tags": [tag for tag, value in tags.items() if value is None],
-        "sd_file": (recovery_inputs.get("sd_file") or {}).get("path", ""),
+        "sd_file": (recovered_with.get("sd_file") or {}).get("path", ""),
         "backup": backup_folder,
     }
 

@@ -280,7 +280,7 @@ class SetEnabled(Action):
         return (ok("key-state", "every version is enabled again"),)
 
     def _command(self, ctx: StepContext, enabled: str) -> str:
-        """Return the az commands that set `--enabled` on the versions enabled at plan time."""
+        """Return the commands that set `--enabled` on the versions enabled at plan time."""
         plan = ctx.plan["retiring"]
         return "\n".join(
             command(

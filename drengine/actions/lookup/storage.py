@@ -31,7 +31,7 @@ BACKUP_RIGHTS = "crdw"
 """What the HSM needs to write a backup, by Azure's guide to disaster recovery."""
 
 LIST_RIGHT = "l"
-"""What drengine needs in addition, to list what was written."""
+"""What a run needs in addition, to list what was written."""
 
 RESTORE_RIGHTS = "rl"
 """What the HSM needs to restore one, by the same guide."""

@@ -72,7 +72,7 @@ class Pair:
         discards_writes: whether the plan found `DISCARD_TAG`, so that its gate warns of it.
         copies: the databases to drop, as Azure spells them.
         replaces: whether the group still exists. It seeds nothing until it is created again.
-        why: why drengine doesn't reseed the group; empty if it does, or if nothing is lost.
+        why: why the run doesn't reseed the group; empty if it does, or if nothing is lost.
     """
 
     name: str

@@ -1,6 +1,6 @@
 """Have people point SQL Server instances at another HSM, or give them a renewed client secret.
 
-drengine connects to no SQL Server. It writes the T-SQL scripts that people run on each instance
+The run connects to no SQL Server. It writes the T-SQL scripts that people run on each instance
 with an EKM provider, and checks the output that they submit.
 """
 

@@ -145,7 +145,7 @@ def _prefix_commands(member: Any) -> Any:
 
 
 def program() -> list[str]:
-    """Return the command line that starts drengine here, for commands that the user copies."""
+    """Return the command line that starts this program, for commands that the user copies."""
     if shutil.which("drengine"):
         return ["drengine"]
     script = Path(sys.argv[0])

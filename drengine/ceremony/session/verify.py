@@ -315,7 +315,7 @@ def _verify_provenance(
     """Return the record of the blob, after verifying its signature by the request's one-time key.
 
     The record names the entry that was last when combining began (`head`). The entries after that
-    one, up to `combined`, must be exactly those that drengine derives from the record.
+    one, up to `combined`, must be exactly those that follow from the record.
 
     Raises:
         VerificationError: the signature is invalid, or entries were added, removed or changed.

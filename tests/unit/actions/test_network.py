@@ -151,7 +151,7 @@ def test_the_second_region_of_the_source_is_left_to_people():
 
 
 def test_a_public_hsm_that_was_made_private_is_not_said_to_be_as_before():
-    world = World({**FULL})
+    world = World(FULL, public_access="Disabled")
     ctx = asked(world, {**FULL, "defaultAction": "Allow"})
     ctx = replace(ctx, inputs={**ctx.inputs, "public_access": False})
     asyncio.run(NETWORK.start(ctx))
