@@ -21,12 +21,13 @@ from drengine.model.outcome import Holds, LossFacts, ProtectionFacts, Reached, U
 FACTS_SCHEMA: Final = "drengine/evidence-facts/v1"
 
 FIRST_MEASURE: Final = 1
-MEASURE: Final = 2
+SECOND_MEASURE: Final = 2
+MEASURE: Final = 3
 """The current version of the rules for measuring times.
 
 In version 1, a recovery lasted until the monitoring of the databases had ended, the plan's time was
 used as the incident's time if no one gave one, and hours in which no process ran counted as work of
-the engine.
+the engine. In version 2, the RPO of a catch-up was that of the standby's previous refresh.
 """
 
 

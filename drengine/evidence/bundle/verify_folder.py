@@ -472,8 +472,10 @@ def _measure_of(numbers: Mapping[str, str] | None) -> int:
     """
     if numbers is None:
         return MEASURE  # the report can't be read, which is already listed as a problem
-    if numbers.get("measure", str(FIRST_MEASURE)) == str(FIRST_MEASURE):
-        return FIRST_MEASURE
+    named = numbers.get("measure", str(FIRST_MEASURE))
+    for earlier in range(FIRST_MEASURE, MEASURE):
+        if named == str(earlier):
+            return earlier
     return MEASURE
 
 

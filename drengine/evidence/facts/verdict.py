@@ -33,6 +33,7 @@ from drengine.evidence.facts.trace import ChainTrace
 from drengine.model.facts import (
     FIRST_MEASURE,
     MEASURE,
+    SECOND_MEASURE,
     Criterion,
     IncidentFacts,
     Moment,
@@ -327,7 +328,9 @@ def data_age(
     is_restored = _is_restored(traces)
     backup_ms = instant_ms(mapping(plan.root.discovery.get("backup")).get("taken_at"))
     standby = mapping(plan.root.discovery.get("standby"))
-    if start.incident and standby:
+    # A catch-up has a standby, too, but restores a newer backup into it.
+    restores_backup = backup_ms is not None and start.measure > SECOND_MEASURE
+    if start.incident and standby and not restores_backup:
         # A takeover restores nothing: the last refresh did that.
         backup_ms = instant_ms(standby.get("refreshed_at"))
         backup = _STANDBY_BACKUP

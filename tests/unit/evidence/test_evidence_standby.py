@@ -11,12 +11,23 @@ import pytest
 from drengine.app.library import Library, catalogue, find_shipped
 from drengine.evidence.controls.predicates import PREDICATES
 from drengine.evidence.facts.collect import database_status_changes, limits_of
-from drengine.evidence.facts.verdict import NOTHING_RECOVERED, is_recovery
+from drengine.evidence.facts.verdict import NOTHING_RECOVERED, ObjectiveStart, data_age, is_recovery
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
 from drengine.evidence.report.summary import happenings_of, not_proved, summary_of
-from drengine.model.facts import Criterion, DatabaseLook, DeviationFacts, FindingFacts, Moment
+from drengine.model.facts import (
+    MEASURE,
+    SECOND_MEASURE,
+    Criterion,
+    DatabaseLook,
+    DeviationFacts,
+    FindingFacts,
+    IncidentFacts,
+    Moment,
+)
 from drengine.model.incident import NoteFacts, done_text
 from drengine.model.outcome import Holds, Verdict
+from drengine.model.run import RunStatus
+from drengine.model.times import HOUR_MS, instant_ms
 from drengine.rules.consumers import consumers_can_switch
 
 
@@ -162,3 +173,20 @@ def test_a_delivery_that_a_passkey_signed_says_where(found):
     run = replace(found, deliveries=(signed,))
     assert "yes, with a passkey<br>" in render_html(run)
     assert ", signed with a passkey on https://dr.example" in render_markdown(run)
+
+
+@pytest.mark.parametrize(
+    ("backup", "measure", "hours"),
+    [
+        ({"taken_at": "2026-11-22T08:00:00Z"}, MEASURE, 1),
+        ({"taken_at": "2026-11-22T08:00:00Z"}, SECOND_MEASURE, 9),
+        (None, MEASURE, 9),
+    ],
+    ids=["catch-up", "catch-up in an earlier bundle", "takeover"],
+)
+def test_the_rpo_of_a_catch_up_is_the_age_of_the_backup_that_it_restores(backup, measure, hours):
+    discovery = {"standby": {"refreshed_at": "2026-11-22T00:00:00Z"}, "backup": backup}
+    plan: Any = SimpleNamespace(root=SimpleNamespace(discovery=discovery))
+    root: Any = SimpleNamespace(state=SimpleNamespace(first_record={}, status=RunStatus.FINISHED))
+    incident = IncidentFacts(instant_ms("2026-11-22T09:00:00Z"), is_named=True)
+    assert data_age(root, (), plan, ObjectiveStart(incident, measure)).actual_ms == hours * HOUR_MS
