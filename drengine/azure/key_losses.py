@@ -95,14 +95,7 @@ async def read_logged_operations(
         lambda doc: doc if _member_value(doc, "operationName") in wanted else None,
         odata_filter=f"eventTimestamp ge '{since}' and resourceGroupName eq '{name}'",
     )
-    entries = [doc for doc in matches if doc is not None]
-    # One operation has an entry for its start and one for its end.
-    failed = {
-        doc.get("correlationId") for doc in entries if _member_value(doc, "status") == "failed"
-    }
-    failed -= {
-        doc.get("correlationId") for doc in entries if _member_value(doc, "status") == "succeeded"
-    }
+    entries = without_failed(doc for doc in matches if doc is not None)
     return [
         (
             wanted[_member_value(doc, "operationName")],
@@ -110,7 +103,23 @@ async def read_logged_operations(
             str(doc.get("eventTimestamp") or ""),
         )
         for doc in entries
-        if not doc.get("correlationId") or doc["correlationId"] not in failed
+    ]
+
+
+def without_failed(entries: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Return activity log entries without those of failed operations.
+
+    One operation has an entry for its start and one for its end, with the same correlation id.
+    """
+    entries = list(entries)
+    failed = {
+        doc.get("correlationId") for doc in entries if _member_value(doc, "status") == "failed"
+    }
+    failed -= {
+        doc.get("correlationId") for doc in entries if _member_value(doc, "status") == "succeeded"
+    }
+    return [
+        doc for doc in entries if not doc.get("correlationId") or doc["correlationId"] not in failed
     ]
 
 

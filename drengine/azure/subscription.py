@@ -12,7 +12,7 @@ from urllib.parse import quote, urlsplit
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.endpoints import host_of
 from drengine.azure.hsms import API_VERSION, hsm_body
-from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API
+from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API, without_failed
 from drengine.azure.tenant import Tenant, parse_permission
 from drengine.errors import AzureError
 from drengine.model.azure_actions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
@@ -278,10 +278,10 @@ def _blob_address(account: Mapping[str, Any]) -> str:
 
 
 def last_deleter(entries: Iterable[Mapping[str, Any]]) -> str:
-    """Return the caller of the last delete in these log entries, even a failed one; or ""."""
+    """Return the caller of the last delete in these log entries that didn't fail; or ""."""
     deletes = [
         (str(event.get("eventTimestamp") or ""), str(event.get("caller") or ""))
-        for event in entries
+        for event in without_failed(entries)
         if str((event.get("operationName") or {}).get("value") or "").lower().endswith("/delete")
     ]
     return max(deletes, default=("", ""))[1]
@@ -293,7 +293,7 @@ def deletions_in(entries: Iterable[Mapping[str, Any]]) -> list[HsmDeletion]:
     A deletion has one entry when it starts and another when it ends. The start is preferred.
     """
     ranked_by_hsm: dict[str, tuple[tuple[bool, str], HsmDeletion]] = {}
-    for event in entries:
+    for event in without_failed(entries):
         operation = str((event.get("operationName") or {}).get("value") or "").lower()
         status = str((event.get("status") or {}).get("value") or "").lower()
         if not operation.endswith(f"/{_HSMS}/delete") or status == "failed":

@@ -206,3 +206,20 @@ def test_the_last_deletion_of_each_hsm_is_told_by_its_first_entry():
         ("test", "2026-11-20T00:00:00Z"),
         ("PROD", "2026-11-19T00:00:00Z"),
     ]
+
+
+def test_someone_whose_delete_failed_is_not_named_as_the_deleter():
+    def entry(caller, at, status):
+        return {
+            "operationName": {"value": "Microsoft.KeyVault/managedHSMs/delete"},
+            "resourceId": "/hsm",
+            "correlationId": caller,
+            "caller": caller,
+            "eventTimestamp": f"2026-11-18T0{at}:00:00Z",
+            "status": {"value": status},
+        }
+
+    entries = [entry("ann", 1, "Started"), entry("ann", 2, "Succeeded")]
+    entries += [entry("ben", 3, "Started"), entry("ben", 4, "Failed")]
+    assert last_deleter(entries) == "ann"
+    assert [deletion.at for deletion in deletions_in(entries)] == ["2026-11-18T01:00:00Z"]
