@@ -1,6 +1,6 @@
 """Refuse, or warn about, YAML values that were probably meant differently.
 
-The parser lists these values in `Tree.ambiguous`. A command that signs or validates a file
+The parser lists these values in `YamlTree.ambiguous`. A command that signs or validates a file
 refuses them. A command that may run during an incident only warns, and reads the file as the YAML
 specification defines.
 """
