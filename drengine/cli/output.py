@@ -253,7 +253,8 @@ def emit(schema: str, document: Mapping[str, Any]) -> int:
     """Print a JSON result to stdout, and return the exit code 0.
 
     `schema` is added as a field that tells programs which format they read. Characters that would
-    act on a terminal are escaped.
+    act on a terminal are escaped. Commands in the document get the prefix and options that they
+    need here, such as `lab exec` or `--kit`.
     """
     # PowerShell decodes a pipe with the console's code page, which only ASCII survives.
     with_schema = {"schema": schema, **prefixed_json(document)}

@@ -1,7 +1,7 @@
 """Assess an HSM's readiness from its history. Every command that shows findings gets them here.
 
-A history has two possible sources. `HsmHistory.read` takes it from a kit, where each result includes
-the state of the earlier checks, so that a runner needs no state of its own.
+A history has two possible sources. `HsmHistory.read` takes it from a kit, where each result
+includes the state of the earlier checks, so that a runner needs no state of its own.
 `app.evidence.readiness` takes it from the runs in a state directory.
 """
 

@@ -50,7 +50,7 @@ def join_requests(kit: Kit) -> Iterator[JoinRequest]:
 def custody_proofs(kit: Kit) -> list[Custody]:
     """Return the admitted custodians' proofs that they have their key, the oldest first.
 
-    A proof that is dated in the future is left out.
+    A proof that is dated in the future, by more than clocks may differ, is left out.
     """
     people = kit.content.people
     now_ms = kit.home.clock().now_ms()

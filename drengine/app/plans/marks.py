@@ -50,7 +50,7 @@ _PLACE: Final = {"subscription": "subscriptions", "resource group": "resourceGro
 
 
 def edit_marks(kit: Kit) -> Iterator[Mark]:
-    """Yield a mark for each unsigned edit of `drengine.yaml` that is in effect."""
+    """Yield each unsigned edit of `drengine.yaml` that is in effect, for a plan to point out."""
     for key, value in sorted(kit.effective_edits.items()):
         if not value:
             text = "removed"
