@@ -47,6 +47,7 @@ def schemas(postgres) -> set[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 def test_a_recovery_is_driven_followed_and_proved_from_a_database(drengine, postgres, tmp_path):
     before = schemas(postgres)
     ended = json.loads(drengine("drill", "--keep", "--out", tmp_path / "out", "-o", "json"))
