@@ -2,6 +2,7 @@
 
 Each handler serves one combination of method and `comp`, and `routes` selects it. Permissions,
 conditions, lease and immutability are checked here, in Azure's order, before anything changes.
+A copy is the exception: it checks neither the lease nor the permission to overwrite.
 """
 
 from __future__ import annotations
