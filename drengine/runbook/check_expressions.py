@@ -262,8 +262,8 @@ def _check_text(context: _TextContext, text: str, names: _KnownNames, problems: 
     except ExpressionError as error:
         problems.add(context.path, str(error))
         return
-    # `foreach.in` gives a list, not a boolean.
-    if context.is_single and context.path[-1] != "in":
+    # The expressions of `foreach` give a list or a number, not a boolean.
+    if context.is_single and context.path[-1] not in ("in", "parallel", "stop_after_failures"):
         _check_boolean(context, text, problems)
 
 

@@ -519,3 +519,13 @@ def test_a_broken_expression_for_parallel_is_reported_with_its_line(
     with pytest.raises(RunbookError) as refused:
         load(text)
     assert "parallel" in text.splitlines()[refused.value.line - 1]
+
+
+def test_a_number_is_a_valid_expression_for_parallel(load: Load, with_steps: Steps) -> None:
+    text = with_steps(
+        "  - id: fan\n"
+        "    runbook: child\n"
+        "    foreach: {in: '${plan.backup.groups}', as: group, parallel: '${4}'}\n"
+        "    with: {name: x}\n"
+    )
+    assert load(text).step("fan").foreach.parallel == "${4}"
