@@ -279,7 +279,7 @@ class CachedReads:
         """The instances, or other resources, that the uncached requests were for."""
         return [target for port in self._cached_ports() for target in port.request_targets]
 
-    def has_read_only(self, name: str) -> bool:
+    def has_cached_only(self, name: str) -> bool:
         """Return whether `name` is the only method with cached reads; true for an empty cache."""
         return all(port.read_names <= {name} for port in self._cached_ports())
 

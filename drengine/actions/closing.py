@@ -30,7 +30,7 @@ from drengine.actions.lookup.storage import (
     storage_of,
     with_writable_container,
 )
-from drengine.actions.lookup.target import our_target
+from drengine.actions.lookup.target import require_own_target
 from drengine.errors import AzureError, DrError, GuardError, JournalError, UnknownOutcome
 from drengine.model.backup_folders import (
     UNLISTED,
@@ -180,7 +180,7 @@ class BackUpServing(BackUpHsm):
             ctx.by_action.get(spec.name) for spec in ctx.planned_actions() if spec.tags_target
         )
         if any(step is not None and step.status is StepStatus.SUCCEEDED for step in tagging_steps):
-            hsm = await our_target(ctx)  # another run may have taken it over
+            hsm = await require_own_target(ctx)  # another run may have taken it over
         elif listed := find_named(await ctx.cloud.hsms.all(), ctx.target.name):
             hsm = listed
         else:

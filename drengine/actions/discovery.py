@@ -18,7 +18,7 @@ from drengine.actions.lookup.inventory import missing_members, read_inventory
 from drengine.actions.lookup.lineage import (
     find_relatives,
     list_backups,
-    may_be_first,
+    may_predate_keys,
     tagged_lineage,
     why_may_be_empty,
 )
@@ -130,7 +130,7 @@ async def discover_backup(ctx: StepContext) -> dict[str, Any]:
         facts |= {**archived, "container": url}
     if relative:
         facts[SHARED_KEY] = relative.evidence
-    elif may_be_first(source, folder, (*backups.usable, *backups.set_aside), lineage):
+    elif may_predate_keys(source, folder, (*backups.usable, *backups.set_aside), lineage):
         facts |= await _empty_backup_facts(ctx, target, folder, inventory)
     recorded = _find_recorded_backup(ctx, folder)
     facts["newer"] = sorted(set(_newer_folders(folder, backups)) - set(incomplete))

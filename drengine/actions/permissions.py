@@ -204,7 +204,7 @@ async def _hsm_location_inputs(ctx: StepContext, name: str) -> dict[str, str]:
     return {"resource_group": group_of(hsm.id)} if hsm else {}
 
 
-async def read_findings(ctx: StepContext) -> list[Finding]:
+async def read_permission_findings(ctx: StepContext) -> list[Finding]:
     """Return a warning if this principal lacks a read permission that the planned steps need.
 
     These are the reads that go with the declared changes, such as polling their results. A scope
@@ -326,7 +326,7 @@ def _recovery_permissions(ctx: StepContext, hsm_id: str, identity: object = None
     return required
 
 
-async def observe_groups(ctx: StepContext) -> list[str] | None:
+async def observe_principal_groups(ctx: StepContext) -> list[str] | None:
     """Return the ids of this principal's groups; None if its token doesn't list them."""
     try:
         groups = await ctx.cloud.identity.groups()
@@ -371,7 +371,7 @@ async def _check_restrictions(ctx: StepContext, required: ActionsByScope) -> dic
         restriction.excluded or EVERYONE not in restriction.principals
         for restriction in restrictions
     )
-    groups = await observe_groups(ctx) if depends_on_principal else []
+    groups = await observe_principal_groups(ctx) if depends_on_principal else []
     principal_ids = {ctx.where.principal.lower(), *(groups or ())}
     by_id = {restriction.id: restriction for restriction in restrictions}
     restricted = []
@@ -609,7 +609,7 @@ async def _allowed_actions(ctx: StepContext, roles: Sequence[_Role]) -> set[str]
 
     Return None if that can't be known: its groups are unknown, or it has a custom role.
     """
-    groups = await observe_groups(ctx)
+    groups = await observe_principal_groups(ctx)
     if groups is None:
         return None
     ids = {ctx.where.principal.lower(), *groups}
@@ -680,6 +680,6 @@ FACTS: Final = (
             "written_off_instances",
         ),
     ),
-    FactSpec("operator-groups", observe_groups),
+    FactSpec("operator-groups", observe_principal_groups),
     FactSpec("failover-rights", observe_failover_rights, needs=Needs(("region.lost",))),
 )

@@ -19,7 +19,7 @@ from drengine.engine.core.fold import fold
 from drengine.engine.core.signals import SignalCheck
 from drengine.engine.environment import Judge, RunSetup
 from drengine.engine.inbox import check_deliverer, check_signature, check_stored_note
-from drengine.engine.run_documents import add_version, stored_starters, version_numbers
+from drengine.engine.run_documents import add_kit_version, stored_starters, version_numbers
 from drengine.errors import (
     GuardError,
     InputFileError,
@@ -125,7 +125,7 @@ def with_kit_approvers(
 def store_kit_approvers(store: JournalStore, run: RunId, version: Version) -> None:
     """Store the version of the kit that a run begins with. This can be done only once."""
     store.put_document(run, DOCUMENT, version.content.people.register.to_json())
-    add_version(store, run, version.number, version.envelope.to_json())
+    add_kit_version(store, run, version.number, version.envelope.to_json())
 
 
 def _check_later_submit(
@@ -142,9 +142,7 @@ def _check_later_submit(
     state = fold(env.store.read(run))
     starters = (state.first_record["initiator"], *state.begun_by, *stored_starters(env.store, run))
     approvers_before = [
-        person
-        for person in _eligible_approvers(register, env)
-        if not person.is_initiator(*starters)
+        person for person in _eligible_approvers(register, env) if not person.is_starter(*starters)
     ]
     for path, gate in _reachable_gates(env.plan, env.load):
         step = state.steps[path.partition("/")[0]]
@@ -152,7 +150,7 @@ def _check_later_submit(
         approvers_after = [
             person
             for person in approvers_before
-            if person.actor in approved_by or not person.is_initiator(*submitters)
+            if person.actor in approved_by or not person.is_starter(*submitters)
         ]
         if step.status.is_done or gate.break_glass:
             continue
@@ -249,7 +247,7 @@ def _describe_unfilled_gates(
     so they don't count as approvers.
     """
     eligible = _eligible_approvers(register, env)
-    approvers = [person for person in eligible if not person.is_initiator(*begun_by)]
+    approvers = [person for person in eligible if not person.is_starter(*begun_by)]
     starters = [person.name for person in eligible if person not in approvers]
     problems = []
     roles: dict[str, None] = {}

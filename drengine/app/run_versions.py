@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from drengine.engine.run_documents import add_version, stored_version, version_numbers
+from drengine.engine.run_documents import add_kit_version, stored_version, version_numbers
 from drengine.errors import JournalDamaged
 from drengine.journal.store import JournalStore
 from drengine.kit.chain import Chain, why_not_after, why_not_next
@@ -66,7 +66,7 @@ def add_newer_versions(store: JournalStore, run: RunId, chain: Iterable[Version]
         return
     for version in chain:
         if not why_not_after(versions, version):
-            add_version(store, run, version.number, version.envelope.to_json())
+            add_kit_version(store, run, version.number, version.envelope.to_json())
             versions = (*versions, version)
 
 

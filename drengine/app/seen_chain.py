@@ -14,7 +14,7 @@ ID_FILE: Final = "id"
 """The file that has the kit's id, for a copy that lacks the first version."""
 
 
-def seen_chain(copy: Path) -> Chain:
+def read_local_chain(copy: Path) -> Chain:
     """Return the verified versions in this machine's copy of a kit, the oldest first.
 
     The chain ends with the newest version that verifies. It is empty if no version does.

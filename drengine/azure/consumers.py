@@ -287,11 +287,11 @@ class ArmConsumers:
 
         kinds = [*_LISTED_AS.values(), _INSTANCES]
         listings, filtered = await gather(
-            each(list_kind, _LISTED_AS), self._tenant.find_filtered(subscriptions, kinds)
+            each(list_kind, _LISTED_AS), self._tenant.find_incomplete_lists(subscriptions, kinds)
         )
         for kind, listing in zip(_LISTED_AS, listings, strict=True):
             for subscription, error in listing.gaps.items():
-                errors[list_path(subscription, kind)] = _as_gap(kind, error)
+                errors[list_path(subscription, kind)] = _error_to_record(kind, error)
         for subscription, errors_by_kind in filtered.items():
             # Where every list was refused, or no resource can exist, nothing was filtered.
             if any(subscription in listing.by_subscription for listing in listings):
@@ -427,7 +427,7 @@ def _fully_searched_subscriptions(subscriptions: Sequence[str], errors: _Errors)
 def _note_unread(errors: _Errors, resource: Consumer, error: AzureError) -> None:
     """Add a failed read to `errors`, unless the resource was deleted after it was listed."""
     if error.service_code not in _ABSENT:
-        errors[resource.id.lower()] = _as_gap(resource.type, error)
+        errors[resource.id.lower()] = _error_to_record(resource.type, error)
 
 
 def _listed_resource(doc: Mapping[str, Any]) -> ListedResource:
@@ -437,7 +437,7 @@ def _listed_resource(doc: Mapping[str, Any]) -> ListedResource:
     return ListedResource(resource.id, resource.name, resource.key_uri, resource.principals)
 
 
-def _as_gap(kind: str, error: AzureError) -> AzureError:
+def _error_to_record(kind: str, error: AzureError) -> AzureError:
     """Return the error to record for a failed read. Throttling by Storage becomes non-transient.
 
     Storage allows 100 lists in five minutes, so repeating the search would keep it throttled.

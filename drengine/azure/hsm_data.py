@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from drengine.azure import hsm_client
 from drengine.azure.hsm_client import HsmClient, to_base64url
 from drengine.azure.operations import document_of, status_of
-from drengine.azure.pipeline import Pipeline, waiting_for_others
+from drengine.azure.pipeline import Pipeline, conflicts_as_transient
 from drengine.azure.versions import HSM, is_since
 from drengine.errors import AzureError, InputFileError, UnknownOutcome
 from drengine.model.cloud import (
@@ -183,7 +183,7 @@ class AzureHsmData:
 
     async def keys(self) -> Sequence[KeyVersion]:
         """Return every version of every key. A 409 because of a backup or restore is transient."""
-        with waiting_for_others(_BUSY):
+        with conflicts_as_transient(_BUSY):
             return await hsm_client.key_versions(self.client)
 
     async def versions(self, key: str) -> Sequence[KeyVersion]:
@@ -197,12 +197,12 @@ class AzureHsmData:
         return await hsm_client.newest_version(self.client, f"{key}/{version}")
 
     async def key_names(self) -> Sequence[str]:
-        with waiting_for_others(_BUSY):
+        with conflicts_as_transient(_BUSY):
             return await hsm_client.key_names(self.client)
 
     async def ask(self) -> None:
         """Check that the HSM responds and allows listing keys; raise `AzureError` if not."""
-        with waiting_for_others(_BUSY):
+        with conflicts_as_transient(_BUSY):
             await hsm_client.request_first_key(self.client)
 
     async def create_key(self, key: str, kind: str, expires: int | None) -> None:
@@ -266,7 +266,7 @@ class AzureHsmData:
             by_name.update({assignment.name: assignment for assignment in assignments})
 
         scopes = ("/", *(f"/keys/{key}" for key in keys))
-        with waiting_for_others(_BUSY):
+        with conflicts_as_transient(_BUSY):
             await each(add, scopes, at_once=_ROLES_AT_ONCE)
         return sorted(
             by_name.values(),
@@ -311,7 +311,7 @@ class AzureHsmData:
             return {_role_guid(role.name or ""): parse(role) async for role in roles}
 
         what = f"listing the role definitions of {self._uri}"
-        with waiting_for_others(_BUSY):
+        with conflicts_as_transient(_BUSY):
             return await self._pipeline.read(what, read_pages, listing=True)
 
     async def put_role_assignment(self, assignment: RoleAssignment) -> None:
@@ -326,7 +326,7 @@ class AzureHsmData:
         )
         what = f"assigning the role {assignment.role} at {assignment.scope} of {self._uri}"
         try:
-            with waiting_for_others(_BUSY):
+            with conflicts_as_transient(_BUSY):
                 await self._pipeline.send(what, create)
         except AzureError as error:
             if error.status != _CONFLICT or error.service_code != "RoleAssignmentExists":
@@ -339,14 +339,14 @@ class AzureHsmData:
                 async for setting in self.client.settings.list_settings()
             }
 
-        with waiting_for_others(_BUSY):
+        with conflicts_as_transient(_BUSY):
             return await self._pipeline.read(f"reading the settings of {self._uri}", read)
 
     async def put_setting(self, name: str, value: str) -> None:
         from azure.keyvault.administration import KeyVaultSetting  # noqa: PLC0415 (113 ms, when needed)
 
         update = partial(self.client.settings.update_setting, KeyVaultSetting(name, value))
-        with waiting_for_others(_BUSY):
+        with conflicts_as_transient(_BUSY):
             await self._pipeline.send(f"setting {name} of {self._uri} to {value}", update)
 
     async def wrap(self, kid: str, algorithm: str, value: bytes) -> bytes:
@@ -377,7 +377,7 @@ class AzureHsmData:
             AzureError: the HSM refused. The error is transient if another job is running.
             UnknownOutcome: the job may have started, or has started but the response has no job id.
         """
-        with waiting_for_others(_BUSY):
+        with conflicts_as_transient(_BUSY):
             response = await self._pipeline.send(
                 what, lambda: self.client.send_request(request), secrets=_secrets_of(target)
             )

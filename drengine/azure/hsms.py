@@ -15,7 +15,7 @@ from urllib.parse import quote, unquote
 from drengine.azure.answers import normalize_word
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.operations import arm_operation, posted_operation
-from drengine.azure.pipeline import waiting_for_others
+from drengine.azure.pipeline import conflicts_as_transient
 from drengine.azure.tenant import Tenant
 from drengine.errors import AzureError, UnknownOutcome
 from drengine.model.canonical import JsonObject
@@ -137,7 +137,7 @@ class ArmHsms:
         live, deleted, filtered = await gather(
             self._list_live(subscriptions),
             self._list_deleted(subscriptions),
-            self._tenant.find_filtered(subscriptions, (_LIVE, _DELETED)),
+            self._tenant.find_incomplete_lists(subscriptions, (_LIVE, _DELETED)),
         )
         for subscription in filtered.keys() & live.by_subscription.keys():
             gaps[subscription] = next(iter(filtered[subscription].values()))
@@ -284,7 +284,7 @@ class ArmHsms:
         what = f"updating the Managed HSM {name}"
         path = self._path(resource_group, name)
         read = partial(self._documents.find, what, path, API_VERSION, absent=_ABSENT)
-        with waiting_for_others("409", "Conflict"):
+        with conflicts_as_transient("409", "Conflict"):
             return await _update_hsm(
                 name, patch, read, lambda method, body: self._start(what, method, path, body)
             )
@@ -292,7 +292,7 @@ class ArmHsms:
     async def start_delete(self, resource_group: str, name: str) -> Operation:
         """Soft-delete the HSM. Azure refuses this while the HSM is being changed."""
         path = self._path(resource_group, name)
-        with waiting_for_others("409", "Conflict"):
+        with conflicts_as_transient("409", "Conflict"):
             return await self._start(f"deleting the Managed HSM {name}", "DELETE", path)
 
     async def start_recover(self, deleted: DeletedHsm, tenant: str, sku: str) -> Operation:

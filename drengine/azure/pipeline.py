@@ -331,7 +331,7 @@ class Pipeline:
 
 
 @contextmanager
-def waiting_for_others(*codes: str) -> Iterator[None]:
+def conflicts_as_transient(*codes: str) -> Iterator[None]:
     """Mark an `AzureError` from the block as transient if it is a 409 with one of these codes.
 
     Such a 409 means that another operation is running. The error is always raised again; nothing
@@ -399,7 +399,7 @@ def _response_to_change(attempt: RequestAttempt, failure: Exception | None) -> S
         UnknownOutcome: the request may have taken effect.
     """
     # `left` means that the request's first byte may have left this machine.
-    sent = [flight for flight in attempt.changing_flights() if flight.left]
+    sent = [flight for flight in attempt.changing_flights() if flight.may_have_been_sent]
     if not sent:
         _raise_unsent(attempt, failure)
     flight = sent[-1]

@@ -47,7 +47,8 @@ class Flight:
     Attributes:
         changes: whether it is an authorised request that changes something.
         authorised: whether it carries a token or a signature.
-        left: whether its first byte may have been sent. If False, it certainly was not sent.
+        may_have_been_sent: whether its first byte may have been sent. If False, it certainly was
+            not sent.
         status: 0 until a complete response has been read.
         headers: the response's headers, with names in lower case.
         body: the response's body.
@@ -59,7 +60,7 @@ class Flight:
     url: str
     changes: bool
     authorised: bool = False
-    left: bool = False
+    may_have_been_sent: bool = False
     status: int = 0
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b""

@@ -80,7 +80,7 @@ class Tenant:
 
         A subscription that can't be read raises nothing: its error is in the listing's `gaps`.
         Azure omits what the caller may not read. Before you conclude that something is absent, ask
-        `find_filtered`.
+        `find_incomplete_lists`.
 
         Parameters:
             what: text for messages, such as "listing the storage accounts".
@@ -122,7 +122,7 @@ class Tenant:
         )
         return Listing(listing.by_subscription, {**gaps, **listing.gaps})
 
-    async def find_filtered(
+    async def find_incomplete_lists(
         self, subscriptions: Iterable[str], kinds: Sequence[str]
     ) -> dict[str, dict[str, AzureError]]:
         """Return the lists from which Azure may silently omit resources, for lack of permission.

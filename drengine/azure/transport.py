@@ -527,7 +527,7 @@ def _exchange_record(request: Any, flight: Flight, seconds: float) -> Exchange:
         request_id=normalize_code(flight.headers.get("x-ms-request-id")),
         client_request_id=request.headers.get(_REQUEST_ID, ""),
         ms=round(seconds * 1000),
-        sent=flight.changes and flight.left,
+        sent=flight.changes and flight.may_have_been_sent,
         body_sha256=_body_digest(request) if flight.changes else "",
         ahead_ms=flight.ahead_ms,
     )
@@ -551,7 +551,9 @@ def _is_proxy_refusal(flight: Flight) -> bool:
 
 def _transport_error(flight: Flight, reason: str) -> ClientError:
     """Return a response error if the request may have been sent, and a request error if not."""
-    return ServiceResponseError(reason) if flight.left else ServiceRequestError(reason)
+    return (
+        ServiceResponseError(reason) if flight.may_have_been_sent else ServiceRequestError(reason)
+    )
 
 
 def _describe_error(error: BaseException) -> str:

@@ -12,7 +12,7 @@ from typing import TypeVar
 import click
 
 from drengine.cli import output
-from drengine.cli.terminal import typed_words
+from drengine.cli.terminal import command_arguments
 from drengine.errors import DrError, InputError
 from drengine.shell import command
 from drengine.system import discard_input
@@ -94,7 +94,7 @@ def confirm(kind: str, *, can_ask: bool) -> None:
         raise InputError(
             f"{kind} needs a confirmation, but there is no terminal; nothing was sent",
             hint="To decide without a confirmation: "
-            + command("drengine {}", [*(typed_words() or [kind]), "--yes"]),
+            + command("drengine {}", [*(command_arguments() or [kind]), "--yes"]),
         )
     discard_input()
     answer = click.prompt(f"To {kind}, type {kind}", default="", show_default=False, err=True)

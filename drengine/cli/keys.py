@@ -273,10 +273,10 @@ def trust_address_command(*, folder: Path, address: str, removes: bool, output_f
     \b
       drengine key trust-address trust/ https://recovery.contoso.com
     """
-    from drengine.trust.enroll import list_address  # noqa: PLC0415 - with an address only
+    from drengine.trust.enroll import add_or_remove_address  # noqa: PLC0415 - with an address only
     from drengine.trust.passkeys import is_for_practice  # noqa: PLC0415 - as above
 
-    listed_address = list_address(folder, address, remove=removes)
+    listed_address = add_or_remove_address(folder, address, remove=removes)
     if output_format == "json":
         facts = {"folder": str(folder), "address": listed_address, "removed": removes}
         return output.emit("drengine/trusted-address/v1", facts)

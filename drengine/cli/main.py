@@ -341,7 +341,7 @@ def main() -> None:
     streams.finish(soon=code in ENDED_BY_SIGNAL)
     error = streams.stdout_write_error()
     if error is not None and error.errno in _DISK_FULL and _changes_state(sys.argv[1]):
-        output.talk(
+        output.say_to_stderr(
             f"⚠ Some lines are missing from standard output: {error.strerror}. The exit code"
             f" {code} is correct."
         )
@@ -368,10 +368,12 @@ def run(arguments: Sequence[str]) -> int:
     except click.exceptions.Abort as error:
         # Click also turns Ctrl-C into Abort. Only at a prompt is it certain that nothing was sent.
         at_question = error.__cause__ is None and _sends_decision(arguments)
-        output.talk("Interrupted; no decision was sent." if at_question else "Interrupted.")
+        output.say_to_stderr(
+            "Interrupted; no decision was sent." if at_question else "Interrupted."
+        )
         return INTERRUPTED
     except KeyboardInterrupt:
-        output.talk("Interrupted.")
+        output.say_to_stderr("Interrupted.")
         return INTERRUPTED
     except click.ClickException as error:
         if arguments and arguments[0] == "run":

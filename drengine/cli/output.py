@@ -205,7 +205,7 @@ def say_wrapped(lines: Iterable[str], *, err: bool = False) -> None:
         _echo("\n".join(part for line in long_lines for part in wrap_line(line, width)), err=err)
 
 
-def is_news(subject: str) -> bool:
+def mark_if_new(subject: str) -> bool:
     """Return whether a subject has yet to be reported, and if so, record it as reported.
 
     `subject` is any text that identifies a message. It counts as new again after 24 hours, or
@@ -224,7 +224,7 @@ def is_repeated_warning(text: str) -> bool:
     A new warning is marked as printed. An error (✗) never counts as repeated, because it is the
     result of a new attempt.
     """
-    return text.startswith("⚠") and not is_news(text.rstrip("."))
+    return text.startswith("⚠") and not mark_if_new(text.rstrip("."))
 
 
 def brief_text(finding: Mapping[str, Any]) -> str | None:
@@ -234,7 +234,7 @@ def brief_text(finding: Mapping[str, Any]) -> str | None:
     form was returned before, or is empty because another line says the same.
     """
     brief: str | None = finding.get("facts", {}).get(BRIEF)
-    if brief and not is_news(brief):
+    if brief and not mark_if_new(brief):
         return ""
     return brief
 
@@ -244,7 +244,7 @@ def forget_reported() -> None:
     _reported_at.clear()
 
 
-def talk(text: str = "") -> None:
+def say_to_stderr(text: str = "") -> None:
     """Print a line that is not part of the result to stderr."""
     _print(text, err=True)
 
@@ -281,7 +281,9 @@ def show_error(error: DrError, *, as_json: bool) -> None:
     say_wrapped([apply_style(f"✗ {error.message}", fg="red", bold=True)], err=True)
     if error.hint:
         say_wrapped([f"  Next: {error.hint}"], err=True)
-    talk(apply_style(f"  {error.code} · " + command("drengine explain {}", error.code), dim=True))
+    say_to_stderr(
+        apply_style(f"  {error.code} · " + command("drengine explain {}", error.code), dim=True)
+    )
 
 
 _CLASS_COLOURS: Final = {

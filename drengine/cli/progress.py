@@ -102,11 +102,11 @@ class RunLines(Lines):
             for line in heal_lines(estimate_for_run(view, record.at_ms), with_people=False):
                 self._print_line(state, record, line)
             if not view.inbox:  # otherwise submitted answers are about to be read
-                self.offer()
+                self.print_next_steps()
         elif record.type in _REQUESTS_TO_PEOPLE:
-            self.offer()
+            self.print_next_steps()
 
-    def offer(self) -> None:
+    def print_next_steps(self) -> None:
         """Print who the run waits for and, with `stays`, the commands that they can run.
 
         Texts that already applied at the previous call aren't repeated.
@@ -135,8 +135,8 @@ class PhaseLines(RunLines):
                 self._print_line(state, record, f"● {phase.title}")
         _show_step_warnings(view, state, record, is_brief=True)
         if record.type in _REQUESTS_TO_PEOPLE:
-            output.say_wrapped(filter(output.is_news, failed_check_lines(view, verbose=False)))
-            self.offer()
+            output.say_wrapped(filter(output.mark_if_new, failed_check_lines(view, verbose=False)))
+            self.print_next_steps()
         elif record.type is R.RUN_OPENED and self._is_resumed():
             super().show(state, record, None)  # a new run's deadline was shown before its start
         elif record.type is R.GATE_REJECTED:  # the result says what to do
@@ -170,7 +170,7 @@ def _show_step_warnings(view: RunView, state: RunState, record: Record, *, is_br
         brief_lines = _brief_warning_lines(view, finding) if is_brief else None
         if brief_lines is not None:
             output.say_wrapped(one_line(f"⚠ {line}") for line in brief_lines)
-        elif output.is_news(finding["message"]):
+        elif output.mark_if_new(finding["message"]):
             output.say(one_line(f"⚠ {title}: {finding['message']}"))
 
 
@@ -236,9 +236,9 @@ class Live:
     def show(self, state: RunState, record: Record) -> None:
         """Print a finished step's warnings and the next commands above the board."""
         _show_step_warnings(self._view, state, record, is_brief=self._is_brief)
-        self.offer()
+        self.print_next_steps()
 
-    def offer(self) -> None:
+    def print_next_steps(self) -> None:
         """With `stays`, print the commands that the run waits for, if they have changed.
 
         They go above the board, where they aren't wrapped and so can be copied.

@@ -21,7 +21,7 @@ from drengine.app.status.board import (
     symbol_of,
 )
 from drengine.app.status.command_prefix import add_prefix
-from drengine.app.status.copy_left import copy_lines
+from drengine.app.status.copy_left import unpurged_hsm_lines
 from drengine.app.status.needed import describe_needed, operator_commands
 from drengine.app.status.next_commands import next_commands, watch_command
 from drengine.app.status.notices import (
@@ -128,7 +128,7 @@ def screen(
     header = [
         *_header_lines(view, now_ms, ended),
         # A warning about a temporary HSM of this run that hasn't been purged.
-        *in_red(copy_lines(view.root, now_ms)),
+        *in_red(unpurged_hsm_lines(view.root, now_ms)),
         *deadline_lines,
         "",
     ]

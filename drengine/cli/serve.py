@@ -218,7 +218,7 @@ def serve(
     served = json.dumps({"address": address, "port": port})
     (sign_ins.folder / "serving.json").write_text(served, encoding="utf-8")
     print_links(address)
-    output.talk(f"Serving the runs in {home.folder} at {address}. Ctrl-C ends this.")
+    output.say_to_stderr(f"Serving the runs in {home.folder} at {address}. Ctrl-C ends this.")
     with suppress(KeyboardInterrupt), send_in_background(home, Terminal(home), ends_soon=True):
         uvicorn.Server(config).run(sockets)
 

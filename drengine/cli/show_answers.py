@@ -43,7 +43,7 @@ async def _print_count(activity: str, responses: Sized) -> None:
             elapsed = spell_ms(round((time.monotonic() - began) * 1000))
             text = f"● {activity}: {len(responses):,} answers after {elapsed}"
             if is_log:
-                output.talk(text)
+                output.say_to_stderr(text)
             else:
                 sys.stderr.write(
                     _ERASE_LINE + output.fit_to_encoding(output.make_printable(text), sys.stderr)

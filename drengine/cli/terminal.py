@@ -52,7 +52,7 @@ class Terminal(Reporter):
 
     def is_news(self, subject: str) -> bool:
         """Return whether this command has not reported a subject yet, and mark it as reported."""
-        return output.is_news(subject)
+        return output.mark_if_new(subject)
 
     def forget(self) -> None:
         """Let warnings be printed again."""
@@ -67,7 +67,7 @@ class Terminal(Reporter):
 
     def command_line(self) -> list[str]:
         """Return the arguments of this process."""
-        return typed_words()
+        return command_arguments()
 
     def name_kit_in_plans(self, address: str) -> None:
         """Add `--kit ADDRESS` to the `plan` commands that are suggested from now on.
@@ -101,7 +101,7 @@ class Terminal(Reporter):
         )
 
 
-def typed_words() -> list[str]:
+def command_arguments() -> list[str]:
     """Return the arguments of the command that is running; empty outside a command."""
     context = click.get_current_context(silent=True)
     arguments = context.find_root().obj if context else None
@@ -152,7 +152,7 @@ def warn_of_system() -> None:
 
     system = system_name()
     if system != "Linux":
-        output.talk(
+        output.say_to_stderr(
             f"⚠ On {system}, drengine can't keep your key from debuggers or from being written to"
             " disk,\n  and doesn't check the network."
             " Close other programs, and use an encrypted disk."

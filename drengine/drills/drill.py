@@ -29,7 +29,7 @@ from drengine.app.status.view import RunFollower, RunView, read_run
 from drengine.app.telemetry.settings import variables_for_lab, why_not_sent
 from drengine.clock import Clock
 from drengine.drills.own_runbooks import OwnRunbooks
-from drengine.drills.people import PlayedPeople, TimedPeople, engage
+from drengine.drills.people import PlayedPeople, TimedPeople, create_cast
 from drengine.drills.processes import Engine
 from drengine.drills.situations import FULL_RECOVERY, PROTECT_AGAIN, SITUATIONS, Scene, Values
 from drengine.drills.timekeeper import SteppedClock, Timekeeper, runs_command
@@ -364,7 +364,7 @@ class _Stage:
         self._lab = lab
         self._engine = engine
         self._trust = request.out / TRUST
-        self._cast = engage(self._trust, request.own.gates())
+        self._cast = create_cast(self._trust, request.own.gates())
         self._clock = SteppedClock(lab)
         self._time = Timekeeper(self._clock, engine, request.speed)
         self._lost_at = ""

@@ -81,7 +81,7 @@ class PlayedPeople:
         return len(self._answered)
 
     @property
-    def holds_ceremony(self) -> bool:
+    def is_ceremony_running(self) -> bool:
         """Whether the custodians' program is still computing a restore blob."""
         return bool(self._ceremonies)
 
@@ -135,7 +135,9 @@ class PlayedPeople:
         """
         request = view.requests[run, step]
         roles = [str(role) for role in request.get("roles", ())] or [""]
-        inbox = read_run(self.store, run, self.home.clock()).handed_in(run, step, "approve")
+        inbox = read_run(self.store, run, self.home.clock()).unread_signals_for(
+            run, step, "approve"
+        )
         already_submitted = {signal.actor for signal in inbox}
         for number in range(int(request.get("approvals", 1))):
             role = roles[number % len(roles)]
@@ -198,7 +200,7 @@ class PlayedPeople:
             if not child.has_ended_well():
                 continue
             del self._ceremonies[run, step]
-            if any(read_run(self.store, run).handed_in(run, step, "deliver")):
+            if any(read_run(self.store, run).unread_signals_for(run, step, "deliver")):
                 continue  # submitted before a process died, and not read by the next one yet
             numbers = [str(number) for number in self._quorum()]
             person = ActingPerson(f"custodians-{'-and-'.join(numbers)}", simulated=self.simulated)
@@ -270,7 +272,7 @@ class Cast:
         return f"{name}-{number + 1}" if number else name
 
 
-def engage(trust: Path, gates: Sequence[Gate] = ()) -> Cast:
+def create_cast(trust: Path, gates: Sequence[Gate] = ()) -> Cast:
     """Create keys for the simulated approvers and for sealing, and enrol them in `trust`.
 
     There are enough people of each role to pass the shipped runbooks' gates and those in `gates`.

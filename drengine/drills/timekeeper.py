@@ -202,7 +202,7 @@ class Timekeeper:
 def _let_answer(view: RunView, people: PlayedPeople) -> None:
     """Let people give the answers that are due, and wait for the programs that they run."""
     people.answer(view)
-    while people.holds_ceremony:
+    while people.is_ceremony_running:
         time.sleep(_PAUSE_SECONDS)
         people.answer(view)
 

@@ -20,7 +20,7 @@ from drengine.actions.lookup.hsm_update import settings_of, side_effects
 from drengine.actions.lookup.target import (
     HOLDER_TAG,
     RUN_TAG,
-    has_moved,
+    has_changed_host,
     holder_of,
     refuse_if_superseded,
     run_holder_tag,
@@ -122,7 +122,7 @@ async def _check_existing_hsm(pending: PendingSend, ctx: StepContext) -> Request
     if hsm is None:
         return None  # the action's own guard reports that
     tag = run_holder_tag(ctx.root)
-    if not has_moved(ctx.holder):
+    if not has_changed_host(ctx.holder):
         refuse_if_superseded(hsm, ctx.holder, tag)
         return None
     return await _ensure_holder(pending, hsm, tag)
@@ -248,7 +248,7 @@ def last_host_may_have_sent(active_run: RunContext, step: Step) -> bool:
     run = active_run.chain.run
     if env.registry.actions[step.action].spec.repeat is not Repeat.NEVER:
         return False
-    if not has_moved(env.holder):
+    if not has_changed_host(env.holder):
         return False
     lagging_import = _last_lagging_import(env.store, run)
     if lagging_import is None:

@@ -329,7 +329,9 @@ def _check_envelope(signal: Signal, approvers: Judge, terms: Terms) -> SignalChe
         return SignalCheck("nothing shows who signed it")
     if approval.decision != signal.kind or person.actor != signal.actor:
         return SignalCheck(f"it is signed as {approval.decision} of {person.actor}")
-    if approval.nonce != signal.id and not judged.stands:  # a standing approval serves many runs
+    if (
+        approval.nonce != signal.id and not judged.is_standing
+    ):  # a standing approval serves many runs
         return SignalCheck("its nonce is not the signal's id: it was sent before in another cover")
     claimed = (claims.get("role"), claims.get("reason"), claims.get("break_glass") is True)
     if (approval.role, approval.reason, approval.break_glass) != claimed:

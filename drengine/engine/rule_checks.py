@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from drengine.actions.action import Registry, StepContext
 from drengine.actions.cached_reads import CachedReads
-from drengine.actions.permissions import access_findings, read_findings
+from drengine.actions.permissions import access_findings, read_permission_findings
 from drengine.errors import DrError, ExpressionError
 from drengine.model.canonical import Json, plain
 from drengine.model.catalogue import ActionSpec, Repeat
@@ -149,7 +149,7 @@ async def check_permissions(
         plan=KnownValues(part.discovery),
         planned_actions=lambda: specs,
     )
-    about_reads, about_access = await gather(read_findings(ctx), access_findings(ctx))
+    about_reads, about_access = await gather(read_permission_findings(ctx), access_findings(ctx))
     findings = (*about_reads, *about_access)
     # If a guard or gate has the rule, `evaluate_planned_guards` or the run reports its findings.
     if not any(_PERMISSIONS_RULE in rules for _, rules in _rules_by_step(steps)):

@@ -50,7 +50,7 @@ def add_starters(store: JournalStore, run: RunId, names: Iterable[str]) -> None:
         store.put_document(run, f"{_STARTERS_PREFIX}{digest(new_names)[:16]}", {"names": new_names})
 
 
-def add_version(store: JournalStore, run: RunId, number: int, envelope: JsonObject) -> None:
+def add_kit_version(store: JournalStore, run: RunId, number: int, envelope: JsonObject) -> None:
     """Store a verified version of the kit for a root run, unless the run has it already."""
     if _version_document_name(number) not in store.documents(run):
         store.put_document(run, _version_document_name(number), envelope)

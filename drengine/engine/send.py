@@ -27,7 +27,7 @@ from drengine.actions.action import (
     Undecidable,
 )
 from drengine.actions.cached_reads import CachedReads
-from drengine.actions.lookup.target import has_moved
+from drengine.actions.lookup.target import has_changed_host
 from drengine.engine.context import (
     REUSE_READS_MS,
     RunContext,
@@ -226,7 +226,7 @@ async def probe(active_run: RunContext, step_id: str) -> None:
             return
     step_state = active_run.chain.state.steps[step_id]
 
-    if isinstance(result, Absent) and has_moved(active_run.env.holder):
+    if isinstance(result, Absent) and has_changed_host(active_run.env.holder):
         if lacks_delivery(active_run.env.store, active_run.chain.state, active_run.runbook, step):
             result = Stale(NOT_DELIVERED_HERE)
         elif last_host_may_have_sent(active_run, step):
@@ -427,7 +427,7 @@ async def _check_gates_and_holder(
 
     # The holder tag is read last, because another host may have continued the run while the gates'
     # facts were read. If those needed only the target HSM, that read is already the last one.
-    if not active_run.is_harmless(step.id) and not reads.has_read_only("get"):
+    if not active_run.is_harmless(step.id) and not reads.has_cached_only("get"):
         reads.forget("get")  # the cached responses of `hsms.get`
     pending = PendingSend(
         root=root,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from drengine.app.status.notices import stuck_steps
 from drengine.app.status.result import RunResult, result_from_evidence
-from drengine.app.status.summary import copy_text
+from drengine.app.status.summary import unpurged_hsm_text
 from drengine.app.status.view import RunView, read_run
 from drengine.app.status.waits import waits_of
 from drengine.errors import DrError, StoreFailed
@@ -104,7 +104,7 @@ def _list_findings(store: JournalStore, view: RunView) -> Iterator[str]:
             yield f"{_EARLY_ENDS[record.type]}{by}: {reason}"
     if not errors:
         yield from (f"needs the {role_in_words(wait.who)}: {wait.title}" for wait in waits_of(view))
-    rehearsal_warning = copy_text(view)
+    rehearsal_warning = unpurged_hsm_text(view)
     if rehearsal_warning:
         yield rehearsal_warning
 
@@ -186,7 +186,7 @@ def _can_still_be_tested(attempt: DrillAttempt | None, *, may_begin: bool) -> bo
     """
     if attempt is None:
         return may_begin
-    if attempt.drill.is_at_work and attempt.status:  # its run exists and is in progress
+    if attempt.drill.is_in_progress and attempt.status:  # its run exists and is in progress
         return True
     if attempt.drill.has_failed and not attempt.is_replaced:  # it gets no other attempt
         return False
@@ -223,9 +223,9 @@ def _due_drills(started: StartedCampaign, now_ms: int) -> Iterator[tuple[int, st
             for at_ms, hsms in versions
             if at_ms > begin_ms
             and campaign.number_at(at_ms) == number
-            and campaign.has_time(number, at_ms)
+            and campaign.can_begin_after(number, at_ms)
         ]
-        if campaign.has_time(number, begin_ms):
+        if campaign.can_begin_after(number, begin_ms):
             names = dict.fromkeys(name for hsms in (*at_begin, *during) for name in hsms)
             yield from ((number, name) for name in names)
 
@@ -272,7 +272,7 @@ def campaign_state(
     in_round = [drill for drill in drills if drill.number == number]
     done = {drill.hsm for drill in in_round if drill.has_ended and not drill.has_failed}
     is_complete = all(member.name in done for member in campaign.members)
-    not_at_work = {drill.hsm for drill in in_round if not drill.is_at_work}
+    not_at_work = {drill.hsm for drill in in_round if not drill.is_in_progress}
     if started.is_stopped:
         stop = started.history[-1]
         return "stopped", f"by {_format_actor(stop['by'])}: {stop['reason']}"
@@ -280,7 +280,7 @@ def campaign_state(
         return "ended", ""
     if is_complete:
         return "waiting", f"the next round begins {utc(campaign.begin_of(number + 1))}"
-    if why := campaign.held_back(drills, now_ms):
+    if why := campaign.why_halted(drills, now_ms):
         return "held back", why
     if all(member.name in not_at_work for member in campaign.members):
         return "held back", "only drills that have failed are left"

@@ -110,7 +110,7 @@ def _take_turn(worker: WorkerSetup, fleet: FleetDatabase, run: RunId) -> None:
     """
     home = worker.home
     owner = home.process_name()
-    taken = fleet.take(run, home.clock().now_ms())
+    taken = fleet.read_if_due(run, home.clock().now_ms())
     if taken is None:
         return
     try:

@@ -252,7 +252,7 @@ class FleetDatabase:
             rows = db.execute(_CLAIM, (OVER, now_ms, seconds, also_new, most)).fetchall()
         return [run for (run,) in rows]
 
-    def take(self, run: RunId, now_ms: int) -> TakenRun | None:
+    def read_if_due(self, run: RunId, now_ms: int) -> TakenRun | None:
         """Return the options and counters of a run; None if it wasn't submitted or isn't due.
 
         This only reads: it doesn't keep another worker from taking the same run.

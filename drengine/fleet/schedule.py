@@ -91,7 +91,7 @@ class Drill:
         return f"{self.campaign}/{self.hsm}/{self.number}"
 
     @property
-    def is_at_work(self) -> bool:
+    def is_in_progress(self) -> bool:
         """Whether the drill is in progress and needs no repair. Later drills wait for it."""
         return not (self.has_ended or self.has_failed)
 
@@ -142,7 +142,7 @@ class Campaign:
         """Return when a round begins."""
         return self.from_ms + number * self.every_ms
 
-    def has_time(self, number: int, since_ms: int) -> bool:
+    def can_begin_after(self, number: int, since_ms: int) -> bool:
         """Whether round `number` has a moment from `since_ms` on at which drills may begin.
 
         That is false if the rest of the round is outside the daily `hours`, or after `until`.
@@ -157,7 +157,7 @@ class Campaign:
         full_hours = range(next_hour_ms, min(end_ms, next_hour_ms + DAY_MS), HOUR_MS)
         return any(map(self.is_open, (begin_ms, *full_hours)))
 
-    def held_back(self, begun: Sequence[Drill], now_ms: int) -> str:
+    def why_halted(self, begun: Sequence[Drill], now_ms: int) -> str:
         """Return why failed drills block the other drills of this round; empty if they don't.
 
         They do if a canary (an HSM that goes first) has failed, or `stop_after_failures` drills
@@ -180,11 +180,11 @@ class Campaign:
         Parameters:
             begun: the drills of this round, and those of earlier rounds that have not ended.
         """
-        if not self.is_open(now_ms) or self.held_back(begun, now_ms):
+        if not self.is_open(now_ms) or self.why_halted(begun, now_ms):
             return []
         number = self.number_at(now_ms)
         begun_in_round = {drill.hsm for drill in begun if drill.number == number}
-        in_progress = [drill.hsm for drill in begun if drill.is_at_work]
+        in_progress = [drill.hsm for drill in begun if drill.is_in_progress]
         unfinished = [
             hsm
             for hsm in self._members_by_wave
@@ -245,7 +245,7 @@ def read_campaign(text: str | bytes, file: str) -> Campaign:
         inputs=doc.get("inputs", {}),
     )
     # With `every_ms=0`, round 0 spans the whole campaign.
-    if not replace(campaign, every_ms=0).has_time(0, 0):
+    if not replace(campaign, every_ms=0).can_begin_after(0, 0):
         problems.add(("hours",), "none of these hours is between 'from' and 'until'")
     for error in problems.in_order():
         raise error

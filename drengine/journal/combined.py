@@ -111,10 +111,10 @@ class CombinedStore(SqliteStore):
         own = self._own.roots(routine=routine, only_open=only_open, limit=limit)
         return self._merge(own, self._copies.roots(routine=routine))[::-1][:limit]
 
-    def runs_beginning_with(self, *parts: bytes, with_routine: bool = True) -> list[RunId]:
+    def search_first_records(self, *parts: bytes, with_routine: bool = True) -> list[RunId]:
         """Return the root runs whose record 0 contains one of the parts, the oldest first."""
-        runs = self._own.runs_beginning_with(*parts, with_routine=with_routine)
-        runs += self._copies.runs_beginning_with(*parts, with_routine=with_routine)
+        runs = self._own.search_first_records(*parts, with_routine=with_routine)
+        runs += self._copies.search_first_records(*parts, with_routine=with_routine)
         matches = set(runs)
         return [row.run for row in reversed(self.runs()) if row.run in matches]
 

@@ -219,7 +219,7 @@ class JournalStore(ABC):
         with self._database.reading("listing runs") as db:
             return tables.root_rows(db, routine=routine, only_open=only_open, limit=limit)
 
-    def runs_beginning_with(self, *parts: bytes, with_routine: bool = True) -> list[RunId]:
+    def search_first_records(self, *parts: bytes, with_routine: bool = True) -> list[RunId]:
         """Return the root runs whose record 0 contains one of the parts, the oldest first.
 
         Case is ignored. Nothing is parsed or checked, so this is quick for thousands of runs.

@@ -150,7 +150,7 @@ def followed_successions(chain: Chain, successions: Iterable[HsmSuccession]) -> 
     return follow_recoveries(chain[-1].content.config.hsm_name, later)
 
 
-def serving_after(chain: Chain, successions: Iterable[HsmSuccession]) -> ProductionHsm:
+def production_hsm_after(chain: Chain, successions: Iterable[HsmSuccession]) -> ProductionHsm:
     """Return the production HSM after the recoveries, and the storage settings that they changed.
 
     An owner's later change of a setting takes precedence.

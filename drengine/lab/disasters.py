@@ -125,8 +125,8 @@ def _require_key(tx: Tx, target: str) -> tuple[str, dict[str, Any]]:
     hsm = _source_hsm_name(tx).lower()
     name = target or _most_used_key(tx)
     missing = LabFault(404, "KeyNotFound", f"The source HSM has no key '{name}'.")
-    key = tx.require(keystore.KEY, keystore.key_id(hsm, name), missing)
-    return keystore.key_id(hsm, name), key
+    key = tx.require(keystore.KEY, keystore.document_key(hsm, name), missing)
+    return keystore.document_key(hsm, name), key
 
 
 def _most_used_key(tx: Tx) -> str:
@@ -163,7 +163,7 @@ def _restore_wrong_backup(tx: Tx, _target: str) -> dict[str, Any]:
     for store_key in keys:
         tx.delete(keystore.KEY, store_key)
     foreign_key = {**next(iter(keys.values())), "name": _FOREIGN_KEY_NAME}
-    tx.put(keystore.KEY, keystore.key_id(name.lower(), _FOREIGN_KEY_NAME), foreign_key)
+    tx.put(keystore.KEY, keystore.document_key(name.lower(), _FOREIGN_KEY_NAME), foreign_key)
     return {"target": name}
 
 

@@ -305,7 +305,9 @@ def _build_keys(lab: Lab, tx: Tx, spec: EstateSpec) -> None:
             versions.append(keystore.new_version(key.kty, material, created_ms))
         # add_version counts the existing keys each time, which is slow for 5,000 keys.
         tx.put(
-            keystore.KEY, keystore.key_id(hsm, key.name), {"name": key.name, "versions": versions}
+            keystore.KEY,
+            keystore.document_key(hsm, key.name),
+            {"name": key.name, "versions": versions},
         )
 
 

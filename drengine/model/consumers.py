@@ -335,7 +335,7 @@ def consumer_entry(consumer: Consumer) -> ConsumerEntry:
     return {**entry, "switch_after_loss": kind.switch.value, "source": kind.page}
 
 
-def is_left_behind(consumer: Consumer, regions: Collection[str]) -> bool:
+def lacks_hsm_in_region(consumer: Consumer, regions: Collection[str]) -> bool:
     """Whether a consumer cannot use an HSM because the HSM is not in the consumer's region.
 
     This is only ever true for the types that accept no HSM in another region.

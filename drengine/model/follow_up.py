@@ -114,7 +114,7 @@ def is_rejected_with(step: StepState, fact: str) -> bool:
     return is_rejected and step.gate is not None and fact in step.gate.facts
 
 
-def still_unwanted(follow_up: RunState) -> set[str]:
+def accepted_missing_ids(follow_up: RunState) -> set[str]:
     """Return the ids of the missing items that a follow-up run was told not to restore.
 
     They come from its input `accept_missing`. The set is empty if a person rejected the gate that

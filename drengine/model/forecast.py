@@ -281,7 +281,7 @@ class Forecast:
         )
 
     @property
-    def exceptions(self) -> str:
+    def except_clause(self) -> str:
         """The clause ", except after …" for a headline that says the HSM is ready for a recovery.
 
         It names each loss whose recovery would be blocked, unknown or incomplete; empty if none.

@@ -114,13 +114,13 @@ class KeyState:
         return self.cause not in _NOT_COUNTED
 
     @property
-    def is_open(self) -> bool:
+    def may_lack_key(self) -> bool:
         """Whether it is a running consumer that lacks its key, or isn't known to have it."""
         return self.is_counted and not self.has_key
 
 
 @dataclass(frozen=True, slots=True)
-class KeyHomes:
+class HsmRoster:
     """The production HSM and the lost HSMs, with which a consumer's key is compared.
 
     Attributes:
@@ -179,7 +179,7 @@ class ConsumerReading:
     only_names_hsm: bool = False
 
 
-def decide_key_state(reading: ConsumerReading, homes: KeyHomes) -> KeyState:
+def decide_key_state(reading: ConsumerReading, homes: HsmRoster) -> KeyState:
     """Return whether a consumer has its key, and why, from what was read of it.
 
     Only a running consumer whose key is on the production HSM can have it.
@@ -197,7 +197,7 @@ def decide_key_state(reading: ConsumerReading, homes: KeyHomes) -> KeyState:
     )
 
 
-def _decide_by_address(reading: ConsumerReading, homes: KeyHomes) -> tuple[Cause, str] | None:
+def _decide_by_address(reading: ConsumerReading, homes: HsmRoster) -> tuple[Cause, str] | None:
     """Decide the cases that don't depend on the production HSM; return the cause and the reason.
 
     The consumer may be gone, stopped or unreadable, or use a lost HSM, another key store or no key.

@@ -97,7 +97,7 @@ class SignedEstate:
         signed = {party.lower() for party in (*self.known, *self.consumers.values())}
         return [party for party in dict.fromkeys(ids) if party and party.lower() not in signed]
 
-    def mark(self, changes: Iterable[Change]) -> dict[str, list[str]]:
+    def unsigned_parties(self, changes: Iterable[Change]) -> dict[str, list[str]]:
         """Return `{"new": ids}`, for a fact or discovery to show what no owner has signed.
 
         The ids are those of the unsigned principals, subnets, DNS zones and log destinations that

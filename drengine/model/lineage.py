@@ -299,7 +299,7 @@ def relative_of(
     return next((relative for relative in relatives if is_folder_of(relative.name, folder)), None)
 
 
-def doubt_text(hsm: str, folder: str, doubt: Mapping[str, str]) -> tuple[str, str]:
+def empty_backup_warning(hsm: str, folder: str, doubt: Mapping[str, str]) -> tuple[str, str]:
     """Return the warning and the advice for a backup that may be from before its HSM had keys.
 
     Parameters:

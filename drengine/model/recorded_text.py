@@ -112,7 +112,7 @@ def is_standing_refusal(reason: str) -> bool:
     return reason.startswith("refused at ")
 
 
-def needs_same_home(hint: str, run: str) -> bool:
+def needs_state_directory(hint: str, run: str) -> bool:
     """Return whether an error's hint works only with the state directory that has the run.
 
     That is assumed if it names the run, as `drengine resume RUN` does, or `drengine ready`.

@@ -19,7 +19,7 @@ from drengine.model.findings import Finding, Findings, Refusal, block, format_co
 from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_USER
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import RoleEntry, SecurityDomainEntry
-from drengine.model.lineage import SHARED_KEY, doubt_text, is_restorable, lineage_of
+from drengine.model.lineage import SHARED_KEY, empty_backup_warning, is_restorable, lineage_of
 from drengine.model.times import DAY_MS, instant_ms, utc_seconds
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.shell import command, subscription_option
@@ -338,7 +338,7 @@ def _listing_findings(
         text = unlisted_text(folder) if listing.get(UNLISTED) else not_in_plan
         findings.append(warn("H04", text, advice))
     if doubt := planned.get("may_be_empty"):
-        findings.append(warn("H04", *doubt_text(source, folder, doubt)))
+        findings.append(warn("H04", *empty_backup_warning(source, folder, doubt)))
     # A warning, so that the HSM can be created and activated while the blobs are rehydrated.
     if archived := planned.get("archived"):
         text = (

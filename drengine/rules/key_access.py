@@ -52,7 +52,7 @@ class AccessCause:
         how: the remedy: a sentence if the run applies it, else advice with a command.
         request: the change that the run sends to remove the cause.
         who: the affected instance; empty if the cause isn't specific to one instance.
-        holds_all: whether nothing can be known or done for any instance until it is removed.
+        blocks_all: whether nothing can be known or done for any instance until it is removed.
     """
 
     id: str
@@ -61,7 +61,7 @@ class AccessCause:
     how: str
     request: JsonObject | None = None
     who: str = ""
-    holds_all: bool = False
+    blocks_all: bool = False
 
     @property
     def text(self) -> str:
@@ -120,7 +120,7 @@ def _active_hsm_causes(facts: JsonObject) -> Iterator[AccessCause]:
             Fix.PEOPLE,
             "network team: let trusted Azure services in, or create a private endpoint:"
             + command(" az keyvault update-hsm --hsm-name {} --bypass AzureServices", hsm),
-            holds_all=True,
+            blocks_all=True,
         )
     if why := facts["unread"]:
         yield AccessCause(
@@ -129,7 +129,7 @@ def _active_hsm_causes(facts: JsonObject) -> Iterator[AccessCause]:
             Fix.PEOPLE,
             "HSM administrator: give this account the role Managed HSM Crypto User, or resume the"
             " run from where the HSM can be reached",
-            holds_all=True,
+            blocks_all=True,
         )
     for instance in facts["instances"]:
         yield from _identity_causes(instance)
@@ -193,7 +193,7 @@ def _key_cause(hsm: str, key: JsonObject) -> AccessCause:
             hsm,
             key["reader"],
         )
-        return AccessCause(cause_id, text, Fix.PEOPLE, how, holds_all=True)
+        return AccessCause(cause_id, text, Fix.PEOPLE, how, blocks_all=True)
     if problem == GONE:
         how = "HSM administrator: restore it alone from a backup of the HSM:" + command(
             " az keyvault restore start --hsm-name {} --key-name {}", hsm, name.partition("/")[0]

@@ -346,7 +346,7 @@ def _step_problem(segments: tuple[str, ...], context: _TextContext, names: _Know
     return f"step '{target.id}' has no output {quote_text(output)}{did_you_mean(output, outputs)}"
 
 
-def discovery_order(runbook: Runbook) -> dict[str, set[str]]:
+def discovery_dependencies(runbook: Runbook) -> dict[str, set[str]]:
     """Map the name of each discovery to the names of the discoveries that it refers to."""
     declared = {discovery.name for discovery in runbook.discovery}
     order: dict[str, set[str]] = {}
@@ -361,7 +361,7 @@ def discovery_order(runbook: Runbook) -> dict[str, set[str]]:
 def _check_discovery_order(runbook: Runbook, problems: Problems) -> None:
     """Report discoveries that refer to each other in a cycle."""
     try:
-        TopologicalSorter(discovery_order(runbook)).prepare()
+        TopologicalSorter(discovery_dependencies(runbook)).prepare()
     except ExpressionError:
         return  # already reported at the expression
     except CycleError as error:

@@ -259,7 +259,9 @@ def misread(
             )
 
 
-def other_targets(runbook: Runbook, step: Step, catalogue: Catalogue) -> Iterator[RunbookError]:
+def check_parameters_equal_inputs(
+    runbook: Runbook, step: Step, catalogue: Catalogue
+) -> Iterator[RunbookError]:
     """Yield an error for each parameter that must equal an input, but adds text to it.
 
     An example is `${inputs.target_hsm}-new`. Facts and rules check the input itself, so the step
@@ -322,7 +324,7 @@ def without_value(
                 hint = "Give it with --input NAME=VALUE; to a sub-runbook, in `with`."
                 yield error_at(step.position, message, hint)
             elif declared and KNOWN_DISCOVERIES[name] not in discoveries:
-                # `known_answers` omits the standard name if several results of the source differ.
+                # The standard name is missing if several results of the source differ.
                 message = f"{subject} one discovery of source '{name}', for {reader}"
                 hint = f"Name the one that it shall read '{KNOWN_DISCOVERIES[name]}'."
                 yield error_at(step.position, f"{message}; {' and '.join(declared)} differ", hint)
@@ -335,7 +337,7 @@ def without_value(
                 yield error_at(step.position, message, hint)
 
 
-def known_answers(runbook: Runbook, results: Mapping[str, Json]) -> dict[str, Json]:
+def results_by_standard_name(runbook: Runbook, results: Mapping[str, Json]) -> dict[str, Json]:
     """Return discovery results under their standard names, where the runbook uses other names.
 
     Actions, facts and rules read a result by that name. If several discoveries have the same

@@ -58,7 +58,7 @@ def critical_path(branch: Branch, catalogue: Catalogue) -> list[Leg]:
     return _critical_path(branch, catalogue, "", 1)
 
 
-def key_path(branch: Branch, catalogue: Catalogue) -> list[Leg]:
+def path_to_key_access(branch: Branch, catalogue: Catalogue) -> list[Leg]:
     """Return the longest chain of steps up to one that restores key access; empty if none does.
 
     Gates, deliveries and manual tasks that these steps wait for are included with a duration of

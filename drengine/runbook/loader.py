@@ -32,7 +32,13 @@ from drengine.runbook.check_expressions import (
     check_expressions,
     walk_texts,
 )
-from drengine.runbook.check_whole import Lack, error_at, lacks, misread, other_targets
+from drengine.runbook.check_whole import (
+    Lack,
+    check_parameters_equal_inputs,
+    error_at,
+    lacks,
+    misread,
+)
 from drengine.runbook.expression_syntax import RESERVED
 from drengine.runbook.expressions import references
 from drengine.runbook.extension import Shipped, merge
@@ -254,8 +260,8 @@ def _misread_names(runbook: Runbook, catalogue: Catalogue) -> list[RunbookError]
     """Return errors for inputs and discoveries that a step would misinterpret, one per position.
 
     These are standard names with another type or source (`misread`), and parameters that add text
-    to the input that they must equal (`other_targets`). A step with `when`, and an input that may
-    have no value, are left to the planner.
+    to the input that they must equal (`check_parameters_equal_inputs`). A step with `when`, and an
+    input that may have no value, are left to the planner.
     """
     empty = {
         name: None
@@ -268,7 +274,7 @@ def _misread_names(runbook: Runbook, catalogue: Catalogue) -> list[RunbookError]
             continue
         errors = [
             *misread(runbook, step, catalogue, empty),
-            *other_targets(runbook, step, catalogue),
+            *check_parameters_equal_inputs(runbook, step, catalogue),
         ]
         for error in errors:
             by_position.setdefault((error.line, error.column), error)

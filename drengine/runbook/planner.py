@@ -21,16 +21,16 @@ from drengine.model.ids import RunId, child_id
 from drengine.model.plan import CloudIdentity, DerivedStep, Plan, with_derived
 from drengine.model.plan_summary import RecoveryOrigin
 from drengine.model.runbook import Discovery, Foreach, Runbook, RunClass, Step, StepKind
-from drengine.runbook.check_expressions import discovery_order
+from drengine.runbook.check_expressions import discovery_dependencies
 from drengine.runbook.check_whole import (
     MAX_NESTING,
     MAX_PARTS,
     TOO_MANY,
     USE_FEWER,
     Load,
-    known_answers,
     lacks,
     misread,
+    results_by_standard_name,
     without_value,
 )
 from drengine.runbook.child import load_child
@@ -144,7 +144,7 @@ class _PlanBuilder:
         scope: dict[str, Json] = {"inputs": inputs, "run": {"class": str(self.run_class)}}
         branch = Branch(runbook, inputs, deferred, scope)
         await self._discover(branch)
-        branch.discovery.update(known_answers(runbook, branch.discovery))
+        branch.discovery.update(results_by_standard_name(runbook, branch.discovery))
         for step in runbook.steps:
             if branch.is_skipped(step):
                 branch.skipped.add(step.id)
@@ -220,7 +220,7 @@ class _PlanBuilder:
         """
         branch.scope["plan"] = branch.discovery
         by_name = {discovery.name: discovery for discovery in branch.runbook.discovery}
-        sorter = TopologicalSorter(discovery_order(branch.runbook))
+        sorter = TopologicalSorter(discovery_dependencies(branch.runbook))
         sorter.prepare()
         while sorter.is_active():
             names = sorted(sorter.get_ready(), key=list(by_name).index)

@@ -28,7 +28,7 @@ from drengine.model.plan_summary import (
     StepEffects,
 )
 from drengine.model.runbook import Foreach, RunClass, Step, StepKind, leading_item_names
-from drengine.runbook.critical_path import Leg, critical_path, key_path, length_ms, rounds
+from drengine.runbook.critical_path import Leg, critical_path, length_ms, path_to_key_access, rounds
 from drengine.runbook.draft_plan import Branch
 from drengine.runbook.durations import format_duration
 from drengine.runbook.gate_context import EFFECTS
@@ -107,7 +107,7 @@ def summarize(
         "foreach": fan_outs,
         "expected_ms": length_ms(legs),
         "critical_path": [leg.to_json() for leg in legs],
-        "key_path": [leg.to_json() for leg in key_path(root, catalogue)],
+        "key_path": [leg.to_json() for leg in path_to_key_access(root, catalogue)],
         "runbooks": dict(sorted(_digests(root))),
         "warnings": [
             *_class_warnings(run_class, is_lab=is_lab),

@@ -225,7 +225,8 @@ class Judged:
 
     Attributes:
         why: why the decision is not accepted; empty if it is.
-        stands: it is a standing approval. Its nonce recurs in many runs, and it covers no record.
+        is_standing: it is a standing approval. Its nonce recurs in many runs, and it covers no
+            record.
         page: the address of the page on which a passkey signed; empty for any other key.
     """
 
@@ -233,7 +234,7 @@ class Judged:
     approval: ApprovalStatement | None = None
     person: Approver | None = None
     keyid: str = ""
-    stands: bool = False
+    is_standing: bool = False
     page: str = ""
 
 

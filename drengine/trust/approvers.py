@@ -76,7 +76,7 @@ class Approver:
         """This person's name in the journal."""
         return f"{'simulated:' if self.simulated else ''}approver:{self.name}"
 
-    def is_initiator(self, *starters: str) -> bool:
+    def is_starter(self, *starters: str) -> bool:
         """Return whether one of the actors who started a run is this person or their account.
 
         An actor has the form `KIND:ACCOUNT`. Letter case is ignored only for a planner, submitter,
@@ -140,7 +140,7 @@ def who_may_approve(
             return False
         if all(key.why_invalid(at_ms) for key in person.keys):
             return False
-        if person.is_initiator(*starters):
+        if person.is_starter(*starters):
             return False
         if person.name in approved_names:
             return False

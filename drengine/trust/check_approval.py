@@ -212,9 +212,9 @@ def _why_not_allowed(approval: ApprovalStatement, person: Approver, terms: Terms
 
 def _why_not_independent(person: Approver, terms: Terms) -> str:
     """Return why a person counts as having started the run, and so can't approve it; else empty."""
-    if person.is_initiator(str(terms.first_record["initiator"])):
+    if person.is_starter(str(terms.first_record["initiator"])):
         return f"{person.name} started the run and cannot approve it"
-    if person.is_initiator(*terms.begun_by):
+    if person.is_starter(*terms.begun_by):
         return f"{person.name} planned, submitted or drove the run and cannot approve it"
     return ""
 

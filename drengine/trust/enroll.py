@@ -134,7 +134,7 @@ def add_tsa(folder: Path, pem: str) -> tuple[Root, ...]:
     return new_roots
 
 
-def list_address(folder: Path, typed: str, *, remove: bool = False) -> str:
+def add_or_remove_address(folder: Path, typed: str, *, remove: bool = False) -> str:
     """Add or remove the address of a page on which passkeys may sign; return it normalized.
 
     Raises:

@@ -20,7 +20,7 @@ from starlette.routing import Route
 
 from drengine.app.decisions import passkeys
 from drengine.app.decisions.approve import GateAnswer
-from drengine.app.decisions.passkeys import Pending
+from drengine.app.decisions.passkeys import PendingStatement
 from drengine.app.decisions.prose import describe_request
 from drengine.app.decisions.question import StepQuestion, request_lines
 from drengine.app.decisions.request import exchange_certificate
@@ -55,7 +55,7 @@ class DecisionPages:
 
     def __init__(self, site: Site) -> None:
         self._site = site
-        self._pending: OrderedDict[str, Pending] = OrderedDict()
+        self._pending: OrderedDict[str, PendingStatement] = OrderedDict()
         self._new_passkeys: OrderedDict[str, Passkey] = OrderedDict()
 
     def routes(self) -> list[Route]:
@@ -199,7 +199,7 @@ class DecisionPages:
             pending = passkeys.prepare_note(self._site.home, store, run, name, text, file)
         return self._offer_for_signing(pending)
 
-    def _offer_for_signing(self, pending: Pending) -> Response:
+    def _offer_for_signing(self, pending: PendingStatement) -> Response:
         """Keep a statement until it is signed, and redirect to the page that signs it.
 
         The oldest statements are dropped if there are too many, or their files are too large

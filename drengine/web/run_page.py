@@ -25,7 +25,7 @@ from drengine.app.status.board import (
     why_check_failed,
 )
 from drengine.app.status.command_prefix import add_prefix, as_typed
-from drengine.app.status.copy_left import copy_lines
+from drengine.app.status.copy_left import unpurged_hsm_lines
 from drengine.app.status.events import Event
 from drengine.app.status.next_commands import next_commands
 from drengine.app.status.notices import (
@@ -390,7 +390,11 @@ def _build_current_needs(view: RunView, now_ms: int, context: PageContext) -> Cu
         )
         for state, step, error in stuck_steps(view)
     )
-    remarks = (*copy_lines(view.root, now_ms), *notices(view), *map(add_prefix, context.unreached))
+    remarks = (
+        *unpurged_hsm_lines(view.root, now_ms),
+        *notices(view),
+        *map(add_prefix, context.unreached),
+    )
     needs = tuple(_build_request(view, wait, context) for wait in waits)
     return CurrentNeeds(_idle_text(view), needs, troubles, remarks, other_commands)
 
@@ -436,7 +440,7 @@ def _build_request(view: RunView, wait: RunWait, context: PageContext) -> PageRe
 def _running_operations(
     view: RunView, planned: Callable[[RunState, str], PlannedStep]
 ) -> Iterator[RunningOperation]:
-    for state, step in view.open_steps:
+    for state, step in view.steps_of_open_runs:
         if step.status is S.RUNNING:
             in_plan = planned(state, step.id)
             name = step_name(state.run, step.id)

@@ -50,7 +50,7 @@ from ceremony_bench import az_command
 from reporting import Figure, show
 
 from drengine.app.status.view import RunFollower
-from drengine.drills.people import PlayedPeople, engage
+from drengine.drills.people import PlayedPeople, create_cast
 from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands
 from drengine.lab.settings import Settings
@@ -279,7 +279,7 @@ class ByDrengine:
     def __init__(self, estate: Twin) -> None:
         self._estate = estate
         self._trust = estate.folder / "trust"
-        self._cast = engage(self._trust)
+        self._cast = create_cast(self._trust)
         self._plan = estate.folder / "plan.json"
         inputs = estate.folder / "inputs.json"
         inputs.write_text(json.dumps(self._inputs()), encoding="utf-8")

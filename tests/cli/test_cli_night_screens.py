@@ -84,7 +84,7 @@ def test_a_warning_on_a_terminal_breaks_between_words_and_keeps_its_commands_who
 ):
     monkeypatch.setenv("COLUMNS", "30")
     monkeypatch.setattr(sys, "stderr", screen := Screen())
-    output.talk(" ".join(line.strip() for line in lines))
+    output.say_to_stderr(" ".join(line.strip() for line in lines))
     assert screen.getvalue().splitlines() == lines
 
 
@@ -111,11 +111,11 @@ def test_each_needed_person_is_named_once_and_those_without_a_contact_share_a_li
     at_gate = KitCall("r-1", "incident", "", gates=(GateCall({}, ("ines", "ada", "ben")),))
     later = KitCall("r-1", "incident", "", ceremonies=(CeremonyCall("r-1", "blob", "hsm", ""),))
     output.forget_reported()
-    assert calls.describe_contacts(known, at_gate, output.is_news) == [
+    assert calls.describe_contacts(known, at_gate, output.mark_if_new) == [
         "To reach ada (custodian): +41 2",
         "ines, ben (custodian) gave no contact when joining.",
     ]
-    assert calls.describe_contacts(known, later, output.is_news) == []
+    assert calls.describe_contacts(known, later, output.mark_if_new) == []
 
 
 @pytest.mark.parametrize(

@@ -57,7 +57,7 @@ class Site:
 
     def due(self):
         with open_fleet(self.home) as fleet:
-            return {run for run in fleet.runs(0) if fleet.take(run, 0)}
+            return {run for run in fleet.runs(0) if fleet.read_if_due(run, 0)}
 
     @contextmanager
     def stopped(self):

@@ -28,7 +28,7 @@ class Tables:
         return run
 
     def drive(self, run, status="waiting", wake_at_ms=None):
-        taken = self.fleet.take(run, 0)
+        taken = self.fleet.read_if_due(run, 0)
         lease = self.store.acquire(run, "worker")
         self.store.set_status(lease, status, wake_at_ms)
         self.store.release(lease)
@@ -72,7 +72,7 @@ def test_a_run_is_due_when_the_session_of_its_process_has_ended(it):
     it.drive(run)
     it.store.acquire(run, "worker")
     it.send(run)
-    assert it.fleet.take(run, 0) is None
+    assert it.fleet.read_if_due(run, 0) is None
     with it.fleet.database.reading("ending the sessions") as db:
         db.execute("DELETE FROM signals")
         db.execute("UPDATE sessions SET ends = now()")
@@ -91,7 +91,7 @@ def test_a_run_that_has_stopped_is_due_when_it_is_submitted_again_and_one_that_h
 
 def test_a_run_that_is_submitted_while_a_worker_drives_it_is_driven_once_more(it):
     run = it.submit()
-    taken = it.fleet.take(run, 0)
+    taken = it.fleet.read_if_due(run, 0)
     it.fleet.submit(run, "me", {})
     it.fleet.record_turn(run, taken)
     assert it.fleet.offer(0) == [run]

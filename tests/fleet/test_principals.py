@@ -15,7 +15,7 @@ from drengine.app.decisions.prose.wording import _describe_context
 from drengine.app.status.result import result_from_evidence
 from drengine.app.status.view import read_run
 from drengine.app.status.waits import approver_names
-from drengine.drills.people import Cast, engage
+from drengine.drills.people import Cast, create_cast
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.lab import commands, entra
 from drengine.lab.arm.resource import HSM
@@ -39,7 +39,7 @@ def test_workers_rebuild_an_hsm_that_another_principal_planned(fleet):
         entra.register_app(tx, PLANNER, PLANNER, usual["AZURE_CLIENT_SECRET"])
         entra.register_app(tx, WORKLOAD, workers, "")  # the lab doesn't check an assertion
         grant_role(tx, fleet.lab["storage"]["account"], PLANNER, "Storage Blob Data Reader")
-    cast = fleet.people.cast = engage(trust)
+    cast = fleet.people.cast = create_cast(trust)
     commands.disaster(fleet.home, "hsm-purged", "contoso--hsm")
     person = fleet.env = {**usual, "AZURE_CLIENT_ID": PLANNER, "LOGNAME": "paula"}
     target, plan = _plan(fleet, "contoso--hsm")

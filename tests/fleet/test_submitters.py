@@ -16,7 +16,7 @@ def test_whoever_starts_or_continues_a_campaign_counts_in_any_letter_case():
         {"by": "operator:root", "role": "Cleo@Contoso.com", "hsms": []},
     ]
     people = [Approver(name, (), (), (f"{name}@contoso.com",)) for name in ("ada", "ben", "cleo")]
-    assert [one.is_initiator(*submitters(history)) for one in people] == [True, False, True]
+    assert [one.is_starter(*submitters(history)) for one in people] == [True, False, True]
 
 
 def test_a_database_token_is_reused_until_it_is_about_to_expire(monkeypatch):

@@ -66,7 +66,7 @@ def test_an_empty_machine_reads_every_part_of_an_earlier_kit(sample, tmp_path, m
         found = [parse_inventory(one.read_bytes(), one.name) for one in inventory_files(kit, HSM)]
         assert [one["hsm"]["name"] for one in found] == [HSM, HSM]
         history, (head,) = HsmHistory.read(kit, HSM), kit_runs(kit)
-        assert (history.last.hsm, bool(history.followed.present)) == (HSM, True)
+        assert (history.last.hsm, bool(history.resource_tracker.present)) == (HSM, True)
         assert [one.run for one in history.work.incidents(HSM)] == [head.run]
         rules = [finding.rule for finding in history.assess().todo]
         assert rules.count("incident") == 1

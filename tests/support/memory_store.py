@@ -165,7 +165,7 @@ class MemoryStore:
         rows = [row for row in self.runs() if "/" not in row.run and row.status not in over]
         return [row for row in rows if (row.run_class == "routine") == routine][:limit]
 
-    def runs_beginning_with(self, *parts: bytes, with_routine: bool = True) -> list[RunId]:
+    def search_first_records(self, *parts: bytes, with_routine: bool = True) -> list[RunId]:
         """Return the root runs whose record 0 contains one of the parts, the oldest first."""
         roots = (kept for run, kept in self.disk.runs.items() if run == root_of(run))
         roots = (kept for kept in roots if with_routine or kept.row.run_class != "routine")

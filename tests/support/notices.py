@@ -24,4 +24,4 @@ class NoticesTo(Reporter):
             self._take(text)
 
     def is_news(self, subject: str) -> bool:
-        return output.is_news(subject)
+        return output.mark_if_new(subject)

@@ -25,7 +25,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import UnverifiedOperator
 from drengine.model.runbook import RunClass
 from drengine.trust.approval import read_approval
-from drengine.trust.enroll import KeyToEnrol, enrol, list_address
+from drengine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
 from drengine.trust.passkeys import fingerprint, read_passkey
 from drengine.trust.register import read_trust
 
@@ -71,7 +71,7 @@ class Client:
 def new_place(home, tmp_path, served):
     """Begin a run whose gate asks the people of a trust folder."""
     trust = tmp_path / "trust"
-    list_address(trust, served.address)
+    add_or_remove_address(trust, served.address)
 
     def begin(*passkeys, without_role=(), **more):
         for name, text in passkeys:
@@ -297,8 +297,8 @@ def test_a_passkey_does_not_count_at_an_address_that_the_trust_folder_lacks(
     served, new_place, tmp_path
 ):
     ada = Client("ada", served)
-    list_address(tmp_path / "trust", "https://recovery.contoso.com")
-    list_address(tmp_path / "trust", served.address, remove=True)
+    add_or_remove_address(tmp_path / "trust", "https://recovery.contoso.com")
+    add_or_remove_address(tmp_path / "trust", served.address, remove=True)
     place = new_place(("ada", ada.passkey.text))
     path, signed = ada.prepare(place)
     status, page = ada.post(path, **signed)

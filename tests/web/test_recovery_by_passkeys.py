@@ -19,7 +19,7 @@ from drengine.drills.people import Cast, PlayedPeople
 from drengine.drills.processes import Engine
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.evidence.report import pdf
-from drengine.trust.enroll import KeyToEnrol, enrol, list_address
+from drengine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
 from drengine.trust.keys import make_key, public_pem
 from drengine.trust.register import read_trust
 
@@ -48,7 +48,7 @@ class Call:
         sealing = make_key()
         environment, _log = self.began_with
         served = self.serve(environment)
-        list_address(trust, served.address)
+        add_or_remove_address(trust, served.address)
         enrol(trust, KeyToEnrol("engine", "p256", public_pem(sealing), sealer=True))
         for role, name in ROLES.items():
             self.people[role] = Approver(name, self.new_browser(), served)
@@ -133,7 +133,7 @@ def approvers(monkeypatch, new_browser, serve, tmp_path):
 
     monkeypatch.setattr(pdf, "why_no_pdf", lambda: "nobody reads this one")
     monkeypatch.setattr(drill, "_LONGEST_SECONDS", 900)  # four browsers on a busy machine
-    monkeypatch.setattr(drill, "engage", call.engage)
+    monkeypatch.setattr(drill, "create_cast", call.engage)
     monkeypatch.setattr(drill, "Engine", call.start_engine)
     monkeypatch.setattr(drill._Stage, "seal", note_and_seal)
     monkeypatch.setattr(PlayedPeople, "_decide", call.decide)

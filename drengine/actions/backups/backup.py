@@ -40,7 +40,7 @@ from drengine.actions.lookup.storage import (
     storage_of,
     with_writable_container,
 )
-from drengine.actions.lookup.target import our_target
+from drengine.actions.lookup.target import require_own_target
 from drengine.errors import AzureError, DrError, GuardError, NotAuthorized
 from drengine.model.backup_folders import (
     UNLISTED,
@@ -93,7 +93,7 @@ class OfOwnTarget(OfOneHsm):
             GuardError: it doesn't exist, or isn't this run's.
             HandedOver: another host has continued the run.
         """
-        return await our_target(ctx)
+        return await require_own_target(ctx)
 
 
 class BackUpHsm(OfOneHsm):
@@ -252,7 +252,7 @@ def _taken_ms(backup: JsonObject) -> int:
     return taken_ms if isinstance(taken_ms, int) else 0
 
 
-def _renewed_backup_ms(ctx: StepContext) -> int:
+def _pre_restore_backup_ms(ctx: StepContext) -> int:
     """Return when the target's own backup before this restore was verified; 0 if there is none.
 
     The parameter `renewed_by` names the step that takes that backup, and can take it again.
@@ -267,7 +267,7 @@ def check_backup_age(ctx: StepContext) -> Stale | None:
     restore waits for the backup to become old enough. The result is also None if the step has no
     such backup (`renewed_by`), or if a restore may already be running.
     """
-    taken_ms = _renewed_backup_ms(ctx)
+    taken_ms = _pre_restore_backup_ms(ctx)
     if not taken_ms:
         return None
     if ctx.refused < ctx.sends:
@@ -286,7 +286,7 @@ async def _explain_refusal(ctx: StepContext, error: AzureError) -> None:
     sent again when the backup is old enough.
     """
     folder_times = [folder_time_ms(folder) or 0 for folder in await folders_if_listed(ctx, 0) or ()]
-    renewed_ms = _renewed_backup_ms(ctx)
+    renewed_ms = _pre_restore_backup_ms(ctx)
     old_enough_ms = (renewed_ms or max(folder_times, default=0)) + _REQUIRED_BACKUP_AGE_MS
     may_retry = renewed_ms and error.service_code not in _UNRELATED_CODES
     if old_enough_ms > ctx.now_ms:

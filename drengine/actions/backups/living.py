@@ -188,7 +188,7 @@ def _read_restore_from_journal(past: PastRun, hsm: str) -> dict[str, Any]:
     }
 
 
-async def observe_earlier(ctx: StepContext) -> dict[str, Any]:
+async def observe_restore_effects(ctx: StepContext) -> dict[str, Any]:
     """Read what the HSM has now, and which keys it would lose and regain with the earlier backup.
 
     A backup can't be read. All that is known is that none of its keys is newer than the backup,
@@ -305,7 +305,7 @@ async def observe_earlier_users(ctx: StepContext) -> dict[str, Any]:
     `users` names them, `gaps` has the scopes that couldn't be checked, and `partly_lost` the keys
     that lose only some versions. Nothing is searched if no version is known to be removed.
     """
-    if not (await observe_earlier(ctx)).get("would_be_lost"):
+    if not (await observe_restore_effects(ctx)).get("would_be_lost"):
         return {"users": [], "gaps": [], "partly_lost": []}
     difference = await _compare_with_backup(ctx)
     users = await users_of_lost(ctx, ctx.target, difference.current, difference.lost)
@@ -405,7 +405,7 @@ class RestoreLiving(OfLivingHsm, RestoreHsm):
             consumers (`gaps`). Each list has at most `_MAX_NAMED_KEYS` entries. The result is empty
             if this principal may not list the keys.
         """
-        facts = await observe_earlier(ctx)
+        facts = await observe_restore_effects(ctx)
         try:
             names = await ctx.cloud.hsm((await self.hsm(ctx)).uri).key_names()
         except NotAuthorized:  # the restore that went wrong may have removed this principal's role
@@ -538,7 +538,7 @@ ACTIONS: Final = (BACK_UP_LIVING, CHECK_LIVING, RESTORE_LIVING)
 FACTS: Final = (
     FactSpec(
         "earlier",
-        observe_earlier,
+        observe_restore_effects,
         needs=Needs(("target_hsm",)),
         reads=("backup.resolve", "inventory", "sqlmi.groups"),
     ),

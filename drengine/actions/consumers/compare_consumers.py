@@ -28,8 +28,8 @@ from drengine.model.cloud import Consumer, HsmResource, Operation, find_named
 from drengine.model.consumers import (
     SQL_SERVER,
     SWITCHED,
-    is_left_behind,
     kind_of,
+    lacks_hsm_in_region,
     only_names_hsm,
 )
 from drengine.model.gather import each
@@ -71,7 +71,7 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
         *await each(partial(_compare_consumer, ctx, reader, regions), in_working_regions)
     ]
     changes += map(_task_for_lost_region, in_lost_region)
-    reader.raise_if_passing()
+    reader.raise_if_transient()
     why = f"the search doesn't show it among the users of {ctx.target.name}"
     for consumer in known_consumers.unseen:
         if only_names_hsm(consumer):
@@ -200,7 +200,7 @@ def _plan_switch(
         regions: those of the production HSM.
         manual: the consumer's manual task, from which the result is derived.
     """
-    needs_region = is_left_behind(consumer, regions)
+    needs_region = lacks_hsm_in_region(consumer, regions)
     gets_region = consumer.location == _added_region(ctx)
     if consumer.type not in SWITCHED or (needs_region and not gets_region):
         task = describe_manual_switch(ctx, consumer, ctx.target, regions)

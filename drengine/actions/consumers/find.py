@@ -27,8 +27,8 @@ from drengine.model.consumers import (
     SWITCHED,
     as_consumer,
     change_command,
-    is_left_behind,
     kind_of,
+    lacks_hsm_in_region,
 )
 from drengine.model.findings import format_count, format_names, ok
 from drengine.model.follow_up import CONSUMERS, mark_tasks
@@ -136,7 +136,7 @@ class _SwitchTarget:
             return False
         if _is_in_region(consumer, self.lost_region):
             return False
-        return not is_left_behind(consumer, self.regions)
+        return not lacks_hsm_in_region(consumer, self.regions)
 
     def is_on_target(self, consumer: Consumer) -> bool:
         """Whether a consumer has the target's address already, so that there is nothing to send."""
@@ -147,7 +147,7 @@ class _SwitchTarget:
 
         It needs none only if the target has the source's name, and is in a region that it can use.
         """
-        return not self.keeps_name or is_left_behind(consumer, self.regions)
+        return not self.keeps_name or lacks_hsm_in_region(consumer, self.regions)
 
 
 def _describe_target(
@@ -303,7 +303,7 @@ def describe_manual_switch(
         "source": kind.page,
         "command": change_command(consumer, kid, ctx.where.subscription),
     }
-    if target and target.holds(consumer.key_uri) and is_left_behind(consumer, regions):
+    if target and target.holds(consumer.key_uri) and lacks_hsm_in_region(consumer, regions):
         return {**row, "advice": "it needs no switch", "command": ADD_REGION}
     return row
 
@@ -318,7 +318,7 @@ def advise_region(consumer: Consumer, hsm: NamedHsm) -> str:
 
 def _why_not_switched(consumer: Consumer, regions: set[str], lost_region: str) -> str:
     """Return why a run doesn't switch a consumer: a lost region, no HSM there, or its type."""
-    needs_region = is_left_behind(consumer, regions)
+    needs_region = lacks_hsm_in_region(consumer, regions)
     if _is_in_region(consumer, lost_region):
         why = f"it must wait until the lost region {consumer.location} is available again"
         return f"{why} and is added to the HSM" if needs_region else why

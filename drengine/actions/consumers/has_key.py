@@ -43,7 +43,7 @@ from drengine.model.consumers import (
     STORAGE_ACCOUNT,
     SWITCHED,
     as_consumer,
-    is_left_behind,
+    lacks_hsm_in_region,
     only_names_hsm,
     uses_shared_identity,
 )
@@ -58,7 +58,7 @@ from drengine.model.inventory import Inventory
 from drengine.model.key_state import (
     NO_OWN_ROLE,
     ConsumerReading,
-    KeyHomes,
+    HsmRoster,
     KeyState,
     decide_key_state,
 )
@@ -128,13 +128,13 @@ class BeforeLoss:
 
     Attributes:
         consumers: by id in lower case.
-        no_groups: principals that are known not to be Entra groups, in lower case: the identities
-            of the recorded resources, and the HSM's administrators.
+        non_group_principals: principals that are known not to be Entra groups, in lower case: the
+            identities of the recorded resources, and the HSM's administrators.
     """
 
     consumers: Mapping[str, Consumer]
     assignments: Sequence[RoleAssignment] = ()
-    no_groups: frozenset[str] = frozenset()
+    non_group_principals: frozenset[str] = frozenset()
 
     @classmethod
     def of(cls, inventory: Inventory) -> BeforeLoss:
@@ -190,7 +190,7 @@ class KeyStateReader:
     def __init__(
         self,
         cloud: Cloud,
-        homes: KeyHomes,
+        homes: HsmRoster,
         now_ms: int,
         no_groups: frozenset[str] = frozenset(),
         before: BeforeLoss | None = None,
@@ -210,7 +210,7 @@ class KeyStateReader:
         self._homes = homes
         self._now_ms = now_ms
         self._before = before or BeforeLoss({})
-        self._no_groups = no_groups | self._before.no_groups
+        self._no_groups = no_groups | self._before.non_group_principals
         self._hsms: Sequence[HsmResource] | None = None
         self._access: dict[str, _KeyAccess] = {}
         self._is_hsm_ready = is_hsm_ready
@@ -237,7 +237,7 @@ class KeyStateReader:
         operator = ctx.where.principal.lower()
         # An inventory that this run has taken shows only the present, so it is no evidence.
         before = BeforeLoss.of(inventory_of(ctx)) if ctx.inputs.get("inventory") else None
-        homes = KeyHomes(ctx.target, lost)
+        homes = HsmRoster(ctx.target, lost)
         no_groups |= {operator}
         return cls(ctx.cloud, homes, ctx.now_ms, no_groups, before, is_hsm_ready=is_hsm_ready)
 
@@ -290,7 +290,7 @@ class KeyStateReader:
             return decide_key_state(ConsumerReading(exists=False), self._homes)
         return await self.read_instance(instance, "", awaits_reseeding)
 
-    def raise_if_passing(self) -> None:
+    def raise_if_transient(self) -> None:
         """Raise the first error so far that the network or throttling has caused, if there is one.
 
         Raises:
@@ -372,7 +372,7 @@ class KeyStateReader:
         resource = find_named(self._hsms, hsm.name)
         if resource is None:
             return reading
-        lacks_region = is_left_behind(consumer, regions_of(resource))
+        lacks_region = lacks_hsm_in_region(consumer, regions_of(resource))
         return replace(
             reading,
             missing_region=consumer.location if lacks_region else "",

@@ -123,7 +123,7 @@ class _LostHsmConsumers:
         )
         errors = [*search.errors.values(), *known_consumers.search.errors.values(), *reader.errors]
         result = replace(result, instances={**result.instances, **states}, errors=errors)
-        if not any(_is_stranded(state) for _, state in result.consumers):
+        if not any(_is_on_lost_hsm(state) for _, state in result.consumers):
             return result
         hsms, _ = await try_read(ctx.cloud.hsms.all())
         return replace(result, regions=regions_of(find_named(hsms or (), ctx.target.name)))
@@ -305,14 +305,14 @@ async def _search_predecessors(ctx: StepContext) -> list[tuple[StepContext, _Sea
         instances = {
             instance_id: state
             for instance_id, state in result.instances.items()
-            if _is_stranded(state)
+            if _is_on_lost_hsm(state)
         }
         instances |= {
             found_instance.instance.id: result.instances[found_instance.instance.id]
             for found_instance in stopped
         }
         consumers = [
-            (consumer, state) for consumer, state in result.consumers if _is_stranded(state)
+            (consumer, state) for consumer, state in result.consumers if _is_on_lost_hsm(state)
         ]
         still_on_predecessor = tuple(
             found_instance
@@ -324,7 +324,7 @@ async def _search_predecessors(ctx: StepContext) -> list[tuple[StepContext, _Sea
     return results
 
 
-def _is_stranded(state: KeyState) -> bool:
+def _is_on_lost_hsm(state: KeyState) -> bool:
     """Whether a consumer's key is still on a lost HSM."""
     return state.cause is Cause.ON_LOST_HSM
 
@@ -396,7 +396,7 @@ def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[str]:
     for consumer, state in result.consumers:
         is_on_target = ctx.target.holds(state.key_uri or consumer.key_uri)
         is_stopped_on_lost = state.cause is Cause.STOPPED and not is_on_target
-        if not state.is_open and not is_stopped_on_lost:
+        if not state.may_lack_key and not is_stopped_on_lost:
             continue
         if consumer.id.lower() in planned:
             continue  # the switch reports the consumers that it has tried
@@ -530,7 +530,7 @@ class ProveUsers(SearchUsers):
         }
         on_unlisted_hsms = await find_predecessor_gaps(ctx, result.search, judged)
         result = replace(result, gaps=[*on_unlisted_hsms, *result.gaps])
-        without_key = [row for row in rows.values() if row.state.is_open]
+        without_key = [row for row in rows.values() if row.state.may_lack_key]
         with_key, total = count_with_key(row.state for row in rows.values())
         summary = f"{_describe_search(result)}: {format_key_count(with_key, total)}"
         stopped = [row.name for row in rows.values() if row.state.cause is Cause.STOPPED]
@@ -615,7 +615,7 @@ def _evidence_rows(ctx: StepContext, result: _SearchResult) -> Iterator[_Evidenc
         is_planned = consumer.id.lower() in planned
         remedy = find_remedy(consumer, state, ctx.target, ctx.where.subscription, result.regions)
         advice = remedy.advice
-        if is_planned and _is_stranded(state):
+        if is_planned and _is_on_lost_hsm(state):
             advice = f"see its manual task for why the switch failed; {IF_REFUSED}"
         # Adding a region takes long, and belongs to the follow-up.
         to_switch = is_planned and state.cause is not Cause.NO_REGION

@@ -25,8 +25,8 @@ from drengine.model.consumers import (
     SQL_SERVER,
     Switch,
     change_command,
-    is_left_behind,
     kind_of,
+    lacks_hsm_in_region,
     uses_shared_identity,
 )
 from drengine.model.follow_up import CONSUMERS, mark_tasks
@@ -114,7 +114,7 @@ def _remedy_for_cause(
         return remedy_for_stopped(consumer.id, key_uri, hsm, subscription)
     if not hsm.holds(key_uri):
         switch = change_command(consumer, key_on(key_uri, hsm.host), subscription)
-        if is_left_behind(consumer, regions):
+        if lacks_hsm_in_region(consumer, regions):
             advice = f"add the region {consumer.location} to {hsm.name}, and then switch it"
             return Remedy(advice, switch)
         return Remedy(_advise_switch(consumer, hsm), switch)

@@ -347,7 +347,7 @@ def _describe_problem(ctx: StepContext, state: KeyState) -> str:
 
     The text ends with the error of the first step that should have removed the cause.
     """
-    if not state.is_open:
+    if not state.may_lack_key:
         return ""
     remedies: dict[Cause, list[Action]] = {
         Cause.ON_LOST_HSM: [LINK, REPOINT],

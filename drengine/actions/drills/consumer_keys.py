@@ -116,10 +116,10 @@ async def check_consumers(ctx: StepContext, hsms: Sequence[HsmResource]) -> Cons
     own_findings = [
         _consumer_finding(ctx, regions, consumer, state, is_down=state.answer is HasKey.NO)
         for consumer, state in zip(own_consumers, own_states, strict=True)
-        if state.is_open  # it is running, and may lack its key
+        if state.may_lack_key  # it is running, and may lack its key
     ]
     findings = own_findings + findings
-    reader.raise_if_passing()  # raises an error from the network or throttling, for a retry
+    reader.raise_if_transient()  # raises an error from the network or throttling, for a retry
 
     findings.sort(key=lambda finding: finding.severity is Severity.INFO)
     if overflow := findings[_MOST_FINDINGS:]:

@@ -38,9 +38,9 @@ from drengine.actions.lookup.target import (
     HOLDER_TAG,
     RUN_TAG,
     hsm_update_spec,
-    our_target,
     ownership_doubts,
     quick_spec,
+    require_own_target,
     target_hsm,
 )
 from drengine.errors import AzureError, GuardError, InputError, UnknownOutcome
@@ -141,7 +141,7 @@ class Activate(security_domain.DownloadDomain):
 
     async def _hsm(self, ctx: StepContext) -> HsmResource:
         """Return the target, or refuse if it is missing, not this run's, or another host has it."""
-        return await our_target(ctx)
+        return await require_own_target(ctx)
 
 
 class MakeKeys(Action):
@@ -157,7 +157,7 @@ class MakeKeys(Action):
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """Create the first missing practice key, after checking that the HSM is this run's."""
-        target = await our_target(ctx)
+        target = await require_own_target(ctx)
         missing = await _missing_keys(ctx)
         if missing:
             expires = expiry_after(DEFAULT_VALIDITY_SECONDS, ctx.now_ms)
@@ -253,7 +253,7 @@ class TryUpdate(UpdateTarget):
             GuardError: the HSM is missing, is not proved to be this run's, or has purge protection.
                 It may then be in use, and a trial would cut its consumers off.
         """
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         trial = _chosen_trial(ctx)
         reasons = list(ownership_doubts(ctx, hsm))
         if hsm.purge_protection:

@@ -133,7 +133,7 @@ def against_purge(ctx: StepContext, deleted: DeletedHsm) -> Iterator[str]:
             f"it was deleted at {deleted.deletion_date or 'an unknown time'}, this run's at"
             f" {step.outputs.get('deleted_at') or 'an unknown time'}"
         )
-    if _lost_run_tag(ctx, deleted.tags):
+    if _may_have_lost_run_tag(ctx, deleted.tags):
         # The recorded time was read by name, and after a crash that may be another HSM's entry.
         if not _was_deleted_by(step, deleted):
             yield "it has no run tag, and was not deleted when this run sent its request"
@@ -141,7 +141,7 @@ def against_purge(ctx: StepContext, deleted: DeletedHsm) -> Iterator[str]:
         yield f"it carries the run tag {deleted.tags.get(RUN_TAG)!r}, not {ctx.root!r}"
 
 
-def _lost_run_tag(ctx: StepContext, tags: Mapping[str, str]) -> bool:
+def _may_have_lost_run_tag(ctx: StepContext, tags: Mapping[str, str]) -> bool:
     """Whether a soft-deleted HSM's `tags` may lack the run tag only because Azure dropped it.
 
     It isn't known whether a deleted HSM keeps its tags. So this is true if it has no tags, or has

@@ -35,18 +35,19 @@ class UnusableVersions:
 
     Attributes:
         younger: the versions that were created after the standby's last refresh.
-        lost: the versions that the standby should have, but that are missing or disabled there.
+        missing_or_disabled: the versions that the standby should have, but that are missing or
+            disabled there.
         error: why the standby's keys could not be read. `younger` then follows from its tag alone.
     """
 
     younger: list[str]
-    lost: list[str]
+    missing_or_disabled: list[str]
     error: AzureError | None = None
 
     @property
     def lacks(self) -> list[str]:
         """All versions that the standby can't use, sorted."""
-        return sorted((*self.younger, *self.lost))
+        return sorted((*self.younger, *self.missing_or_disabled))
 
 
 def needed_versions(
@@ -140,7 +141,7 @@ async def _check_standby(
     findings = []
     for keys, why in (
         (unusable.younger, "made after its last refresh"),
-        (unusable.lost, "deleted or disabled there"),
+        (unusable.missing_or_disabled, "deleted or disabled there"),
     ):
         if keys:
             text = (

@@ -71,7 +71,7 @@ async def instance_key_changes(ctx: StepContext) -> list[Change]:
     reader = KeyStateReader.of_step(ctx, *lost_hsms(ctx))
     compare = partial(_compare_protector, reader)
     changes = await compare_each_instance(ctx, "TDE protector", compare, await added_instances(ctx))
-    reader.raise_if_passing()
+    reader.raise_if_transient()
     return changes
 
 

@@ -179,7 +179,9 @@ async def discover_changes(ctx: StepContext) -> dict[str, Any]:
         by_run = [planned for planned in by_run if planned not in waiting]
         by_people += [{**planned, "why": "this run doesn't add that region"} for planned in waiting]
     kinds = {name: any(planned["kind"] == name for planned in by_run) for name in KINDS}
-    unsigned_parties = ctx.signed.mark(change for name in KINDS for change in surveys[name].missing)
+    unsigned_parties = ctx.signed.unsigned_parties(
+        change for name in KINDS for change in surveys[name].missing
+    )
     return {
         "by_run": by_run,
         "by_people": by_people,

@@ -77,7 +77,7 @@ async def observe_diagnostics(ctx: StepContext) -> dict[str, Any]:
         {"title": change.title, "why": change.why, "commands": join_commands([change])}
         for change in missing
     ]
-    return {"missing": settings, **ctx.signed.mark(missing)}
+    return {"missing": settings, **ctx.signed.unsigned_parties(missing)}
 
 
 FACTS: Final = (

@@ -19,7 +19,7 @@ from drengine.actions.hsm.network import is_private_hsm, recorded_rules
 from drengine.actions.inventory.compare_endpoints import (
     commands_for,
     connects_to,
-    is_abandoned_in,
+    is_disconnected_in,
     planned_endpoints,
 )
 from drengine.actions.inventory.read_endpoints import address_of, has_unknown_dns, read_endpoints
@@ -264,7 +264,7 @@ async def _plan_addresses(
         without_address[endpoint.id] = free
         if old_id := predecessors.get(endpoint.id):
             old, _ = await try_read(ctx.cloud.resources.get(old_id))
-            if old is not None and is_abandoned_in(old, endpoint.subnet):
+            if old is not None and is_disconnected_in(old, endpoint.subnet):
                 deletes_predecessor.append(endpoint.id)
     return {
         "predecessors": predecessors,
@@ -479,7 +479,7 @@ async def observe_endpoints(ctx: StepContext) -> dict[str, Any]:
         "missing": missing,
         "obstacles": list(endpoints.obstacles),
         "target_locks": await find_target_locks(ctx, endpoints.due),
-        **ctx.signed.mark(endpoints.missing),
+        **ctx.signed.unsigned_parties(endpoints.missing),
     }
 
 

@@ -50,7 +50,7 @@ from drengine.actions.inventory.refusals import (
     add_remedy,
     around_locks,
     find_known_code,
-    unlock_target,
+    with_unlock_commands,
 )
 from drengine.actions.permissions import check_permissions
 from drengine.actions.regions.add_region import region_changes
@@ -232,7 +232,7 @@ async def explain_failure(ctx: StepContext, change: Change) -> Change:
     locks if they delete a private endpoint. An approved consumer that is still on the lost HSM, or
     still inaccessible, counts as a failed switch: it loses its command, which would fail, too.
     """
-    change = await unlock_target(ctx, await add_remedy(ctx, change))
+    change = await with_unlock_commands(ctx, await add_remedy(ctx, change))
     if change.next not in _NEEDS_REQUEST or change.why:
         return change
     if not isinstance(change, ConsumerChange) or change.id not in (_approved_ids(ctx) or ()):

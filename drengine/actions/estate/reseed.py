@@ -159,9 +159,7 @@ def _has_healed_without_group(pair: Pair, seen: PairState) -> bool:
     )
 
 
-def _refuse_reseeding(
-    ctx: StepContext, seen: PairState, blockers: Sequence[Obstacle]
-) -> Undecidable:
+def _blocked_result(ctx: StepContext, seen: PairState, blockers: Sequence[Obstacle]) -> Undecidable:
     """Return the result that stops a step because of obstacles, with what a person can do next."""
     pair = _pair(ctx)
     then = command("Then: drengine resume {}", ctx.root)
@@ -426,7 +424,7 @@ class _HealFirstAction(Action):
         if busy:
             return Busy(f"{short_name(secondary)} is working on {format_names(busy)}"), examined
         if decision.move is Move.BLOCKED:
-            return _refuse_reseeding(ctx, examined.seen, examined.obstacles), examined
+            return _blocked_result(ctx, examined.seen, examined.obstacles), examined
         if decision.move is Move.WAIT_FOR_ENDPOINTS:
             raise _endpoint_error(ctx, decision)
         if decision.move is Move.WAIT_FOR_HEALING:
@@ -467,14 +465,14 @@ async def _plan_key_test(ctx: StepContext, key: str) -> JsonObject:
     If an earlier test was refused for lack of purge protection and `key` is already the secondary's
     protector, the test is a revalidation of that protector instead.
     """
-    if _was_refused_as_new(ctx):
+    if _was_refused_for_purge_protection(ctx):
         protector = await ctx.cloud.sql.protector(_pair(ctx).secondary)
         if protector.uri.lower() == key.lower():
             return {_TESTED_KEY: key, _AS_PROTECTOR: True}
     return {_TESTED_KEY: key}
 
 
-def _was_refused_as_new(ctx: StepContext) -> bool:
+def _was_refused_for_purge_protection(ctx: StepContext) -> bool:
     """Whether a key test of this run was refused because the HSM has no purge protection.
 
     Azure may demand that only of a key that is new to the instance.
@@ -491,7 +489,7 @@ def _is_expected(ctx: StepContext, error_code: str) -> bool:
     if _REVALIDATES in ctx.before:
         return error_code in _STAYS_LOST
     if _TESTED_KEY in ctx.before:
-        return error_code == _NEEDS_PURGE_PROTECTION and not _was_refused_as_new(ctx)
+        return error_code == _NEEDS_PURGE_PROTECTION and not _was_refused_for_purge_protection(ctx)
     return False
 
 
@@ -749,7 +747,7 @@ class CreateGroup(Action):
         if not blockers:
             blockers = await unmet_requirements(ctx, pair)
         if blockers:
-            return _refuse_reseeding(ctx, pair_state, blockers)
+            return _blocked_result(ctx, pair_state, blockers)
         return Absent(f"{pair.group} does not exist")
 
     async def before(self, ctx: StepContext) -> JsonObject:

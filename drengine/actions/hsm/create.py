@@ -28,9 +28,9 @@ from drengine.actions.lookup.target import (
     RUN_TAG,
     SAME_TIME_MS,
     has_old_name,
-    our_target,
     ownership_doubts,
     refuse_if_superseded,
+    require_own_target,
     target_hsm,
 )
 from drengine.errors import AzureError, GuardError, NotAuthorized
@@ -297,7 +297,7 @@ class CreateHsm(Action):
             GuardError: the HSM doesn't exist, or is not this run's.
             HandedOver: another host has continued this run.
         """
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         return await ctx.cloud.hsms.start_delete(hsm.resource_group, hsm.name)
 
     def manual(self, ctx: StepContext) -> str:

@@ -242,7 +242,7 @@ class ClaimOriginal(AdoptHsm):
         return Kept(f"{ctx.target.name} existed before this run; the tag does no harm")
 
 
-class CheckLeft(ReadAction):
+class CheckOldHsmUnused(ReadAction):
     """Find the remaining consumers of the source HSM; advise its deletion only if there are none.
 
     Instances and SQL servers keep its keys linked for their backups. That doesn't count as use:
@@ -307,7 +307,7 @@ async def _has_standby_tags(ctx: StepContext, name: str) -> bool:
     return hsm is not None and standby_of(hsm) is not None
 
 
-CHECK_LEFT: Final = CheckLeft(
+CHECK_LEFT: Final = CheckOldHsmUnused(
     ActionSpec(
         name="hsm.check_left",
         title="Check what still uses the HSM that is left",

@@ -29,8 +29,8 @@ from drengine.actions.lookup.target import (
     key_parts,
     keys_of,
     named_target,
-    our_target,
     quick_spec,
+    require_own_target,
 )
 from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.errors import AzureError, GuardError, NotAuthorized, UnknownOutcome
@@ -215,7 +215,7 @@ class GrantSelf(Action):
         Like `start` and `verify`, it refuses a target that is missing or isn't this run's, and a
         run that another host has continued.
         """
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         assignments = await ctx.cloud.hsm(hsm.uri).role_assignments()
         for assignment in assignments:
             is_own = is_same_id(assignment.principal, ctx.where.principal)
@@ -225,7 +225,7 @@ class GrantSelf(Action):
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """Assign this principal the first of `roles` on all keys, if the target is this run's."""
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         principal = ctx.where.principal
         name = uuid.uuid5(uuid.NAMESPACE_URL, f"{hsm.uri}#{principal}#read")
         grant = RoleAssignment(str(name), "/keys", self.roles[0], principal)
@@ -234,7 +234,7 @@ class GrantSelf(Action):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """List the keys: roles need a moment to take effect."""
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         try:
             names = await ctx.cloud.hsm(hsm.uri).key_names()
         except NotAuthorized as error:
@@ -361,7 +361,7 @@ def had_group_role(
     return bool(groups) and groups <= _possible_entra_groups(ctx, scope, assignments)
 
 
-def crowded_scopes(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> dict[str, int]:
+def scopes_over_role_limit(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> dict[str, int]:
     """Return each scope that would exceed the limit of role assignments, with their number.
 
     The number is that of the inventory's assignments, which the restore brings, plus the grants

@@ -24,7 +24,7 @@ from drengine.actions.hsm.create import firewall
 from drengine.actions.inventory.compare_endpoints import endpoint_changes, planned_network
 from drengine.actions.lookup.hsm_update import FIREWALL, PUBLIC_ACCESS, UpdateTarget
 from drengine.actions.lookup.inventory import inventory_of
-from drengine.actions.lookup.target import hsm_update_spec, our_target, target_hsm
+from drengine.actions.lookup.target import hsm_update_spec, require_own_target, target_hsm
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.cloud import HsmResource, Operation, hsm_entry
@@ -59,7 +59,7 @@ class ConfigureNetwork(UpdateTarget):
         Like `start` and `verify`, it refuses a target that is missing or isn't this run's, and a
         run that another host has continued.
         """
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         if hsm.provisioning_state.lower() == "updating":
             return Busy("the HSM is being updated")
         differences = _differences(hsm, await _rules_to_set(ctx, hsm))
@@ -69,7 +69,7 @@ class ConfigureNetwork(UpdateTarget):
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """PATCH the rules that the target should have now, if it is this run's HSM."""
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         return await ctx.cloud.hsms.start_update(
             hsm.resource_group, hsm.name, {"properties": await _rules_to_set(ctx, hsm)}
         )
@@ -80,7 +80,7 @@ class ConfigureNetwork(UpdateTarget):
         Warn if these aren't its final rules, if the inventory lacks some of the source's settings,
         or if the target lacks one of the source's regions.
         """
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         wanted = await _rules_to_set(ctx, hsm)
         final_rules = _final_rules(ctx)
         if differences := _differences(hsm, wanted):
@@ -212,10 +212,14 @@ def _may_open(ctx: StepContext) -> bool:
     It may not if the inputs forbid public access, or it was created with the source's firewall. The
     result is also False if no endpoint is needed.
     """
-    return needs_endpoint(ctx) and not is_private(ctx) and not planned_network(ctx).get("firewall")
+    return (
+        needs_endpoint(ctx)
+        and not inputs_forbid_public_access(ctx)
+        and not planned_network(ctx).get("firewall")
+    )
 
 
-def is_private(ctx: StepContext) -> bool:
+def inputs_forbid_public_access(ctx: StepContext) -> bool:
     """Whether the inputs ask for a target without public access."""
     return ctx.inputs.get("public_access") is False
 
@@ -334,7 +338,9 @@ def _final_rules(ctx: StepContext) -> dict[str, Any]:
     if planned := planned_network(ctx).get("firewall"):
         return dict(planned)
     rules = recorded_rules(inventory_of(ctx)["hsm"])
-    if is_private(ctx):  # a policy that forbids public access does so whatever the source had
+    if inputs_forbid_public_access(
+        ctx
+    ):  # a policy that forbids public access does so whatever the source had
         acls = rules["networkAcls"] | {"defaultAction": "Deny"}
         return {"networkAcls": acls, "publicNetworkAccess": "Disabled"}
     return rules

@@ -13,7 +13,7 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.actions.lookup.hsm_update import PURGE_PROTECTION, UpdateTarget
-from drengine.actions.lookup.target import hsm_update_spec, our_target
+from drengine.actions.lookup.target import hsm_update_spec, require_own_target
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Irreversible, Needs
 from drengine.model.cloud import Operation
@@ -31,7 +31,7 @@ class ProtectHsm(UpdateTarget):
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Check whether the target has purge protection; refuse one that isn't this run's."""
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         if hsm.provisioning_state.lower() == "updating":
             return Busy("the HSM is being updated")
         if hsm.purge_protection:
@@ -45,13 +45,13 @@ class ProtectHsm(UpdateTarget):
             GuardError: the target doesn't exist, or is not this run's.
             HandedOver: another host has continued this run.
         """
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         patch = {"properties": {"enablePurgeProtection": True}}
         return await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Wait until this run's HSM shows purge protection; warn if other settings changed, too."""
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         if hsm.purge_protection:
             finding = ok("purge-protection", f"{hsm.name} has purge protection")
             return self.report_side_effects(ctx, hsm, Verified((finding,)))

@@ -27,10 +27,10 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.actions.hsm.network import is_private
+from drengine.actions.hsm.network import inputs_forbid_public_access
 from drengine.actions.inventory.compare_endpoints import endpoint_changes, planned_network
 from drengine.actions.inventory.refusals import add_remedy
-from drengine.actions.lookup.target import host_of, our_target, target_hsm
+from drengine.actions.lookup.target import host_of, require_own_target, target_hsm
 from drengine.ceremony.documents.domain import inspect_restore_blob
 from drengine.errors import AzureError, DrError, GuardError
 from drengine.model.canonical import JsonObject
@@ -67,7 +67,7 @@ def _is_private_target(ctx: StepContext, hsm: HsmResource) -> bool:
     It is if the inputs forbid public access, or if its firewall denies by default and either is the
     source's or has no IP rules.
     """
-    if is_private(ctx):
+    if inputs_forbid_public_access(ctx):
         return True
     if str(hsm.network.get("defaultAction")).lower() != "deny":
         return False
@@ -75,7 +75,9 @@ def _is_private_target(ctx: StepContext, hsm: HsmResource) -> bool:
     return has_source_firewall or not hsm.network.get("ipRules")
 
 
-async def _wait_for_endpoint(ctx: StepContext, error: AzureError, hsm: HsmResource) -> None:
+async def _make_error_wait_for_endpoint(
+    ctx: StepContext, error: AzureError, hsm: HsmResource
+) -> None:
     """Make `error` transient, so that the run waits until this machine can reach a private HSM.
 
     This only changes `error`: once the caller raises it, the engine retries for up to 24 hours. Its
@@ -133,7 +135,7 @@ class ExchangeKey(Action):
             HandedOver: another host has continued this run.
             AzureError: transient if this machine can't reach a private target yet.
         """
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         if hsm.activation_status == "Active":
             raise GuardError(
                 f"{hsm.name} is active already: it has a security domain and takes no other",
@@ -147,7 +149,7 @@ class ExchangeKey(Action):
             key = await ctx.cloud.hsm(hsm.uri).transfer_key()
         except AzureError as error:
             if _is_private_target(ctx, hsm) and error.status in _BLOCKED_STATUSES:
-                await _wait_for_endpoint(ctx, error, hsm)
+                await _make_error_wait_for_endpoint(ctx, error, hsm)
             raise
         sha256 = ctx.objects.put_object(key.certificate_der)
         return {"x5t_256": key.x5t_256, "certificate": sha256, "uri": hsm.uri, "stable": True}
@@ -193,7 +195,7 @@ class UploadDomain(Action):
         another exchange key than the blob's, the result is `Stale`. A target that is missing or
         isn't this run's is refused.
         """
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         data_plane = ctx.cloud.hsm(hsm.uri)
         if hsm.activation_status == "Active":
             if ctx.sends == 0:
@@ -233,7 +235,7 @@ class UploadDomain(Action):
                 was made for another exchange key.
             HandedOver: another host has continued this run.
         """
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         blob = ctx.objects.get_object(str(ctx.values["blob"]))
         for finding in check_restore_blob(blob, {"exchange": ctx.values["exchange"]}):
             if not finding.holds:
@@ -247,7 +249,7 @@ class UploadDomain(Action):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Wait until the target is active; refuse one that is missing or isn't this run's."""
-        hsm = await our_target(ctx)
+        hsm = await require_own_target(ctx)
         if hsm.activation_status == "Active":
             return Verified((ok("hsm-active", f"{hsm.name} is active"),))
         return Verified((block("hsm-active", f"{hsm.name} is {hsm.activation_status}"),))
@@ -540,10 +542,10 @@ def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> A
     security domain or target. It warns of a ceremony without a blob, keys that were combined on one
     machine, unsigned parts and deviations.
     """
-    from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - loads cryptography
+    from drengine.ceremony.session.verify import verify_transcript  # noqa: PLC0415 - loads cryptography
 
     try:
-        proven = prove(data)
+        proven = verify_transcript(data)
     except DrError as error:
         return AttachmentResult((block(_RULE, error.message, error.hint),))
     made_for = {"exchange": proven.exchange_x5t_256, "domain": proven.domain_sha256}

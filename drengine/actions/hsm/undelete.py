@@ -44,7 +44,7 @@ _REBUILD_ADVICE: Final = (
 )
 
 
-async def _find_target(ctx: StepContext) -> HsmTrace:
+async def _trace_target(ctx: StepContext) -> HsmTrace:
     """Return whether the target HSM exists, is soft-deleted or is gone, or why that is unknown.
 
     If no list shows it, it is looked up by the id and region that the plan has recorded.
@@ -109,7 +109,7 @@ async def observe_deleted(ctx: StepContext) -> dict[str, Any]:
 
     An HSM is undeleted into its resource group. `lost_group` names that group if it is gone too.
     """
-    trace = await _find_target(ctx)
+    trace = await _trace_target(ctx)
     live, deleted = trace.live, trace.deleted
     planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
     facts = {
@@ -150,7 +150,7 @@ class RecoverDeleted(Action):
         If Azure shows it as neither existing nor deleted, the step waits after its own request.
         Without one, the result is `Undecidable`.
         """
-        trace = await _find_target(ctx)
+        trace = await _trace_target(ctx)
         live, deleted = trace.live, trace.deleted
         if live is not None and live.provisioning_state.lower() in READY_STATES:
             return Present(hsm_outputs(live), "it is alive")
@@ -176,7 +176,7 @@ class RecoverDeleted(Action):
         Raises:
             GuardError: it is no longer soft-deleted.
         """
-        deleted = (await _find_target(ctx)).deleted
+        deleted = (await _trace_target(ctx)).deleted
         if deleted is None:  # a PUT would change an HSM that is active
             raise GuardError(
                 f"recovering {ctx.target.name}: Azure no longer shows it as soft-deleted; nothing"

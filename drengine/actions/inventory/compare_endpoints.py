@@ -243,7 +243,7 @@ async def _compare_endpoint_and_group(
         if existing is not None:
             change = _compare_endpoint(change, wanted, endpoint, existing)
         elif endpoint.id in wanted.without_address:
-            change = await _find_address(cloud, wanted, endpoint, change)
+            change = await _compare_in_full_subnet(cloud, wanted, endpoint, change)
         if existing is not None and change.next is Next.NOTHING:
             if endpoint.records:
                 address = await address_of(cloud, existing)
@@ -279,7 +279,7 @@ def _new_endpoint(wanted: WantedEndpoints, endpoint: Endpoint) -> Change:
     )
 
 
-async def _find_address(
+async def _compare_in_full_subnet(
     cloud: Cloud, wanted: WantedEndpoints, endpoint: Endpoint, new: Change
 ) -> Change:
     """Return what a missing endpoint needs, if its subnet was full when the plan was made.
@@ -295,7 +295,7 @@ async def _find_address(
             return new
         if _provisioning_state(old) in _BUSY:
             return replace(new, next=Next.WAIT)
-        if is_abandoned_in(old, endpoint.subnet):
+        if is_disconnected_in(old, endpoint.subnet):
             old_name = old_id.rpartition("/")[2]
             remark = f"the subnet is full, so the disconnected endpoint {old_name} is deleted first"
             new = replace(new, title=f"{new.title} ({remark})", next=Next.DELETE, deletes=old_id)
@@ -325,7 +325,7 @@ async def _explain_no_address(
     cause = "its subnet has no free address (SubnetIsFull)"
     if old_id := wanted.predecessors.get(endpoint.id):
         old, _ = await try_read(cloud.resources.get(old_id))
-        if old is not None and is_abandoned_in(old, endpoint.subnet):
+        if old is not None and is_disconnected_in(old, endpoint.subnet):
             why = f"{cause}; deleting the disconnected {old_id.rpartition('/')[2]} frees one"
             return replace(_after_deleting(new, old_id, old), why=why)
     elsewhere = replace(endpoint, subnet="ID_OF_ANOTHER_SUBNET", is_static=False)
@@ -333,7 +333,7 @@ async def _explain_no_address(
     return replace(new, why=why, commands=(elsewhere.create_command(wanted.hsm_id),))
 
 
-def is_abandoned_in(endpoint: Mapping[str, Any], subnet: str) -> bool:
+def is_disconnected_in(endpoint: Mapping[str, Any], subnet: str) -> bool:
     """Whether a private endpoint in `subnet` leads to a Managed HSM and is Disconnected.
 
     Such an endpoint can never work again, but still takes an address.

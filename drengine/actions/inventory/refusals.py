@@ -78,7 +78,7 @@ async def find_target_locks(ctx: StepContext, changes: Iterable[Change]) -> list
     return covering
 
 
-async def unlock_target(ctx: StepContext, change: Change) -> Change:
+async def with_unlock_commands(ctx: StepContext, change: Change) -> Change:
     """Return `change` with commands that lift and restore the locks that may block it.
 
     This only affects a change that deletes a private endpoint of a locked HSM. No lock is changed.

@@ -35,7 +35,7 @@ from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, WHERE_IT_IS_LOST
 from drengine.actions.lookup.storage import (
     archive_facts,
     contents_digest,
-    is_shut_out,
+    is_blocked_by_firewall,
     listing_facts,
 )
 from drengine.azure.ports import Cloud, HsmData
@@ -411,7 +411,7 @@ async def _list_backups(
     try:
         listed = await cloud.storage.list_folders(target, folder_prefix(hsm_name))
     except AzureError as error:
-        if not await is_shut_out(cloud, container_url, error):
+        if not await is_blocked_by_firewall(cloud, container_url, error):
             raise
         text = (
             f"the backups in {target.container_url} were not listed: the storage account's firewall"

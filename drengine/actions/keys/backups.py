@@ -28,7 +28,7 @@ from drengine.actions.action import (
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.key_use.key_users import raise_if_transient
 from drengine.actions.key_use.losing import RetiringVersions, read_instance_keys
-from drengine.actions.keys.retiring import planned_users
+from drengine.actions.keys.retiring import find_current_users
 from drengine.actions.lookup.target import quick_spec
 from drengine.errors import AzureError
 from drengine.model.azure_actions import find_missing_actions
@@ -385,14 +385,14 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
     """
     retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     keys = await _read_retiring_versions(ctx, retiring)
-    users = await planned_users(ctx)
+    users = await find_current_users(ctx)
     raise_if_transient(users)
     unchecked = _missing_instances(ctx, keys, users)
 
     async def read(instance: Instance) -> _InstanceBackups | None:
         if instance.is_stopped:
             why = f"it is stopped; to start it: {start_command(instance.id)}"
-            unchecked.append(_unread_owner(instance.name, why))
+            unchecked.append(_unchecked_entry(instance.name, why))
             return None
         try:
             return await _read_backups(ctx, instance, users)
@@ -400,7 +400,7 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
             if error.transient:
                 raise
             # This blocks a deletion, but doesn't keep a compromised key from being disabled.
-            unchecked.append(_unread_owner(instance.name, gap_text(error)))
+            unchecked.append(_unchecked_entry(instance.name, gap_text(error)))
             return None
 
     instances = [
@@ -461,7 +461,7 @@ async def _find_unchecked_backups(
     """
     server_names = {consumer.name for consumer in users.consumers if consumer.type == SQL_SERVER}
     servers = [
-        _unread_owner(name, "the backups of SQL Database servers aren't read")
+        _unchecked_entry(name, "the backups of SQL Database servers aren't read")
         for name in server_names
     ]
     places = {
@@ -490,10 +490,10 @@ async def _find_deleted_instances(
     except AzureError as error:
         if error.transient:
             raise
-        return [_unread_owner(region, gap_text(error))]
+        return [_unchecked_entry(region, gap_text(error))]
     existing = {instance.name.lower() for instance in users.listed}
     unchecked = [
-        _unread_owner(name, "the instance was not found, and Azure keeps its long-term backups")
+        _unchecked_entry(name, "the instance was not found, and Azure keeps its long-term backups")
         for name, backups in by_instance.items()
         if name not in existing and _may_need(backups, keys, ctx.now_ms)
     ]
@@ -502,7 +502,7 @@ async def _find_deleted_instances(
             f"Azure may have left long-term backups out of its list: {_LIST_BACKUPS} is missing on"
             f" the subscription {subscription}"
         )
-        unchecked.append(_unread_owner(region, why))
+        unchecked.append(_unchecked_entry(region, why))
     return unchecked
 
 
@@ -513,7 +513,7 @@ def _may_need(backups: Sequence[KeptBackup], keys: Sequence[KeyVersion], now_ms:
     return any(need is not BackupNeed.NO for need in needs)
 
 
-def _unread_owner(owner: str, why: str) -> dict[str, str]:
+def _unchecked_entry(owner: str, why: str) -> dict[str, str]:
     """Return the entry for an instance, server or region whose backups can't be checked."""
     return {"instance": owner, "until": "", "why": why}
 
@@ -526,7 +526,7 @@ async def _find_outdated_records(ctx: StepContext) -> list[tuple[KeyVersion, Use
     and never shortens its date.
     """
     retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
-    users = await planned_users(ctx)
+    users = await find_current_users(ctx)
     linked_ids = {str(row["instance"]).lower() for row in ctx.plan["retiring"]["rows"]}
     instances = [instance for instance in users.listed if instance.id.lower() in linked_ids]
     all_backups = await each(lambda instance: _read_backups(ctx, instance, users), instances)

@@ -29,7 +29,7 @@ from drengine.actions.action import (
 from drengine.actions.key_use.instances import read_keys_if_exists, short_name
 from drengine.actions.key_use.key_users import find_users, gap_task
 from drengine.actions.key_use.losing import RetiringVersions, consumers_of, instances_needing
-from drengine.actions.keys.retiring import find_lost, observe_gaps
+from drengine.actions.keys.retiring import find_consumers_without_key, observe_gaps
 from drengine.actions.lookup.target import quick_spec
 from drengine.actions.sql.protectors import link_spec
 from drengine.errors import AzureError
@@ -309,7 +309,7 @@ class WatchConsumers(Action):
         steps can enable the key again. Otherwise `lost` is empty. Scopes that can't be read cause a
         warning.
         """
-        losses = await find_lost(ctx)
+        losses = await find_consumers_without_key(ctx)
         if lost := losses.lost:
             finding = ok("watch", f"lost without the key: {format_names(lost)}")
             return Verified((finding,), {"lost": format_names(lost)})

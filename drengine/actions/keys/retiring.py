@@ -250,7 +250,7 @@ async def _find_same_material(
     return replace(retiring, hsm=standby, versions=retiring.versions | same_material, newest=newest)
 
 
-async def planned_users(ctx: StepContext) -> KeyUsers:
+async def find_current_users(ctx: StepContext) -> KeyUsers:
     """Search for the present consumers of the HSM that has the retiring key.
 
     Raises:
@@ -286,7 +286,7 @@ class ConsumerLosses:
     unread: list[str]
 
 
-async def find_lost(ctx: StepContext) -> ConsumerLosses:
+async def find_consumers_without_key(ctx: StepContext) -> ConsumerLosses:
     """Return the databases and consumers that lack their key while the versions are disabled.
 
     Any inaccessible database of the HSM's instances and servers counts, whichever key it needs.
@@ -409,7 +409,7 @@ async def observe_use(ctx: StepContext) -> dict[str, Any]:
     """
     retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     existing, users = await gather(
-        ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key), planned_users(ctx)
+        ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key), find_current_users(ctx)
     )
     retiring = replace(retiring, newest=RetiringVersions.newest_of(existing) or retiring.newest)
     users = users.with_named(ctx.signed.consumers)

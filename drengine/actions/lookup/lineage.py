@@ -153,7 +153,7 @@ def _key_material(row: InstanceKey) -> tuple[str, str]:
     return urlsplit(row.uri).path.lower().removeprefix("/keys/").strip("/"), row.thumbprint
 
 
-def may_be_first(hsm: str, folder: str, folders: Iterable[str], lineage: Lineage) -> bool:
+def may_predate_keys(hsm: str, folder: str, folders: Iterable[str], lineage: Lineage) -> bool:
     """Whether a backup may be the one that was taken of a new HSM before it got its keys.
 
     That is possible if `folder` is the HSM's own, began within a day of the oldest of `folders`,
@@ -171,7 +171,7 @@ async def why_may_be_empty(
 
     The signs are that it is older than the consumers' links to the HSM's keys, or less than half as
     large as a backup of one of the `relatives` (HSMs with the same key material). The result is for
-    `doubt_text`. Its `instead` is a larger backup of a relative, or empty.
+    `empty_backup_warning`. Its `instead` is a larger backup of a relative, or empty.
 
     That backup is only suggested. Linked keys don't prove which HSM came first: Azure documents
     their date as that of the key, not of the link.

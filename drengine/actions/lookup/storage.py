@@ -227,7 +227,9 @@ async def storage_of(ctx: StepContext, rights: str = LIST_RIGHT) -> StorageTarge
     return StorageTarget(url, sas)
 
 
-async def is_shut_out(cloud: Cloud, url: str, error: AzureError, lost_region: str = "") -> bool:
+async def is_blocked_by_firewall(
+    cloud: Cloud, url: str, error: AzureError, lost_region: str = ""
+) -> bool:
     """Whether `error` means that a storage account is up, but its firewall blocks this machine.
 
     Outside the network, a private account often gives a DNS error or a timeout instead of a 403.
@@ -262,7 +264,9 @@ async def only_hsm_reaches(ctx: StepContext, error: AzureError, lost_region: str
     """
     if ctx.inputs.get("storage_sas"):
         return False
-    return await is_shut_out(ctx.cloud, str(ctx.inputs["container_url"]), error, lost_region)
+    return await is_blocked_by_firewall(
+        ctx.cloud, str(ctx.inputs["container_url"]), error, lost_region
+    )
 
 
 async def folder_facts(ctx: StepContext, folder: str) -> dict[str, Any]:
@@ -404,7 +408,7 @@ async def observe_container(ctx: StepContext) -> dict[str, Any]:
     try:
         holds = await ctx.cloud.storage.holds(url)
     except AzureError as error:
-        if not await is_shut_out(ctx.cloud, url, error):
+        if not await is_blocked_by_firewall(ctx.cloud, url, error):
             raise
         holds = ()
     if is_secondary(url):

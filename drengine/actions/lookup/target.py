@@ -52,14 +52,14 @@ _NO_HOLDER: Final = "0"
 """The holder of a target that no host has marked: the tag is absent, or an old release set it."""
 
 
-def was_lost(ctx: StepContext, uri: str) -> bool:
+def is_on_lost_hsm(ctx: StepContext, uri: str) -> bool:
     """Whether a key URI is on the lost HSM: the source, or the target in a run without a source."""
     return (ctx.source if ctx.inputs.get("source_hsm") else ctx.target).holds(uri)
 
 
 def is_elsewhere(ctx: StepContext, uri: str) -> bool:
     """Whether a key is on neither the target nor the lost HSM. Such a protector is left alone."""
-    return not ctx.target.holds(uri) and not was_lost(ctx, uri)
+    return not ctx.target.holds(uri) and not is_on_lost_hsm(ctx, uri)
 
 
 _USER_IDENTITY: Final = re.compile(
@@ -143,7 +143,7 @@ def holder_of(hsm: HsmResource, tag: str = HOLDER_TAG) -> str:
     return hsm.tags.get(tag, _NO_HOLDER)
 
 
-def has_moved(holder: str) -> bool:
+def has_changed_host(holder: str) -> bool:
     """Whether the value of a holder tag shows that the run was continued on another host."""
     return _count_moves(holder) > 0
 
@@ -249,7 +249,7 @@ def _creation_time_doubts(create_step: StepState, hsm: HsmResource) -> Iterator[
         yield f"it was created at {hsm.created_at}, not when this run sent its request"
 
 
-async def our_target(ctx: StepContext) -> HsmResource:
+async def require_own_target(ctx: StepContext) -> HsmResource:
     """Return the target HSM, after checking that it is this run's and this host may change it.
 
     Raises:
@@ -275,7 +275,7 @@ async def named_target(ctx: StepContext) -> HsmResource:
         HandedOver: another host took the run over.
     """
     if ctx.inputs.get("own_target"):
-        return await our_target(ctx)
+        return await require_own_target(ctx)
     return await _existing_target(ctx, "Check its name and its resource group, then plan again.")
 
 

@@ -202,7 +202,7 @@ class Reevaluate(Action):
         affected = await _members_with_inaccessible_databases(ctx)
         if not affected:
             return {}
-        may_stay_lost = await _members_that_may_stay_lost(ctx)
+        may_stay_lost = await _members_that_may_stay_inaccessible(ctx)
         needed = [short_name(member) for member in affected if member.lower() not in may_stay_lost]
         if needed and not ctx.cloud.sql.tries_keys():
             raise Waiting(
@@ -265,7 +265,7 @@ class Reevaluate(Action):
         revalidated = {*_revalidated_earlier(ctx), _chosen_instance(ctx)}
         if not revalidated.issuperset(affected):
             return Verified((ok("T02", text),), {"asked": sorted(revalidated)}, more=True)
-        may_stay_lost = await _members_that_may_stay_lost(ctx)
+        may_stay_lost = await _members_that_may_stay_inaccessible(ctx)
         if any(member.lower() not in may_stay_lost for member in affected):
             return Verified((block("T02", text),), again_ms=30_000)
         if inaccessible_before_incident(ctx, group):
@@ -318,7 +318,7 @@ async def _report_with_losses(ctx: StepContext, finding: Finding) -> Verified:
     if reports_late_heal:
         outputs[WORK_LEFT] = [*outputs.get(WORK_LEFT, ()), _LOST_WHEN_LATE]
         outputs |= mark_tasks(f"{FAILOVER_GROUPS} {ALL_KNOWN}", [_LOST_WHEN_LATE])
-        lost += [(Loss.HISTORY, name) for name in await _primaries_healed_late(ctx)]
+        lost += [(Loss.HISTORY, name) for name in await _revalidated_primaries(ctx)]
     lost += [(Loss.FAILOVER_GROUP, listener.group) for listener in listeners]
     losses = [{"kind": str(kind), "name": name} for kind, name in lost]
     findings = (finding, *map(_warn_of_lost_group, listeners))
@@ -341,7 +341,7 @@ async def _explain_failure(ctx: StepContext, code: str) -> tuple[str, str]:
     return "", fail_back
 
 
-async def _members_that_may_stay_lost(ctx: StepContext) -> frozenset[str]:
+async def _members_that_may_stay_inaccessible(ctx: StepContext) -> frozenset[str]:
     """Return the lower-case ids of the members whose databases may stay inaccessible.
 
     These are the secondaries, and a standalone instance whose inaccessible databases were all
@@ -402,7 +402,7 @@ async def _logged_key_losses(ctx: StepContext, since_ms: int) -> list[KeyLoss]:
     return losses
 
 
-async def _primaries_healed_late(ctx: StepContext) -> list[str]:
+async def _revalidated_primaries(ctx: StepContext) -> list[str]:
     """Return the names of the instances that this step revalidated, except for secondaries.
 
     After the auto-heal deadline, which the caller checks, these have lost their restore history.

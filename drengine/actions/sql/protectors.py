@@ -124,7 +124,7 @@ class ReadRoles(Action):
         )
 
 
-async def _read_pending_switch(ctx: StepContext) -> tuple[str, Protector, str] | None:
+async def _read_protector_and_new_key(ctx: StepContext) -> tuple[str, Protector, str] | None:
     """Return the step's instance, its protector, and the id of the key that is to replace it.
 
     That key is the newest usable version on the target HSM, and may already be the protector. The
@@ -153,7 +153,7 @@ class Validate(Action):
         Nothing is sent if no instance has the step's role, if its protector is on neither the lost
         nor the target HSM, or if this cloud's SQL API has no such request.
         """
-        switch = await _read_pending_switch(ctx)
+        switch = await _read_protector_and_new_key(ctx)
         if switch is None:
             return {}
         instance, _, kid = switch
@@ -253,7 +253,7 @@ class SetProtector(Action):
             GuardError: SQL keeps refusing the switch, or the target's copy of the current key
                 version isn't linked.
         """
-        switch = await _read_pending_switch(ctx)
+        switch = await _read_protector_and_new_key(ctx)
         if switch is None:
             return {}
         instance, protector, newest = switch
@@ -296,7 +296,7 @@ class SetProtector(Action):
         the last request because databases are inaccessible. Nothing is sent if no instance has the
         step's role, or if its protector is on neither the lost nor the target HSM.
         """
-        switch = await _read_pending_switch(ctx)
+        switch = await _read_protector_and_new_key(ctx)
         if switch is None:
             return {}
         instance, _, newest = switch

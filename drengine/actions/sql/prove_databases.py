@@ -21,7 +21,7 @@ from drengine.actions.key_use.stopped_instances import (
 )
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.step_instance import az_instance
-from drengine.actions.lookup.target import is_elsewhere, kid_on, was_lost
+from drengine.actions.lookup.target import is_elsewhere, is_on_lost_hsm, kid_on
 from drengine.actions.sql.databases import (
     find_secondaries,
     inaccessible_before_incident,
@@ -366,7 +366,7 @@ async def _has_same_key_material(
     if protector.with_row(rows).thumbprint.upper() == recorded_thumbprint:
         return True
     recorded_uri = str(member.inventory["protector"].get("uri") or "")
-    if not (ctx.target.holds(protector.uri) and was_lost(ctx, recorded_uri)):
+    if not (ctx.target.holds(protector.uri) and is_on_lost_hsm(ctx, recorded_uri)):
         return False
     kid = kid_on(recorded_uri, ctx.target.host).lower()
     if kid == protector.uri.lower():

@@ -136,7 +136,7 @@ async def _read_causes(ctx: StepContext) -> Sequence[AccessCause]:
     causes = [cause for cause in causes_of(facts) if not cause.id.startswith("network:")]
     if given_object(ctx.inputs, "group"):
         return causes
-    return [cause for cause in causes if cause.fix is not Fix.PEOPLE or cause.holds_all]
+    return [cause for cause in causes if cause.fix is not Fix.PEOPLE or cause.blocks_all]
 
 
 def _describe_nothing_left(ctx: StepContext) -> str:

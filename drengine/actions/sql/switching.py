@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.hsm.grants import crowded_scopes, grant_command, missing_grants
+from drengine.actions.hsm.grants import grant_command, missing_grants, scopes_over_role_limit
 from drengine.actions.key_use.instances import SECONDARY, as_instance, is_among, short_name
 from drengine.actions.key_use.stopped_instances import find_started
 from drengine.actions.lookup.inventory import inventory_if_any, source_region
@@ -86,7 +86,7 @@ async def observe_switch(ctx: StepContext) -> dict[str, Any]:
     groups = switched_groups(ctx)
     memberships = [(group, member) for group in groups for member in group["members"]]
     members = [member for _, member in memberships]
-    rows = await _read_members(ctx, memberships)
+    rows = await _read_member_facts(ctx, memberships)
     # `moves`: the protector is on the lost or the target HSM, so the switch applies to it.
     moving = [row for row in rows if row.get("moves")]
     keys, is_restored = await _expected_target_keys(ctx, [str(row["uri"]) for row in moving])
@@ -128,7 +128,7 @@ async def observe_switch(ctx: StepContext) -> dict[str, Any]:
         facts["copies"] = secondaries
     if dropped := dropped_databases(groups, inventory):
         facts["dropped"] = dropped
-    if crowded := crowded_scopes(ctx, _planned_groups(ctx)):
+    if crowded := scopes_over_role_limit(ctx, _planned_groups(ctx)):
         facts["crowded"] = crowded
     if missing_roles := _roles_not_restored(ctx, recorded):
         facts["without_role"] = missing_roles
@@ -239,7 +239,7 @@ async def _secondaries_without_primary(
     return secondaries
 
 
-async def _read_members(
+async def _read_member_facts(
     ctx: StepContext, memberships: Sequence[tuple[Mapping[str, Any], Mapping[str, Any]]]
 ) -> list[dict[str, Any]]:
     """Return a row with the current state and protector of each (group, member), in order.

@@ -287,7 +287,7 @@ def _former_standbys(
         yield name, group_of(str(place.get("id") or "")), str(place.get("location") or ""), fate
 
 
-def _build_commands(
+def _new_standby_commands(
     ctx: StepContext, hsms: Sequence[HsmResource], group: str, region: str
 ) -> list[str]:
     """Return the commands that plan a new standby in an earlier one's resource group and region.
@@ -362,7 +362,7 @@ async def standby_changes(ctx: StepContext) -> list[Change]:
             f"a standby of {ctx.target.name}",
             _TEAM,
             Next.PEOPLE,
-            commands=tuple(_build_commands(ctx, hsms, group, region)),
+            commands=tuple(_new_standby_commands(ctx, hsms, group, region)),
             why=f"{name} {fate}, and a new one needs a quorum of custodians",
         )
         for name, group, region, fate in _former_standbys(ctx, hsms)
@@ -370,7 +370,7 @@ async def standby_changes(ctx: StepContext) -> list[Change]:
     for standby in standbys:
         hsm = standby.hsm
         if standby.next is Next.PEOPLE and not standby.commands:
-            commands = tuple(_build_commands(ctx, hsms, group_of(hsm.id), hsm.location))
+            commands = tuple(_new_standby_commands(ctx, hsms, group_of(hsm.id), hsm.location))
         elif standby.next is Next.PUT:
             commands = (_follow_up_command(ctx),)
         else:

@@ -34,7 +34,7 @@ from drengine.model.backup_folders import folder_time_ms
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter
 from drengine.model.cloud import HsmResource, Operation, find_named
-from drengine.model.consumers import is_left_behind, kind_of
+from drengine.model.consumers import kind_of, lacks_hsm_in_region
 from drengine.model.findings import block, ok, warn
 from drengine.model.ids import region_key
 from drengine.model.lineage import PREDECESSOR_TAG, lineage_of, predecessor_tag
@@ -203,7 +203,7 @@ async def observe_place(ctx: StepContext) -> dict[str, Any]:
         "left_behind": sorted(
             f"{consumer.name} ({kind_of(consumer.type).title})"
             for consumer in users.consumers
-            if is_left_behind(consumer, [location])
+            if lacks_hsm_in_region(consumer, [location])
         ),
         "unread": list(users.unread),
     }

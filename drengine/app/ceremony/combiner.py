@@ -24,7 +24,7 @@ from drengine.ceremony.documents.spoken import blob_words
 from drengine.ceremony.register.store import read_register
 from drengine.ceremony.session.session import CeremonySession, Occasion, make_request
 from drengine.ceremony.session.socket import BLOB_NAME, TRANSCRIPT_NAME, prepare_folder
-from drengine.ceremony.session.verify import prove
+from drengine.ceremony.session.verify import verify_transcript
 from drengine.ceremony.workers.keeper import KeyProcess
 from drengine.errors import CeremonyError, DrError
 from drengine.files import read_file
@@ -166,7 +166,7 @@ def _read_results(
         with suppress(DrError):
             blob = read_file(folder / BLOB_NAME, "the restore blob")
             transcript = read_file(folder / TRANSCRIPT_NAME, "the transcript")
-            yield CeremonyResult(blob, transcript), prove(transcript, blob=blob).request
+            yield CeremonyResult(blob, transcript), verify_transcript(transcript, blob=blob).request
 
 
 def _sessions_folder(mailbox: Mailbox, need: NeededCeremony) -> Path:

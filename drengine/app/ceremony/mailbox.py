@@ -113,7 +113,7 @@ class Mailbox:
         return self.kit.content.config.ceremony or OFFLINE
 
     @property
-    def domain(self) -> str:
+    def domain_sha256(self) -> str:
         """The SHA-256 of the security domain."""
         return self.need.domain if self.need else str(self.kit.content.domain["sha256"])
 

@@ -32,7 +32,7 @@ class OwnFiles:
     token_label: str = ""
     signing_key: str = ""
 
-    def holder(self, secret: bytes | None) -> KeySource | TokenSource:
+    def key_source(self, secret: bytes | None) -> KeySource | TokenSource:
         """Return the custodian's key with its passphrase, or their token with its PIN."""
         if self.module:
             return TokenSource(

@@ -29,13 +29,13 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.people import safety_advice
-from drengine.app.kit.results import serving
+from drengine.app.kit.results import production_hsm_and_storage
 from drengine.app.kit.storage import is_container
 from drengine.app.kit.unpack import absolute_reference
 from drengine.app.kit.unsigned_recoveries import open_recovery_times
 from drengine.app.notify.heartbeat import send_heartbeat
 from drengine.app.recovery_plan.approval import SIGN
-from drengine.app.recovery_plan.document import RecoveryPlan, keep_current, read_plan
+from drengine.app.recovery_plan.document import RecoveryPlan, queue_new_edition, read_plan
 from drengine.app.runs.taken_over import notice_take_overs
 from drengine.app.schedule.notify import notify_findings, notify_without_kit
 from drengine.app.schedule.standing import standing_findings
@@ -95,7 +95,7 @@ def check_estate(
             return _back_up_without_kit(_in_tenant_of(job, file.config.hsm), file, error), []
         job = _in_tenant_of(job, kit.config.hsm)
         notice_take_overs(kit)
-        production = serving(kit)
+        production = production_hsm_and_storage(kit)
         history = HsmHistory.read(kit, production.hsm)
 
         # 2. Run the runbook that backs up the HSM, takes its inventory and checks it.
@@ -138,7 +138,7 @@ def check_estate(
         if signer and check.inventory:
             planning.plan_losses(history, job.sign_in, signer)
         if planning.forecast:
-            check = replace(check, exceptions=planning.forecast.exceptions)
+            check = replace(check, exceptions=planning.forecast.except_clause)
         remarks += [
             *planning.remarks,
             *safety_advice(kit.content),
@@ -324,7 +324,7 @@ class AdvancePlanning:
         """
         with self._plan_errors_as_findings():
             if self.plan:
-                keep_current(self.kit, self.plan.with_readiness(readiness))
+                queue_new_edition(self.kit, self.plan.with_readiness(readiness))
 
     def _plan_errors_as_findings(self) -> AbstractContextManager[None]:
         text = "the recovery plan wasn't updated"

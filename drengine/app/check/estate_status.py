@@ -14,7 +14,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import KitReading, KitUse, read_kit
 from drengine.app.kit.open_work import IMPORT, OpenWork
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import production_hsm_name
 from drengine.app.kit.unsigned_recoveries import unsigned_incidents
 from drengine.app.notify.outbox import send_due
 from drengine.app.reporter import SILENT
@@ -97,7 +97,7 @@ def _read_status(reading: KitReading, kit: Kit, *, only_queues: bool) -> EstateS
     """
     # On a slow link, the incidents matter more than the daily check.
     copies = KitCopies() if only_queues else read_copies(kit)
-    hsm = serving_hsm(kit)
+    hsm = production_hsm_name(kit)
     history = HsmHistory.read(kit, hsm)
     last = history.last
     elsewhere = _recoveries_elsewhere(kit, hsm, history.work)

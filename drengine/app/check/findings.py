@@ -257,7 +257,7 @@ def standby_findings(kit: Kit, history: HsmHistory) -> Iterator[Todo]:
     name = kit.config.standby.lower()
     if name in ("", history.hsm):  # after a takeover, `standing_findings` asks for a new one
         return
-    tracker = history.followed
+    tracker = history.resource_tracker
     reported_missing = [
         resource
         for resource, loss in tracker.missing.items()

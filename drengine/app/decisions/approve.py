@@ -18,7 +18,7 @@ from typing import Any, Final
 from drengine.app.decisions.question import StepQuestion
 from drengine.app.decisions.submit import (
     ActingPerson,
-    Sent,
+    SubmitResult,
     ignored_signal_error,
     new_signal,
     require_accepted,
@@ -63,7 +63,7 @@ def decide(
     answer: GateAnswer,
     signer: Signer | None = None,
     valid_ms: int = VALID_MS,
-) -> Sent:
+) -> SubmitResult:
     """Sign an approval or rejection, check it against the current state, and submit it.
 
     Parameters:
@@ -94,12 +94,12 @@ def decide(
 
 def check_answer(
     home: Home, store: JournalStore, question: StepQuestion, answer: GateAnswer, *, has_signer: bool
-) -> Sent | None:
+) -> SubmitResult | None:
     """Check an answer before the approver confirms it or types a passphrase.
 
     Returns:
-        None if the answer can be submitted. If it would change nothing, a `Sent` whose `ignored`
-        says why. Nothing is submitted in either case.
+        None if the answer can be submitted. If it would change nothing, a `SubmitResult` whose
+        `ignored` says why. Nothing is submitted in either case.
 
     Raises:
         InputError: the step is not waiting for a decision.
@@ -111,7 +111,7 @@ def check_answer(
         require_signer(question.state, has_signer=has_signer)
         return None
     if ignored.reason is Reason.NO_CHANGE:
-        return Sent(signal, question.view, ignored)
+        return SubmitResult(signal, question.view, ignored)
     raise ignored_signal_error(signal, ignored)
 
 
@@ -188,7 +188,7 @@ def withdraw(
     by: ActingPerson,
     reason: str,
     open_signer: Callable[[], Signer | None],
-) -> Sent:
+) -> SubmitResult:
     """Submit the withdrawal of a person's approval, if the run has not used that approval yet.
 
     Parameters:

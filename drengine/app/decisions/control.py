@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from drengine.app.append_notes import append_note, locked_run
 from drengine.app.approvers import judge_at_cancel
 from drengine.app.copy_folder import refuse_if_copy_is_ahead, update_copy
-from drengine.app.decisions.submit import ActingPerson, Sent, new_signal, submit
+from drengine.app.decisions.submit import ActingPerson, SubmitResult, new_signal, submit
 from drengine.app.home import Home
 from drengine.app.notify.notifier import notify_of_end
 from drengine.app.reporter import SILENT, Reporter
@@ -24,7 +24,9 @@ from drengine.model.records import Signal
 from drengine.shell import command
 
 
-def pause_run(home: Home, store: JournalStore, run: RunId, by: ActingPerson, reason: str) -> Sent:
+def pause_run(
+    home: Home, store: JournalStore, run: RunId, by: ActingPerson, reason: str
+) -> SubmitResult:
     """Submit a signal that pauses a run, so that it sends no new requests to Azure.
 
     If that would change nothing, the result's `ignored` says why, and nothing is submitted.
@@ -37,7 +39,7 @@ def pause_run(home: Home, store: JournalStore, run: RunId, by: ActingPerson, rea
 
 def continue_run(
     home: Home, store: JournalStore, run: RunId, by: ActingPerson, reason: str
-) -> Sent:
+) -> SubmitResult:
     """Submit a signal that ends the pause of a run.
 
     If that would change nothing, the result's `ignored` says why, and nothing is submitted.
@@ -50,7 +52,7 @@ def continue_run(
 
 def roll_back(
     home: Home, store: JournalStore, run: RunId, by: ActingPerson, reason: str
-) -> tuple[Sent, list[RemainingChange]]:
+) -> tuple[SubmitResult, list[RemainingChange]]:
     """Ask a run to undo its changes; return the result, and the changes in the order of undoing.
 
     This only submits a signal. The process that drives the run does the undoing.
@@ -68,15 +70,15 @@ class Cancellation:
 
     Attributes:
         view: the run before it was cancelled.
-        left: the changes that stay in Azure.
+        remaining_changes: the changes that stay in Azure.
         sent: the signal for the process that will end the run; None if `cancel_run` has ended the
             run itself.
         unread: the signals that were still in the inbox when it ended.
     """
 
     view: RunView
-    left: Sequence[RemainingChange]
-    sent: Sent | None = None
+    remaining_changes: Sequence[RemainingChange]
+    sent: SubmitResult | None = None
     unread: Sequence[Signal] = ()
 
 
@@ -127,12 +129,12 @@ class TakeOver:
 
     Attributes:
         view: the run afterwards.
-        ended: the process that was ended; None if no process had locked the run.
+        ended_process: the process that was ended; None if no process had locked the run.
         taken_back_from: the host that the run had been handed over to; empty if none.
     """
 
     view: RunView
-    ended: str | None
+    ended_process: str | None
     taken_back_from: str
 
 
@@ -182,7 +184,7 @@ def take_over(
 
 def _submit_as_operator(
     home: Home, store: JournalStore, run: RunId, kind: str, by: ActingPerson, reason: str
-) -> Sent:
+) -> SubmitResult:
     """Submit an operator's signal for a whole run; `submit` raises if the run would refuse it."""
     signal = new_signal(home, run, kind, by.actor("operator"), {"reason": reason})
     return submit(home, store, signal)

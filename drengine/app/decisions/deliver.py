@@ -80,7 +80,7 @@ def submit_delivery(
     sha256 = sha256_hex(data)
     step_state = view.states[run].steps[step]
     unread_digests = [
-        str(signal.body.get("sha256")) for signal in view.handed_in(run, step, "deliver")
+        str(signal.body.get("sha256")) for signal in view.unread_signals_for(run, step, "deliver")
     ]
     replaced_digest = unread_digests[-1] if unread_digests else step_state.outputs.get("sha256")
     store.put_object(data)
@@ -146,7 +146,7 @@ def submit_ceremony_result(
         raise CeremonyError(text, hint=manual_hint)
     result = parse_result(data)
     register = read_register(register_folder)
-    proven = verify.prove(result.transcript, blob=result.blob, register=register)
+    proven = verify.verify_transcript(result.transcript, blob=result.blob, register=register)
     quorums = [
         int(domain.get("required", 0))
         for domain in _planned_domains(store, run)
@@ -160,7 +160,7 @@ def submit_ceremony_result(
     view = read_run(store, run, home.clock())
     step_state = view.states[run].steps[step]
     delivered_digests = [
-        signal.body.get("sha256") for signal in view.handed_in(run, step, "deliver")
+        signal.body.get("sha256") for signal in view.unread_signals_for(run, step, "deliver")
     ]
     if step_state.status.is_done:
         delivered_digests.append(step_state.outputs.get("sha256"))
@@ -180,15 +180,17 @@ def unpack_result(
         VerificationError: the transcript doesn't verify, or isn't that of the blob.
         CeremonyError: the blob or the transcript doesn't belong to the step.
     """
-    from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - loads cryptography
+    from drengine.ceremony.session.verify import verify_transcript  # noqa: PLC0415 - loads cryptography
 
     blob, transcript = parse_result(data)
     name = Path("the ceremony's result")
-    prove(transcript, blob=blob)
+    verify_transcript(transcript, blob=blob)
     check_file(view, run, step, blob, name)
     recorded = view.states[run].steps[step].transcripts.values()
     attached = [attachment["transcript"] for attachment in recorded]
-    attached += [signal.body.get("sha256") for signal in view.handed_in(run, step, "attach")]
+    attached += [
+        signal.body.get("sha256") for signal in view.unread_signals_for(run, step, "attach")
+    ]
     if sha256_hex(transcript) not in attached:
         attach(home, store, run, step, name, transcript, kind=TRANSCRIPT, actor=actor)
     return blob
@@ -364,13 +366,13 @@ def _proven_ceremony_form(file: Path, sha256: str) -> str:
     The result is empty if there is no such transcript, or if it doesn't verify.
     """
     from drengine.ceremony.documents.transcript import transcript_beside  # noqa: PLC0415 - lazy
-    from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - loads cryptography
+    from drengine.ceremony.session.verify import verify_transcript  # noqa: PLC0415 - loads cryptography
 
     transcript = transcript_beside(file)
     if not transcript.is_file():
         return ""
     try:
-        proven = prove(read_file(transcript, "the transcript"))
+        proven = verify_transcript(read_file(transcript, "the transcript"))
     except DrError:
         return ""
     return "combine" if (proven.form, proven.blob_sha256) == ("combine", sha256) else ""

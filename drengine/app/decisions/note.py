@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from drengine.app.append_notes import append_notes
-from drengine.app.decisions.submit import ActingPerson, Sent, new_signal, submit
+from drengine.app.decisions.submit import ActingPerson, SubmitResult, new_signal, submit
 from drengine.app.home import Home
 from drengine.app.plans.incident import parse_incident_time
 from drengine.app.reporter import SILENT, Reporter
@@ -40,7 +40,7 @@ def add_note(
     text: str,
     file: tuple[str, bytes] | None = None,
     reporter: Reporter = SILENT,
-) -> Sent:
+) -> SubmitResult:
     """Add a note to the journal of a run.
 
     Parameters:
@@ -57,7 +57,7 @@ def add_note(
 
 def record_note(
     home: Home, store: JournalStore, view: RunView, signal: Signal, reporter: Reporter
-) -> Sent:
+) -> SubmitResult:
     """Append a note or an incident time to a run's journal.
 
     If a process has locked the run, the note is put into the inbox, and this waits a few seconds
@@ -72,7 +72,7 @@ def record_note(
         sent = submit(home, store, signal)
         if not wait_until_recorded(home, store, signal, reporter):
             return sent
-    return Sent(replace(signal, id=""), view)
+    return SubmitResult(replace(signal, id=""), view)
 
 
 def new_note(
@@ -139,7 +139,7 @@ def record_incident_times(
     by: ActingPerson,
     reason: str,
     reporter: Reporter = SILENT,
-) -> tuple[Sent, dict[str, str]]:
+) -> tuple[SubmitResult, dict[str, str]]:
     """Record times of the incident in a root run; return the result and the times in UTC.
 
     Parameters:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from drengine.app.decisions.steps import step_of
-from drengine.app.decisions.submit import ActingPerson, Sent, new_signal, submit
+from drengine.app.decisions.submit import ActingPerson, SubmitResult, new_signal, submit
 from drengine.app.home import Home
 from drengine.app.status.planned import dependent_steps, runbook_of
 from drengine.app.status.view import RunView, read_run
@@ -48,7 +48,7 @@ class SkipImpact:
 
 def skip(
     home: Home, store: JournalStore, run: RunId, step: str, by: ActingPerson, reason: str
-) -> tuple[Sent, SkipImpact | None]:
+) -> tuple[SubmitResult, SkipImpact | None]:
     """Submit a signal that skips a step; return the result, and what that means for later steps.
 
     The impact is None if this version can't read the run's runbook. An attempt to skip a gate or a
@@ -112,7 +112,7 @@ def mark_done(
     evidence: EvidenceFile,
     by: ActingPerson,
     reason: str,
-) -> Sent:
+) -> SubmitResult:
     """Submit a signal that a step was done manually, and store the evidence with the journal.
 
     An attempt to mark a gate or a delivery is submitted too, so that the journal records it; the
@@ -173,7 +173,7 @@ class Resolution:
 
 def resolve(
     home: Home, store: JournalStore, run: RunId, step: str, resolution: Resolution, by: ActingPerson
-) -> tuple[Sent, StepState]:
+) -> tuple[SubmitResult, StepState]:
     """Submit a person's finding on whether a step's request with an unknown outcome took effect.
 
     Returns:

@@ -49,7 +49,7 @@ from drengine.trust.register import ApproverRegister
 
 
 @dataclass(frozen=True, slots=True)
-class Pending:
+class PendingStatement:
     """A statement that is waiting for the signature of a passkey.
 
     Attributes:
@@ -147,7 +147,7 @@ def blob_to_confirm(store: JournalStore, question: StepQuestion) -> str:
 
 def prepare_decision(
     home: Home, store: JournalStore, question: StepQuestion, answer: GateAnswer, words: str = ""
-) -> Pending:
+) -> PendingStatement:
     """Prepare an approval or rejection for signing. The person's role comes from the register.
 
     Parameters:
@@ -172,7 +172,7 @@ def prepare_decision(
     if blob and answer.kind == "approve":
         _require_blob_words(words, blob)
     signal = decision_signal(home, question, replace(answer, person=person))
-    return Pending(
+    return PendingStatement(
         _prepare_statement(home, store, question, signal), _passkeys_of(register, person.name)
     )
 
@@ -196,7 +196,7 @@ def prepare_delivery(
     reason: str,
     file: bytes,
     unsigned: JsonObject,
-) -> Pending:
+) -> PendingStatement:
     """Check a file, and prepare its delivery for signing.
 
     Parameters:
@@ -217,7 +217,7 @@ def prepare_delivery(
     body = {"step": question.step, "role": "", "reason": reason}
     signal = new_signal(home, question.run, DELIVER, person.actor("approver"), body)
     shown = _prepare_statement(home, store, question, signal, delivered)
-    return Pending(shown, _passkeys_of(register, name), file, unsigned, is_result)
+    return PendingStatement(shown, _passkeys_of(register, name), file, unsigned, is_result)
 
 
 def prepare_note(
@@ -227,7 +227,7 @@ def prepare_note(
     name: str,
     text: str,
     file: tuple[str, bytes] | None,
-) -> Pending:
+) -> PendingStatement:
     """Prepare a note for signing.
 
     Raises:
@@ -239,13 +239,13 @@ def prepare_note(
     asked = note_request_of(store, note)
     approval = build_statement(replace(note, body={"role": "", "reason": ""}), asked, VALID_MS)
     content = file[1] if file else b""
-    return Pending(ShownDecision(approval, {}), _passkeys_of(register, name), content)
+    return PendingStatement(ShownDecision(approval, {}), _passkeys_of(register, name), content)
 
 
 def submit_assertion(
     home: Home,
     store: JournalStore,
-    pending: Pending,
+    pending: PendingStatement,
     credential: str,
     assertion: Assertion,
     reporter: Reporter = SILENT,

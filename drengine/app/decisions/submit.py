@@ -64,7 +64,7 @@ class ActingPerson:
 
 
 @dataclass(frozen=True, slots=True)
-class Sent:
+class SubmitResult:
     """The result of `submit`, also if the signal was not put into the inbox.
 
     Attributes:
@@ -86,7 +86,7 @@ def new_signal(
     return Signal(signal_id, run, kind, actor, dict(body), home.clock().now_ms())
 
 
-def submit(home: Home, store: JournalStore, signal: Signal) -> Sent:
+def submit(home: Home, store: JournalStore, signal: Signal) -> SubmitResult:
     """Put a signal into the inbox of its run, unless the run would ignore it.
 
     Two kinds of ignored signal raise no error, and have the reason in the result's `ignored`. One
@@ -104,7 +104,7 @@ def submit(home: Home, store: JournalStore, signal: Signal) -> Sent:
         store.put_signal(signal)
     elif ignored.reason is not Reason.NO_CHANGE:
         raise ignored_signal_error(signal, ignored)
-    return Sent(signal, view, ignored)
+    return SubmitResult(signal, view, ignored)
 
 
 def require_accepted(

@@ -112,7 +112,7 @@ class OpenGate:
         """
         return self.call is not None and self.call.needs_code
 
-    def is_for(self, approver: Approver, answer: GateAnswer) -> bool:
+    def may_answer(self, approver: Approver, answer: GateAnswer) -> bool:
         """Return whether a person may give this kind of answer.
 
         A break-glass answer is open to anyone if the gate allows it. An approval needs a person in

@@ -13,7 +13,7 @@ from typing import Final, cast
 from drengine.actions.backups.survival import storage_findings
 from drengine.actions.inventory.canaries import used_versions
 from drengine.actions.inventory.take_inventory import inventory_bytes, take_inventory
-from drengine.actions.lookup.storage import is_shut_out, try_read
+from drengine.actions.lookup.storage import is_blocked_by_firewall, try_read
 from drengine.app.connect import SignedIn, signed_in
 from drengine.app.home import Home
 from drengine.app.plans.choose_inventory import (
@@ -257,7 +257,9 @@ async def _require_container(session: SignedIn, hsm: str, url: str) -> None:
                 f"there is no container {url} ({error.message}); no inventory was taken",
                 hint="Correct --container-url, or leave it out: then no backups are listed.",
             ) from None
-        if not await is_shut_out(session.cloud, url, error):  # the inventory warns of that
+        if not await is_blocked_by_firewall(
+            session.cloud, url, error
+        ):  # the inventory warns of that
             raise
 
 

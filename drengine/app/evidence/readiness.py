@@ -25,7 +25,7 @@ from drengine.app.kit.known import known_kits
 from drengine.app.kit.open import KitReading, KitUse, open_kit, read_kit
 from drengine.app.kit.open_work import OpenWork
 from drengine.app.kit.options import FoundBy, KitOptions
-from drengine.app.kit.results import RunOutcome, serving_hsm, successions, summarize_run
+from drengine.app.kit.results import RunOutcome, production_hsm_name, successions, summarize_run
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.app.status.recoveries import (
@@ -55,9 +55,9 @@ from drengine.evidence.report.readiness import (
     ReadinessCheck,
     Todo,
     is_check,
+    placeholder_check,
     read_check,
     rename_advice,
-    until_checked,
 )
 from drengine.evidence.report.readiness_losses import ResourceTracker
 from drengine.evidence.report.render import render_readiness
@@ -316,7 +316,7 @@ class _LocalRuns:
         replaced = dict(self.replaced)
         histories = dict[str, HsmHistory]()
         for kit in (reading.kit for reading in readings if reading.kit):
-            kit_hsm = serving_hsm(kit).lower()
+            kit_hsm = production_hsm_name(kit).lower()
             hsm = self.replaced.get(kit_hsm, kit_hsm)
             histories[hsm] = self._kit_history(kit, hsm, local[hsm].checks if hsm in local else ())
             predecessors = [succession.source for succession in successions(kit)]
@@ -338,17 +338,19 @@ class _LocalRuns:
             hsm = check.hsm.lower()
             open_work = OpenWork(self.outcomes[check.is_lab], (), accepted)
             history = histories.get(hsm, HsmHistory(hsm, (), ResourceTracker(), open_work, now_ms))
-            tracker = history.followed
+            tracker = history.resource_tracker
             if check.is_recovery:
                 predecessor = histories.get(self.predecessors[check.run], history)
-                tracker = predecessor.followed.handed_to(hsm)
-                histories[predecessor.hsm] = replace(predecessor, followed=ResourceTracker())
+                tracker = predecessor.resource_tracker.handed_to(hsm)
+                histories[predecessor.hsm] = replace(
+                    predecessor, resource_tracker=ResourceTracker()
+                )
             histories[hsm] = self._with_check(
-                replace(history, followed=tracker, work=open_work), check
+                replace(history, resource_tracker=tracker, work=open_work), check
             )
         # A resource doesn't count as missing if the check of another HSM has found it since.
         for history, other in permutations(histories.values(), 2):
-            history.followed.excuse(other.followed)
+            history.resource_tracker.drop_moved_to(other.resource_tracker)
         return histories
 
     def _kit_history(
@@ -406,7 +408,7 @@ def _stand_in_check(store: JournalStore, recovery: KnownRun) -> ReadinessCheck:
     target = recovery.inputs["target_hsm"]
     at_ms = finished_ms(store, recovery.run)
     advice = rename_advice(target)
-    check = until_checked(recovery.run, target, advice, is_lab=recovery.is_lab, at_ms=at_ms)
+    check = placeholder_check(recovery.run, target, advice, is_lab=recovery.is_lab, at_ms=at_ms)
     return replace(check, inventory=closing_inventory(store, recovery.run))
 
 

@@ -60,7 +60,12 @@ from drengine.model.canonical import Json
 from drengine.model.cloud import Consumer, HsmResource
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
 from drengine.model.findings import format_count, format_names
-from drengine.model.follow_up import ACCEPT_MISSING, accepted_ids, protect_command, still_unwanted
+from drengine.model.follow_up import (
+    ACCEPT_MISSING,
+    accepted_ids,
+    accepted_missing_ids,
+    protect_command,
+)
 from drengine.model.ids import RunId, region_key
 from drengine.model.outage import InaccessibleDatabase, awaits_reseeding
 from drengine.model.plan import Plan
@@ -111,7 +116,7 @@ class RecoverySession:
 
     Attributes:
         hsm: the HSM to recover, in lower case.
-        copies: whether to copy ended runs to the kit.
+        copies_to_kit: whether to copy ended runs to the kit.
         runs: the recovery, and the runs that follow it.
         stopped: the result of a run that nothing can follow, usually because it didn't finish.
         bundles: for each run that has ended, its verified evidence, if there is any.
@@ -124,7 +129,7 @@ class RecoverySession:
     access: KitAccess
     operator: Operator
     reporter: Reporter
-    copies: bool = True
+    copies_to_kit: bool = True
     runs: Sequence[KnownRun] = ()
     stopped: DriveResult | None = None
     bundles: dict[str, Path | None] = field(default_factory=dict)
@@ -177,7 +182,7 @@ class RecoverySession:
         # A run that this command has just driven is about this loss, however long it took.
         as_of_ms = runs[-1].created_ms if runs and self._driven_runs else now_ms
         action = next_action(runs, self.hsm, health, as_of_ms)
-        if action is NextAction.COMPARE_WAYS:
+        if action is NextAction.COMPARE_OPTIONS:
             return self._start_recovery_option()
         recovery = runs[0]
         is_tabletop = self.request.run_class is RunClass.TABLETOP
@@ -204,7 +209,7 @@ class RecoverySession:
         request = replace(self.request, hsm=recovery.target)
         azure = read_hsm(self.home, request, self.sign_in, self.reporter)
         hsm = lost_hsm(azure, recovery.target)
-        if hsm.live is None or hsm.is_unresponsive or hsm.is_being_deleted:
+        if hsm.listed is None or hsm.is_unresponsive or hsm.is_being_deleted:
             return Health.LOST
         databases = self._databases_in_new_outage(
             recovery, azure.inaccessible.get(recovery.target, ())
@@ -223,7 +228,7 @@ class RecoverySession:
             self.reporter.warning(
                 f"⚠ A new outage can't be ruled out: {format_names(azure.unchecked)}"
             )
-        self._warn_of_other_target(recovery, hsm.live)
+        self._warn_of_other_target(recovery, hsm.listed)
         return Health.SERVES
 
     def _warn_of_other_target(self, recovery: KnownRun, production: HsmResource) -> None:
@@ -261,7 +266,7 @@ class RecoverySession:
         try:
             if not recovery.is_here:
                 self._import(recovery.run)
-            secondaries_left_down, recovered_ms = read_lost_copies(self.home, self.runs)
+            secondaries_left_down, recovered_ms = read_secondaries_left_down(self.home, self.runs)
         except DrError as error:  # it must not hide an outage
             self.reporter.warning(f"⚠ Run {recovery.run} can't be read: {error.message}")
             return names
@@ -613,7 +618,9 @@ class RecoverySession:
     def _cancel(self, store: JournalStore, run: RunId, reason: str) -> None:
         """Cancel a run, and warn of each change that stays. `reason` completes "it …"."""
         why = f"cancelled in drengine recover: it {reason}"
-        for change in cancel_run(self.home, store, run, ActingPerson(self.home.user), why).left:
+        for change in cancel_run(
+            self.home, store, run, ActingPerson(self.home.user), why
+        ).remaining_changes:
             self.reporter.warning(f"⚠ Not undone: {change}")
 
     def _plan_follow_up(self, action: NextAction) -> Planned:
@@ -707,7 +714,7 @@ class RecoverySession:
 
     def _update_kit(self, run: RunId) -> None:
         """Record the end of a run in the kit, unless there is no kit or copying is turned off."""
-        if self.request.kit and self.copies:
+        if self.request.kit and self.copies_to_kit:
             update_kit(self.request.kit, self.access, run)
 
 
@@ -716,7 +723,7 @@ def _find_rolled_back_step(view: RunView) -> str:
 
     Such a step would only fail again, because a child run never starts twice.
     """
-    for state, step in view.open_steps:
+    for state, step in view.steps_of_open_runs:
         statuses = {child.status for child in step.children.values()}
         is_rolled_back = statuses - {RunStatus.CANCELLED} == {RunStatus.ROLLED_BACK}
         # Someone may have done the step manually, and sent `skip` or `mark-done`.
@@ -766,7 +773,7 @@ def _with_current_state(index: Index, known: KnownRun) -> KnownRun:
     protection = view.protection
     return replace(
         known,
-        accepted=frozenset(still_unwanted(view.root)),
+        accepted=frozenset(accepted_missing_ids(view.root)),
         has_moved=known.is_here and not known.is_over and bool(view.root.handed_to),
         is_protected=bool(
             protection and (protection.is_protected or protection.lacks_only_signature)
@@ -778,7 +785,7 @@ def _with_current_state(index: Index, known: KnownRun) -> KnownRun:
     )
 
 
-def read_lost_copies(home: Home, runs: Iterable[KnownRun]) -> tuple[set[str], int]:
+def read_secondaries_left_down(home: Home, runs: Iterable[KnownRun]) -> tuple[set[str], int]:
     """Return the secondary databases that a recovery left inaccessible, and when it ended.
 
     The names are `instance/database`, in lower case. The runs that switch late instances count as

@@ -53,7 +53,7 @@ def are_one_incident(kit: Kit, first_run: str, second_run: str) -> bool:
     heads = kit_runs(kit, first_run)
     if not heads:
         return False
-    with _open_incident(kit, heads[0], kit_runs(kit)) as index:
+    with _open_index_for_run(kit, heads[0], kit_runs(kit)) as index:
         incident = index.incident_of(first_run)
         return incident is not None and incident == index.incident_of(second_run)
 
@@ -91,7 +91,7 @@ class IncidentWatch:
             head.is_over and head.at_ms < own_head.at_ms for head in other_heads
         ):
             return ""  # the run continues, and nothing can have superseded it
-        with _open_incident(self.kit, own_head, heads) as index:
+        with _open_index_for_run(self.kit, own_head, heads) as index:
             if self.kit.problem or own_head.run in index.copies.unreadable:
                 return ""
             self._last_heads = heads
@@ -102,7 +102,7 @@ class IncidentWatch:
 
 
 @contextmanager
-def _open_incident(kit: Kit, own_head: CopyHead, heads: Sequence[CopyHead]) -> Iterator[Index]:
+def _open_index_for_run(kit: Kit, own_head: CopyHead, heads: Sequence[CopyHead]) -> Iterator[Index]:
     """Open an index that has a run's incident, downloading as few older runs as possible.
 
     The runs that ended before `own_head` are left out at first. They are added one at a time, in
@@ -132,7 +132,7 @@ def _describe_ending(index: Index, incident: Incident) -> str:
     return f"The incident {incident.id} has ended. Result: {state.words}."
 
 
-def elapsed_ms() -> int:
+def machine_time_ms() -> int:
     """Return the machine's current time in milliseconds, never a lab's simulated time.
 
     It includes the time that the machine was asleep, and can't be set back.
@@ -175,17 +175,17 @@ class UnlockedKey:
         if self._signer is None:
             self._signer = self.open_signer()
             self._unlocked_for = gate
-            self._unlocked_ms = elapsed_ms()
-        self._used_ms = elapsed_ms()
+            self._unlocked_ms = machine_time_ms()
+        self._used_ms = machine_time_ms()
         return self._signer
 
     def drop_if_expired(self) -> None:
         """Drop the key after an hour without a decision, and eight hours after it was unlocked."""
         if self._signer is None:
             return
-        if elapsed_ms() - self._unlocked_ms >= LONGEST_MS:
+        if machine_time_ms() - self._unlocked_ms >= LONGEST_MS:
             self._drop("it was unlocked eight hours ago")
-        elif elapsed_ms() - self._used_ms >= IDLE_MS:
+        elif machine_time_ms() - self._used_ms >= IDLE_MS:
             self._drop("you have made no decision for an hour")
 
     def _drop(self, why: str) -> None:

@@ -25,7 +25,7 @@ from drengine.app.runs.options import KitAccess
 from drengine.app.runs.with_kit import operator_signer
 from drengine.app.status.protection import waits_for_signature
 from drengine.app.status.recoveries import KnownRun
-from drengine.app.status.run_marks import require_review, unsigned_starter
+from drengine.app.status.run_marks import require_and_note_review, unsigned_starter
 from drengine.errors import DrError, UsageError
 from drengine.kit.version import OPERATOR
 from drengine.model.ids import RunId
@@ -61,7 +61,7 @@ def seal_and_verify(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
         if not folder.exists():
             signer = operator_signer(kit, access)
             with home.open() as store:
-                require_review(store, run, signer.keyid)
+                require_and_note_review(store, run, signer.keyid)
             seal(home, run, signer, folder, SealOptions(), kit.reporter)
         with home.open() as store:  # a crash may have come between the bundle and this mark
             if SEALED not in store.documents(run):
@@ -110,7 +110,7 @@ def update_kit(kit: Kit, access: KitAccess, run: RunId) -> None:
             lacks_result = all(outcome.open_ms for outcome in outcomes)
             if lacks_result:
                 signer = operator_signer(kit, access)
-                require_review(store, run, signer.keyid)
+                require_and_note_review(store, run, signer.keyid)
                 access.record_result(kit, store, run, signer)
                 kit.flush()
     except DrError as error:

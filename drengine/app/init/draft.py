@@ -21,7 +21,7 @@ from drengine.app.init import find, place
 from drengine.app.init.request import InitRequest, Setup
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import previous_inventory
-from drengine.app.kit.results import serving, serving_hsm
+from drengine.app.kit.results import production_hsm_and_storage, production_hsm_name
 from drengine.app.kit.unpack import signed_runbooks
 from drengine.app.library import Document, Library, catalogue, find_document, find_shipped
 from drengine.app.notify.addresses import address_problem, expand_short_form
@@ -113,7 +113,9 @@ def require_same_hsm(setup: Setup, kit: Kit) -> None:
     name = hsm_name(setup.request.hsm.strip())
     signed_hsm = kit.content.config.hsm_name
     edited_hsm = hsm_name(kit.edits.get("hsm", ""))
-    if name and name.lower() not in map(str.lower, (signed_hsm, edited_hsm, serving_hsm(kit))):
+    if name and name.lower() not in map(
+        str.lower, (signed_hsm, edited_hsm, production_hsm_name(kit))
+    ):
         raise InputError(
             f"this kit protects {signed_hsm}, not {name}; nothing was changed",
             hint="Each HSM needs its own folder and kit. If it replaces this one, change 'hsm' in"
@@ -135,10 +137,13 @@ def with_azure(setup: Setup, draft: KitDraft, kit: Kit) -> KitDraft:
     if config.container_url != kit.content.config.container_url:
         place.require_backup_container(setup, config.container_url)
     # A recovery may have moved the backups. The owner's own changes come first.
-    config = replace(config, **{**serving(kit).storage, **config.changes_from(kit.content.config)})
+    config = replace(
+        config,
+        **{**production_hsm_and_storage(kit).storage, **config.changes_from(kit.content.config)},
+    )
     try:
         survey = find.active_hsms(setup)
-        hsm = find.named_hsm(survey, kit.edits.get("hsm") or serving_hsm(kit))
+        hsm = find.named_hsm(survey, kit.edits.get("hsm") or production_hsm_name(kit))
         config = find.with_hsm(config, hsm, survey.live)
         config = replace(config, standby=kit.edits.get("standby", config.standby))
         draft = replace(draft, content=replace(draft.content, config=config))

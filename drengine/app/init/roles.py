@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine.actions.inventory.canaries import needs_signing
-from drengine.actions.lookup.storage import is_shut_out, try_read
+from drengine.actions.lookup.storage import is_blocked_by_firewall, try_read
 from drengine.actions.permissions import ActionsByScope, required_permissions
 from drengine.app.connect import SignedIn
 from drengine.app.init.request import Setup
@@ -246,7 +246,7 @@ class PermissionCheck:
         try:
             await session.cloud.storage.list_folders(StorageTarget(url), FOLDER_START)
         except NotAuthorized as error:
-            if not await is_shut_out(session.cloud, url, error):
+            if not await is_blocked_by_firewall(session.cloud, url, error):
                 grant = await blob_role_command(session, "Storage Blob Data Reader", url)
                 yield "You can't list the backups", [grant]
 

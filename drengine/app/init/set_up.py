@@ -53,11 +53,11 @@ from drengine.app.kit.publish import (
     create_kit,
     proposed_content,
     publish,
-    require_newest,
+    require_no_half_signed,
     require_owner,
     update_file,
 )
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import production_hsm_name
 from drengine.app.kit.review import changes_to_sign, new_cards_advice
 from drengine.app.kit.roles import gates_of, known_roles
 from drengine.app.kit.storage import is_container, kit_address
@@ -255,7 +255,7 @@ def _update_kit(setup: Setup) -> None:
     options = replace(request.kit, has_file=request.path.exists())
     with open_kit(home, options, setup.sign_in, KitUse.CHANGE, setup.reporter) as kit:
         require_same_hsm(setup, kit)
-        require_newest(kit)  # otherwise it would write an older version into the checkout
+        require_no_half_signed(kit)  # otherwise it would write an older version into the checkout
         setup = _in_tenant_of(setup, kit.config.hsm)
         me = _own_identity(setup) if request.key else read_identity(home)
         keyid = me.key.keyid if me else ""
@@ -361,7 +361,7 @@ def _start_new_kit(setup: Setup) -> None:
     versions_at_new_address = place.versions_at(setup, address)
 
     with open_kit(setup.home, old_options, setup.sign_in, KitUse.READ, setup.reporter) as old_kit:
-        production_hsm = serving_hsm(old_kit)
+        production_hsm = production_hsm_name(old_kit)
         history = HsmHistory.read(old_kit, production_hsm)
         hsm_names = {production_hsm.lower(), old_kit.content.config.hsm_name.lower()}
         if versions_at_new_address:

@@ -37,8 +37,8 @@ from drengine.evidence.report.readiness import (
     ReadinessCheck,
     Todo,
     compare_with_previous,
+    placeholder_check,
     rename_advice,
-    until_checked,
 )
 from drengine.evidence.report.readiness_losses import ResourceTracker
 from drengine.evidence.text import utc
@@ -75,7 +75,8 @@ class HsmHistory:
     Attributes:
         hsm: the HSM's name, in lower case.
         checks: what each check found, whether it is accepted or not; the oldest first.
-        followed: tracks the resources that earlier checks have found, and those now missing.
+        resource_tracker: tracks the resources that earlier checks have found, and those now
+            missing.
         work: the outcomes of runs, and the findings that current operators have accepted.
         kit: the estate's kit; None if the HSM has none.
         lost_runs: the kit's runs without a usable journal. Only `--accept` reads them.
@@ -83,7 +84,7 @@ class HsmHistory:
 
     hsm: str
     checks: tuple[ReadinessCheck, ...]
-    followed: ResourceTracker
+    resource_tracker: ResourceTracker
     work: OpenWork
     now_ms: int = field(compare=False)
     kit: Kit | None = field(default=None, compare=False)
@@ -119,8 +120,10 @@ class HsmHistory:
         A resource that is no longer found counts as missing, unless an operator has accepted that
         it is gone.
         """
-        self.followed.forget(declared_gone(self._unreadable_resources(), self.work.accepted))
-        self.followed.compare(check, resources)
+        self.resource_tracker.forget(
+            declared_gone(self._unreadable_resources(), self.work.accepted)
+        )
+        self.resource_tracker.compare(check, resources)
 
     def assess(self, drill_every_ms: int = YEAR_MS) -> HsmReadiness:
         """Return the HSM's readiness: its open findings, its accepted findings, and remarks.
@@ -226,7 +229,7 @@ class HsmHistory:
         else:
             return
         advice = "Run: drengine check" if self.kit else rename_advice(self.hsm)
-        yield until_checked(run, self.hsm, advice, is_lab=last.is_lab, at_ms=at_ms)
+        yield placeholder_check(run, self.hsm, advice, is_lab=last.is_lab, at_ms=at_ms)
 
     def _as_acceptable(self, todo: Todo, check: ReadinessCheck) -> Todo:
         """Return a check's finding as an `Acceptable` if it can be accepted, else unchanged."""
@@ -269,7 +272,7 @@ class HsmHistory:
         return [
             *self._missing_protection(work),
             *self._refused_recoveries(),
-            *(loss.finding() for _, loss in sorted(self.followed.missing.items())),
+            *(loss.finding() for _, loss in sorted(self.resource_tracker.missing.items())),
             *self._leftover_hsms(),
             *self._open_incidents(work),
             *(unsigned_findings(self.kit) if self.kit else ()),
@@ -407,7 +410,7 @@ class HsmHistory:
         # Earlier releases show the member `todo` as it is, so it has the findings that count.
         assessed = [_to_plain_json(todo) for todo in replace(self, kit=kit).assess().todo]
         check = {**last, "todo": assessed, "observed": last["todo"]}
-        result = {"check": check, "followed": self.followed.to_json()}
+        result = {"check": check, "followed": self.resource_tracker.to_json()}
         body = {
             "result": kit.put_object(canonical(result)),
             "journal": kit.put_object(journal) if journal else "",

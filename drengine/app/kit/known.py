@@ -16,7 +16,7 @@ from drengine.app.kit.identity import read_identity, save_identity
 from drengine.app.kit.kit import Anchor, Kit, offline_view, remembered_kits
 from drengine.app.kit.local_copy import remembered_chain
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import production_hsm_name
 from drengine.app.kit.storage import primary_address
 from drengine.errors import DrError, KitRefused
 from drengine.files import replace_file
@@ -153,7 +153,7 @@ def _production_hsms(kit: Kit) -> frozenset[str]:
     """Return the lower-case names of a kit's configured HSM, and of its successor if it has one."""
     names = {kit.content.config.hsm_name}
     with suppress(DrError):  # a command that uses this kit reports the damage
-        names.add(serving_hsm(offline_view(kit)))
+        names.add(production_hsm_name(offline_view(kit)))
     return frozenset(name.lower() for name in names)
 
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from drengine.app.home import Home, kit_copy_folder
 from drengine.app.kit.storage import Folder, Storage, is_container
-from drengine.app.seen_chain import ID_FILE, seen_chain
+from drengine.app.seen_chain import ID_FILE, read_local_chain
 from drengine.errors import InputFileError
 from drengine.files import replace_file
 from drengine.kit.chain import Chain, Skip, find_by_words, read_versions
@@ -69,7 +69,7 @@ class LocalCopy:
 
     def chain(self) -> Chain:
         """Return the versions that this machine has verified, the newest last; empty if none."""
-        return seen_chain(self.folder)
+        return read_local_chain(self.folder)
 
     def remember(self, chain: Chain, address: str) -> None:
         """Store verified versions and, if `address` isn't empty, record that this kit is there.

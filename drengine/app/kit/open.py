@@ -25,7 +25,7 @@ from drengine.app.kit.local_copy import remembered_chain
 from drengine.app.kit.open_work import OpenWork
 from drengine.app.kit.options import CONFIG_FILE, FoundBy, KitOptions
 from drengine.app.kit.remote import is_reading_replica, remote_storage, with_secondary
-from drengine.app.kit.results import read_durations, serving_hsm
+from drengine.app.kit.results import production_hsm_name, read_durations
 from drengine.app.kit.storage import kit_address, primary_address
 from drengine.app.kit.unpack import domain_file
 from drengine.app.reporter import SILENT, Reporter
@@ -293,7 +293,7 @@ def prefetch_for_recovery(kit: Kit) -> Iterator[None]:
 
 def _read_for_recover(kit: Kit) -> None:
     """Read the files that `recover` needs. `Kit` stores each verified file on this machine."""
-    hsm = serving_hsm(kit)
+    hsm = production_hsm_name(kit)
     newest_inventory(kit, hsm)
     if kit.content.has_domain_file:
         domain_file(kit)

@@ -128,7 +128,7 @@ def propose(kit: Kit, content: Content, signer: Signer) -> VersionProposal:
         GuardError, InputError: the signer isn't an owner, or the content is invalid.
         KitRefused: an earlier version still waits for its second signature.
     """
-    require_newest(kit)
+    require_no_half_signed(kit)
     version = _sign(kit.home, kit.version, content, signer)
     proposal = VersionProposal(require_owner(kit.content, signer.keyid), version)
     name = f"{_PROPOSALS}/{version.number:06}/{proposal.id}.json"
@@ -257,7 +257,7 @@ def _complete_half_signed(kit: Kit, half_signed: HalfSigned, signer: Signer) -> 
     kit.follow_versions()
 
 
-def require_newest(kit: Kit) -> None:
+def require_no_half_signed(kit: Kit) -> None:
     """Raise `KitRefused` if the kit has newer versions that wait for a second signature.
 
     A new version would get a number that is already taken, and so fork the kit.
@@ -274,14 +274,14 @@ def _append(kit: Kit, version: Version) -> bool:
             version's name.
         KitUnavailable: the kit is down, or that file may be archived.
     """
-    require_newest(kit)
+    require_no_half_signed(kit)
     name = version_name(version)
     is_ours = kit.storage.create(name, file_bytes(version.envelope))
     kit.follow_versions()
     if kit.version.number < version.number:
         if archive_error := kit.archive_error():
             raise archive_error
-        require_newest(kit)
+        require_no_half_signed(kit)
         raise KitRefused(
             f"{name} exists in the kit, but isn't a valid version; it wasn't overwritten",
             hint="Find out who wrote it, remove it, and repeat the command.",

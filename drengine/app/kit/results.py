@@ -15,7 +15,7 @@ from typing import Final
 
 from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.kit import Kit
-from drengine.app.status.copy_left import UnpurgedHsm, copy_left
+from drengine.app.status.copy_left import UnpurgedHsm, unpurged_hsm
 from drengine.app.status.protection import Protection, protection_of
 from drengine.app.status.recoveries import closing_inventory, finished_ms, recovery_of
 from drengine.app.status.run_marks import note_daily_check
@@ -33,8 +33,8 @@ from drengine.kit.succession import (
     ProductionHsm,
     changed_ms,
     followed_successions,
+    production_hsm_after,
     read_succession,
-    serving_after,
 )
 from drengine.kit.version import OPERATOR
 from drengine.model.facts import EvidenceFacts
@@ -113,7 +113,7 @@ def summarize_run(store: JournalStore, state: RunState) -> RunOutcome:
     hsms = tuple(
         str(inputs[name]).lower() for name in ("source_hsm", "target_hsm") if inputs.get(name)
     )
-    outcome = RunOutcome(state.run, hsms, copy=copy_left(state))
+    outcome = RunOutcome(state.run, hsms, copy=unpurged_hsm(state))
     # The id of the finished recovery that this run is or follows up; empty if there is none.
     recovery = recovery_of(store, state)
 
@@ -262,12 +262,12 @@ def daily_check_follows(kit: Kit) -> dict[RunId, bool]:
     return {RunId(outcome.run): is_followed(outcome) for outcome in outcomes}
 
 
-def serving_hsm(kit: Kit) -> str:
+def production_hsm_name(kit: Kit) -> str:
     """Return the name of the production HSM: the configured one, or its recovered successor.
 
     Only recoveries that were approved, and that an operator has signed into the kit, count.
     """
-    return serving(kit).hsm
+    return production_hsm_and_storage(kit).hsm
 
 
 def successions(kit: Kit) -> list[HsmSuccession]:
@@ -277,7 +277,7 @@ def successions(kit: Kit) -> list[HsmSuccession]:
     return [succession for succession in recorded if succession]
 
 
-def serving(kit: Kit, unsigned: Iterable[HsmSuccession] = ()) -> ProductionHsm:
+def production_hsm_and_storage(kit: Kit, unsigned: Iterable[HsmSuccession] = ()) -> ProductionHsm:
     """Return the production HSM, and the backup storage settings that recoveries have changed.
 
     A setting is left out if an edit of `drengine.yaml` overrides it. So is the storage identity, if
@@ -286,7 +286,7 @@ def serving(kit: Kit, unsigned: Iterable[HsmSuccession] = ()) -> ProductionHsm:
     Parameters:
         unsigned: recoveries to count in addition to those that are signed in the kit.
     """
-    production = serving_after(kit.chain, (*successions(kit), *unsigned))
+    production = production_hsm_after(kit.chain, (*successions(kit), *unsigned))
     overridden = set(kit.effective_edits)
     if kit.config.storage_sas:
         overridden.add("storage_identity")

@@ -43,7 +43,7 @@ def domain_input(plan: Any) -> str:
     return str(sd_file.get("sha256")) if isinstance(sd_file, dict) else ""
 
 
-def note_sender(home_folder: Path, run: RunId, *, has_key: bool) -> None:
+def note_has_signing_key(home_folder: Path, run: RunId, *, has_key: bool) -> None:
     """Record whether the process that drives a run has a key to sign its requests.
 
     Without a key, screens must not promise that people get a request. A write error is ignored.

@@ -17,7 +17,7 @@ from typing import Final
 from drengine.app.kit.journals import kit_runs, newest_head
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import ACCEPT, OpenWork
-from drengine.app.kit.results import serving, successions, verified_succession
+from drengine.app.kit.results import production_hsm_and_storage, successions, verified_succession
 from drengine.app.kit.run_link import kit_link
 from drengine.app.status.recoveries import KnownRun, finished_recoveries
 from drengine.errors import DrError
@@ -268,7 +268,7 @@ def _find_succession(kit: Kit, store: JournalStore, recovery: KnownRun) -> HsmSu
 
 def serving_here(kit: Kit) -> ProductionHsm:
     """Return the production HSM, according to the kit and to the runs on this machine."""
-    return serving(kit, own_successions(kit).values())
+    return production_hsm_and_storage(kit, own_successions(kit).values())
 
 
 def unsigned_successors(kit: Kit) -> dict[str, str]:
@@ -277,8 +277,8 @@ def unsigned_successors(kit: Kit) -> dict[str, str]:
     The result maps each lower-case name to the run that recovered it. An HSM that a later, signed
     recovery has led to is included too, with one of the unsigned runs.
     """
-    hsm = serving(kit).hsm.lower()
-    unsigned_moves = _unsigned_steps(kit)
+    hsm = production_hsm_and_storage(kit).hsm.lower()
+    unsigned_moves = _unsigned_recoveries(kit)
     run_by_target = {target: run for run, _, target in unsigned_moves}
     if not run_by_target:
         return {}
@@ -292,7 +292,7 @@ def unsigned_successors(kit: Kit) -> dict[str, str]:
 
 def newer_hsms(kit: Kit, hsm: str) -> set[str]:
     """Return the lower-case names of the HSMs that may have replaced one in unsigned recoveries."""
-    return _reachable_hsms(hsm.lower(), _unsigned_steps(kit))
+    return _reachable_hsms(hsm.lower(), _unsigned_recoveries(kit))
 
 
 def recoveries_elsewhere(kit: Kit) -> Iterator[KitCall]:
@@ -304,7 +304,7 @@ def recoveries_elsewhere(kit: Kit) -> Iterator[KitCall]:
     yield from calls
 
 
-def _unsigned_steps(kit: Kit) -> list[tuple[str, str, str]]:
+def _unsigned_recoveries(kit: Kit) -> list[tuple[str, str, str]]:
     """Return the run, source and target of each unsigned recovery that has or may have finished."""
     steps = [(str(run), own.source, own.target) for run, own in own_successions(kit).items()]
     for call in recoveries_elsewhere(kit):

@@ -225,7 +225,7 @@ class Notifier:
             return min(pause_seconds, _POLL_SECONDS)
         # The notifier is closing: wait for retries and open attempts while there is time, then
         # stop and warn of the messages that are still due.
-        sender.only_own = True
+        sender.only_own_run = True
         seconds_left = ends_at - time.monotonic()
         if pause_seconds < seconds_left:
             return pause_seconds

@@ -151,7 +151,8 @@ class OutboxSender:
 
     Attributes:
         run: the run that this process drives, if any.
-        only_own: whether only the messages of `run` are sent, and others left to other processes.
+        only_own_run: whether only the messages of `run` are sent, and others left to other
+            processes.
         attempts: the deliveries in progress, by the key of their first recipient.
         changed: is set when an attempt has a result.
     """
@@ -171,7 +172,7 @@ class OutboxSender:
         self._secret = secret
         self._follower: RunFollower | None = None
         self._endings: dict[str, News] = {}
-        self.only_own = bool(run and home.worker)
+        self.only_own_run = bool(run and home.worker)
         self.attempts: dict[str, tuple[OutboxEntry, SendAttempt]] = {}
         self.changed = threading.Event()
         self.delivered = 0
@@ -189,7 +190,7 @@ class OutboxSender:
             if attempt.result is not None:
                 self._record(store, message, attempt.result)
                 del self.attempts[key]
-        scope = self.run if self.only_own else ""
+        scope = self.run if self.only_own_run else ""
         entries = store.outbox.entries(scope)
         now_ms = _now_ms()
         watch_marks = [mark for mark in entries if mark.state == "watched"]
@@ -401,9 +402,15 @@ def after_attempt(
         # An event has no receipt, so its key stays in the outbox to prevent a second message.
         return OutboxEntry(queued.key, queued.run, "sent", now_ms, {}), receipts
     receipts = []
-    if result.taken:  # these recipients have the mail, and a retry would send them another copy
-        receipts = receipts_of(replace(queued, address={"mail": result.taken}), "", now_ms)
-        refused = [person for person in queued.address["mail"] if person not in result.taken]
+    if (
+        result.accepted_recipients
+    ):  # these recipients have the mail, and a retry would send them another copy
+        receipts = receipts_of(
+            replace(queued, address={"mail": result.accepted_recipients}), "", now_ms
+        )
+        refused = [
+            person for person in queued.address["mail"] if person not in result.accepted_recipients
+        ]
         address = {**queued.address, "mail": refused}
         queued = replace(
             queued, address=address, content={**queued.content, "to": address_name(address)}

@@ -45,13 +45,13 @@ class SendResult(NamedTuple):
 
     Attributes:
         why: why the notification was not accepted; empty if it was.
-        taken: the recipients that a mail server accepted.
+        accepted_recipients: the recipients that a mail server accepted.
         is_final: whether the server refused the other recipients permanently.
         retry_after: for how many seconds the server wants no further attempt.
     """
 
     why: str = ""
-    taken: Sequence[str] = ()
+    accepted_recipients: Sequence[str] = ()
     is_final: bool = False
     retry_after: int = 0
 

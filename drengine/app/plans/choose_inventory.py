@@ -124,7 +124,7 @@ def read_back_to(
 
 def find_checked_inventory(store: JournalStore, hsm: str, *, is_lab: bool) -> Path | None:
     """Return the newest inventory that a check in this state directory has taken of an HSM."""
-    for run in reversed(store.runs_beginning_with(f'"{hsm}"'.encode())):
+    for run in reversed(store.search_first_records(f'"{hsm}"'.encode())):
         with suppress(DrError):  # a damaged run must not fail every later check
             if not is_check(store.read(run)):
                 continue

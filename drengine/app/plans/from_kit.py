@@ -15,7 +15,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.open_work import ACCEPT, IMPORT, OpenWork, previous_inventory_file
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import serving, serving_hsm
+from drengine.app.kit.results import production_hsm_and_storage, production_hsm_name
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unpack import absolute_reference, domain_file, register_folder
 from drengine.app.kit.unsigned_recoveries import serving_here, unsigned_successors
@@ -197,7 +197,7 @@ def is_of_estate(kit: Kit, hsm: str) -> bool:
     name = hsm.lower()
     if name in (kit.config.hsm_name.lower(), kit.config.standby.lower()):
         return True
-    return name == serving_hsm(kit).lower() or name in unsigned_successors(kit)
+    return name == production_hsm_name(kit).lower() or name in unsigned_successors(kit)
 
 
 def replaced_default_warnings(defaults: JsonObject, found_inputs: JsonObject) -> Iterator[str]:
@@ -337,7 +337,7 @@ def _hsm_of_request(kit: Kit, runbook: Runbook, request: PlanRequest) -> str:
     typed = user_inputs.get(name) or runbook.inputs[name].default
     if typed:
         return hsm_name(strip_quotes(str(typed)))
-    return serving_here(kit).hsm if runbook.name_of("incident_at") else serving_hsm(kit)
+    return serving_here(kit).hsm if runbook.name_of("incident_at") else production_hsm_name(kit)
 
 
 def _complete_follow_up_inputs(
@@ -360,7 +360,7 @@ def _complete_follow_up_inputs(
         try:
             inputs = with_inputs_of_recovery(store, runbook, request.inputs, request.find_run)
         except InputError as error:
-            for run in unprotected_elsewhere(serving_hsm(kit)):
+            for run in unprotected_elsewhere(production_hsm_name(kit)):
                 error.hint += f"\nTo get a recovery from another machine: {command(IMPORT, run)}"
             raise
         # What the earlier loss took away is in no later inventory.
@@ -428,7 +428,7 @@ def config_for(kit: Kit, hsm: str, *, is_lost: bool = False) -> Config:
         is_lost: the HSM's newest backups are needed, so this machine's unsigned recoveries count
             even if the kit already names the HSM as the production HSM.
     """
-    production = serving(kit)
+    production = production_hsm_and_storage(kit)
     if is_lost or production.hsm.lower() != hsm.lower():
         on_this_machine = serving_here(kit)
         if on_this_machine.hsm.lower() == hsm.lower():

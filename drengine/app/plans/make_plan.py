@@ -246,7 +246,7 @@ async def _discover_and_check(
     )
     additions = [
         *command_findings(plan, library.from_part).items(),
-        (_first_change(runbook), of_whole_run),
+        (_first_changing_step(runbook), of_whole_run),
     ]
     begins_now = _clock_begins_now(plan, runbook, request)
     if plan.summary.get("key_path"):
@@ -361,7 +361,7 @@ def check_about(about: Mapping[str, str]) -> dict[str, str]:
     return {name: text for name, text in about.items() if text}
 
 
-def _first_change(runbook: Runbook) -> str:
+def _first_changing_step(runbook: Runbook) -> str:
     """Return the id of the first unconditional step that sends a change, else the first step's."""
     for step in runbook.steps:
         action = REGISTRY.actions.get(step.action)

@@ -15,7 +15,7 @@ from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.connect import MAX_INPUT_BYTES
 from drengine.app.kit.inventories import is_signed_inventory
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.results import serving
+from drengine.app.kit.results import production_hsm_and_storage
 from drengine.app.kit.unsigned_recoveries import (
     describe_unsigned,
     newer_hsms,
@@ -71,7 +71,9 @@ def recovery_marks(kit: Kit, hsm: str, container_url: str) -> Iterator[Mark]:
     for run, succession in own_successions(kit).items():
         if succession.target != name or succession.storage.get("container_url") != container_url:
             continue
-        if container_url != serving(kit).storage.get("container_url", kit.config.container_url):
+        if container_url != production_hsm_and_storage(kit).storage.get(
+            "container_url", kit.config.container_url
+        ):
             text = f"the run {run}, which moved the backups to {container_url}"
             yield Mark(MarkKind.FILE, "recovery", text)
 

@@ -78,7 +78,7 @@ def _runs_with_inputs(store: JournalStore) -> Iterator[tuple[RunId, Mapping[str,
     Left out are root runs without a `target_hsm`, runs for a single failover group or consumer, and
     runs that can't be read.
     """
-    with_target = set(store.runs_beginning_with(b'"target_hsm":'))
+    with_target = set(store.search_first_records(b'"target_hsm":'))
     for row in store.runs():
         if row.run == root_of(row.run) and row.run not in with_target:
             continue  # such as years of daily checks

@@ -280,7 +280,7 @@ def compare_options(
     )
     backup = None
     if needs_fallback or _needs_backup(loss, possible, wanted_runbook, standby_reading.coverage):
-        read_restore = reader.restore_options(loss.azure, proposal, loss.documents, cache)
+        read_restore = reader.restore_options_reader(loss.azure, proposal, loss.documents, cache)
         backup = backup_to_restore(proposal, loss.documents, read_restore)
 
     compared = with_coverage(
@@ -373,7 +373,7 @@ async def _read_standby(
     if loss.written_off:
         instances = [with_keys.instance for with_keys in loss.azure.users.instances]
         groups = await read_orphaned_groups(cloud, instances, loss.written_off, read_errors)
-        region = lost.live.location if lost.live else ""
+        region = lost.listed.location if lost.listed else ""
         failovers = failovers_after(groups, region, standby, loss.run_class)
     loss.proposal.note_unread(read_errors)
     return _StandbyReading(coverage, consumers, failovers, has_responded or bool(versions))
@@ -423,7 +423,7 @@ def find_conditions(
     """
     may_rebuild = any(option.rebuilds and not option.why_not for option in options)
     user_inputs = loss.proposal.given
-    live = loss.proposal.lost.live
+    live = loss.proposal.lost.listed
     hsm = loss.inventory.get("hsm") or (hsm_entry(live) if live else {})
     endpoint_count = len(loss.inventory.get("endpoints") or hsm.get("private_endpoints") or ())
     stays_private = is_private_hsm(hsm) and not _equals_boolean(

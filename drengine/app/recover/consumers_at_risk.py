@@ -9,10 +9,10 @@ from drengine.actions.consumers.find import key_on
 from drengine.app.recover.options import LostHsm, RecoveryOption
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer
-from drengine.model.consumers import Switch, is_left_behind, kind_of
+from drengine.model.consumers import Switch, kind_of, lacks_hsm_in_region
 from drengine.model.ids import region_key
 from drengine.model.inventory import HsmEntry
-from drengine.model.key_state import ConsumerReading, KeyHomes, decide_key_state
+from drengine.model.key_state import ConsumerReading, HsmRoster, decide_key_state
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,11 +31,11 @@ class Regions:
 
     def excludes(self, consumer: Consumer) -> bool:
         """Return whether a consumer needs its key in a region that the HSM will never have."""
-        return bool(self.first) and is_left_behind(consumer, [self.first, self.later])
+        return bool(self.first) and lacks_hsm_in_region(consumer, [self.first, self.later])
 
     def delays(self, consumer: Consumer) -> bool:
         """Return whether a consumer needs its key in a region other than the HSM's first one."""
-        return bool(self.first) and is_left_behind(consumer, [self.first])
+        return bool(self.first) and lacks_hsm_in_region(consumer, [self.first])
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,12 +83,12 @@ def regions_of(option: RecoveryOption, lost: LostHsm, recorded: HsmEntry, locati
     elif location:
         first = region_key(location)
     # An HSM that Azure still lists is lost with its region, so a new one goes elsewhere.
-    elif lost.live:
+    elif lost.listed:
         first = lost.next_region
     else:
         first = primary
     extra_regions = [region_key(str(region)) for region in recorded.get("regions") or ()]
-    lost_region = region_key(lost.live.location) if lost.live else ""
+    lost_region = region_key(lost.listed.location) if lost.listed else ""
     if not extra_regions:
         return Regions(first, lost=lost_region)
     remaining = (
@@ -118,7 +118,7 @@ def consumers_at_risk(
     if option.keeps_hsm:
         return ConsumersAtRisk()
     production = lost if option.keeps_name else replace(lost, name=f"successor-of-{lost.name}")
-    homes = KeyHomes(production, (lost,))
+    homes = HsmRoster(production, (lost,))
 
     def has_key(consumer: Consumer, *, is_switched: bool) -> bool:
         """Return whether a consumer would have its key, with the new address or its old one."""

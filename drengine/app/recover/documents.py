@@ -86,7 +86,8 @@ class RecoveryDocuments:
         unusable: damaged inventories and security domains, each with the reason.
         archives: archive files, which are not searched.
         lineage: the HSM's predecessors and restore points, from all inventories and earlier runs.
-        reported: the backups that recoveries took, each as (container URL, folder, end time in ms).
+        backups_of_runs: the backups that recoveries took, each as (container URL, folder, end time
+            in ms).
         unsigned: the inventories of earlier runs that aren't used, because the kit's signed ones
             take precedence.
         in_kit: yields the kit's inventories, the newest first.
@@ -102,7 +103,7 @@ class RecoveryDocuments:
     unusable: list[str] = field(default_factory=list)
     archives: list[str] = field(default_factory=list)
     lineage: Lineage = field(default_factory=Lineage)
-    reported: list[tuple[str, str, int]] = field(default_factory=list)
+    backups_of_runs: list[tuple[str, str, int]] = field(default_factory=list)
     unsigned: list[ChosenInventory] = field(default_factory=list)
     in_kit: Callable[[], Iterable[Path]] = tuple
 
@@ -114,7 +115,7 @@ class RecoveryDocuments:
             if inventory.containers:
                 url = inventory.containers[-1]
                 records += [(url, folder, inventory.taken_ms) for folder in inventory.folders]
-        records += self.reported
+        records += self.backups_of_runs
         container = primary_url(container_url).rstrip("/").lower()
         # If a folder is recorded several times, the earliest time comes last and is kept.
         records.sort(key=lambda record: -record[2])
@@ -252,7 +253,7 @@ class RecoveryDocuments:
                 taken_ms = step.outputs.get("taken_ms")
                 if isinstance(taken_ms, int) and taken_ms:
                     folder = str(step.outputs.get("folder"))
-                    self.reported.append((_written_container(inputs), folder, taken_ms))
+                    self.backups_of_runs.append((_written_container(inputs), folder, taken_ms))
                 sha256 = str(step.outputs.get("sha256"))
                 if step.outputs.get(NEW_INVENTORY) and store.has_object(sha256):
                     self._add_document(store.get_object(sha256), store.object_path(sha256))

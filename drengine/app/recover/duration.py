@@ -89,7 +89,7 @@ class TimeToKey:
     quick_ms: int = 0
     slow_ms: int = 0
 
-    def needs_quick_azure(self, began_ms: int | None, now_ms: int) -> bool:
+    def is_in_time_only_at_best(self, began_ms: int | None, now_ms: int) -> bool:
         """Return whether the key returns within the auto-heal window only if Azure is fast.
 
         That is, the estimate misses the window, but the shortest recorded durations meet it.
@@ -115,7 +115,7 @@ class TimeToKey:
             late_ms -= _CACHED_MS
         if late_ms <= 0:
             return "yes"
-        if late_ms <= _NOTICED_MS or self.needs_quick_azure(began_ms, now_ms):
+        if late_ms <= _NOTICED_MS or self.is_in_time_only_at_best(began_ms, now_ms):
             return "perhaps"
         return "no"
 

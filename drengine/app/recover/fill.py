@@ -22,7 +22,7 @@ from drengine.model.canonical import Json
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import format_names
 from drengine.model.ids import group_of, is_same_id, part_of_id
-from drengine.model.lineage import doubt_text
+from drengine.model.lineage import empty_backup_warning
 from drengine.model.runbook import InputSpec, Runbook
 from drengine.model.secret import USER_DELEGATION
 from drengine.model.times import instant_ms, utc_seconds
@@ -169,11 +169,11 @@ def fill_takeover(
     )
     if proposal.has("container_url") and not standby.identities:
         proposal.add("storage_sas", USER_DELEGATION, "the standby has no managed identity")
-    if lost.live:  # Azure still lists it, so the user has confirmed that it is lost
+    if lost.listed:  # Azure still lists it, so the user has confirmed that it is lost
         proposal.add("written_off", lost.name, "your word")
-    if leaves_region and lost.live:
+    if leaves_region and lost.listed:
         proposal.add("written_off_instances", list(lost.local_instances), "your word")
-        proposal.add("write_off_reason", f"{lost.live.location} is lost", "your word")
+        proposal.add("write_off_reason", f"{lost.listed.location} is lost", "your word")
 
 
 def fill_catch_up(
@@ -233,7 +233,7 @@ def _read_restore_options(
     newest = choose_inventory(documents.inventories, None, proposal.began_ms)
     recorded_identities = (newest.hsm if newest else {}).get("identities") or ()
     assigned_identities: list[str] = []
-    for hsm in (proposal.lost.live, proposal.lost.standby):
+    for hsm in (proposal.lost.listed, proposal.lost.standby):
         if hsm:
             assigned_identities += hsm.identities
     container = proposal.text("container_url") or _find_known_container(proposal, documents)[0]
@@ -335,7 +335,9 @@ def _add_backup_and_inventory(
         _add_inventory(proposal, documents, None)
         return
     if restore.doubt and "backup" not in proposal.given:
-        proposal.warnings.append(". ".join(doubt_text(name, backup.folder, restore.doubt)))
+        proposal.warnings.append(
+            ". ".join(empty_backup_warning(name, backup.folder, restore.doubt))
+        )
         if "backup" in proposal.sources:
             proposal.sources["backup"] = "MAY BE EMPTY, see the warning below"
     documents.add_from_kit(proposal.began_ms, backup.began_ms)
@@ -398,12 +400,12 @@ def fill_rebuild(
             group = group_of(proposal.hsm_id)
         group = group or str(recorded_hsm.get("resource_group") or "")
         proposal.add("resource_group", group, "that of the lost HSM")
-    if lost.live is None:
+    if lost.listed is None:
         proposal.add("location", str(recorded_hsm.get("location") or ""), "that of the lost HSM")
         return
 
     # Azure still lists the HSM, so its region is lost, and the new HSM needs another one.
-    lost_region = lost.live.location
+    lost_region = lost.listed.location
     proposal.add("location", lost.next_region, "instances that use the HSM are there")
     if leaves_region:
         proposal.add("region", lost_region, "your word")

@@ -217,7 +217,7 @@ def find_options(
         reader, name, now_ms, kit, resource_id, inventory, written_off, documents.lineage
     )
     lost = lost_hsm(azure, name)
-    documents.lineage |= lineage_of_tags(name, lost.live.tags if lost.live else {})
+    documents.lineage |= lineage_of_tags(name, lost.listed.tags if lost.listed else {})
     check_region(inputs, azure)
     check_backup(inputs, lost.name, documents.lineage, azure.relatives)
     proposal = PlanProposal(
@@ -237,7 +237,7 @@ def find_options(
     loss = AssessedLoss(azure, proposal, documents, inventory, written_off, run_class, now_ms)
 
     # Step 2: find the recovery options, and stop if none is safe.
-    if is_written_off or not (lost.live or lost.deleted):
+    if is_written_off or not (lost.listed or lost.deleted):
         proposal.lost = with_inherited_standby(reader, loss)
     options = list_options(
         proposal.lost, is_written_off=is_written_off, is_region_lost=is_region_lost
@@ -457,19 +457,19 @@ def _options_if_region_is_lost(
     """
     proposal = loss.proposal
     lost = proposal.lost
-    if lost.live is None or lost.is_being_deleted:
+    if lost.listed is None or lost.is_being_deleted:
         return usual
-    region = confirm_lost_region(loss.azure, lost.live, proposal.text("region"), questions)
+    region = confirm_lost_region(loss.azure, lost.listed, proposal.text("region"), questions)
     if not region:
         return usual
     proposal.lost = replace(lost, lost_region=region)
     region_loss = read_region_loss(reader, loss.azure, lost.name, region, loss.inventory)
-    network_advice = [advise_network(lost.live, region)] if lost.is_unresponsive else []
+    network_advice = [advise_network(lost.listed, region)] if lost.is_unresponsive else []
     proposal.warnings += [*region_loss.describe(), *network_advice]
     if region_loss.options:
         return region_loss.options
     # A consumer in the other region may lack its key for another reason.
-    if set(lost.locked_out + lost.refused) - set(region_loss.instances):
+    if set(lost.locked_out + lost.instances_without_key) - set(region_loss.instances):
         return usual
     advice = [*region_loss.describe()] or [f"No consumer of its keys was found in {region}"]
     raise GuardError(

@@ -62,7 +62,7 @@ def confirm_write_off(lost: LostHsm, inputs: JsonObject, questions: Questions) -
     This applies only to an HSM that doesn't respond. The input `written_off` confirms it. For an
     HSM with one region, so does the input `region`; without that, the user is asked.
     """
-    if lost.live is None or not lost.is_unresponsive or lost.is_being_deleted:
+    if lost.listed is None or not lost.is_unresponsive or lost.is_being_deleted:
         return False
     written_off = hsm_name(str(inputs.get("written_off") or ""))
     if written_off.lower() == lost.name.lower():
@@ -70,12 +70,12 @@ def confirm_write_off(lost: LostHsm, inputs: JsonObject, questions: Questions) -
     if lost.has_second_region:  # it outlives the loss of a region
         return False
     region = region_key(str(inputs.get("region") or ""))
-    return region == region_key(lost.live.location) or questions.is_permanently_lost(lost.live)
+    return region == region_key(lost.listed.location) or questions.is_permanently_lost(lost.listed)
 
 
 def confirm_lost_instances(lost: LostHsm, inputs: JsonObject, questions: Questions) -> bool:
     """Return whether the user confirms that the instances in the HSM's region are lost, too."""
-    if lost.live is None or not lost.local_instances:
+    if lost.listed is None or not lost.local_instances:
         return False
     if lost.has_second_region:
         return False  # the failover refuses to rebuild such an HSM
@@ -84,7 +84,7 @@ def confirm_lost_instances(lost: LostHsm, inputs: JsonObject, questions: Questio
     # The input `region` says that the whole region is lost.
     if inputs.get("region"):
         return True
-    return questions.are_lost_too(lost.live.location, lost.local_instances)
+    return questions.are_lost_too(lost.listed.location, lost.local_instances)
 
 
 def confirm_lost_region(

@@ -24,7 +24,7 @@ class Health(Enum):
 class NextAction(Enum):
     """What `recover` does next."""
 
-    COMPARE_WAYS = auto()  # compare the recovery options, and start one
+    COMPARE_OPTIONS = auto()  # compare the recovery options, and start one
     READ_HEALTH = auto()  # read whether the recovered HSM still works
     IMPORT = auto()  # fetch a run that this state directory lacks
     RESUME = auto()  # continue a run that hasn't ended
@@ -80,7 +80,7 @@ def next_action(
         health: the state of the HSM that the recovery put into service; None until it is read.
     """
     if not runs or _is_past_incident(runs, hsm, health, now_ms):
-        return NextAction.COMPARE_WAYS
+        return NextAction.COMPARE_OPTIONS
     if runs[0].is_over and health is None:
         return NextAction.READ_HEALTH
     if not all(run.is_here for run in runs):

@@ -49,9 +49,10 @@ class AzureState:
     Attributes:
         deletions: from the activity log, the newest first.
         unresponsive: the lower-case names of HSMs that are listed but do not respond.
-        used: lower-case name of an HSM that is gone or doesn't respond -> the instances whose
-            protector is a key of it.
-        sites: by the same names, the region of each of these instances, in the same order.
+        instances_of_lost_hsms: lower-case name of an HSM that is gone or doesn't respond -> the
+            instances whose protector is a key of it.
+        instance_regions: by the same names, the region of each of these instances, in the same
+            order.
         locked_out: lower-case name of an HSM that responds -> the instances that use its keys and
             have inaccessible databases.
         inaccessible: those databases, by the same names.
@@ -76,8 +77,8 @@ class AzureState:
     deleted: Sequence[DeletedHsm] = ()
     deletions: Sequence[HsmDeletion] = ()
     unresponsive: frozenset[str] = frozenset()
-    used: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    sites: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    instances_of_lost_hsms: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    instance_regions: Mapping[str, Sequence[str]] = field(default_factory=dict)
     locked_out: Mapping[str, Sequence[str]] = field(default_factory=dict)
     inaccessible: Mapping[str, Sequence[InaccessibleDatabase]] = field(default_factory=dict)
     key_lost: Mapping[str, str] = field(default_factory=dict)
@@ -158,15 +159,15 @@ class LostHsm:
     """What is known about one HSM.
 
     Attributes:
-        live: the HSM as Azure lists it, whether or not it responds; None if it isn't listed.
+        listed: the HSM as Azure lists it, whether or not it responds; None if it isn't listed.
         deleted: the soft-deleted HSM, if there is one.
         deletion: its newest deletion in the activity log, if any.
         key_lost: when its databases lost their key, as UTC text; empty if unknown.
         local_instances: instances that use its keys and are in its region.
         next_region: the region in the same geography with most of the other instances, if any.
         locked_out: instances with inaccessible databases, although the HSM responds.
-        refused: instances whose key version is unusable, or whose role is missing. Their databases
-            may still be online, until SQL next checks the key.
+        instances_without_key: instances whose key version is unusable, or whose role is missing.
+            Their databases may still be online, until SQL next checks the key.
         lost_region: of its two regions, the one that the user confirmed as lost, if any.
         standby: the HSM that holds a copy of its keys.
         why_unknown: why it is not known whether it still exists; empty if that is known.
@@ -175,7 +176,7 @@ class LostHsm:
     """
 
     name: str
-    live: HsmResource | None
+    listed: HsmResource | None
     deleted: DeletedHsm | None
     deletion: HsmDeletion | None
     is_unresponsive: bool = False
@@ -186,20 +187,20 @@ class LostHsm:
     standby: HsmResource | None = None
     why_unknown: str = ""
     is_recorded: bool = False
-    refused: tuple[str, ...] = ()
+    instances_without_key: tuple[str, ...] = ()
     lost_region: str = ""
     recorded_at: str = ""
 
     @property
     def needs_triage(self) -> bool:
         """Whether managed instances lack their key, although the HSM responds."""
-        return bool(self.locked_out or self.refused)
+        return bool(self.locked_out or self.instances_without_key)
 
     @property
     def resource_id(self) -> str:
         """Its resource id, as Azure shows it; empty if Azure has no trace of it."""
-        if self.live is not None:
-            return self.live.id
+        if self.listed is not None:
+            return self.listed.id
         trace = self.deleted or self.deletion
         return trace.hsm_id if trace else ""
 
@@ -213,13 +214,13 @@ class LostHsm:
     def began(self) -> tuple[str, str]:
         """When the loss began, as UTC text or empty, and a phrase on how that is known."""
         is_log_current = not self._has_outlived_logged_deletion
-        if self.live is None and self.deletion is not None and is_log_current:
+        if self.listed is None and self.deletion is not None and is_log_current:
             by = f" by {self.deletion.by}" if self.deletion.by else ""
             return self.deletion.at, f"deleted{by}, as the activity log says"
         if self.deleted is not None:
             return self.deleted.deletion_date, "its deletion date"
         source = "databases lost their key then at the latest, as the activity log says"
-        if self.live or is_log_current:
+        if self.listed or is_log_current:
             return self.key_lost, source
         return "", source
 
@@ -255,12 +256,12 @@ class LostHsm:
     @property
     def has_second_region(self) -> bool:
         """Whether Azure lists it in two regions."""
-        return self.live is not None and len(self.live.all_regions) > 1
+        return self.listed is not None and len(self.listed.all_regions) > 1
 
     @property
     def is_being_deleted(self) -> bool:
         """Whether its deletion is still in progress."""
-        return self.live is not None and self.live.provisioning_state.lower() == "deleting"
+        return self.listed is not None and self.listed.provisioning_state.lower() == "deleting"
 
     @property
     def state(self) -> str:
@@ -269,11 +270,11 @@ class LostHsm:
             return f"may still exist, or be soft-deleted: {self.why_unknown}"
         if self.deleted is not None:
             return f"is soft-deleted; Azure purges it at {self.deleted.scheduled_purge_date}"
-        if self.live is None and (self.deletion is not None or self.is_recorded):
+        if self.listed is None and (self.deletion is not None or self.is_recorded):
             return "was deleted and purged"
-        if self.live is None:
+        if self.listed is None:
             return "is neither listed nor soft-deleted: it was purged, or the name is wrong"
-        state = f"is listed as {self.live.provisioning_state}, {self.live.activation_status}"
+        state = f"is listed as {self.listed.provisioning_state}, {self.listed.activation_status}"
         if self.is_unresponsive and self.lost_region:
             return f"{state}, and does not answer this machine; {self.lost_region} is lost"
         if self.is_unresponsive:
@@ -285,9 +286,10 @@ class LostHsm:
                 f"{state}, and answers, but databases are inaccessible on"
                 f" {format_names(self.locked_out)}"
             )
-        if self.refused:
+        if self.instances_without_key:
             return (
-                f"{state}, and answers, but {format_names(self.refused)} can no longer use the key"
+                f"{state}, and answers, but {format_names(self.instances_without_key)} can no"
+                " longer use the key"
             )
         return f"{state}, and answers"
 
@@ -351,7 +353,7 @@ def lost_hsm(azure: AzureState, name: str) -> LostHsm:
     ]
     return LostHsm(
         name=trace.name if trace else name,
-        live=live,
+        listed=live,
         deleted=deleted,
         deletion=deletion,
         is_unresponsive=name.lower() in azure.unresponsive,
@@ -363,7 +365,7 @@ def lost_hsm(azure: AzureState, name: str) -> LostHsm:
         why_unknown=azure.why_unknown,
         is_recorded=azure.is_recorded,
         recorded_at=azure.recorded_at,
-        refused=tuple(instances_without_key),
+        instances_without_key=tuple(instances_without_key),
     )
 
 
@@ -373,7 +375,11 @@ def _local_instances(azure: AzureState, hsm: HsmResource | None) -> tuple[str, .
         return ()
     own_region = region_key(hsm.location)
     name = hsm.name.lower()
-    instances = zip(azure.used.get(name, ()), azure.sites.get(name, ()), strict=True)
+    instances = zip(
+        azure.instances_of_lost_hsms.get(name, ()),
+        azure.instance_regions.get(name, ()),
+        strict=True,
+    )
     return tuple(instance for instance, region in instances if region == own_region)
 
 
@@ -382,7 +388,7 @@ def _next_region(azure: AzureState, hsm: HsmResource | None) -> str:
     if hsm is None:
         return ""
     own_region = region_key(hsm.location)
-    instance_regions = azure.sites.get(hsm.name.lower(), ())
+    instance_regions = azure.instance_regions.get(hsm.name.lower(), ())
     with_instances = [
         region for region in azure.regions_near(own_region) if region in instance_regions
     ]
@@ -402,7 +408,7 @@ def lost_hsm_candidates(azure: AzureState) -> dict[str, str]:
     because drills leave such HSMs.
     """
     reasons = dict(_each_candidate(azure))
-    used = [name for name in reasons if name.lower() in azure.used]
+    used = [name for name in reasons if name.lower() in azure.instances_of_lost_hsms]
     unused = [name for name in reasons if name not in used]
     not_purged = {hsm.name.lower() for hsm in azure.live}
     not_purged |= {hsm.name.lower() for hsm in azure.deleted}
@@ -425,7 +431,7 @@ def _each_candidate(azure: AzureState) -> Iterator[tuple[str, str]]:
             fate = ", and perhaps purged" if azure.unread else " and purged"
             reason = f"deleted {deletion.at}{fate}"
             yield deletion.name, _with_user_count(azure, deletion.name, reason)
-    for name in sorted(azure.used.keys() - listed):
+    for name in sorted(azure.instances_of_lost_hsms.keys() - listed):
         yield name, _with_user_count(azure, name, "not found in any readable subscription")
     for hsm in azure.live:
         if hsm.name.lower() in azure.unresponsive:
@@ -436,7 +442,7 @@ def _each_candidate(azure: AzureState) -> Iterator[tuple[str, str]]:
 
 def _with_user_count(azure: AzureState, name: str, why: str) -> str:
     """Append to the reason `why` how many instances use the keys of the HSM `name`, if any do."""
-    count = len(azure.used.get(name.lower(), ()))
+    count = len(azure.instances_of_lost_hsms.get(name.lower(), ()))
     return (
         f"{why}; {format_count(count, 'instance uses', 'instances use')} its keys" if count else why
     )
@@ -470,7 +476,7 @@ def _undelete_option(lost: LostHsm) -> RecoveryOption:
     """Return the option to undelete the HSM. Unless it is soft-deleted, `why_not` is set."""
     if lost.why_unknown:
         why_not = lost.why_unknown
-    elif lost.live is not None:
+    elif lost.listed is not None:
         why_not = "it is not deleted"
     elif lost.deleted is None:
         why_not = "Azure has no soft-deleted HSM of this name"
@@ -491,7 +497,7 @@ def _takeover_options(lost: LostHsm, rebuild: RecoveryOption) -> tuple[RecoveryO
     standby = standby_of(lost.standby)
     if standby is None:
         return ()
-    why_not = "" if lost.live is None else rebuild.why_not
+    why_not = "" if lost.listed is None else rebuild.why_not
     if lost.has_inherited_standby:
         title = (
             f"switch to {lost.standby.name}, the standby of its predecessor {standby.source}, with"
@@ -601,7 +607,7 @@ def _rebuild_option(lost: LostHsm, *, is_written_off: bool) -> RecoveryOption:
     """
     if lost.deleted is not None:
         why_not = "it can still be undeleted, which is quicker"
-    elif lost.live is None:
+    elif lost.listed is None:
         why_not = ""
     elif not lost.is_unresponsive:
         why_not = "it is alive"

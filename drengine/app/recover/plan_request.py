@@ -118,12 +118,12 @@ def plan_request(
 
     # Fill in the inputs from earlier runs, files and Azure.
     reader = AzureReader(home, sign_in, reporter)
-    read_restore = reader.restore_options(
+    read_restore = reader.restore_options_reader(
         situation.azure, proposal, documents, dict(situation.restore_options)
     )
     leaves_region = option.runbook == FAIL_OVER and option.rebuilds
-    if option.only_fails_over and proposal.lost.live:
-        fill_surviving_hsm(proposal, documents, proposal.lost.live)
+    if option.only_fails_over and proposal.lost.listed:
+        fill_surviving_hsm(proposal, documents, proposal.lost.listed)
         replace_lost_container(proposal, documents, read_restore)
     elif option.keeps_hsm:
         fill_existing_hsm(proposal, documents)
@@ -230,7 +230,7 @@ def prefer_defaults(proposal: PlanProposal, defaults: JsonObject, *, rebuilds: b
         names.update(_ASSUMED_INPUTS)
     if not any(proposal.has(name) for name in _STORAGE_INPUTS):
         names.update(_STORAGE_INPUTS)
-    live = proposal.lost.live
+    live = proposal.lost.listed
     if live and region_key(str(defaults.get("location"))) == region_key(live.location):
         names.discard("location")  # that region is lost
     for name, value in defaults.items():

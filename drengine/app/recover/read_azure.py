@@ -35,7 +35,7 @@ from drengine.model.consumers import SWITCHED, as_consumer
 from drengine.model.gather import Listing, each, gather
 from drengine.model.ids import group_of, region_key
 from drengine.model.inventory import Inventory
-from drengine.model.key_state import KeyHomes, KeyState
+from drengine.model.key_state import HsmRoster, KeyState
 from drengine.model.key_users import InstanceWithKeys, gap_text
 from drengine.model.lineage import Lineage, lineage_of, lineage_of_tags
 from drengine.model.outage import (
@@ -320,7 +320,7 @@ async def read_key_states(
     lost_predecessors = [
         NamedHsm(hsm, suffix) for hsm in predecessors if not find_named(azure.live, hsm)
     ]
-    homes = KeyHomes(NamedHsm(name, suffix), tuple(lost_predecessors))
+    homes = HsmRoster(NamedHsm(name, suffix), tuple(lost_predecessors))
     recorded = map(as_consumer, inventory.get("consumers") or ())
     by_id = {consumer.id.lower(): consumer for consumer in (*recorded, *azure.users.consumers)}
     consumers = [consumer for consumer in by_id.values() if consumer.type in SWITCHED]
@@ -400,8 +400,8 @@ async def _with_outages(
     }
     return replace(
         azure,
-        used=used,
-        sites=sites,
+        instances_of_lost_hsms=used,
+        instance_regions=sites,
         locked_out=locked_out_names,
         inaccessible=inaccessible,
         key_lost={hsm: at for hsm, at in lost_at.items() if at},

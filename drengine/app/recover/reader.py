@@ -47,7 +47,7 @@ class AzureReader:
         now_ms = self.home.clock().now_ms()
         return self.read("", lambda session: search_losses(session.cloud, session.identity, now_ms))
 
-    def restore_options(
+    def restore_options_reader(
         self,
         azure: AzureState,
         proposal: PlanProposal,
@@ -75,7 +75,7 @@ class AzureReader:
                     began_ms=proposal.began_ms,
                     container_url=container_url,
                     identities=identities,
-                    lost_region=lost.live.location if lost.live else "",
+                    lost_region=lost.listed.location if lost.listed else "",
                     target_container_url=proposal.text("target_container_url"),
                     needs_identity=not (
                         proposal.has("storage_identity") or proposal.has("storage_sas")

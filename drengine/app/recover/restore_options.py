@@ -13,8 +13,8 @@ from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
 from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS
-from drengine.actions.lookup.lineage import list_backups, may_be_first, why_may_be_empty
-from drengine.actions.lookup.storage import is_shut_out
+from drengine.actions.lookup.lineage import list_backups, may_predate_keys, why_may_be_empty
+from drengine.actions.lookup.storage import is_blocked_by_firewall
 from drengine.app.recover.backups import Backup, choose_backup
 from drengine.app.recover.read_azure import read_entries, try_read
 from drengine.azure.ports import Cloud
@@ -123,7 +123,7 @@ async def read_restore_options(
     chosen = choose_backup(backups, began_ms).backup
     folders = (backup.folder for backup in backups)
     # The first backup of a rebuilt HSM may be from before the keys were restored into it.
-    if chosen and may_be_first(name, chosen.folder, folders, lineage):
+    if chosen and may_predate_keys(name, chosen.folder, folders, lineage):
         comparing = why_may_be_empty(cloud, StorageTarget(container_url), chosen.folder, relatives)
         doubt = await try_read(comparing, doubt, unread)
     return RestoreOptions(
@@ -256,7 +256,7 @@ async def read_either_endpoint(
         try:
             return endpoint_url, await _with_timeout(endpoint_url, read(endpoint_url))
         except AzureError as error:
-            if await is_shut_out(cloud, endpoint_url, error, lost_region):
+            if await is_blocked_by_firewall(cloud, endpoint_url, error, lost_region):
                 return endpoint_url, None
             raise
 

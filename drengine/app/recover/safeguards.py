@@ -55,7 +55,7 @@ def refuse_mistyped_name(
         InputError: the message lists the other HSMs.
     """
     lost = proposal.lost
-    traces = (lost.live, lost.deleted, lost.deletion, lost.why_unknown, azure.users.names)
+    traces = (lost.listed, lost.deleted, lost.deletion, lost.why_unknown, azure.users.names)
     # A user who gave inputs isn't stopped, either.
     if any(traces) or documents.inventories or documents.container_url or proposal.given:
         return
@@ -109,12 +109,12 @@ def _no_option_error(loss: AssessedLoss) -> GuardError:
         )
     if lost.is_unresponsive:
         hint = "Check the network of this machine first. "
-        if lost.has_second_region and lost.live:
-            for region in lost.live.all_regions:
+        if lost.has_second_region and lost.listed:
+            for region in lost.listed.all_regions:
                 hint += f"\nIf {region} is lost: {proposal.retry('--input', f'region={region}')}"
             hint += "\nOnly if the HSM is permanently lost in both regions: "
-        elif lost.local_instances and lost.live:
-            region_command = proposal.retry("--input", f"region={lost.live.location}")
+        elif lost.local_instances and lost.listed:
+            region_command = proposal.retry("--input", f"region={lost.listed.location}")
             hint += (
                 f"If its region is lost, with {format_names(lost.local_instances)}:"
                 f" {region_command}\n"
@@ -129,7 +129,7 @@ def _no_option_error(loss: AssessedLoss) -> GuardError:
     # The HSM responds. Consumers other than managed instances may still lack their key, and
     # resources may still use a lost predecessor.
     remedies = describe_remedies(azure, name)
-    switches = _advise_stranded(loss, name, lost.live.resource_group) if lost.live else []
+    switches = _advise_stranded(loss, name, lost.listed.resource_group) if lost.listed else []
     if azure.left_by_triage or switches:
         lacking_ids = {consumer.id.lower() for consumer, _ in azure.without_key}
         lacking_ids |= {user_id for stranded in loss.stranded for user_id in stranded.ids}
@@ -231,7 +231,7 @@ def _advise_failback(loss: AssessedLoss) -> list[str]:
     If Azure refuses to switch them, the keys can move to a new HSM with the predecessor's name.
     The list is empty if the present HSM isn't listed.
     """
-    hsm = loss.proposal.lost.live
+    hsm = loss.proposal.lost.listed
     old_names = [stranded.hsm for stranded in loss.stranded if stranded.consumers]
     if hsm is None:
         return []
@@ -293,7 +293,7 @@ def old_name_warnings(loss: AssessedLoss, option: RecoveryOption) -> list[str]:
     That is so if the option puts consumers at risk, and Azure didn't say whether the name is free.
     """
     proposal, lost = loss.proposal, loss.proposal.lost
-    if lost.live or lost.deleted or proposal.names_target or option.keeps_name:
+    if lost.listed or lost.deleted or proposal.names_target or option.keeps_name:
         return []
     at_risk = loss.at_risk(option)
     if loss.azure.is_name_available is not None or not (at_risk.certain or at_risk.uncertain):

@@ -30,7 +30,7 @@ class PlanApproval:
 
     Attributes:
         review_by: the last day on which it is valid, as YYYY-MM-DD.
-        html: the SHA-256 of the page that was signed, an object of the kit.
+        html_sha256: the SHA-256 of the page that was signed, an object of the kit.
         card_outdated: why the kit's fingerprint on the plan's emergency card is outdated; empty if
             it isn't.
         substance: by section, the parts of the plan that the signature covers.
@@ -40,7 +40,7 @@ class PlanApproval:
     at_ms: int
     review_by: str
     substance: Mapping[str, Any]
-    html: str = ""
+    html_sha256: str = ""
     card_outdated: str = ""
 
     def findings(self, substance: Mapping[str, Any], now_ms: int) -> list[Todo]:

@@ -205,7 +205,7 @@ def _people_rows(kit: Kit) -> list[list[Any]]:
     return list(rows.values())
 
 
-def keep_current(kit: Kit, plan: RecoveryPlan) -> None:
+def queue_new_edition(kit: Kit, plan: RecoveryPlan) -> None:
     """Queue the plan's files for the kit as a new edition, unless the newest edition is the same.
 
     A change of dates alone doesn't count, but each month gets a new edition. Files of the kit are
@@ -268,7 +268,7 @@ def sign_plan(kit: Kit, plan: RecoveryPlan, signer: Signer) -> None:
     """
     if plan.approval:
         put_approval(kit, plan.approval, plan.html().encode(), signer)
-    keep_current(kit, plan)
+    queue_new_edition(kit, plan)
     if not kit.flush() and kit.problem:
         raise kit.problem
 
@@ -281,7 +281,9 @@ def write_plan(kit: Kit, plan: RecoveryPlan, folder: Path) -> list[Path]:
     """
     files = plan.files()
     if plan.approval:
-        signed_page = kit.get_object(plan.approval.html) if plan.approval.html else files[HTML]
+        signed_page = (
+            kit.get_object(plan.approval.html_sha256) if plan.approval.html_sha256 else files[HTML]
+        )
         if signed_page:
             files[f"signed-{HTML}"] = signed_page
     try:

@@ -252,7 +252,7 @@ def drive(
                             env,
                             unverified=run_kit.continued_by,
                             warnings=run_kit.notes,
-                            judge=run_kit.without_removed_keys(env.judge),
+                            judge=run_kit.refusing_ended_keys(env.judge),
                         )
                     engine_task = asyncio.ensure_future(driver.drive(env, plan.run_id, stopping))
                     with stop.while_driving(stopping, engine_task):

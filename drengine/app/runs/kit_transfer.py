@@ -28,7 +28,7 @@ from drengine.app.status.run_marks import (
     note_operator,
     note_review,
     note_signature,
-    require_review,
+    require_and_note_review,
     unsigned_starter,
 )
 from drengine.app.status.view import RunView, read_run
@@ -80,7 +80,7 @@ def copy_to_kit(
             return kit.address
         signer = operator_signer(kit, access)
         confirm = partial(confirm_review, view) if confirm_review else None
-        require_review(store, run, signer.keyid, confirm)
+        require_and_note_review(store, run, signer.keyid, confirm)
         if not view.root.status.is_over:
             add_own_starters(home, kit, store, run)
             note_operator(store, view.root)

@@ -128,7 +128,7 @@ class Relay:
             self._run_or_warn(lambda: close_ended_calls(self._local_kit, self._store, signer))
         elif sender := self._unverified:
             self._run_or_warn(lambda: sender.close_ended_calls(self._local_kit, self._store))
-        self._run_or_warn(self._take_carried_replies)  # the kit's first round needs the call
+        self._run_or_warn(self._submit_folder_replies)  # the kit's first round needs the call
         with (
             self._repeating(self.use_kit, self._kit_pause),
             self._repeating(self.use_folder, lambda: _FOLDER_SECONDS),
@@ -141,7 +141,7 @@ class Relay:
         Publishing signs them, queues them for the kit, and writes them to the folder. It needs a
         key.
         """
-        call = self._take_carried_replies()
+        call = self._submit_folder_replies()
         if call and self._unverified:
             call = self._unverified.with_stage(self._store, self._follower.view, call)
         if call is None or call == self._announced:
@@ -165,7 +165,7 @@ class Relay:
             return self._unverified.last_call(self._local_kit, run)
         return newest_call(self._local_kit, run)
 
-    def _take_carried_replies(self) -> KitCall | None:
+    def _submit_folder_replies(self) -> KitCall | None:
         """Submit the responses in the exchange folder, and return the run's current requests.
 
         Returns None if the run hasn't started yet.
@@ -413,6 +413,6 @@ class Replies:
         view = read_run(self.store, self.run)
         run = RunId(ceremony.run)
         step = ceremony.step
-        if view.asks(run, step) and not view.handed_in(run, step, "deliver"):
+        if view.asks(run, step) and not view.unread_signals_for(run, step, "deliver"):
             register = register_folder(self.kit)
             submit_ceremony_result(self.kit.home, self.store, run, step, data, register)

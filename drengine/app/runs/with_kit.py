@@ -20,7 +20,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import FoundBy, KitOptions
 from drengine.app.kit.run_approvers import DRIVER, add_own_starters, match_versions
-from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit, note_sender
+from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit, note_has_signing_key
 from drengine.app.kit.unpack import notify_file, trust_folder
 from drengine.app.notify.addresses import read_addresses, store_addresses, with_secrets
 from drengine.app.reporter import Reporter
@@ -35,7 +35,7 @@ from drengine.app.status.run_marks import (
     lacks_operator,
     note_operator,
     note_signature,
-    require_review,
+    require_and_note_review,
 )
 from drengine.engine.core.fold import fold
 from drengine.engine.environment import Judge
@@ -368,7 +368,7 @@ class RunKit:
         if self._signer is None or not self.store.exists(run):
             return self._signer
         try:
-            require_review(self.store, run, self._signer.keyid)
+            require_and_note_review(self.store, run, self._signer.keyid)
         except GuardError as error:
             hint = command("Review and sign it with: drengine journal copy {}", run)
             self._warn(f"⚠ The journal isn't copied to the kit: {error.message}.", hint)
@@ -396,7 +396,7 @@ class RunKit:
                 lambda _: self._update_copy(copy, signer), "the kit", self._warn_of_copy, meanwhile
             )
         relay = Relay(kit, self.store, self.plan, self._signer, self._unverified) if kit else None
-        note_sender(self.home.folder, run, has_key=self.can_call)
+        note_has_signing_key(self.home.folder, run, has_key=self.can_call)
 
         try:
             with relay.running() if relay else nullcontext():
@@ -472,7 +472,7 @@ class RunKit:
             except NotCopied:
                 self._copier.fall_behind(f"no response within {_WAIT_SECONDS:.0f} seconds")
 
-    def without_removed_keys(self, judge: Judge | None) -> Judge | None:
+    def refusing_ended_keys(self, judge: Judge | None) -> Judge | None:
         """Return the signature check `judge`, extended to refuse retired or revoked kit keys.
 
         This matters if the run has its own list of approvers: an earlier release or --approvers

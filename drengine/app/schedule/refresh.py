@@ -10,7 +10,7 @@ from drengine.app.decisions.standing import REFRESH_RUNBOOK
 from drengine.app.evidence.standby import check_standby
 from drengine.app.home import Home
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import production_hsm_name
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest, make_plan
@@ -41,7 +41,7 @@ def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> D
             one.
     """
     kit = _without_edits(kit)
-    hsm = serving_hsm(kit)
+    hsm = production_hsm_name(kit)
     if if_due:
         is_due = check_standby(kit.home, hsm, sign_in, kit.reporter).lacks
         return _refresh(kit, hsm, sign_in, stop) if is_due else None

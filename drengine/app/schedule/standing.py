@@ -16,7 +16,7 @@ from drengine.app.decisions.standing import (
     sign_standing,
 )
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import production_hsm_name
 from drengine.app.kit.unpack import runbook_for
 from drengine.app.plans.make_plan import load_runbook
 from drengine.errors import GuardError, InputError, KitUnavailable
@@ -73,7 +73,7 @@ def approve_refreshes(
         DrError: the kit names no standby, the person lacks the role, the approval wouldn't count
             for this estate, or the kit can't be written.
     """
-    hsm = serving_hsm(kit)
+    hsm = production_hsm_name(kit)
     runbook = _load_refresh_runbook(kit)
     standby = signed_standby(kit, hsm)
     roles = _approver_roles(runbook)

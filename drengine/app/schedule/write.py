@@ -21,7 +21,7 @@ from drengine.app.init.roles import job_role
 from drengine.app.kit.identity import job_key_file, job_signer, own_folder
 from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import production_hsm_name
 from drengine.app.kit.storage import is_container
 from drengine.app.kit.unpack import local_path
 from drengine.app.notify.addresses import is_reference
@@ -68,7 +68,7 @@ def write_schedule(
     if kit.file is None:
         hint = "Run it in the folder of that file, or add --config FILE."
         raise UsageError("--schedule writes its files next to drengine.yaml", hint=hint)
-    hsm = serving_hsm(kit)
+    hsm = production_hsm_name(kit)
     config = kit.file.path.absolute()
     hsm_names = [*dict.fromkeys(name.lower() for name in (hsm, kit.config.standby) if name)]
     values = _locate_secrets(kit, job_key, scheduler)

@@ -284,7 +284,7 @@ def _step_row(view: RunView, run: RunId, step: StepState, now_ms: int, depth: in
             to_ms = step.ended_ms
         from_ms = step.began_ms
         took = spell_ms((now_ms if to_ms is None else to_ms) - from_ms)
-    note = _step_note(step, request, len(view.handed_in(run, step.id, "approve")))
+    note = _step_note(step, request, len(view.unread_signals_for(run, step.id, "approve")))
     if step.status is S.FANNING_OUT:
         not_begun = view.not_begun(run, step)
         if not_begun:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine.app.home import kit_copy_folder
-from drengine.app.seen_chain import read_files, seen_chain
+from drengine.app.seen_chain import read_files, read_local_chain
 from drengine.app.status.checklist import CLOSED, CLOSURES, KEPT_CLOSURES, TaskChange
 from drengine.app.status.planned import UNREADABLE
 from drengine.errors import JournalDamaged
@@ -57,7 +57,7 @@ def unsigned_ticks(store: JournalStore, run: RunId, ticks: Iterable[Record]) -> 
     kit_id = kit_of_run(store, run).id
     if not kit_id:
         return frozenset()
-    chain = seen_chain(kit_copy_folder(store.home, kit_id))
+    chain = read_local_chain(kit_copy_folder(store.home, kit_id))
     return frozenset(note.sha256 for note in ticks if not _is_by_operator(note, chain))
 
 
@@ -93,7 +93,7 @@ def _signed_changes(store: JournalStore, kit_copy: Path) -> Iterator[TaskChange]
     Invalid records and those about another kit's runs are omitted. A change has a `flaw` if its key
     was revoked, or if it is a closure by someone who is no longer an operator.
     """
-    chain = seen_chain(kit_copy)
+    chain = read_local_chain(kit_copy)
     for name, data in read_files(kit_copy / "files", f"{CLOSURES}/*") if chain else ():
         with suppress(ValueError), untrusted():
             record = verify_record(name, data, chain, _ANY_TIME_MS, by_job=False, with_revoked=True)

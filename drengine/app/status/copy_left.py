@@ -39,7 +39,7 @@ class UnpurgedHsm:
         return _PRICE * (max(now_ms - self.since_ms, 0) // HOUR_MS + 1)
 
 
-def copy_left(state: RunState) -> UnpurgedHsm | None:
+def unpurged_hsm(state: RunState) -> UnpurgedHsm | None:
     """Return the temporary HSM that a rehearsal or practice run may have left unpurged.
 
     This reads only the journal. Return None if the run has no unfinished purge step, if no step may
@@ -78,9 +78,9 @@ def copy_left(state: RunState) -> UnpurgedHsm | None:
     return UnpurgedHsm(str(inputs.get(unpurged_inputs[0])), holds, since_ms, removal)
 
 
-def copy_lines(state: RunState, now_ms: int) -> list[str]:
+def unpurged_hsm_lines(state: RunState, now_ms: int) -> list[str]:
     """Return a warning about a run's unpurged temporary HSM, and how to remove it; or nothing."""
-    hsm = copy_left(state)
+    hsm = unpurged_hsm(state)
     if hsm is None:
         return []
     age = spell_ms(max(now_ms - hsm.since_ms, 0))
@@ -88,9 +88,9 @@ def copy_lines(state: RunState, now_ms: int) -> list[str]:
     return [text, f"  To remove it: {hsm.command}"]
 
 
-def copy_json(state: RunState, now_ms: int) -> dict[str, Any] | None:
+def unpurged_hsm_json(state: RunState, now_ms: int) -> dict[str, Any] | None:
     """Return a run's unpurged temporary HSM, with its cost, as JSON; None if there is none."""
-    hsm = copy_left(state)
+    hsm = unpurged_hsm(state)
     if hsm is None:
         return None
     return {

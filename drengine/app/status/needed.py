@@ -127,7 +127,7 @@ def _upcoming_ceremony_lines(view: RunView) -> Iterator[tuple[str, ...]]:
     """Yield a block of lines for each ceremony that is due later, or must be repeated."""
     command_lines = [typed_by_line(CEREMONY)] if view.exchange_folder else []
     # After a rejection, nobody should be called until the gate asks again.
-    is_rejected = any(step.is_rejected for _, step in view.open_steps)
+    is_rejected = any(step.is_rejected for _, step in view.steps_of_open_runs)
     if view.plan is None:
         return
     for ceremony in ceremonies_of(view.plan, view):

@@ -11,7 +11,7 @@ from drengine.app.status.protection import ProtectionStage
 from drengine.app.status.view import RunView
 from drengine.engine.core.optional_commands import is_own_action
 from drengine.engine.core.retry import current_outage
-from drengine.engine.core.rollback import must_end_early
+from drengine.engine.core.rollback import must_clean_up_on_failure
 from drengine.engine.core.signals import TRANSCRIPT
 from drengine.evidence.facts.purpose import (
     CREATES_HSM,
@@ -120,12 +120,12 @@ def _remedy_commands(view: RunView) -> Iterator[NextCommand]:
     """
     if view.rolls_back:
         return
-    for state, step in view.open_steps:
+    for state, step in view.steps_of_open_runs:
         advice = []
         if step.status is S.AWAITING_APPROVAL:
             findings = view.requests.get((state.run, step.id), {}).get("findings", ())
             advice = [str(finding.get("advice", "")) for finding in findings]
-        elif _is_stuck(step) and step.error:
+        elif _needs_correction(step) and step.error:
             advice = str(step.error.get("hint", "")).splitlines()
             yield from (recorded_command(line) for line in advice if is_role_assignment(line))
             yield from (recorded_command(line) for line in advice if is_delegated(line))
@@ -262,10 +262,10 @@ def _skip_commands(view: RunView) -> Iterator[NextCommand]:
     """
     if view.rolls_back:
         return
-    for state, step in view.open_steps:
-        if not _is_stuck(step) or step.effect is Effect.IN_FLIGHT:
+    for state, step in view.steps_of_open_runs:
+        if not _needs_correction(step) or step.effect is Effect.IN_FLIGHT:
             continue
-        if _is_company_step(view, state, step.id) and not view.handed_in(
+        if _is_company_step(view, state, step.id) and not view.unread_signals_for(
             state.run, step.id, "skip"
         ):
             why = "or leave it as a manual task"
@@ -281,7 +281,7 @@ def _exclude_member_commands(view: RunView) -> Iterator[NextCommand]:
         member = state.first_record.get("item") or {}
         path = state.first_record["path"]
         is_member = bool(path) and member.get("name", path[-1]) != path[-1]
-        is_stuck = any(map(_is_stuck, state.steps.values()))
+        is_stuck = any(map(_needs_correction, state.steps.values()))
         if is_member and is_stuck and not (state.status.is_over or view.rolls_back):
             why = "leaves this one out, the others continue"
             yield next_command("drengine cancel {} --reason TEXT", run, why=why)
@@ -328,7 +328,7 @@ def resume_command(view: RunView) -> NextCommand:
 
 def _resume_reason(view: RunView) -> str:
     """Return the remark that is printed with the resume command; empty if none is needed."""
-    steps = [step for _, step in view.open_steps]
+    steps = [step for _, step in view.steps_of_open_runs]
     if view.owner is None and ends_early(view.root):
         return "its process ended in the middle: this cleans up, and ends the run"
     if view.rolls_back:
@@ -340,7 +340,7 @@ def _resume_reason(view: RunView) -> str:
         return remedy
     if any(_exclude_member_commands(view)):
         return "all others continue; this one, once you have corrected the cause"
-    if any(_is_stuck(step) and not current_outage(step) for step in steps):
+    if any(_needs_correction(step) and not current_outage(step) for step in steps):
         return f"{remedy}. {_wrong_input_advice(view)}"
     return ""
 
@@ -348,19 +348,21 @@ def _resume_reason(view: RunView) -> str:
 def is_stopped_by_rejection(view: RunView) -> bool:
     """Return whether people rejected a gate, and nothing has failed."""
     # A step that runs another runbook is stuck only because a step of that one is.
-    causes = [step for _, step in view.open_steps if _is_stuck(step) and not step.children]
+    causes = [
+        step for _, step in view.steps_of_open_runs if _needs_correction(step) and not step.children
+    ]
     return bool(causes) and all(step.is_rejected for step in causes)
 
 
-def _is_stuck(step: StepState) -> bool:
+def _needs_correction(step: StepState) -> bool:
     """Whether a step has failed or was refused, and isn't just waiting for manual scripts.
 
     Unlike `StepStatus.is_stuck`, this doesn't include an unknown outcome.
     """
-    return step.status in (S.REFUSED, S.FAILED) and not awaits_output(step)
+    return step.status in (S.REFUSED, S.FAILED) and not awaits_manual_scripts(step)
 
 
-def awaits_output(step: StepState) -> bool:
+def awaits_manual_scripts(step: StepState) -> bool:
     """Whether a step has produced scripts that people must run, and no one has marked it done.
 
     The journal records such a step as failed.
@@ -374,7 +376,7 @@ def ends_early(state: RunState) -> bool:
     This applies to a run that has created something that it must delete, such as a rehearsal's HSM.
     The caller must check that no process drives the run.
     """
-    return state.status is RunStatus.RUNNING and must_end_early(state)
+    return state.status is RunStatus.RUNNING and must_clean_up_on_failure(state)
 
 
 def _wrong_input_advice(view: RunView) -> str:
@@ -432,8 +434,12 @@ def _approval_commands(view: RunView, run: RunId, step: StepState) -> Iterator[N
 
 def _script_commands(view: RunView) -> Iterator[NextCommand]:
     """Yield the commands that write scripts for people; one covers all children of a step."""
-    for state, step in view.open_steps:
-        if not awaits_output(step) or view.rolls_back or _is_answered(view, state.run, step):
+    for state, step in view.steps_of_open_runs:
+        if (
+            not awaits_manual_scripts(step)
+            or view.rolls_back
+            or _is_answered(view, state.run, step)
+        ):
             continue
         run_and_step = (str(state.run), step.id)
         if state.run.count("/") > 1:  # a child that is one of several is called ROOT/STEP/ITEM
@@ -457,7 +463,7 @@ def attach_command(run: RunId, step: str) -> NextCommand:
 
 def has_transcript(view: RunView, run: RunId, step: str) -> bool:
     """Whether a ceremony's transcript is attached to a delivery, or was submitted for it."""
-    submitted = view.handed_in(run, step, "attach")
+    submitted = view.unread_signals_for(run, step, "attach")
     is_submitted = any(signal.body.get("kind") == TRANSCRIPT for signal in submitted)
     return is_submitted or bool(view.states[run].steps[step].transcripts)
 
@@ -494,7 +500,7 @@ def rejected_file(view: RunView, run: RunId, gate: StepState) -> str:
     request = view.requests.get((run, previous_step), {})
     if "expects" not in request:
         return ""
-    if view.handed_in(run, previous_step, "deliver") or view.rolls_back:
+    if view.unread_signals_for(run, previous_step, "deliver") or view.rolls_back:
         return ""
     return previous_step
 
@@ -520,8 +526,8 @@ _SIGNED_ELSEWHERE: Final = (
 def _is_answered(view: RunView, run: RunId, step: StepState) -> bool:
     """Whether the submitted answers are sufficient and only wait for a process to read them."""
     # Marking a step as done manually also resolves an unknown outcome, but never a gate.
-    other_kinds = ("mark",) if step.status is S.UNKNOWN or awaits_output(step) else ()
-    submitted = view.handed_in(run, step.id, *ANSWERS, *other_kinds)
+    other_kinds = ("mark",) if step.status is S.UNKNOWN or awaits_manual_scripts(step) else ()
+    submitted = view.unread_signals_for(run, step.id, *ANSWERS, *other_kinds)
     if not submitted:
         return False
     if any(signal.kind != "approve" for signal in submitted):

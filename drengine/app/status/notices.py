@@ -57,7 +57,7 @@ def notices(view: RunView) -> list[str]:
         *undone_lines(view),
         *in_flight_lines(view),
         *uncounted_lines(view),
-        *delivered_lines(view),
+        *unread_signal_lines(view),
     ]
 
 
@@ -92,7 +92,7 @@ def child_failure_lines(view: RunView) -> list[str]:
     """Return the errors that stopped child runs; their parent only records that they stopped."""
     lines = [
         f"✗ {step_name(state.run, step.id)}: {shorten(why_stuck(step), 400)}"
-        for state, step in view.open_steps
+        for state, step in view.steps_of_open_runs
         if "/" in state.run and step.status.is_stuck and step.error
     ]
     omitted = len(lines) - _MOST_FAILURES
@@ -264,7 +264,7 @@ def uncounted_lines(view: RunView) -> list[str]:
     ]
 
 
-def delivered_lines(view: RunView) -> list[str]:
+def unread_signal_lines(view: RunView) -> list[str]:
     """Return a line for each submitted signal that no process has read; none for an ended run."""
     unread = () if view.root.status.is_over else view.inbox
     return [f"· submitted: {signal_text(signal)}" for signal in unread]
@@ -301,7 +301,7 @@ def in_flight_requests(view: RunView) -> list[tuple[RunId, str, str]]:
     if view.owner is not None or view.root.status.is_over:
         return []
     requests = []
-    for state, step in view.open_steps:
+    for state, step in view.steps_of_open_runs:
         explanation = _UNDO_IN_FLIGHT.get(step.undo) or _IN_FLIGHT.get(step.status, "")
         if explanation:
             requests.append((state.run, step.id, explanation))

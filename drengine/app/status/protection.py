@@ -27,7 +27,7 @@ from drengine.evidence.text import (
 )
 from drengine.journal.store import JournalStore
 from drengine.model.first_record import as_first_record
-from drengine.model.follow_up import protect_command, still_unwanted
+from drengine.model.follow_up import accepted_missing_ids, protect_command
 from drengine.model.ids import RunId
 from drengine.model.outcome import MissingFacts, ProtectionFacts
 from drengine.model.run import RunState, RunStatus, how_to_sign
@@ -59,7 +59,7 @@ class Protection:
         found: that run's comparison; None unless it has finished.
         first: the run and comparison that began the latest unbroken series with nothing missing.
         superseded_by: the later recovery of the same HSM; empty if there is none.
-        unsigned: the open task that blocks the daily check: an operator must sign the journal of
+        kit_task: the open task that blocks the daily check: an operator must sign the journal of
             the recovery or its follow-up run, or an owner must name the new HSM in the kit.
         began_with_signature: the time in `first` is that of the signature, which came later.
         unreadable_run: a newer run that can't be read, and may have changed the state.
@@ -72,7 +72,7 @@ class Protection:
     found: ProtectionFacts | None = None
     first: tuple[str, ProtectionFacts] | None = None
     superseded_by: str = ""
-    unsigned: MissingFacts | None = None
+    kit_task: MissingFacts | None = None
     began_with_signature: bool = False
     unreadable_run: str = ""
 
@@ -95,7 +95,7 @@ class Protection:
     @property
     def lacks_only_signature(self) -> bool:
         """Whether only the task in `unsigned` is open, so another follow-up run wouldn't help."""
-        return self.unsigned is not None and self.missing == (self.unsigned,)
+        return self.kit_task is not None and self.missing == (self.kit_task,)
 
     @property
     def is_protected(self) -> bool:
@@ -125,7 +125,7 @@ class Protection:
         else:
             what = "the estate has not been compared with its inventory since the recovery"
         follow_up = MissingFacts(_FOLLOW_UP, what, self.command)
-        return (self.unsigned, follow_up) if self.unsigned else (follow_up,)
+        return (self.kit_task, follow_up) if self.kit_task else (follow_up,)
 
     @property
     def word(self) -> str:
@@ -155,7 +155,7 @@ class Protection:
                 lines.append(f"{protected_as_of(self.found).removesuffix('.')} (run {self.run}).")
         if self.superseded_by:
             return [*lines, f"This result is out of date: it is {self.missing[0].what}."]
-        urgent = [f"Most urgent: {self.unsigned.command}"] if self.unsigned else []
+        urgent = [f"Most urgent: {self.kit_task.command}"] if self.kit_task else []
         if self.found is None:
             return [f"{NOT_COMPARED}: {self.missing[-1].what}.", *urgent]
         return [*lines, *protection_details(self.found), *urgent]
@@ -240,7 +240,7 @@ def waits_for_signature(store: JournalStore, run: RunId) -> bool:
         return False
     if recovery is None or not store.exists(recovery):
         return False
-    task = protection_of(store, recovery).unsigned
+    task = protection_of(store, recovery).kit_task
     return task is not None and task.kind == _UNSIGNED
 
 
@@ -274,7 +274,7 @@ def _with_daily_check(store: JournalStore, protection: Protection) -> Protection
 
     It is unchanged if a signature is missing, which comes first.
     """
-    if protection.unsigned or not is_not_followed(store, protection.recovery):
+    if protection.kit_task or not is_not_followed(store, protection.recovery):
         return protection
     inputs = as_first_record(next(store.read(protection.recovery)))["inputs"]
     return _with_kit_task(protection, not_followed_task(inputs["target_hsm"]))
@@ -286,7 +286,7 @@ def _with_kit_task(protection: Protection, task: MissingFacts) -> Protection:
     The task is an operator's signature, or naming the new HSM in the kit.
     """
     if protection.found is None:
-        return replace(protection, unsigned=task)
+        return replace(protection, kit_task=task)
     comparison = replace(
         protection.found, is_protected=False, missing=(task, *protection.found.missing)
     )
@@ -297,7 +297,7 @@ def _with_kit_task(protection: Protection, task: MissingFacts) -> Protection:
         command_to_run,
         protection.run,
         comparison,
-        unsigned=task,
+        kit_task=task,
     )
 
 
@@ -341,7 +341,9 @@ def _protection_from_follow_up(store: JournalStore, follow_up: RunState) -> Prot
         return Protection(
             recovery, ProtectionStage.UNDER_WAY, command("drengine status {}", run), run
         )
-    follow_up_command = protect_command(recovery, follow_up.run_class, still_unwanted(follow_up))
+    follow_up_command = protect_command(
+        recovery, follow_up.run_class, accepted_missing_ids(follow_up)
+    )
     comparison = protection_in(follow_up, store.get_object)
     if comparison is None or comparison.at_ms is None:  # cancelled, or its proof was skipped
         return Protection(recovery, ProtectionStage.NOT_BEGUN, follow_up_command, run)

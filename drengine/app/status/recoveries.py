@@ -156,7 +156,7 @@ def _read_runs(store: JournalStore, naming: str) -> list[KnownRun]:
     An empty `naming` selects all incident runs. Runs that can't be read are left out.
     """
     search_terms = (canonical(naming),) if naming else purpose.RECOVERY_MARKS
-    matching = store.runs_beginning_with(*search_terms, with_routine=False)
+    matching = store.search_first_records(*search_terms, with_routine=False)
     rows = {row.run: row for row in store.roots(routine=False)}
     runs = []
     for run in matching:

@@ -73,7 +73,7 @@ def stop_reason_of(view: RunView) -> StopReason | None:
 
 def _has_unknown_outcome(view: RunView) -> bool:
     """Whether an outcome is unknown, in the run or in a child run that is not over."""
-    return any(step.status is S.UNKNOWN for _, step in view.open_steps)
+    return any(step.status is S.UNKNOWN for _, step in view.steps_of_open_runs)
 
 
 class RunResult(NamedTuple):
@@ -312,8 +312,8 @@ def _protection_lines(protection: Protection, *, is_out_of_date: bool) -> list[s
     """
     if is_out_of_date:
         return protection.lines()
-    if protection.unsigned:
-        return [f"Still missing: {protection.unsigned.what}.", protection.unsigned.command]
+    if protection.kit_task:
+        return [f"Still missing: {protection.kit_task.what}.", protection.kit_task.command]
     if protection.first:
         first_run, _ = protection.first
         if first_run != protection.run or protection.began_with_signature:

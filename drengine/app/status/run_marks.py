@@ -2,7 +2,7 @@
 
 The marks say whether an operator has reviewed or signed a run that an unverified person drove,
 whether the daily check follows a recovery, and whether another machine has taken a run over.
-`require_review` uses them to decide whether an operator may sign a run.
+`require_and_note_review` uses them to decide whether an operator may sign a run.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ def _count_marks(store: JournalStore, run: RunId, mark: str) -> int:
     return sum(name.startswith(mark) for name in store.documents(run))
 
 
-def require_review(
+def require_and_note_review(
     store: JournalStore, run: RunId, keyid: str, confirm: Callable[[], None] | None = None
 ) -> None:
     """Check that an operator may sign a root run, and then store that the run was reviewed.

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from drengine.app.status.auto_heal import estimate_for_run
 from drengine.app.status.board import phases_of, run_word
-from drengine.app.status.copy_left import copy_json, copy_left, copy_lines
+from drengine.app.status.copy_left import unpurged_hsm, unpurged_hsm_json, unpurged_hsm_lines
 from drengine.app.status.next_commands import next_commands
 from drengine.app.status.notices import notices_json
 from drengine.app.status.result import RunResult, protection_json, verdict_of
@@ -80,7 +80,7 @@ def remarks_on(
     judged = {row.run for row in finished[-MOST_JUDGED:]}
     for row in rows:
         if not row.is_over:
-            yield row, copy_lines(fold(store.read(row.run)), clock.now_ms())
+            yield row, unpurged_hsm_lines(fold(store.read(row.run)), clock.now_ms())
         else:
             verdict = _bad_verdict(store, row.run) if row.run in judged else ""
             yield row, [verdict] if verdict else []
@@ -117,7 +117,7 @@ def view_json(view: RunView, now_ms: int) -> dict[str, Any]:
         "rto_ms": root.first_record["objectives"].get("rto_ms"),
         "waits": waits_json(view),
         "waiting_for": list(root.waiting_for) if root.status is RunStatus.WAITING else [],
-        "copy": copy_json(root, now_ms),
+        "copy": unpurged_hsm_json(root, now_ms),
         "auto_heal": estimate.to_json() if estimate else None,
         **notices_json(view),
         "phases": phases,
@@ -305,7 +305,7 @@ class Overview:
             steps_done=sum(step.status.is_done for step in view.root.steps.values()),
             steps=len(view.root.steps),
             needed=tuple(waits_of(view)),
-            copy=copy_text(view),
+            copy=unpurged_hsm_text(view),
         )
 
     def _add_verdict(self, store: JournalStore, listed: RunSummary) -> RunSummary:
@@ -331,7 +331,7 @@ def _urgency(summary: RunSummary) -> tuple[bool, ...]:
     )
 
 
-def copy_text(view: RunView) -> str:
+def unpurged_hsm_text(view: RunView) -> str:
     """Return which HSM a rehearsal has created and not yet purged; empty if there is none."""
-    hsm = copy_left(view.root)
+    hsm = unpurged_hsm(view.root)
     return f"{hsm.name} may hold {hsm.holds}, and is not purged yet" if hsm else ""

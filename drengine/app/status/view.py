@@ -278,7 +278,7 @@ class RunView:
         return [step for state in self.states.values() for step in state.steps.values()]
 
     @property
-    def open_steps(self) -> list[tuple[RunState, StepState]]:
+    def steps_of_open_runs(self) -> list[tuple[RunState, StepState]]:
         """All steps of the runs that have not ended, each with its run."""
         states = (state for state in self.states.values() if not state.status.is_over)
         return [(state, step) for state in states for step in state.steps.values()]
@@ -399,7 +399,7 @@ class RunView:
         path = "/".join((*self.states[run].first_record["path"], step.id))
         return max((self.planned or {}).get(path, 0) - len(step.children), 0)
 
-    def handed_in(self, run: RunId, step: str, *kinds: str) -> list[Signal]:
+    def unread_signals_for(self, run: RunId, step: str, *kinds: str) -> list[Signal]:
         """Return the signals of these kinds that were submitted for a step, but not yet read.
 
         Signals with an invalid signature, or for an earlier request of the gate, are left out.
@@ -509,7 +509,7 @@ class RunFollower:
         out, because those belong to the later recovery.
         """
         comparisons = []
-        for run in self.store.runs_beginning_with(canonical(recovery), with_routine=False):
+        for run in self.store.search_first_records(canonical(recovery), with_routine=False):
             first_record = as_first_record(next(self.store.read(run)))
             earlier = as_names(first_record["inputs"].get(EARLIER_RECOVERIES))
             if recovery in earlier and steps_that(first_record, PROVES_PROTECTION):

@@ -16,7 +16,7 @@ from typing import Any, Final, Literal, NamedTuple
 from drengine.app.status.brief import abbreviate_names
 from drengine.app.status.next_commands import (
     answer_commands,
-    awaits_output,
+    awaits_manual_scripts,
     is_paused,
     rejected_file,
     resume_command,
@@ -225,7 +225,7 @@ def _approval_wait(view: RunView, wait: RunWait, gate: GateState, request: Any) 
 
     Approvals that were submitted but not yet read count as given.
     """
-    submitted = view.handed_in(wait.run, str(wait.step), "approve")
+    submitted = view.unread_signals_for(wait.run, str(wait.step), "approve")
     approved = {*gate.approvers, *(signal.actor for signal in submitted)}
     required = gate.approvals_needed(request.get("approvals", 1))
     who = " or ".join(gate.roles) or "approver"
@@ -268,11 +268,11 @@ def _stopped_step_wait(view: RunView, state: RunState, step: StepState) -> RunWa
         is_stuck = step.undo is UndoStatus.REFUSED
     else:
         is_stuck = step.status in (S.FAILED, S.REFUSED) and not state.status.is_over
-    if not is_stuck or view.handed_in(state.run, step.id, "mark", "skip"):
+    if not is_stuck or view.unread_signals_for(state.run, step.id, "mark", "skip"):
         return None
     why = (step.error or {}).get("message") or step.detail
     common_fields = (state.run, step.id, view.title(state, step.id), str(why))
-    if awaits_output(step) and not view.rolls_back:
+    if awaits_manual_scripts(step) and not view.rolls_back:
         mark_done = next_command("drengine mark-done {} {} --evidence FILE", state.run, step.id)
         return RunWait("scripts", *common_fields, (mark_done,), step.entered_ms)
     if view.owner:  # the process that drives the run may retry the step

@@ -39,7 +39,7 @@ MIN_COMBINER_BITS: Final = 3072
 _BINDING_HEADERS: Final = ("req", "att", "x5t#S256")
 
 
-def combiner_key_of(request: CeremonyRequest) -> RSAPublicKey:
+def require_combiner_key(request: CeremonyRequest) -> RSAPublicKey:
     """Return the combiner's one-time public key; refuse it unless it is RSA-3072 or larger."""
     try:
         key = load_der_public_key(request.combiner_key)
@@ -62,7 +62,7 @@ def seal_share(
     The authenticated header ties the share to the request, the statement and the custodian. An
     unusable key in the request is refused.
     """
-    key = combiner_key_of(request)
+    key = require_combiner_key(request)
     kid = _key_id(request.combiner_key)
     return seal_to_key(share.to_bytes(), key, kid, entropy, _binding_headers(statement)).to_text()
 

@@ -271,7 +271,7 @@ class CustodianRegister:
         ]
         return max(valid_proofs, key=lambda proof: self.proved_ms(proof) or 0, default=None)
 
-    def remarks(self, now_ms: int) -> tuple[str, ...]:
+    def warnings(self, now_ms: int) -> tuple[str, ...]:
         """Return warnings about documents that are ignored, and about custodians' changed names."""
         documents: tuple[Enrolment | PossessionProof | Challenge, ...]
         documents = (*self.enrolments, *self.proofs, *self.challenges)

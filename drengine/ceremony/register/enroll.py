@@ -14,7 +14,7 @@ from drengine.ceremony.documents.fields import require_text
 from drengine.ceremony.documents.register import Enrolment, PossessionProof
 from drengine.ceremony.register.store import verified_enrolment, verified_proof
 from drengine.ceremony.workers.messages import KeySource, TokenSource, write_order
-from drengine.ceremony.workers.spawn import ask_holder
+from drengine.ceremony.workers.spawn import run_key_worker
 from drengine.files import require_new, write_new
 from drengine.keyfiles.encryption import require_long_passphrase
 from drengine.system import CARRIED_MODE
@@ -75,7 +75,7 @@ class Keys:
 
     holder: KeySource | TokenSource
     signing: KeySource
-    earlier: KeySource | None = None
+    previous_signing_key: KeySource | None = None
 
 
 def public_signing_key(signing: KeySource) -> bytes:
@@ -131,11 +131,13 @@ def _ask_for_proof(
         "signing": keys.signing.absolute(),
         "at_ms": at_ms,
         "challenge": challenge,
-        "earlier": keys.earlier and keys.earlier.absolute(),
+        "earlier": keys.previous_signing_key and keys.previous_signing_key.absolute(),
     }
     return _ask_worker(full_order, with_token=isinstance(keys.holder, TokenSource))
 
 
 def _ask_worker(order: dict[str, Any], *, with_token: bool) -> dict[str, Any]:
     """Run the enrolment worker for one order; return its response, or raise its error."""
-    return ask_holder(_WORKER, write_order(order), with_token=with_token, doing="checking keys")[0]
+    return run_key_worker(
+        _WORKER, write_order(order), with_token=with_token, doing="checking keys"
+    )[0]

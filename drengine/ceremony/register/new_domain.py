@@ -121,7 +121,7 @@ def check_new_domain(data: bytes, certificates: Sequence[bytes], required: int) 
     return domain
 
 
-def names_in(
+def look_up_custodians(
     register: CustodianRegister | None, certificates: Sequence[bytes], now_ms: int
 ) -> list[InvitedCustodian]:
     """Look up each certificate's custodian in the register; the name is empty if not enrolled."""

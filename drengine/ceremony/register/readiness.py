@@ -63,7 +63,7 @@ class Readiness:
         return sum(custodian.is_ready for custodian in self.custodians)
 
     @property
-    def twice(self) -> tuple[str, ...]:
+    def holders_of_several_shares(self) -> tuple[str, ...]:
         """The names of custodians with more than one share. No ceremony opens for such a domain."""
         return tuple(
             dict.fromkeys(
@@ -74,7 +74,7 @@ class Readiness:
     @property
     def reached(self) -> bool:
         """Whether enough custodians are ready, and no one has more than one share."""
-        return self.ready >= self.required and not self.twice
+        return self.ready >= self.required and not self.holders_of_several_shares
 
     @property
     def spare(self) -> int:

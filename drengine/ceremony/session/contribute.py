@@ -14,7 +14,7 @@ from drengine.ceremony.crypto.sealed_shares import (
     check_contribution,
     check_person,
     check_signing_key,
-    combiner_key_of,
+    require_combiner_key,
 )
 from drengine.ceremony.documents.contribution import Contribution, parse_contribution
 from drengine.ceremony.documents.domain import parse_security_domain
@@ -24,7 +24,7 @@ from drengine.ceremony.documents.request import CeremonyRequest, parse_request, 
 from drengine.ceremony.documents.spoken import compare_words
 from drengine.ceremony.workers.keys import find_certificate
 from drengine.ceremony.workers.messages import ContributeOrder, KeySource, TokenSource, write_order
-from drengine.ceremony.workers.spawn import ask_holder
+from drengine.ceremony.workers.spawn import run_key_worker
 from drengine.ceremony.workers.token import token_certificate
 from drengine.errors import CeremonyError, DomainError, QuorumError
 from drengine.model.canonical import sha256_hex
@@ -82,7 +82,7 @@ def check_request_and_domain(
     request = parse_request(request_bytes)
     require_valid(request, now_ms)
     # Called only to refuse an unusable key.
-    combiner_key_of(request)
+    require_combiner_key(request)
     domain_sha256 = sha256_hex(domain_bytes)
     if domain_sha256 != request.domain_sha256:
         raise DomainError(
@@ -130,7 +130,7 @@ def contribute(order: ContributeOrder) -> ContributionReport:
         check_signing_key(request, order.custodian, x5t_256, b"")
     encoded_order = write_order(replace(order, holder=key_source, signing=signing))
     with_token = isinstance(key_source, TokenSource)
-    response, ended_ns = ask_holder(
+    response, ended_ns = run_key_worker(
         _WORKER, encoded_order, with_token=with_token, doing="contributing"
     )
     contribution = parse_contribution(decode_base64(response["contribution"]))

@@ -87,7 +87,9 @@ class Contributions:
                 return contribution.statement.custodian
             self._require_distinct(contribution)
         except DrError as error:
-            self._transcript.refuse("contribution", error, at_ms=now_ms, sha256=sha256_hex(data))
+            self._transcript.record_refusal(
+                "contribution", error, at_ms=now_ms, sha256=sha256_hex(data)
+            )
             raise
         self._take(contribution, now_ms)
         return ""
@@ -109,7 +111,7 @@ class Contributions:
             "share_sha256": contribution.attestation.share_sha256,
             "reason": reason,
         }
-        self._transcript.note(DraftEntry("dropped", by, body), at_ms=now_ms)
+        self._transcript.append(DraftEntry("dropped", by, body), at_ms=now_ms)
         del self._accepted[statement.x5t_256]
         self._dropped[sha256_hex(contribution.to_bytes())] = f"{by}: {reason}"
         with suppress(OSError):
@@ -157,7 +159,7 @@ class Contributions:
                 f" {dropped_by}"
             )
             drafts.append(remark(text))
-        self._transcript.note(*drafts, at_ms=now_ms)
+        self._transcript.append(*drafts, at_ms=now_ms)
         self._accepted[statement.x5t_256] = contribution
         try:
             replace_file(self._attestation_path(statement.x5t_256), attestation.to_bytes())
@@ -209,7 +211,7 @@ class TranscriptWriter:
         """Whether the transcript has room only for the closing entries."""
         return not has_room(self._content, len(self._transcript.entries), spare=_RESERVED_ROOM)
 
-    def note(self, *drafts: DraftEntry, at_ms: int) -> None:
+    def append(self, *drafts: DraftEntry, at_ms: int) -> None:
         """Append entries to the transcript file, either all or none, and show them on the screen.
 
         If the file was written but could not be synced, readers already see it. The entries are
@@ -245,7 +247,7 @@ class TranscriptWriter:
                 f"{self.head}",
             )
 
-    def refuse(self, what: str, error: DrError, *, at_ms: int, sha256: str = "") -> None:
+    def record_refusal(self, what: str, error: DrError, *, at_ms: int, sha256: str = "") -> None:
         """Record in the transcript that the action `what` was refused with `error`; don't raise it.
 
         If the transcript is full or can't be written, the refusal is only shown on the screen.
@@ -257,7 +259,7 @@ class TranscriptWriter:
             self.show("refused", f"{what}: {message}")
             return
         try:
-            self.note(DraftEntry("refused", TOOL, body), at_ms=at_ms)
+            self.append(DraftEntry("refused", TOOL, body), at_ms=at_ms)
         except CeremonyError as write_error:
             self.show("refused", f"{what}: {message}")
             self.show("warning", write_error.message)

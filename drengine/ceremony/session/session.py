@@ -48,7 +48,7 @@ from drengine.ceremony.session.socket import (
 )
 from drengine.ceremony.workers.channel import error_location
 from drengine.ceremony.workers.keeper import KeyProcess
-from drengine.ceremony.workers.messages import JoinOrder
+from drengine.ceremony.workers.messages import CombineSharesOrder
 from drengine.errors import CeremonyError, DrError, InputFileError, InternalError, QuorumError
 from drengine.files import replace_file, write_new
 from drengine.shell import command
@@ -329,7 +329,7 @@ class CeremonySession:
             how = "by the combiner" if channel else "with --accept-swap"
             accepted = f"; accepted {how}" if swap_accepted else ""
             drafts.append(remark(f"{SWAP_TEXT}{accepted}"))
-        self._transcript.note(*drafts, at_ms=self._now_ms())
+        self._transcript.append(*drafts, at_ms=self._now_ms())
 
     def serve(
         self, announce: Callable[[], None] = lambda: None, poll: Callable[[], None] = lambda: None
@@ -391,7 +391,7 @@ class CeremonySession:
             "opened; the request's time goes by what has passed"
         )
         try:
-            self._transcript.note(draft, at_ms=now_ms)
+            self._transcript.append(draft, at_ms=now_ms)
         except CeremonyError as write_error:
             self._transcript.show("warning", f"{draft.body['text']}; {write_error.message}")
 
@@ -454,7 +454,7 @@ class CeremonySession:
             " still",
             hint="Continue without this one, and report this place.",
         )
-        self._transcript.refuse(subject, refusal, at_ms=self._now_ms())
+        self._transcript.record_refusal(subject, refusal, at_ms=self._now_ms())
         return refusal
 
     def answer(self, message: dict[str, Any]) -> dict[str, Any]:
@@ -484,7 +484,7 @@ class CeremonySession:
             return self._handlers[action](message, now_ms)
         except DrError as error:
             if action not in _RECORD_OWN_REFUSALS:
-                self._transcript.refuse(action, error, at_ms=now_ms)
+                self._transcript.record_refusal(action, error, at_ms=now_ms)
             raise
 
     def _closed_error(self) -> CeremonyError:
@@ -543,15 +543,15 @@ class CeremonySession:
             with _defer_signals():
                 return self._finish(blob, provenance, signature, now_ms)
         except DrError as error:
-            self._transcript.refuse("combine", error, at_ms=now_ms)
+            self._transcript.record_refusal("combine", error, at_ms=now_ms)
             self._close_if_over(now_ms)
             if self._outcome:  # the attempt ended the key process, so it can't be repeated
                 raise self._closed_error() from None
             raise
 
-    def _join_order(self, now_ms: int) -> JoinOrder:
+    def _join_order(self, now_ms: int) -> CombineSharesOrder:
         """Return the order that makes the key process combine the accepted contributions."""
-        return JoinOrder(
+        return CombineSharesOrder(
             request=self.request.to_bytes(),
             domain=self._domain,
             exchange_certificate=self._exchange,
@@ -578,7 +578,7 @@ class CeremonySession:
                 self._transcript.show(
                     "warning", f"{self.blob_path} could not be synced to its disk: copy it now"
                 )
-            self._transcript.note(
+            self._transcript.append(
                 *combining_entries(provenance, signature, self.request), at_ms=now_ms
             )
         except DrError as error:
@@ -614,7 +614,7 @@ class CeremonySession:
         """Record a person's note about a deviation from the script; return the progress."""
         text = require_text(str(message["text"]), "the deviation")
         by = require_text(str(message["by"]), "the name")
-        self._transcript.note(DraftEntry("deviation", by, {"text": text}), at_ms=now_ms)
+        self._transcript.append(DraftEntry("deviation", by, {"text": text}), at_ms=now_ms)
         return self._progress()
 
     def _cancel(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
@@ -639,7 +639,7 @@ class CeremonySession:
             self._key_process.close()
         body = {"why": outcome, "reason": reason, "one_time_key": "gone with its process"}
         try:
-            self._transcript.note(
+            self._transcript.append(
                 DraftEntry("closed", actor or self.request.combiner, body), at_ms=now_ms
             )
         except CeremonyError as write_error:

@@ -104,7 +104,7 @@ class VerifiedTranscript:
         return document
 
 
-def prove(
+def verify_transcript(
     data: bytes, *, blob: bytes | None = None, register: CustodianRegister | None = None
 ) -> VerifiedTranscript:
     """Verify a transcript and return its facts.
@@ -136,7 +136,8 @@ def require_enrolled_quorum(
 ) -> None:
     """Refuse a transcript unless a quorum of currently enrolled custodians has signed it.
 
-    `prove` also accepts unenrolled custodians and keys on one machine, which anyone can claim.
+    `verify_transcript` also accepts unenrolled custodians and keys on one machine, which anyone can
+    claim.
 
     The quorum is the largest of `required`, the transcript's own quorum, and 2. A signature counts
     only if its key is the one that is enrolled at `now_ms`.

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from drengine.ceremony.workers.hardening import Hardening, continue_unseen, harden
+from drengine.ceremony.workers.hardening import Hardening, continue_in_fork, harden
 from drengine.ceremony.workers.messages import write_refusal
 from drengine.errors import DrError, InternalError
 from drengine.system import IS_WINDOWS
@@ -131,7 +131,7 @@ def serve_once(perform: Perform, *, may_write_files: bool = False) -> NoReturn:
         _print_and_exit(answer_to(sys.stdin.buffer.read(), perform, hardening))
     try:
         harden(may_write_files=may_write_files)
-        continue_unseen()
+        continue_in_fork()
         hardening = harden(may_write_files=may_write_files)
         channel = offer_channel()
     except Exception as error:  # noqa: BLE001 - as in `answer_to`

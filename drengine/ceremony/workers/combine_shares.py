@@ -28,7 +28,7 @@ from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.documents.request import parse_request
 from drengine.ceremony.workers.channel import serve_once
-from drengine.ceremony.workers.messages import JoinOrder, read_order
+from drengine.ceremony.workers.messages import CombineSharesOrder, read_order
 from drengine.errors import CeremonyError, DomainError, QuorumError, ShareError
 from drengine.model.canonical import sha256_hex
 
@@ -70,7 +70,7 @@ class _OpenedShares:
     misfits: dict[str, str] = field(default_factory=dict)
 
 
-def perform(order: JoinOrder, private_key: RSAPrivateKey) -> dict[str, Any]:
+def perform(order: CombineSharesOrder, private_key: RSAPrivateKey) -> dict[str, Any]:
     """Decrypt the contributed shares with the one-time key, and create the restore blob.
 
     Returns:

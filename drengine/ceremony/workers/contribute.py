@@ -17,7 +17,7 @@ from drengine.ceremony.crypto.recover import open_share
 from drengine.ceremony.crypto.sealed_shares import (
     check_person,
     check_signing_key,
-    combiner_key_of,
+    require_combiner_key,
     seal_share,
 )
 from drengine.ceremony.documents.contribution import (
@@ -76,7 +76,7 @@ def perform(order: ContributeOrder, gaps: Sequence[str] = ()) -> Contribution:
     """
     request = parse_request(order.request)
     # Called only to refuse an unusable key before the share is decrypted.
-    combiner_key_of(request)
+    require_combiner_key(request)
     if sha256_hex(order.domain) != request.domain_sha256:
         raise DomainError("the security-domain file is not the one that the request names")
     domain = parse_security_domain(order.domain)

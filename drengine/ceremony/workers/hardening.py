@@ -133,7 +133,7 @@ def may_be_traced() -> bool:
     return _read_lines("/proc/sys/kernel/yama/ptrace_scope")[:1] in ([], ["0"])
 
 
-def continue_unseen() -> None:
+def continue_in_fork() -> None:
     """Fork, and return only in the fork; the original waits, and exits with the fork's status.
 
     This process must already be hardened. Other processes that opened the original's memory before

@@ -28,8 +28,8 @@ from drengine.ceremony.documents.encoding import decode_base64, encode_base64
 from drengine.ceremony.documents.transcript import BlobProvenance, read_provenance
 from drengine.ceremony.workers import messages, spawn
 from drengine.ceremony.workers.channel import Traced, require_untraced
-from drengine.ceremony.workers.hardening import continue_unseen, harden
-from drengine.ceremony.workers.messages import JoinOrder
+from drengine.ceremony.workers.hardening import continue_in_fork, harden
+from drengine.ceremony.workers.messages import CombineSharesOrder
 from drengine.errors import CeremonyError, DrError
 from drengine.model.canonical import sha256_hex
 
@@ -53,7 +53,7 @@ def main() -> NoReturn:
     """
     try:
         harden()
-        continue_unseen()
+        continue_in_fork()
         hardening = harden()
     except DrError as error:
         _send(messages.write_refusal(error))
@@ -86,7 +86,7 @@ def _attempt(line: bytes, private_der: bytes, sign: Callable[[bytes], bytes]) ->
     `line` is the encoded order. Return JSON with the blob, its record (`made`) and the record's
     signature, or else the encoded error.
     """
-    order: JoinOrder = messages.read_order(line)
+    order: CombineSharesOrder = messages.read_order(line)
     try:
         report, ended_ns = spawn.ask_child(
             _COMBINE_START, messages.write_order(replace(order, key=private_der))
@@ -101,7 +101,9 @@ def _attempt(line: bytes, private_der: bytes, sign: Callable[[bytes], bytes]) ->
     return json.dumps(response).encode("ascii")
 
 
-def build_provenance(order: JoinOrder, report: dict[str, Any], ended_ns: int) -> BlobProvenance:
+def build_provenance(
+    order: CombineSharesOrder, report: dict[str, Any], ended_ns: int
+) -> BlobProvenance:
     """Return the unsigned record of how a restore blob was created.
 
     `report` is the response of the process that combined the shares, and `ended_ns` is when that
@@ -182,7 +184,7 @@ class KeyProcess:
         except OSError:
             raise self._reap() from None
 
-    def combine(self, order: JoinOrder) -> tuple[bytes, BlobProvenance, bytes]:
+    def combine(self, order: CombineSharesOrder) -> tuple[bytes, BlobProvenance, bytes]:
         """Create the blob in a new process; return it, its record and the record's signature.
 
         Raises:

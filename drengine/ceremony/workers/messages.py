@@ -75,7 +75,7 @@ class CombineRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class JoinOrder:
+class CombineSharesOrder:
     """The order to create a restore blob from the contributions to a ceremony.
 
     Attributes:
@@ -112,7 +112,7 @@ class ContributeOrder:
 
 _ORDERS_BY_NAME: Final[dict[str, type]] = {
     kind.__name__: kind
-    for kind in (KeySource, TokenSource, CombineRequest, JoinOrder, ContributeOrder)
+    for kind in (KeySource, TokenSource, CombineRequest, CombineSharesOrder, ContributeOrder)
 }
 
 

@@ -64,7 +64,7 @@ def child_environment(*, with_token: bool = False) -> dict[str, str]:
     return {name: os.environ[name] for name in names if name in os.environ}
 
 
-def ask_holder(
+def run_key_worker(
     module: str, request: bytes, *, with_token: bool, doing: str
 ) -> tuple[dict[str, Any], int]:
     """Run `main` of `module` in a child process that opens a custodian's key file or token.

@@ -304,7 +304,7 @@ def _add_saved_blob_path(error: CeremonyError, session: Path) -> CeremonyError:
     from drengine.ceremony.documents.domain import MAX_BLOB_BYTES  # noqa: PLC0415 - lazy
     from drengine.ceremony.documents.transcript import MAX_TRANSCRIPT_BYTES  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.socket import BLOB_NAME, TRANSCRIPT_NAME  # noqa: PLC0415 - lazy
-    from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - lazy
+    from drengine.ceremony.session.verify import verify_transcript  # noqa: PLC0415 - lazy
     from drengine.files import read_file  # noqa: PLC0415 - lazy
 
     blob_path = session / BLOB_NAME
@@ -313,7 +313,7 @@ def _add_saved_blob_path(error: CeremonyError, session: Path) -> CeremonyError:
             session / TRANSCRIPT_NAME, "the transcript", max_bytes=MAX_TRANSCRIPT_BYTES
         )
         blob = read_file(blob_path, "the restore blob", max_bytes=MAX_BLOB_BYTES)
-        prove(transcript, blob=blob)
+        verify_transcript(transcript, blob=blob)
     except DrError:
         return error
     return CeremonyError(

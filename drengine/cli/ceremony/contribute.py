@@ -201,7 +201,7 @@ def _show_request(request: CeremonyRequest) -> None:
         f"Quorum:    {request.required} of {len(request.custodians)} custodians",
         f"Valid to:  {expires}",
     ):
-        output.talk(line)
+        output.say_to_stderr(line)
 
 
 def _show_contribution(contributed: ContributionReport, out: Path) -> None:
@@ -214,10 +214,12 @@ def _show_contribution(contributed: ContributionReport, out: Path) -> None:
     )
     signed = "signed" if statement.key else "NOT SIGNED: no signing key was given"
     destination = "standard output" if out == STANDARD_STREAM else str(out)
-    output.talk(f"✓ contribution of {statement.custodian} ({key_storage}, {signed}): {destination}")
-    output.talk(
+    output.say_to_stderr(
+        f"✓ contribution of {statement.custodian} ({key_storage}, {signed}): {destination}"
+    )
+    output.say_to_stderr(
         f"  Your share was plain in one process for {plain_ms} ms at most; that"
         " process has ended.\n"
         "  Send the file to the combiner in any way: only the combiner can open it."
     )
-    output.talk(prompts.protection_text(statement.gaps, locked=contributed.memory_locked))
+    output.say_to_stderr(prompts.protection_text(statement.gaps, locked=contributed.memory_locked))

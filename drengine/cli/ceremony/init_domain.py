@@ -119,18 +119,20 @@ def _identify_custodians(
     """
     from drengine.ceremony.register.new_domain import (  # noqa: PLC0415 - lazy for --help
         check_people,
-        names_in,
+        look_up_custodians,
     )
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
 
     register = None if folder is None else read_register(folder)
     warn_of_ignored_entries(register)
-    people = names_in(register, certificates, Home.from_environment().clock().now_ms())
+    people = look_up_custodians(register, certificates, Home.from_environment().clock().now_ms())
     for path, person in zip(paths, people, strict=True):
-        output.talk(f"  {path.name}  x5t#S256 {person.x5t_256}  {person.name}".rstrip())
+        output.say_to_stderr(f"  {path.name}  x5t#S256 {person.x5t_256}  {person.name}".rstrip())
     unenrolled = [str(path) for path, person in zip(paths, people, strict=True) if not person.name]
     if register is None:
-        output.talk("Compare each x5t#S256 with its custodian by telephone, or give --register.")
+        output.say_to_stderr(
+            "Compare each x5t#S256 with its custodian by telephone, or give --register."
+        )
     elif unenrolled:
         raise QuorumError(
             f"making a security domain: {', '.join(unenrolled)} is not enrolled in {folder}, so it"

@@ -140,7 +140,7 @@ def open_command(
         try:
             prompts.print_qr_code(ceremony.request.to_bytes(), qr_png, terminal=qr)
         except DrError as error:  # the ceremony is already announced, and needs no QR code
-            output.talk(f"⚠ {error.message}. {error.hint}")
+            output.say_to_stderr(f"⚠ {error.message}. {error.hint}")
 
     return _serve(ceremony, announce)
 
@@ -164,23 +164,23 @@ def _serve(ceremony: CeremonySession, announce: Callable[[], None]) -> int:
         ceremony.end()
         if ceremony.outcome != "combined":
             with suppress(OSError):
-                output.talk(
+                output.say_to_stderr(
                     "Interrupted: the one-time key was deleted, and its contributions are useless."
                 )
             return 130
     finally:
         ceremony.end()
     with suppress(OSError):  # a closed terminal must not change the exit code
-        output.talk(f"The ceremony is {ceremony.outcome}; the one-time key was deleted.")
+        output.say_to_stderr(f"The ceremony is {ceremony.outcome}; the one-time key was deleted.")
         if ceremony.outcome == "combined":
-            output.talk(f"The restore blob is in {ceremony.blob_path}; it is not secret.")
+            output.say_to_stderr(f"The restore blob is in {ceremony.blob_path}; it is not secret.")
     return 0 if ceremony.outcome == "combined" else 15
 
 
 def _warn_of_swap() -> None:
     from drengine.ceremony.session.session import SWAP_TEXT  # noqa: PLC0415 - lazy for --help
 
-    output.talk(
+    output.say_to_stderr(
         f"⚠ {SWAP_TEXT}. Better: cancel, 'swapoff -a' or 'ulimit -l unlimited', open again."
     )
 
@@ -272,7 +272,7 @@ def _require_no_swap_risk(key_process: KeyProcess, run_class: str, *, accepted: 
 def _print_event(kind: str, message: str) -> None:
     """Print a transcript entry or a warning of the open ceremony to stderr, except its opening."""
     if kind != "opened":
-        output.talk(f"· {kind}: {message}")
+        output.say_to_stderr(f"· {kind}: {message}")
 
 
 def _opened_facts(ceremony: CeremonySession, folder: Path) -> dict[str, Any]:
@@ -397,7 +397,7 @@ def cancel_command(*, session: Path, reason: str, by: str) -> int:
     response = ask_session(session, {"do": "cancel", "reason": reason, "by": by})
     output.say(f"✓ cancelled; transcript head {response['head']}")
     if not response["noted"]:
-        output.talk(
+        output.say_to_stderr(
             f"⚠ the transcript in {session} could not be written: write this on the paper script"
         )
     output.say("A new ceremony has a new request: drengine ceremony open --session NEW_FOLDER …")

@@ -195,7 +195,7 @@ def add_contributions(session: Path, files: Sequence[Path]) -> dict[str, Any]:
             raise type(error)(f"{path}: {error.message}", hint=error.hint) from None
         # `again` has the custodian's name if this very contribution was already accepted.
         if custodian := progress.pop("again", ""):
-            output.talk(
+            output.say_to_stderr(
                 f"· {path}: the contribution of {custodian} was already there and is counted once"
             )
     return progress
@@ -221,7 +221,7 @@ def warn_of_tracing() -> None:
 
     warn_of_system()
     if may_be_traced():
-        output.talk(
+        output.say_to_stderr(
             "⚠ programs of the same user can read each other's memory on this machine.\n"
             "  To prevent that before a ceremony: sysctl kernel.yama.ptrace_scope=1"
         )

@@ -159,7 +159,7 @@ def _print_quorum(sd_file: Path, register: Path, max_days: int, output_format: s
         now_ms=now_ms,
         max_days=max_days,
     )
-    remarks = custodian_register.remarks(now_ms)
+    remarks = custodian_register.warnings(now_ms)
     facts = {
         "reached": readiness.reached,
         "required": readiness.required,
@@ -182,7 +182,7 @@ def _quorum_lines(readiness: Readiness, remarks: Sequence[str]) -> Iterator[str]
         f"{readiness.required} are needed ({spare})"
     )
     yield from (f"  {_custodian_line(custodian)}" for custodian in readiness.custodians)
-    for name in readiness.twice:
+    for name in readiness.holders_of_several_shares:
         yield (
             f"⚠ {name} has more than one share and is counted once. You cannot open a ceremony"
             " for this domain: encrypt it for different people (runbook custodian-rekey)."

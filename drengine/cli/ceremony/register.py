@@ -81,7 +81,7 @@ def enroll_command(
     from drengine.ceremony.register import store  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.enroll import enroll, public_signing_key  # noqa: PLC0415 - lazy for --help
 
-    output.talk(ACKNOWLEDGEMENT)
+    output.say_to_stderr(ACKNOWLEDGEMENT)
     if not acknowledge:
         raise UsageError("you did not accept the duties above", hint="Add --acknowledge.")
     custodian_register = store.read_register(register, may_be_empty=True)
@@ -111,12 +111,12 @@ def enroll_command(
         holder = _create_keys(
             name, new_keys, new_signing_key, holder, without_passphrase=without_passphrase
         )
-    keys = replace(read_keys(holder), earlier=old_key)
+    keys = replace(read_keys(holder), previous_signing_key=old_key)
     at_ms = store.next_enrolment_ms(custodian_register, now_ms)
     enrolment, proof = enroll(keys, name=name, location=location, contact=contact, at_ms=at_ms)
     store.require_valid_successor(custodian_register, enrolment)
     if not custodian_register.enrolments:
-        output.talk(f"· the first entry of a new register: {register}")
+        output.say_to_stderr(f"· the first entry of a new register: {register}")
     path = store.add_to_register(register, enrolment)
     store.add_to_register(register, proof)
     key_storage = enrolment.holder
@@ -366,8 +366,8 @@ def challenge_command(*, register: Path, custodian: str, output_format: str) -> 
 def warn_of_ignored_entries(register: CustodianRegister | None) -> None:
     """Warn on stderr about the register's ignored documents and custodians' changed names."""
     if register is not None:
-        for remark in register.remarks(Home.from_environment().clock().now_ms()):
-            output.talk(f"⚠ register: {remark}.")
+        for remark in register.warnings(Home.from_environment().clock().now_ms()):
+            output.say_to_stderr(f"⚠ register: {remark}.")
 
 
 def certificate_thumbprint(holder: dict[str, Any]) -> str:

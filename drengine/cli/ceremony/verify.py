@@ -53,10 +53,10 @@ def inspect_command(*, sd_file: Path, output_format: str) -> int:
 @output.output_option
 def status_command(*, session: Path, output_format: str) -> int:
     """Show a ceremony: who contributed, what was refused, whether it is still open."""
-    from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - lazy for --help
+    from drengine.ceremony.session.verify import verify_transcript  # noqa: PLC0415 - lazy for --help
 
     transcript = read_file(session / "transcript.json", "the transcript", max_bytes=_MAX_BYTES)
-    verified = prove(transcript)
+    verified = verify_transcript(transcript)
     alive: bool | None = False
     error = None
     if verified.outcome == "open":
@@ -106,16 +106,18 @@ def verify_command(
     TRANSCRIPT can also be the result file of 'drengine ceremony', which contains the blob.
     """
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
-    from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - lazy for --help
+    from drengine.ceremony.session.verify import verify_transcript  # noqa: PLC0415 - lazy for --help
 
     custodian_register = None if register is None else read_register(register)
     transcript_bytes = read_file(transcript, "the transcript", max_bytes=MAX_RESULT_BYTES)
     restore_blob = None
     if type_of(transcript_bytes) == RESULT_TYPE:
         restore_blob, transcript_bytes = parse_result(transcript_bytes)
-    verified = prove(transcript_bytes, blob=restore_blob, register=custodian_register)
+    verified = verify_transcript(transcript_bytes, blob=restore_blob, register=custodian_register)
     if blob is not None:
-        prove(transcript_bytes, blob=read_file(blob, "the restore blob", max_bytes=_MAX_BYTES))
+        verify_transcript(
+            transcript_bytes, blob=read_file(blob, "the restore blob", max_bytes=_MAX_BYTES)
+        )
     output.print_result(
         output_format,
         "drengine/ceremony-proof-of-transcript/v1",

@@ -17,7 +17,7 @@ from drengine.app.incident.index import find_lost_runs
 from drengine.app.kit.history import accept
 from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import production_hsm_name
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.evidence.ready import TO_DO, print_findings
@@ -160,7 +160,7 @@ class _StepReporter(Terminal):
     def following(self, plan: Plan, view: RunView | None) -> Iterator[Listener]:  # noqa: ARG002 - a check is never resumed
         def listen(_: object, record: Record) -> None:
             if record.type is RecordType.STEP_BEGUN and sys.stderr.isatty():
-                output.talk(f"  … {record.body['step']}")
+                output.say_to_stderr(f"  … {record.body['step']}")
 
         yield listen
 
@@ -184,7 +184,9 @@ def _accept_findings(
     home = person.home
     with open_kit(home, kit_choice, sign_in, KitUse.CHANGE, Terminal(home)) as kit:
         signer = person.signer(person.require_identity())
-        findings = accept(kit, serving_hsm(kit), names, note.strip(), signer, find_lost_runs(kit))
+        findings = accept(
+            kit, production_hsm_name(kit), names, note.strip(), signer, find_lost_runs(kit)
+        )
     document = {"accepted": [finding.to_json() for finding in findings]}
     lines = (f"✓ Accepted: {finding.message}" for finding in findings)
     return output.print_result(output_format, "drengine/check-accepted/v1", document, *lines)

@@ -11,7 +11,7 @@ import click
 from drengine.app.home import Home
 from drengine.app.kit.open import KitUse, open_kit
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import production_hsm_name
 from drengine.app.recovery_plan.approval import SIGN
 from drengine.app.recovery_plan.document import (
     RecoveryPlan,
@@ -76,7 +76,7 @@ def recovery_plan_command(
     person = TerminalPerson(home, passphrase)
     use = KitUse.CHANGE if sign else KitUse.READ
     with open_kit(home, kit, SignIn(auth), use, Terminal(home)) as opened:
-        plan = read_plan(opened, serving_hsm(opened))
+        plan = read_plan(opened, production_hsm_name(opened))
         if sign:
             me = person.require_identity()
             review_date = review_by.date().isoformat() if review_by else ""
@@ -84,7 +84,7 @@ def recovery_plan_command(
             sign_plan(opened, plan, person.signer(me))
         files = write_plan(opened, plan, out)
     if why := why_no_pdf():
-        output.talk(f"⚠ Print the HTML file from a browser, because {why}")
+        output.say_to_stderr(f"⚠ Print the HTML file from a browser, because {why}")
     return _show_plan(plan, files, output_format)
 
 

@@ -188,11 +188,11 @@ def import_command(*, file: Path, output_format: str) -> int:
         next_command = _next_command(home, store, imported.run)
     refusal = imported.why
     if output_format == "text" and refusal:
-        output.talk(f"⚠ it will not be accepted: {refusal}")
+        output.say_to_stderr(f"⚠ it will not be accepted: {refusal}")
         output.say("· submitted anyway: the journal records every attempt")
         output.say(f"Next: {next_command}")
     elif output_format == "text" and imported.is_repeated:
-        output.talk(f"⚠ this {signed.decision} was already submitted: it changes nothing")
+        output.say_to_stderr(f"⚠ this {signed.decision} was already submitted: it changes nothing")
         output.say(f"Next: {next_command}")
     else:
         facts = {

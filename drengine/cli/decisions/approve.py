@@ -240,5 +240,5 @@ def _earlier_answers(question: StepQuestion) -> Iterator[str]:
     needed = question.request.get("approvals", 1)
     if gate and gate.approvers:
         yield f"Approvals {len(gate.approvers)} of {needed}: {', '.join(gate.approvers)}"
-    for signal in view.handed_in(question.run, question.step, *ANSWERS):
+    for signal in view.unread_signals_for(question.run, question.step, *ANSWERS):
         yield f"Submitted {signal_text(signal)}; not read yet: {after_signal(view)}"

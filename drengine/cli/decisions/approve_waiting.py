@@ -28,8 +28,8 @@ from drengine.app.incident.watch import (
     LONGEST_MS,
     IncidentWatch,
     UnlockedKey,
-    elapsed_ms,
     find_open_run,
+    machine_time_ms,
 )
 from drengine.app.kit.carried import open_with_files
 from drengine.app.kit.kit import Kit
@@ -146,7 +146,7 @@ def answer_waiting(
         gates, calls = waiting.open_gates(kit, choices.file)
         me = waiting.approver_in(kit, name)
         session = _ApproverSession(kit, me, intended, choices, _key_for_session(kit, keys))
-        my_gates = [gate for gate in gates if gate.is_for(me, intended)]
+        my_gates = [gate for gate in gates if gate.may_answer(me, intended)]
         if choices.request:
             return session.decide(_find_requested_gate(my_gates, choices))
 
@@ -215,7 +215,7 @@ class _ApproverSession:
         self.shown.append(gate)
 
         # Ask, and unlock the key. The run can withdraw or replace the request meanwhile.
-        prompt = partial(_read_answer, check=partial(self._require_open, gate))
+        prompt = partial(_prompt_for_line, check=partial(self._require_open, gate))
         try:
             answer = intended if choices.request else _ask_for_decision(gate, intended, prompt)
             if answer is None:
@@ -247,7 +247,7 @@ class _ApproverSession:
         # Send the answer through the kit, or else write it to a file for offline transfer.
         answer_file = None
         if choices.file is None and waiting.send_answer(kit, gate, envelope):
-            output.talk("Waiting for the run to read your answer…")
+            output.say_to_stderr("Waiting for the run to read your answer…")
             outcome = waiting.await_outcome(kit, gate, name)
         else:
             folder = choices.file.parent if choices.file else Path()
@@ -406,7 +406,9 @@ def _confirm_blob_words(gate: OpenGate, choices: Choices, prompt: Callable[[str]
             comparison = compare_words(typed, [gate.blob])
             if comparison.matches:
                 return
-            output.talk(f"✗ The words don't match. {comparison.describe_mistake()}".strip())
+            output.say_to_stderr(
+                f"✗ The words don't match. {comparison.describe_mistake()}".strip()
+            )
     warning = "If you typed them correctly, the blob was swapped. Tell the operator now."
     raise GuardError(
         "these are not the words of the blob that the run would upload; nothing was signed",
@@ -465,7 +467,9 @@ def _ask_for_code(gates: list[OpenGate], choices: Choices) -> list[OpenGate]:
     if choices.operator_code or not can_ask("text"):
         return _match_operator_code(gates, choices.operator_code)
     for attempt in range(1, _MAX_ATTEMPTS + 1):
-        typed = _read_answer("Ask them to read their code aloud. Type it, or press Enter to skip:")
+        typed = _prompt_for_line(
+            "Ask them to read their code aloud. Type it, or press Enter to skip:"
+        )
         if not typed:
             _say("Nothing was signed. The request keeps waiting.")
             break
@@ -474,7 +478,7 @@ def _ask_for_code(gates: list[OpenGate], choices: Choices) -> list[OpenGate]:
         except GuardError as error:
             if attempt == _MAX_ATTEMPTS:
                 raise
-            output.talk(f"✗ {error.hint}")
+            output.say_to_stderr(f"✗ {error.hint}")
     return []
 
 
@@ -558,7 +562,7 @@ def _offer_to_wait(session: _ApproverSession) -> str:
     discard_input()
     question = "Keep waiting here for further requests, until the incident ends? [Y/n]"
     try:
-        typed = _read_answer(question, timeout_ms=_OFFER_TIMEOUT_MS)
+        typed = _prompt_for_line(question, timeout_ms=_OFFER_TIMEOUT_MS)
     except (NoAnswerError, click.Abort):
         _say("Not waiting. For the next request, run: drengine approve")
         return ""
@@ -578,9 +582,9 @@ def _keep_waiting(session: _ApproverSession, run: str) -> int:
     )
     inbox = _Inbox(session)
     incident = IncidentWatch(session.kit, run)
-    last_request_ms = elapsed_ms()
+    last_request_ms = machine_time_ms()
     _say(_WAITING_NOTICE, _KEY_LIMITS_NOTICE)
-    while elapsed_ms() - last_request_ms < LONGEST_MS:
+    while machine_time_ms() - last_request_ms < LONGEST_MS:
         # The pause also keeps a late answer to a withdrawn request from reaching the next one.
         time.sleep(_POLL_SECONDS)
         if not _is_terminal():  # the terminal was closed
@@ -592,7 +596,7 @@ def _keep_waiting(session: _ApproverSession, run: str) -> int:
         if gate := inbox.next_request():
             click.echo("\a", nl=False, err=True)
             session.decide(gate)
-            last_request_ms = elapsed_ms()
+            last_request_ms = machine_time_ms()
             _say(_WAITING_NOTICE)
         elif ending := incident.read_ending():
             _say(f"{ending} Your key is locked.")
@@ -658,13 +662,13 @@ class _Inbox:
         gates, calls = waiting.open_gates(session.kit, None)
         shown = {(gate.id, gate.sender) for gate in session.shown[self.forgotten_count :]}
         new_gates = [gate for gate in gates if (gate.id, gate.sender) not in shown]
-        my_gates = [gate for gate in new_gates if gate.is_for(session.me, session.intended)]
+        my_gates = [gate for gate in new_gates if gate.may_answer(session.me, session.intended)]
         if not my_gates:
             waiting.check_nothing_is_hidden(session.kit, gates, calls)
         return [gate for gate in my_gates if not session.has_answered(gate)]
 
 
-def _read_answer(
+def _prompt_for_line(
     question: str, *, check: Callable[[], None] = lambda: None, timeout_ms: int = IDLE_MS
 ) -> str:
     """Print a question, and return the line that is typed.
@@ -675,7 +679,7 @@ def _read_answer(
         NoAnswerError: nothing was typed within `timeout_ms`.
         click.Abort: the input has ended.
     """
-    asked_ms = elapsed_ms()
+    asked_ms = machine_time_ms()
     click.echo(
         output.make_printable(output.fit_to_encoding(f"{question} ", sys.stderr)),
         nl=False,
@@ -683,8 +687,8 @@ def _read_answer(
     )
     while _is_terminal() and not has_input(_POLL_SECONDS):
         check()
-        if elapsed_ms() - asked_ms >= timeout_ms:
-            output.talk()
+        if machine_time_ms() - asked_ms >= timeout_ms:
+            output.say_to_stderr()
             raise NoAnswerError(
                 "no one has answered the question; the request keeps waiting",
                 hint="To see it again, run: drengine approve",

@@ -87,10 +87,10 @@ def cancel_command(*, run: str, reason: str, sure: bool, output_format: str) -> 
     if cancelled.sent is None:
         return _show_cancelled(cancelled, person.actor("operator"), output_format)
     view = cancelled.view
-    notes = _leftover_lines(cancelled.left, view, run_id, "so far: ")
+    notes = _leftover_lines(cancelled.remaining_changes, view, run_id, "so far: ")
     if view.root.must_clean_up:
         notes = ("It cleans up before it ends: what it has made is taken away first",)
-    facts = {"left": [leftover.to_json() for leftover in cancelled.left]}
+    facts = {"left": [leftover.to_json() for leftover in cancelled.remaining_changes]}
     return show_sent(cancelled.sent, after_signal(view), output_format, notes=notes, facts=facts)
 
 
@@ -106,16 +106,18 @@ def _confirm_cancel(store: JournalStore, run: RunId) -> None:
     if view.states[run].status.is_over:
         return
     if view.root.must_clean_up:
-        output.talk(f"{run} ends early: the next resume takes away what it has made")
+        output.say_to_stderr(f"{run} ends early: the next resume takes away what it has made")
         confirm("cancel", can_ask=True)
         return
-    output.talk(f"{run} ends for good: it cannot be resumed, and to continue you need a new plan")
+    output.say_to_stderr(
+        f"{run} ends for good: it cannot be resumed, and to continue you need a new plan"
+    )
     leftovers = remaining_changes(view, run)
     for leftover in leftovers:
-        output.talk(f"  Stays in Azure: {leftover}")
+        output.say_to_stderr(f"  Stays in Azure: {leftover}")
     if leftovers and not view.rolls_back:
         rollback = command("drengine rollback {} --reason TEXT", view.root_run)
-        output.talk(f"To undo this instead, as far as possible: {rollback}")
+        output.say_to_stderr(f"To undo this instead, as far as possible: {rollback}")
     confirm("cancel", can_ask=True)
 
 
@@ -126,7 +128,7 @@ def _show_cancelled(cancelled: Cancellation, actor: str, output_format: str) -> 
     """
     view = cancelled.view
     run = view.root_run
-    leftovers = cancelled.left
+    leftovers = cancelled.remaining_changes
     next_command = command("drengine report {} --out evidence-{}", run, run)
     facts = {
         "signal": None,
@@ -206,7 +208,7 @@ def take_over_command(*, run: str, reason: str, output_format: str) -> int:
     with home.open() as store:
         run_id = run_to_act_on(store, run)
         takeover = take_over(home, store, run_id, ActingPerson(home.user), reason, Terminal(home))
-    ended_process = takeover.ended
+    ended_process = takeover.ended_process
     next_command = resume_command(takeover.view).text
     facts = {
         "run": run_id,

@@ -183,7 +183,7 @@ def ask_for_outcomes(home: Home, view: RunView) -> bool:
             if step.status is not StepStatus.UNKNOWN or state.status.is_over:
                 continue
             heading = f"⚠ It is unknown whether this step took effect: {view.title(state, step.id)}"
-            output.talk(one_line(heading))
+            output.say_to_stderr(one_line(heading))
             if resolution := _ask_for_outcome(step):
                 with home.open() as store:
                     sent, _ = resolve(

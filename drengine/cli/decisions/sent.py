@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from drengine.app.decisions.submit import Sent
+from drengine.app.decisions.submit import SubmitResult
 from drengine.app.status.next_commands import next_commands
 from drengine.app.status.view import RunView
 from drengine.cli import output
@@ -26,7 +26,7 @@ def command_after_note(view: RunView) -> str:
 
 
 def show_sent(
-    sent: Sent,
+    sent: SubmitResult,
     next_command: str,
     output_format: str,
     *,
@@ -76,7 +76,7 @@ def show_sent(
         lines = ["· submitted anyway: the journal records every attempt"]
         document |= {"counts": False, "why": ignored.why}
         if output_format == "text":
-            output.talk(f"⚠ {kind} will not be accepted: {ignored.why}")
+            output.say_to_stderr(f"⚠ {kind} will not be accepted: {ignored.why}")
     lines.append(f"Next: {next_command}")
     output.print_result(
         output_format, "drengine/signal/v1", {**document, "next": next_command}, *lines

@@ -72,9 +72,11 @@ def _print_inventory(out: Path, inventory: TakenInventory) -> None:
     """Print a summary of the inventory that was written to `out`; its warnings go to stderr."""
     document, counts, notes = inventory.document, inventory.counts, inventory.notes
     for note in notes[:_MOST_NOTES]:
-        output.talk(f"⚠ {note}")
+        output.say_to_stderr(f"⚠ {note}")
     if len(notes) > _MOST_NOTES:
-        output.talk(f"⚠ and {len(notes) - _MOST_NOTES} more like these; -o json has them all")
+        output.say_to_stderr(
+            f"⚠ and {len(notes) - _MOST_NOTES} more like these; -o json has them all"
+        )
     key_names = {key["name"] for key in document["keys"]}
     # `counts["keys"]` counts key versions, so the keys are counted by name.
     other_counts = {name: count for name, count in counts.items() if name != "keys"}

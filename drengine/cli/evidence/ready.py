@@ -131,9 +131,9 @@ def print_standby(hsm: str, auth: AuthKind, output_format: str) -> int:
         output.say(f"✓ {standby.name}, refreshed {standby.refreshed_at}, has every key in use")
     if output_format != "json":
         if standby.keys_unread:
-            output.talk(
+            output.say_to_stderr(
                 f"⚠ it may lack more, because its keys can't be read: {standby.keys_unread}"
             )
         for unread in standby.unread:
-            output.talk(f"⚠ not everything could be read that may use a key: {unread}")
+            output.say_to_stderr(f"⚠ not everything could be read that may use a key: {unread}")
     return TO_DO if standby.lacks else 0

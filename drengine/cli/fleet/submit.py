@@ -51,7 +51,7 @@ def submit_command(
     from drengine.fleet.submit_plans import submit  # noqa: PLC0415 - loads Azure's libraries
 
     home = Home.from_environment()
-    print_line = output.talk if output_format == "json" else output.say
+    print_line = output.say_to_stderr if output_format == "json" else output.say
     runs = submit(
         home,
         plans,

@@ -96,7 +96,7 @@ class _InitUser(TerminalPerson):
         identity = read_identity(self.home)
         has_ssh_key = identity and identity.kind == "ssh"
         # `reference` is the value of --passphrase.
-        if missing and not self.reference and not has_ssh_key:
+        if missing and not self.passphrase_ref and not has_ssh_key:
             missing["--passphrase REF"] = "Your key's passphrase: env:NAME, file:PATH or fd:N"
         if missing:
             flags = ", ".join(flag.split()[0] for flag in missing)
@@ -110,7 +110,7 @@ class _InitUser(TerminalPerson):
 
     def confirm(self, changes: Sequence[str]) -> None:
         """Print the changes, and raise `UsageError` unless `--yes` or the person agrees to sign."""
-        output.talk("\n  ".join(["Changes:", *changes]))
+        output.say_to_stderr("\n  ".join(["Changes:", *changes]))
         if self.agrees:
             return
         if self.can_answer and click.confirm("Sign these changes?", err=True):

@@ -190,9 +190,9 @@ def _submit(kit: Kit, request: JoinRequest, signed_request: bytes, *, brings_key
         can_do_without_key = isinstance(error, KitUnavailable) and not brings_key
         if not (can_do_without_key or is_admitted(kit.content.people, request)):
             raise
-        output.talk(f"⚠ Nothing was written to the kit: {error.message.rstrip('.')}.")
+        output.say_to_stderr(f"⚠ Nothing was written to the kit: {error.message.rstrip('.')}.")
         if error.hint and not is_admitted(kit.content.people, request):
-            output.talk(f"  {error.hint}")
+            output.say_to_stderr(f"  {error.hint}")
         return False
     return True
 
@@ -315,7 +315,7 @@ def _read_name_and_contact(
 def _require_acknowledgement(*, is_given: bool, asks: bool) -> None:
     """Show a custodian's duties, and raise `UsageError` unless the person accepts them."""
     warn_of_system()
-    output.talk(ACKNOWLEDGEMENT)
+    output.say_to_stderr(ACKNOWLEDGEMENT)
     if is_given:
         return
     if asks and click.confirm("Do you agree?", err=True):
@@ -393,7 +393,7 @@ def _with_custody(
                 isinstance(key_source, KeySource)
                 and key_source.path.name == Path(error.locked_file).name
             )
-            if not asks or (person.reference and not is_custodian_passphrase_wrong):
+            if not asks or (person.passphrase_ref and not is_custodian_passphrase_wrong):
                 error.hint = _IF_OWN_PASSPHRASE
                 raise
             show_mistake(error)

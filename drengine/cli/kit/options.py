@@ -69,17 +69,19 @@ def can_ask(output_format: str) -> bool:
 
 def ask_which_kit(kits: Sequence[str]) -> str:
     """Have the person choose one of the kits that this machine has joined."""
-    output.talk("This machine has joined several kits:")
+    output.say_to_stderr("This machine has joined several kits:")
     for number, kit in enumerate(kits, 1):
-        output.talk(f"  {number}. {kit}")
+        output.say_to_stderr(f"  {number}. {kit}")
     chosen: int = click.prompt("Which one", type=click.IntRange(1, len(kits)), err=True)
     return kits[chosen - 1]
 
 
 def ask_words() -> str:
     """Prompt for the twelve words that are the fingerprint of a version of the kit."""
-    output.talk("Take the kit's twelve words from a current emergency card, or call an owner.")
-    output.talk("Never take them from a message or a file that was sent to you.")
+    output.say_to_stderr(
+        "Take the kit's twelve words from a current emergency card, or call an owner."
+    )
+    output.say_to_stderr("Never take them from a message or a file that was sent to you.")
     return str(click.prompt("The kit's words (four letters of each are enough)", err=True))
 
 

@@ -128,10 +128,10 @@ def people_command(
             _update_copies(opened, version_before)
         if export:
             for folder in people.export_folders(opened, export):
-                output.talk(f"✓ Wrote {folder}")
+                output.say_to_stderr(f"✓ Wrote {folder}")
         listing = _people_json(opened, gates)
         lines = list(_format_people(listing))
-        if _depends_on_one_owner(opened, listing):
+        if _waits_without_spare_owner(opened, listing):
             lines.append(publish.IF_OWNERS_HAVE_LEFT)
         return output.print_result(output_format, "drengine/people/v1", listing, *lines)
 
@@ -156,12 +156,12 @@ def _update_copies(kit: Kit, before: Version) -> None:
         if write_lock(lock, kit.chain):
             written.append(lock)
         if written:
-            output.talk(f"✓ Wrote, to commit: {', '.join(map(str, written))}")
+            output.say_to_stderr(f"✓ Wrote, to commit: {', '.join(map(str, written))}")
     for advice in new_cards_advice(kit.chain, before):
-        output.talk(f"⚠ {advice}")
+        output.say_to_stderr(f"⚠ {advice}")
 
 
-def _depends_on_one_owner(kit: Kit, listing: dict[str, Any]) -> bool:
+def _waits_without_spare_owner(kit: Kit, listing: dict[str, Any]) -> bool:
     """Return whether something waits for an owner, in a kit that has no owner to spare.
 
     That is a kit with at most two owners, and with an open proposal, or with a request to join that
@@ -190,12 +190,12 @@ def _apply_options(
         GuardError: the person who has joined here isn't an owner.
         InputError: `--sign` names no open proposal.
     """
-    people_changes = _read_wishes(kit, changes, roles, asks=asks)
+    people_changes = _parse_people_changes(kit, changes, roles, asks=asks)
     owner = publish.require_owner(kit.content, person.require_identity().key.keyid)
     if changes["withdraw"]:
         # Proposing the unchanged content replaces this owner's earlier proposal.
         publish.propose(kit, kit.content, person.signer(person.require_identity()))
-        output.talk("✓ You have no open proposal now.")
+        output.say_to_stderr("✓ You have no open proposal now.")
     if proposal_id := changes["sign"].strip().lower():
         matches = [proposal for proposal in _signable_proposals(kit) if proposal.id == proposal_id]
         if not matches:
@@ -208,10 +208,12 @@ def _apply_options(
     is_signed = _sign(kit, person, owner, people_changes, asks=asks)
     if is_signed and people_changes.job_key:
         path = job_key_file(kit.home, people_changes.job_key)
-        output.talk(f"When the change is in effect, give the daily job its new key: {path}")
+        output.say_to_stderr(
+            f"When the change is in effect, give the daily job its new key: {path}"
+        )
 
 
-def _read_wishes(
+def _parse_people_changes(
     kit: Kit, changes: dict[str, Any], roles: Sequence[str], *, asks: bool
 ) -> people.PeopleChanges:
     """Parse the options in `changes` into admissions, role changes and removals.
@@ -285,7 +287,7 @@ def _guide_owner(kit: Kit, person: TerminalPerson, owner: str, gates: Sequence[G
     ]
     people_changes = people.PeopleChanges(kit.home.clock().now_ms())
     if requests:
-        output.talk(
+        output.say_to_stderr(
             fill(f"Roles: {', '.join(roles_with_counts(gates))}", 98, break_on_hyphens=False)
         )
     for name in dict.fromkeys(request.name for request in requests):
@@ -305,15 +307,17 @@ def _ask_to_admit(
     """
     name = requests[-1].name
     as_custodian = " as a custodian" if requests[-1].custody else ""
-    output.talk(f"\n{name} wants to join{as_custodian}. Call a number that you know to be theirs.")
+    output.say_to_stderr(
+        f"\n{name} wants to join{as_custodian}. Call a number that you know to be theirs."
+    )
     question = f"  The code that {name} reads to you (Enter to skip)"
     read_code = _code_reader(requests)
     if request := ask(question, lambda code: read_code(code) if code else None, ""):
         wishes.admit.append(request)
         suggested_roles = request.roles
         if run := people.incident_started_with(kit, request.key.keyid):
-            output.talk(f"  {name} has started the incident {one_line(run)}.")
-            output.talk(f"  To sign its journal, {name} needs the role {OPERATOR}.")
+            output.say_to_stderr(f"  {name} has started the incident {one_line(run)}.")
+            output.say_to_stderr(f"  To sign its journal, {name} needs the role {OPERATOR}.")
             suggested_roles = tuple(dict.fromkeys((*suggested_roles, OPERATOR)))
         chosen_roles = ask(
             f"  Roles of {name}",
@@ -325,7 +329,7 @@ def _ask_to_admit(
 
 def _confirm_changes(title: str, before: Content, after: Content, *, asks: bool) -> bool:
     """Print the changes, and return whether to sign them. Without a terminal, they are signed."""
-    output.talk("\n  ".join([f"\n{title}", *changes_to_sign(before, after)]))
+    output.say_to_stderr("\n  ".join([f"\n{title}", *changes_to_sign(before, after)]))
     return not asks or click.confirm("Sign these changes?", err=True)
 
 
@@ -340,14 +344,16 @@ def _sign(
     planned = publish.proposed_content(kit, owner)
     content = wishes.apply(planned)
     if content == planned:
-        output.talk("Nothing to change: it is already so, or already proposed.")
+        output.say_to_stderr("Nothing to change: it is already so, or already proposed.")
         return False
     if not _confirm_changes("Changes:", kit.content, content, asks=asks):
         return False
     if publish.publish(kit, wishes.apply, person.signer(person.require_identity())):
-        output.talk("⏸ Not in effect yet. A second owner must sign it with: drengine people")
+        output.say_to_stderr(
+            "⏸ Not in effect yet. A second owner must sign it with: drengine people"
+        )
     else:
-        output.talk(f"✓ Signed version {kit.version.number}.")
+        output.say_to_stderr(f"✓ Signed version {kit.version.number}.")
     return True
 
 
@@ -359,7 +365,7 @@ def _countersign(
     if not _confirm_changes(f"{proposal.by} proposes:", base, proposal.version.content, asks=asks):
         return False
     publish.countersign(kit, proposal, person.signer(person.require_identity()))
-    output.talk(f"✓ Signed version {proposal.version.number}.")
+    output.say_to_stderr(f"✓ Signed version {proposal.version.number}.")
     return True
 
 

@@ -42,13 +42,13 @@ class TerminalPerson:
     """The person at this terminal, who is asked for their passphrase once unless they mistype it.
 
     Attributes:
-        reference: the value of `--passphrase`.
+        passphrase_ref: the value of `--passphrase`.
         keeps_asking: never give up on a wrong passphrase. A run gives up after three tries,
             because it can continue without the key.
     """
 
     home: Home
-    reference: str | None
+    passphrase_ref: str | None
     keeps_asking: bool = False
     _passphrase: Secret | None = None
 
@@ -59,9 +59,9 @@ class TerminalPerson:
         """
         if self._passphrase is not None:
             return self._passphrase
-        if self.reference:
+        if self.passphrase_ref:
             self._passphrase = SecretResolver(reporter=Terminal(self.home)).read_untrimmed(
-                self.reference
+                self.passphrase_ref
             )
         elif is_new:
             self._passphrase = repeat_until_valid(self._choose_passphrase, InputError)
@@ -147,7 +147,9 @@ class TerminalPerson:
                 return open_key(self.passphrase())
             except WrongPassphrase as error:
                 tries += 1
-                if self.reference:  # reading the reference again would give the same passphrase
+                if (
+                    self.passphrase_ref
+                ):  # reading the reference again would give the same passphrase
                     raise
                 if tries == _TRIES and not self.keeps_asking:
                     raise
@@ -170,12 +172,16 @@ def offer_new_key(
         why: the reason why no key is available.
     """
     if not asks:
-        return person.with_key(name) if person.reference and previous is None else None
+        return person.with_key(name) if person.passphrase_ref and previous is None else None
     streams.finish(soon=False)
-    output.talk(f"⚠ No operator's key is available: {why}.")
-    output.talk("  With a new key, your requests reach the approvers, marked as unverified.")
+    output.say_to_stderr(f"⚠ No operator's key is available: {why}.")
+    output.say_to_stderr(
+        "  With a new key, your requests reach the approvers, marked as unverified."
+    )
     if previous:
-        output.talk("  Your old key file is renamed, and an owner must admit the new key later.")
+        output.say_to_stderr(
+            "  Your old key file is renamed, and an owner must admit the new key later."
+        )
     if not click.confirm("Create a new key?", default=previous is None, err=True):
         return None
     if previous:
@@ -184,6 +190,6 @@ def offer_new_key(
         try:
             name = valid_name(click.prompt("Your name", default=name, err=True))
         except InputError as error:
-            output.talk(f"✗ {error.message}. {error.hint}")
+            output.say_to_stderr(f"✗ {error.message}. {error.hint}")
         else:
             return person.with_key(name)

@@ -81,7 +81,7 @@ def compare_command(
             [file.answers for file in recorded], [file.answers for file in lab_recordings]
         )
     except Terminated as interruption:
-        output.talk("Interrupted; the lab is ended, too.")
+        output.say_to_stderr("Interrupted; the lab is ended, too.")
         return interruption.exit_code
     except RecursionError:
         raise InputFileError(
@@ -175,7 +175,9 @@ def _record_lab(
         folder = Path(temporary)
         answers = folder / "answers"
         if repeatable:
-            output.talk(f"Repeating in a new lab: {', '.join(kind.value for kind in repeatable)} …")
+            output.say_to_stderr(
+                f"Repeating in a new lab: {', '.join(kind.value for kind in repeatable)} …"
+            )
             estate_file = estate or estatefile.find(repeat_commands.DEFAULT_ESTATE)
             repeat_commands.repeat_in_lab(repeatable, folder, answers, estate_file, settings)
         if not all(kinds_by_file):
@@ -190,13 +192,15 @@ def _record_drill(
     from drengine.cli.lab.drill import follow_silently  # noqa: PLC0415 - as above
     from drengine.drills import drill  # noqa: PLC0415 - as above
 
-    output.talk("Playing a recovery in a lab of its own …")
+    output.say_to_stderr("Playing a recovery in a lab of its own …")
     request = drill.DrillRequest(evidence, settings=settings, record_answers=answers)
     if estate:
         request = drill.in_estate(request, estate)
     drill_result = drill.run_drill(request, drill.DrillDisplay(lambda _: None, follow_silently))
     if drill_result.exit_code:
-        output.talk(f"⚠ The recovery ended as {drill_result.verdict}; its answers are compared.")
+        output.say_to_stderr(
+            f"⚠ The recovery ended as {drill_result.verdict}; its answers are compared."
+        )
 
 
 def _format_comparison(comparison: LabComparison) -> Iterator[str]:

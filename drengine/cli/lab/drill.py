@@ -183,7 +183,7 @@ def drill_command(
         with crashes_in(request.out), raise_on_termination():
             result = drill.run_drill(request, watching)
     except Terminated as interruption:
-        output.talk("Interrupted; everything that the drill started was ended, too.")
+        output.say_to_stderr("Interrupted; everything that the drill started was ended, too.")
         return interruption.exit_code
     problems = result.problems + (result.follow_up.problems if result.follow_up else ())
     code = VerificationError.exit_code if problems else result.exit_code
@@ -216,10 +216,10 @@ def _choose_drill(
     from drengine.drills.own_runbooks import choose_runbooks  # noqa: PLC0415 - as above
 
     def agrees(commands: Sequence[str]) -> bool:
-        output.talk("These commands aren't simulated. A drill runs them on this machine:")
+        output.say_to_stderr("These commands aren't simulated. A drill runs them on this machine:")
         for line in commands:
-            output.talk(f"  {one_line(line)}")
-        output.talk(
+            output.say_to_stderr(f"  {one_line(line)}")
+        output.say_to_stderr(
             "They get the lab's proxy and AZURE_* variables, so az and curl reach only the lab;"
             " other hosts answer 403. A program that ignores the proxy reaches your real systems."
         )
@@ -234,7 +234,7 @@ def _choose_drill(
 
 
 def _wait_for_enter() -> None:
-    output.talk(
+    output.say_to_stderr(
         "The run has ended. Finish on the page; Enter here seals the evidence and ends the drill."
     )
     sys.stdin.readline()

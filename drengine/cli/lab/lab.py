@@ -85,7 +85,7 @@ def up_command(
         _refuse_if_run_is_driven(home)
         if estate is not None:
             estatefile.read(estate)  # a bad file must not cost the old lab
-        output.talk(f"The old lab was stopped and moved to {commands.set_aside(home)}.")
+        output.say_to_stderr(f"The old lab was stopped and moved to {commands.set_aside(home)}.")
     status = commands.up_from_file(
         home, estate, speed=speed, fast=fast, settings=lab_settings, port=port, console=console
     )
@@ -178,7 +178,7 @@ def exec_command(*, home: Path, person: str | None, words: tuple[str, ...]) -> i
     if person is not None:
         variables[HOME_VARIABLE] = str(rehearsal.home_of(home, person))
     for line in rehearsal.stopped_lines(home):
-        output.talk(line)
+        output.say_to_stderr(line)
     sys.stdout.flush()
     commands.exec_(home, words, variables)
 

@@ -137,7 +137,7 @@ def recover_command(
     operator = _create_operator(**options)
     home = operator.home
     input_values = read_input_options(inputs_file, inputs, warn=Terminal(home))
-    if what_if and (way or operator.starts or operator.has_out):
+    if what_if and (way or operator.has_start_flag or operator.has_out):
         raise click.UsageError("--what-if can't be combined with --way, --start or --out.")
     request = RecoverRequest(hsm, way, files, RunClass(run_class), input_values, nearby=(Path(),))
 
@@ -163,9 +163,9 @@ def recover_command(
 
         # Without --start, only a person with a kit is offered to start. Others get a plan file.
         request = with_runbook_file(request, operator.questions, Terminal(home))
-        request = replace(request, is_attended=operator.can_ask and not operator.starts)
+        request = replace(request, is_attended=operator.can_ask and not operator.has_start_flag)
         offers_to_start = operator.can_ask and request.kit and not operator.has_out
-        if not (operator.starts or offers_to_start):
+        if not (operator.has_start_flag or offers_to_start):
             operator.write_plan_only(request)
             return 0
 
@@ -175,13 +175,13 @@ def recover_command(
             raise UsageError("without a kit, --start needs the HSM's name", hint="Add --hsm NAME.")
         session = RecoverySession(
             home=home,
-            request=replace(request, switches_consumers=not operator.starts),
+            request=replace(request, switches_consumers=not operator.has_start_flag),
             hsm=lost_hsm,
             sign_in=operator.sign_in,
             access=operator.access,
             operator=operator,
             reporter=Terminal(home),
-            copies=not operator.outputs.no_copy,
+            copies_to_kit=not operator.outputs.no_copy,
         )
         try:
             session.carry_out(is_new=new)
@@ -222,7 +222,7 @@ def _create_operator(
         outputs=Outputs(**outputs),
         out=out,
         output_format=output_format,
-        starts=start,
+        has_start_flag=start,
         verbose=verbose,
         has_out=source_of("out") is not ParameterSource.DEFAULT,
         has_auth=source_of("auth") is not ParameterSource.DEFAULT,

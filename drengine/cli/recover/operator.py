@@ -41,7 +41,7 @@ from drengine.cli.runs.write_plan import (
     show_plan,
     write_plan,
 )
-from drengine.cli.terminal import Terminal, typed_words
+from drengine.cli.terminal import Terminal, command_arguments
 from drengine.engine.core.commands import StopReason
 from drengine.errors import GuardError, InputError
 from drengine.model.cloud import HsmResource
@@ -59,7 +59,7 @@ class TerminalOperator:
     """Implements `app.incident.session.Operator`. Most attributes are the command's options.
 
     Attributes:
-        starts: `--start` was given.
+        has_start_flag: `--start` was given.
         has_out, has_auth: these options were given, and aren't defaults.
         kit: the open kit, if there is one.
     """
@@ -71,7 +71,7 @@ class TerminalOperator:
     outputs: Outputs
     out: Path
     output_format: str
-    starts: bool
+    has_start_flag: bool
     verbose: bool
     has_out: bool
     has_auth: bool
@@ -176,7 +176,7 @@ class TerminalOperator:
         without a question. Otherwise, without a kit, it is saved without a question.
         """
         situation, recovery, planned = self._make_plan(request)
-        if self.starts or is_agreed:
+        if self.has_start_flag or is_agreed:
             return planned.plan
         options_by_number = {
             str(number): outcome.option for number, outcome in enumerate(situation.possible, 1)
@@ -218,7 +218,7 @@ class TerminalOperator:
         """
         if not self.can_ask:
             return unattended
-        if self.starts and unattended:
+        if self.has_start_flag and unattended:
             return True
         return _ask_choice(f"{question} [y/N]", "y", "yes", "n", "no").startswith("y")
 
@@ -232,11 +232,13 @@ class TerminalOperator:
         Raises:
             GuardError: no one can be asked, or the person chose neither.
         """
-        if may_retry and self.starts:
+        if may_retry and self.has_start_flag:
             return True
         if self.can_ask:
-            output.talk(f"Run {run} {doubt}. Cancelling it undoes nothing.")
-            output.talk("To check first which ways are possible, exit and add --out plan.json.")
+            output.say_to_stderr(f"Run {run} {doubt}. Cancelling it undoes nothing.")
+            output.say_to_stderr(
+                "To check first which ways are possible, exit and add --out plan.json."
+            )
             question = "Type continue or cancel, or press Enter to exit"
             if answer := _ask_choice(question, "continue", "cancel"):
                 return answer == "continue"
@@ -259,7 +261,7 @@ class TerminalOperator:
         )
         if not (self.can_ask and self.kit):
             raise GuardError(f"run {head.run} is open on {head.by}'s machine", hint=hint)
-        output.talk(f"This recovery is open on another machine. {_NEW_HINT}")
+        output.say_to_stderr(f"This recovery is open on another machine. {_NEW_HINT}")
         confirm_take_over(self.kit, head, hint)
 
     def drive(self, run: Plan | RunId) -> DriveResult:
@@ -282,7 +284,7 @@ class TerminalOperator:
             sign_in = self.sign_in if self.has_auth else replace(self.sign_in, kind=None)
             start = None
             kit_access = self.access
-        note_run(self.home.folder, run_id, typed_words())
+        note_run(self.home.folder, run_id, command_arguments())
         self._stop = StopOnSignals()
         result = drive(
             self.home,
@@ -299,7 +301,7 @@ class TerminalOperator:
         )
         if self._stop.is_requested and result.view.root.status.is_over:  # start nothing more
             raise KeyboardInterrupt
-        may_ask = self.can_ask and not self.starts and result.stopped is StopReason.UNKNOWN
+        may_ask = self.can_ask and not self.has_start_flag and result.stopped is StopReason.UNKNOWN
         if may_ask and ask_for_outcomes(self.home, result.view):
             return self.drive(result.view.root_run)
         # As during a run, a closed terminal doesn't stop the recovery between two runs.
@@ -353,7 +355,7 @@ def _ask_choice(question: str, *choices: str) -> str:
         answer = typed.strip().lower()
         if answer in ("", *choices):
             return answer
-        output.talk(f"✗ Type one of: {', '.join(choices)}")
+        output.say_to_stderr(f"✗ Type one of: {', '.join(choices)}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -384,14 +386,14 @@ class TerminalQuestions:
             return ""
         names = list(candidates)
         for name, why in candidates.items():
-            output.talk(f"  {name}: {why}")
+            output.say_to_stderr(f"  {name}: {why}")
         by_lower_case = {name.lower(): name for name in names}
         while True:
             typed: str = click.prompt("Which HSM is meant?", default=names[0], err=True)
             chosen_hsm = by_lower_case.get(typed.strip().lower())
             if chosen_hsm is not None:
                 return chosen_hsm
-            output.talk(f"✗ It is none of these: {', '.join(names)}")
+            output.say_to_stderr(f"✗ It is none of these: {', '.join(names)}")
 
     def is_permanently_lost(self, hsm: HsmResource) -> bool:
         """Ask whether to treat an HSM as lost that Azure lists but that does not respond.
@@ -447,7 +449,7 @@ class TerminalQuestions:
         """Show the HSM's state, and ask when the loss began; return UTC text, empty if unknown."""
         if not self.can_ask:
             return ""
-        if output.is_news(hsm):
+        if output.mark_if_new(hsm):
             output.say_wrapped([one_line(f"{hsm} {state}. Azure doesn't show when.")], err=True)
         return ask_incident_time(now_ms)
 
@@ -459,7 +461,7 @@ class TerminalQuestions:
         """
         question = f"Which folder has the security-domain file of {hsm}, and its inventory if any?"
         if domain_files and self.can_ask:
-            output.talk(f"These are security-domain files: {', '.join(domain_files)}")
+            output.say_to_stderr(f"These are security-domain files: {', '.join(domain_files)}")
             question = f"Which file is that of {hsm}?"
         while self.can_ask:
             typed: str = click.prompt(
@@ -470,7 +472,7 @@ class TerminalQuestions:
             path = Path(strip_quotes(typed)).expanduser()
             if path.exists():
                 return path
-            output.talk(f"✗ There is no {path}")
+            output.say_to_stderr(f"✗ There is no {path}")
         return None
 
     def input_value(self, name: str, description: str, check: CheckInputs) -> str:
@@ -484,7 +486,7 @@ class TerminalQuestions:
             try:
                 check({name: answer})
             except InputError as error:
-                output.talk(f"✗ {error.message}")
+                output.say_to_stderr(f"✗ {error.message}")
             else:
                 return answer
         return ""
@@ -495,7 +497,7 @@ class TerminalQuestions:
         The result is False if no one can be asked.
         """
         if self.can_ask:
-            output.talk(f"✗ {why}")
+            output.say_to_stderr(f"✗ {why}")
         question = (
             "Use the runbook that comes with drengine, without your steps, roles and defaults?"
         )
@@ -503,10 +505,10 @@ class TerminalQuestions:
 
     def reject_domain_file(self, path: Path) -> None:
         """Report that a file is not a security-domain file."""
-        output.talk(f"✗ {path} is not a security-domain file")
+        output.say_to_stderr(f"✗ {path} is not a security-domain file")
 
     def report_unusable(self, files: Sequence[str]) -> bool:
         """List damaged files unless the output is JSON, and return whether they were listed."""
         if self.is_text:
-            output.talk(f"⚠ Not usable: {format_names(list(files))}")
+            output.say_to_stderr(f"⚠ Not usable: {format_names(list(files))}")
         return self.is_text

@@ -29,8 +29,8 @@ from drengine.app.status.brief import abbreviate_names
 from drengine.app.status.protection import Protection
 from drengine.app.status.result import RunResult
 from drengine.cli import output
-from drengine.cli.runs.write_plan import estimate_key_back, plan_warnings, show_commands
-from drengine.cli.terminal import typed_words
+from drengine.cli.runs.write_plan import estimate_key_back, plan_warnings, show_host_commands
+from drengine.cli.terminal import command_arguments
 from drengine.errors import DrError
 from drengine.model.consumers import SQL_SERVER
 from drengine.model.findings import format_count, format_names
@@ -74,7 +74,7 @@ def print_new_lines(lines: Iterable[str]) -> None:
 
 def continue_command() -> str:
     """Return the command that continues this recovery: the typed one, without `--new`."""
-    return command("drengine {}", [word for word in typed_words() if word != "--new"])
+    return command("drengine {}", [word for word in command_arguments() if word != "--new"])
 
 
 def show_loss(situation: RecoverySituation) -> None:
@@ -85,7 +85,7 @@ def show_loss(situation: RecoverySituation) -> None:
     proposal = situation.proposal
     lost = proposal.lost
     banner = output.banner(str(situation.run_class), lab=situation.azure.where.lab)
-    diagnosis = f"{lost.name} {one_line(lost.state)}. " if output.is_news(lost.name) else ""
+    diagnosis = f"{lost.name} {one_line(lost.state)}. " if output.mark_if_new(lost.name) else ""
     source = proposal.sources.get("incident_at", "your input")
     _, source_in_azure = lost.began
     since = f"Lost since {proposal.began}"
@@ -136,8 +136,8 @@ def show_risks(situation: RecoverySituation, planned: Planned, now_ms: int) -> N
     """Print the auto-heal deadline, and who may stay without a key with the planned option."""
     lost = situation.proposal.lost
     doubts = [*option_doubts(situation.expected)]
-    if situation.is_region_lost and lost.live:  # `live` is the HSM as Azure still lists it
-        doubts += RegionLoss(lost.live.location, lost.local_instances).describe()
+    if situation.is_region_lost and lost.listed:  # `live` is the HSM as Azure still lists it
+        doubts += RegionLoss(lost.listed.location, lost.local_instances).describe()
     print_new_lines(
         [*_deadline_lines(situation, planned, now_ms), *(f"⚠ {doubt}" for doubt in doubts)]
     )
@@ -216,7 +216,7 @@ def show_checks(planned: Planned, warnings: Iterable[str], now_ms: int, *, in_fu
     """
     print_new_lines(f"⚠ {warning}" for warning in warnings)
     print_new_lines(plan_warnings(planned, now_ms, in_full=in_full))
-    show_commands(planned.plan)
+    show_host_commands(planned.plan)
 
 
 def show_end(
@@ -235,7 +235,7 @@ def show_end(
     view = recovery.view
     protection = view.protection
     # An open task that blocks the daily check: an operator or an owner must still sign something.
-    unsigned = protection.unsigned if protection else None
+    unsigned = protection.kit_task if protection else None
     output.say()
     if ended := recovery.evidence:
         banner = output.banner(str(view.root.run_class), lab=view.lab)
@@ -288,9 +288,9 @@ def next_steps(session: RecoverySession, protection: Protection) -> list[str]:
     """
     same_command = continue_command()
     kit = session.request.kit
-    if protection.unsigned:
+    if protection.kit_task:
         return [
-            f"Next: {protection.unsigned.command}",
+            f"Next: {protection.kit_task.command}",
             f"Then, to seal the evidence and continue: {same_command}",
         ]
     missing_comparison = next(
@@ -316,7 +316,7 @@ def next_steps(session: RecoverySession, protection: Protection) -> list[str]:
 
 def _arguments_accepting(item_id: str) -> list[str]:
     """Return the arguments of this command, with one more id in the input `accept_missing`."""
-    words = [word for word in typed_words() if word != "--new"]
+    words = [word for word in command_arguments() if word != "--new"]
     for index, word in enumerate(words):
         if word.removeprefix("--input=").startswith(f"{ACCEPT_MISSING}="):
             words[index] = f"{word},{item_id}"

@@ -75,7 +75,9 @@ def runbooks_command(*, runbook: str | None, output_format: str) -> int:
             output.say(
                 f"{listed_runbook.runbook:{width}}  {one_line(listed_runbook.situation + error)}"
             )
-    output.talk("\nNext: " + command("drengine runbooks NAME   # its steps, approvals and checks"))
+    output.say_to_stderr(
+        "\nNext: " + command("drengine runbooks NAME   # its steps, approvals and checks")
+    )
     return 0
 
 
@@ -98,7 +100,7 @@ def _print_runbook(runbook: str, output_format: str) -> int:
         if index and not depth:
             output.say()
         output.say(output.apply_style(wrapper.fill(text), bold=not depth))
-    output.talk(
+    output.say_to_stderr(
         "\nNext: " + command("drengine runbooks {} -o markdown   # a page to share", runbook)
     )
     return 0

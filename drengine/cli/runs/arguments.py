@@ -25,8 +25,8 @@ from click.shell_completion import CompletionItem
 
 from drengine.app.home import Home
 from drengine.app.store import LATEST, find_run, latest_run
-from drengine.cli.output import talk
-from drengine.cli.terminal import typed_words
+from drengine.cli.output import say_to_stderr
+from drengine.cli.terminal import command_arguments
 from drengine.errors import DrError, InputError
 from drengine.files import replace_file
 from drengine.journal.chain import RunRow
@@ -200,7 +200,9 @@ def _newest_for_terminal(
             return incident, True
         if own_note.run in checks and incident.run in own_note.earlier:
             return incident, True  # the incident's operator ran a check in between
-    talk(f"⚠ The incident {incident.run} is open. To work on it, give its id instead of {LATEST}.")
+    say_to_stderr(
+        f"⚠ The incident {incident.run} is open. To work on it, give its id instead of {LATEST}."
+    )
     return newest, False
 
 
@@ -222,7 +224,7 @@ def latest_to_act_on(store: JournalStore, *, resumes: bool = False) -> RunRow:
     last_used = _note_of_current_work(own_note, notes, stored_runs, newest, resumes=resumes)
 
     if has_skipped_checks or last_used is None or last_used.run == newest.run:
-        talk(f"{LATEST} is {newest.run}, {newest.title}")
+        say_to_stderr(f"{LATEST} is {newest.run}, {newest.title}")
         return newest
     if _is_routine(stored_runs.get(last_used.run)):
         raise InputError(
@@ -285,7 +287,7 @@ def _note_of_current_work(
 
 def _command_with_run(run: str) -> str:
     """Return the command line of this process with a run in the place of `@latest`."""
-    typed = typed_words() or ["status"]
+    typed = command_arguments() or ["status"]
     words = [
         run + word.removeprefix(LATEST) if word.partition("/")[0] == LATEST else word
         for word in typed

@@ -11,7 +11,7 @@ from drengine.app.home import Home
 from drengine.app.kit.find import require_kit
 from drengine.app.kit.open import read_kit
 from drengine.app.kit.options import FoundBy, KitOptions
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import production_hsm_name
 from drengine.app.recovery_plan.document import RecoveryPlan, read_plan, write_card
 from drengine.app.sign_in import SignIn
 from drengine.app.status.card import card_of_plan, card_of_run
@@ -92,10 +92,10 @@ def card_command(
         try:
             recovery_plan = _read_recovery_plan(home, run_kit, auth, run_card.kit.id)
         except DrError as error:  # the page of the run is needed most when something is down
-            output.talk(f"⚠ The kit's emergency card is left out: {error.message}")
+            output.say_to_stderr(f"⚠ The kit's emergency card is left out: {error.message}")
     write_card(run_card, recovery_plan, out, home.clock().now_ms())
     if out.suffix.lower() not in (".html", ".htm", ".pdf"):
-        output.talk(f"⚠ {out} contains HTML. To open it in a browser, name it FILE.html.")
+        output.say_to_stderr(f"⚠ {out} contains HTML. To open it in a browser, name it FILE.html.")
     facts = {"card": str(out), "run": run_card.run if run_card else ""}
     return output.print_result(output_format, "drengine/card/v1", facts, f"✓ {out}")
 
@@ -116,4 +116,4 @@ def _read_recovery_plan(
         if kit_id not in ("", kit.id):
             hint = "Give the run's own kit with --kit ADDRESS."
             raise KitRefused(f"the run belongs to another kit than {kit.address}", hint=hint)
-        return read_plan(kit, serving_hsm(kit))
+        return read_plan(kit, production_hsm_name(kit))

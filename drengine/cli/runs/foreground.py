@@ -46,7 +46,7 @@ from drengine.cli import output
 from drengine.cli.runs.arguments import note_run, run_to_act_on
 from drengine.cli.runs.kit_access import kit_access
 from drengine.cli.screen import failed_check_lines, highlight_warning, needed_lines
-from drengine.cli.terminal import Terminal, typed_words
+from drengine.cli.terminal import Terminal, command_arguments
 from drengine.engine.core.commands import StopReason
 from drengine.errors import DrError
 from drengine.journal.store import JournalStore
@@ -60,7 +60,7 @@ _SIGNAL_EXIT_CODES: Final = {signal.SIGINT: 130, signal.SIGTERM: 143}
 def start_plan(path: Path, start: Start, **options: Any) -> int:
     """Start or continue the run of a plan file; return the exit code."""
     home = home_for_driving()
-    words = typed_words() or ["run", str(path)]
+    words = command_arguments() or ["run", str(path)]
     try:
         plan = read_plan_file(path)
     except DrError:
@@ -180,7 +180,7 @@ class StopOnSignals(Stop):
         self._had_signal = True
         self.exit_code = code
         self.request_first()
-        output.talk(
+        output.say_to_stderr(
             "Stopping: nothing new is started. Press Ctrl-C again to exit at once; both are safe."
         )
 
@@ -247,7 +247,7 @@ def show_result(store: JournalStore, result: DriveResult, code: int, output_form
     if not output.is_plain(sys.stdout):  # in a pipe, the progress lines have shown these
         output.say_wrapped(failed_check_lines(view, verbose=False))
     output.say_wrapped(needed_lines(view))
-    typed = [word for word in typed_words() if word != "--new"]
+    typed = [word for word in command_arguments() if word != "--new"]
     started_by = ["drengine", *typed] if typed[:1] == ["recover"] else []
     for position, text in enumerate(operator_commands(view, started_by)):
         label = "     " if started_by and position else "Next:"  # `recover` ends with one list

@@ -200,7 +200,7 @@ def verify_command(*, run_or_folder: str, output_format: str) -> int:
         problems = verify_folder(folder)
         code = _print_problems(problems, str(folder), output_format)
         if problems and output_format == "text" and not (folder / "manifest.json").exists():
-            output.talk(
+            output.say_to_stderr(
                 "If only the last line is incomplete, the host failed while writing this copy"
                 " (--copy-to): 'drengine journal import' ignores that line."
             )

@@ -53,12 +53,12 @@ def take_from_kit(
             _print_copies(heads, output_format)
             return None
         for head in heads:
-            output.talk(_format_copy(head))
+            output.say_to_stderr(_format_copy(head))
         if named_run is None:
             hint = "drengine journal import   # lists the runs in the kit"
             raise InputError(f"'{run}' is neither a file nor a run in the kit", hint=hint)
         for doubt in retired_key_warnings(kit, heads[0]):
-            output.talk(f"⚠ {doubt}")
+            output.say_to_stderr(f"⚠ {doubt}")
         if not heads[0].is_over:
             _require_confirmation(heads[0], reason, typed, output_format)
         return import_from_kit(kit, heads[0], reason, access)
@@ -74,7 +74,7 @@ def confirm_take_over(kit: Kit, head: CopyHead, hint: str) -> None:
         *_format_copy(head).splitlines(),
         *(f"⚠ {doubt}" for doubt in retired_key_warnings(kit, head)),
     ):
-        output.talk(line)
+        output.say_to_stderr(line)
     try:
         _require_confirmation(head, "recover", "", "text")
     except InputError as error:
@@ -91,16 +91,18 @@ def confirm_review(view: RunView, *, confirmed: Sequence[str], output_format: st
         InputError: the id is neither in `confirmed` nor typed.
     """
     run, first_record = view.root_run, view.root.first_record
-    output.talk(
+    output.say_to_stderr(
         one_line(f"{run}  {first_record['class']}, {view.root.status}  {first_record['title']}")
     )
     names = ", ".join(dict.fromkeys(mark.operator.name for mark in view.root.unverified_marks))
-    output.talk(one_line(f"  Driven without an operator's key, under the name {names}."))
+    output.say_to_stderr(one_line(f"  Driven without an operator's key, under the name {names}."))
     for name in ("source_hsm", "target_hsm", "target_container_url"):
         if input_value := first_record["inputs"].get(name):
-            output.talk(one_line(f"  {name}: {input_value}"))
-    output.talk("⚠ With your signature, the daily check and other operators rely on this run.")
-    output.talk(command("  Review it first: drengine report {}", run))
+            output.say_to_stderr(one_line(f"  {name}: {input_value}"))
+    output.say_to_stderr(
+        "⚠ With your signature, the daily check and other operators rely on this run."
+    )
+    output.say_to_stderr(command("  Review it first: drengine report {}", run))
     if run not in confirmed and can_ask(output_format):
         confirmed = [click.prompt("To sign the run, type its id", err=True).strip().lower()]
     if run not in confirmed:
@@ -157,10 +159,12 @@ def _require_confirmation(head: CopyHead, reason: str, typed: str, output_format
         raise UsageError(
             "the run is open, so taking it over needs a reason", hint="Add --take-over REASON."
         )
-    output.talk("⚠ The copy may lack the last requests, or a cancellation. Before a restore or a")
-    output.talk("  command, drengine asks you to check that it wasn't sent already.")
-    output.talk(f"  Make sure that the run has stopped on {head.by}'s machine.")
-    output.talk("  Whoever takes a run over can't approve its remaining gates.")
+    output.say_to_stderr(
+        "⚠ The copy may lack the last requests, or a cancellation. Before a restore or a"
+    )
+    output.say_to_stderr("  command, drengine asks you to check that it wasn't sent already.")
+    output.say_to_stderr(f"  Make sure that the run has stopped on {head.by}'s machine.")
+    output.say_to_stderr("  Whoever takes a run over can't approve its remaining gates.")
     if not typed and can_ask(output_format):
         typed = click.prompt("To take the run over, type its id", err=True)
     if typed.strip().lower() != head.run.lower():

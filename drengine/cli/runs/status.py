@@ -90,7 +90,7 @@ def status_command(
     is_text = output_format != "json"
     with ExitStack() as stack:
         store = stack.enter_context(home.open(only_reads=True)) if home.has_runs() else None
-        estate = _open_estate(home, store, kit, stack)
+        estate = _start_incident_overview(home, store, kit, stack)
         if estate and is_text:
             estate.name_kits()
         has_own_runs = store is not None and bool(store.roots(routine=False, limit=1))
@@ -122,7 +122,7 @@ def status_command(
     return 0
 
 
-def _open_estate(
+def _start_incident_overview(
     home: Home, store: JournalStore | None, options: KitOptions, stack: ExitStack
 ) -> IncidentOverview | None:
     """Start reading the incidents and the last daily check in the background.
@@ -295,12 +295,16 @@ def watch_command(*, run: str, verbose: bool, through_waits: bool, every: float)
             output.say_wrapped(screen(view, clock.now_ms(), _WIDE, verbose=verbose))
             run_lines = RunLines(view, view.started_ms(), stays=through_waits, verbose=verbose)
             code = _follow_until_stopped(
-                follower, run_lines.offer, run_lines.listen, every, through_waits=through_waits
+                follower,
+                run_lines.print_next_steps,
+                run_lines.listen,
+                every,
+                through_waits=through_waits,
             )
         else:
             with live_board(view, clock, stays=through_waits, verbose=verbose) as live:
                 code = _follow_until_stopped(
-                    follower, live.offer, live.show, every, through_waits=through_waits
+                    follower, live.print_next_steps, live.show, every, through_waits=through_waits
                 )
         return _print_ending(follower, code, verbose=verbose)
 

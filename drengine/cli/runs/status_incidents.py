@@ -44,7 +44,7 @@ class IncidentOverview:
         """Print which kits are read, without waiting for them."""
         for kit in candidate_kits(self._home, self._options).values():
             with suppress(DrError):  # the last lines say what is wrong with it
-                output.talk(describe_kit(self._home, kit))
+                output.say_to_stderr(describe_kit(self._home, kit))
 
     def index(self, *, is_urgent: bool = False) -> Index:
         """Wait for the kits to be read, and return the index of local runs and the kits' copies.

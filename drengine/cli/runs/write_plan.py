@@ -160,7 +160,7 @@ def ask_incident_time(now_ms: int) -> str:
         try:
             return parse_incident_time(with_utc_date(typed, now_ms), now_ms)
         except InputError as error:
-            output.talk(f"✗ {error.message}")
+            output.say_to_stderr(f"✗ {error.message}")
 
 
 class _FanOutOfStep(PlannedFanOut):
@@ -227,7 +227,7 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
         summary["deliveries"],
         lambda delivery: f"{delivery['step']}: {delivery['ask']}",
     )
-    show_commands(plan)
+    show_host_commands(plan)
     fan_outs: list[_FanOutOfStep] = [
         {"step": step, **facts} for step, facts in summary["foreach"].items()
     ]
@@ -245,7 +245,7 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
     say(f"Next: {next_command(plan, out, refused, auth)}")
 
 
-def show_commands(plan: Plan) -> None:
+def show_host_commands(plan: Plan) -> None:
     """Print the commands that a plan runs, if it has any."""
     commands = plan.summary.get("commands")
     if commands:

@@ -39,7 +39,7 @@ from drengine.engine.core.rollback import (
     decide_after_clean_up,
     decide_undo,
     may_clean_up,
-    must_end_early,
+    must_clean_up_on_failure,
     start_clean_up,
 )
 from drengine.engine.core.scope import (
@@ -184,7 +184,7 @@ def decide(
     """Return what to do now, when to decide again, or why the run stops."""
     if state.status in (RunStatus.FINISHED, RunStatus.ROLLED_BACK):
         return Decision(stop_reason=stop_reason_of(state.status))
-    if state.cut_off and must_end_early(state):
+    if state.cut_off and must_clean_up_on_failure(state):
         return start_clean_up("a process ended in the middle of its work")
     if why := clean_up_rejection(state):
         return start_clean_up(why)
@@ -732,7 +732,7 @@ def _stop_or_clean_up(run: _RunSnapshot) -> Decision:
     stop_reason = _stop_reason(run)
     reasons = _blocking_reasons(run)
     is_stuck = stop_reason in (StopReason.FAILED, StopReason.REFUSED, StopReason.UNKNOWN)
-    if is_stuck and must_end_early(run.state):
+    if is_stuck and must_clean_up_on_failure(run.state):
         return start_clean_up("; ".join(reasons))
     return Decision(stop_reason=stop_reason, reasons=reasons)
 
@@ -750,7 +750,7 @@ def _stop_reason(run: _RunSnapshot) -> StopReason:
         return StopReason.UNKNOWN
     if run.state.paused or run.session.parent_stopped:
         return StopReason.PAUSED
-    if _only_lacks_secrets(run, child_reasons):
+    if _only_waits_for_people(run, child_reasons):
         return StopReason.NEEDS
     if run.session.stopping:
         # A step that would be tried again has not failed when its process is asked to end.
@@ -764,7 +764,7 @@ def _stop_reason(run: _RunSnapshot) -> StopReason:
     return StopReason.WAITING
 
 
-def _only_lacks_secrets(run: _RunSnapshot, child_reasons: set[StopReason]) -> bool:
+def _only_waits_for_people(run: _RunSnapshot, child_reasons: set[StopReason]) -> bool:
     """Whether something has failed, and only because it waits for what a person must provide.
 
     Such a step has failed with the exit code of `Waiting`, for example for a missing secret. Such a

@@ -105,7 +105,7 @@ def _next_undo_command(step_state: StepState) -> Do:
 # Runs with clean-up steps
 
 
-def must_end_early(state: RunState) -> bool:
+def must_clean_up_on_failure(state: RunState) -> bool:
     """Whether a run that fails or is killed now must start a rollback to clean up.
 
     It must if it has clean-up steps, has created something that they delete, and has other steps

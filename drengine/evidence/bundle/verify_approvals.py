@@ -383,7 +383,7 @@ class BundleWatch:
             return ""
         decision = f"{approval.decision}"
         # `stands`: it is a standing approval, signed in advance for many runs.
-        if judged.stands:
+        if judged.is_standing:
             decision += f", for every run until {utc_seconds(approval.expires_ms)}"
         else:
             # Unlike a standing approval, this one signs the chain up to its request.
@@ -404,7 +404,7 @@ class BundleWatch:
         if record.type is not R.GATE_APPROVED or KIT_VERSION not in chain.first_record:
             return False
         owner = self.register.owner_of(judged.keyid)
-        if owner is None or judged.approval is None or judged.stands:
+        if owner is None or judged.approval is None or judged.is_standing:
             return False
         _, key = owner
         if key.revoked_ms is None or record.at_ms < key.revoked_ms:
@@ -472,7 +472,7 @@ class BundleWatch:
             return f"it is signed as {approval.decision}"
         if actor != record.actor:
             return f"it is {actor}'s"
-        if judged.stands:
+        if judged.is_standing:
             return ""
         this_use = f"{record.run} record {record.seq}"
         first_use = self.nonces.setdefault(approval.nonce, this_use)

@@ -190,7 +190,7 @@ def _verify(
         if facts is not None and watch is not None:
             _check_decision_files(check, watch)
             if trust.register.people and not takes_unsigned:
-                _refuse_runs_without_register(check, watch)
+                _report_runs_without_register(check, watch)
             _check_register(check, watch, facts)
             _check_derived_files(check, watch, facts)
             _check_document_digests(check, watch)
@@ -398,7 +398,7 @@ def _check_decision_files(check: FolderCheck, watch: BundleWatch) -> None:
         check.notes.append(f"{watch.unsigned} decisions are not signed.")
 
 
-def _refuse_runs_without_register(check: FolderCheck, watch: BundleWatch) -> None:
+def _report_runs_without_register(check: FolderCheck, watch: BundleWatch) -> None:
     """Report each run that had no register of approvers, so that its decisions are unsigned."""
     people = len(watch.register.people)
     for run in sorted(watch.unregistered):

@@ -22,18 +22,18 @@ from drengine.evidence.facts.proofs import (
     DATABASES,
     KEYS,
     ROLES,
+    consumer_search_of,
     databases_of,
     has_checked_consumers,
     inventory_of,
     keys_gone,
     keys_of,
     losses_of,
-    lost_copies,
     missing_instances,
     proofs_of,
     protection_in,
     roles_of,
-    users_of,
+    secondaries_to_reseed,
 )
 from drengine.evidence.facts.trace import ChainTrace, Load, no_document
 from drengine.evidence.facts.verdict import (
@@ -208,8 +208,8 @@ class FactCollector:
             times=times_of(root),
             key_lost_ms=min(key_losses_ms, default=None),
             objectives_by=text(self._plan.summary.get("objectives_by")),
-            users=users_of(traces),
-            lost_copies=lost_copies(proofs_of(DATABASES, traces)),
+            users=consumer_search_of(traces),
+            lost_copies=secondaries_to_reseed(proofs_of(DATABASES, traces)),
             losses=losses_of(traces),
             missing_instances=missing_instances(traces),
             protection=protection_in(root.state, self._load),
@@ -327,7 +327,7 @@ def database_status_changes(traces: Sequence[ChainTrace]) -> tuple[DatabaseLook,
     # databases that a finding reported as inaccessible.
     rows: list[tuple[Moment, Mapping[str, Any]]] = []
     for trace in traces:
-        for at, evidence in trace.looks:
+        for at, evidence in trace.database_evidence:
             rows += [(at, row) for row in objects(evidence.get("databases"))]
     rows.sort(key=lambda timed_row: timed_row[0].at_ms)
 

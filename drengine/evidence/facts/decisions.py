@@ -300,7 +300,7 @@ class Deciders:
         approver = self._owners.get(text(record.body.get("signer")))
         if approver is None:
             return None  # different names alone prove nothing
-        if approver.is_initiator(*self.starters):
+        if approver.is_starter(*self.starters):
             return True
         if self.is_operator_unverified:
             return None  # the operator could be any of the approvers

@@ -134,7 +134,9 @@ class _PlannedChain:
     ended: dict[str, bool] = field(default_factory=dict)  # child -> whether it has finished
     done_manually: set[str] = field(default_factory=set)
     outputs: dict[str, Mapping[str, Any]] = field(default_factory=dict)
-    pauses: set[int] = field(default_factory=set)  # the records of a type in `_NEW_PROCESS`
+    process_change_seqs: set[int] = field(
+        default_factory=set
+    )  # the records of a type in `_NEW_PROCESS`
     last_seq: int = 0
     is_cancelled: bool = False
     _items_by_step: dict[str, dict[str, Mapping[str, Any]]] = field(default_factory=dict)
@@ -196,7 +198,7 @@ class PlannedRuns:
             case R.GENERATION_ENDED:
                 self._reset_children(chain, record)
             case _:
-                chain.pauses.add(record.seq)
+                chain.process_change_seqs.add(record.seq)
                 chain.is_cancelled |= record.type is R.RUN_CANCELLED
 
     def _outline(self, path: tuple[str, ...]) -> Outline | None:
@@ -259,7 +261,7 @@ class PlannedRuns:
         if root is None or not root.is_cancelled:
             return False
         parent = self._chains[start.parent]
-        return start.seq >= parent.last_seq or start.seq + 1 in parent.pauses
+        return start.seq >= parent.last_seq or start.seq + 1 in parent.process_change_seqs
 
     def _first_record_mismatches(self, chain: _PlannedChain, start: _ChildStart) -> Iterator[str]:
         """Yield a problem for each field of a child's record 0 that contradicts its parent."""

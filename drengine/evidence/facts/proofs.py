@@ -374,7 +374,7 @@ def database_criteria(
     """
     online_statement = "Every database is Online again"
     exceptions = ""
-    if lost := lost_copies(proofs):
+    if lost := secondaries_to_reseed(proofs):
         online_statement = f"Every {_PRIMARY} is Online again"
         exceptions = f"; lost copies in a secondary: {first_names(lost)}"
     if unproved := why_not_proved(proofs):
@@ -455,7 +455,7 @@ def _judge_thumbprints(databases: Sequence[DatabaseFacts]) -> Criterion:
     return Criterion("D3", _SAME_THUMBPRINT, Holds.YES, detail)
 
 
-def lost_copies(proofs: Sequence[ProofStep]) -> tuple[str, ...]:
+def secondaries_to_reseed(proofs: Sequence[ProofStep]) -> tuple[str, ...]:
     """Return `instance/name` of the secondary databases that still need reseeding.
 
     A database no longer counts once a later proof lists it among its ordinary `databases`.
@@ -554,7 +554,7 @@ def _succeeded_proofs(action: str, traces: Sequence[ChainTrace]) -> list[ProofSt
     return [proof for proof in proofs_of(action, traces) if proof.status is StepStatus.SUCCEEDED]
 
 
-def users_of(traces: Sequence[ChainTrace]) -> UsersFacts | None:
+def consumer_search_of(traces: Sequence[ChainTrace]) -> UsersFacts | None:
     """Return what the last search for consumers without a key found; None if none succeeded.
 
     The consumers that the run had to switch come first, because they decide the verdict.
@@ -597,7 +597,7 @@ def key_count_in(doc: Mapping[str, Any]) -> KeyCount | None:
     return KeyCount(count(doc.get("with_key")), count(doc.get("total")))
 
 
-def user_criteria(traces: Sequence[ChainTrace]) -> tuple[Criterion, ...]:
+def consumer_search_criteria(traces: Sequence[ChainTrace]) -> tuple[Criterion, ...]:
     """Judge whether the consumers have their key (U1) and the failover groups a primary (U2).
 
     Return no criteria if the runbook doesn't search for consumers.
@@ -606,7 +606,7 @@ def user_criteria(traces: Sequence[ChainTrace]) -> tuple[Criterion, ...]:
     if not proofs:
         return ()
     unproved = why_not_proved(proofs)
-    users = users_of(traces)
+    users = consumer_search_of(traces)
     if unproved or users is None:
         unproved = unproved or (Holds.NOT_SHOWN, "the search recorded no result")
         return Criterion("U1", _HAVE_KEY, *unproved), Criterion("U2", _HAVE_PRIMARY, *unproved)
@@ -652,7 +652,7 @@ def has_no_databases(traces: Sequence[ChainTrace]) -> bool:
         any(proof.trace.evidence.get(NONE_EXPECTED) is True for proof in proofs)
         and why_not_proved(proofs) is None
         and not databases_of(proofs)
-        and users_of(traces) is not None
+        and consumer_search_of(traces) is not None
     )
 
 

@@ -148,7 +148,7 @@ class StepTrace:
         marks: when people marked or attested it as done, and who did.
     """
 
-    clocking: StepTimer = field(default_factory=StepTimer)
+    timer: StepTimer = field(default_factory=StepTimer)
     queued: Moment | None = None
     began: Moment | None = None
     done: Moment | None = None
@@ -230,11 +230,11 @@ class ChainTrace:
         self._finished: Moment | None = None
         self._path: tuple[str, ...] = ()
         self.deviations = DeviationLog()
-        self.looks: list[tuple[Moment, Mapping[str, object]]] = []
+        self.database_evidence: list[tuple[Moment, Mapping[str, object]]] = []
         self.transcripts: list[str] = []
         self.ceremonies: list[CeremonyFacts] = []
         self.steps: dict[str, StepTrace] = {}
-        self.named: dict[str, Record] = {}  # a field of `TIMES` -> the last note that has it
+        self.time_notes: dict[str, Record] = {}  # a field of `TIMES` -> the last note that has it
         self.notes: list[NoteFacts] = []
         self.clocks = ClockLog()
         self.key_lost_ms: int | None = None  # when SQL first lost the key, by its activity log
@@ -345,7 +345,7 @@ class ChainTrace:
             self._finished = moment(record)
         evidence = self._load_evidence(record)
         if "databases" in evidence:
-            self.looks.append((moment(record), evidence))
+            self.database_evidence.append((moment(record), evidence))
         if record.type is R.NOTE:
             self._note_annotations(record)
         self._note_key_loss(record)
@@ -388,7 +388,7 @@ class ChainTrace:
             self.ceremonies.append(_read_ceremony(record.body))
         for name in TIMES:
             if instant_ms(record.body.get(name)) is not None:
-                self.named[name] = record
+                self.time_notes[name] = record
         if NOTED in record.body:
             self.notes.append(_read_note(record))
 
@@ -413,7 +413,7 @@ class ChainTrace:
             names = tuple(state.steps)
         for name in names:
             share = share_of(state.steps[name].status, state.status)
-            self.steps[name].clocking.switch_to(share, record.at_ms)
+            self.steps[name].timer.switch_to(share, record.at_ms)
 
     def facts(self, measure: int = MEASURE) -> RunFacts:
         """Return the facts of the records so far, with times measured by version `measure`."""
@@ -465,7 +465,7 @@ class ChainTrace:
         """
         trace = self.steps[step.id]
         state = self.state.steps[step.id]
-        stretches = trace.clocking.stretches_until(until_ms)
+        stretches = trace.timer.stretches_until(until_ms)
         if measure > FIRST_MEASURE:
             stretches = without_idle(stretches, self._idle)
         checkpoint_seq = trace.checkpoint.seq if trace.checkpoint else None

@@ -19,6 +19,8 @@ from drengine.evidence.facts.proofs import (
     KEYS,
     ROLES,
     consumer_criteria,
+    consumer_search_criteria,
+    consumer_search_of,
     database_criteria,
     databases_of,
     has_no_databases,
@@ -26,8 +28,6 @@ from drengine.evidence.facts.proofs import (
     proofs_of,
     refresh_criteria,
     role_criteria,
-    user_criteria,
-    users_of,
 )
 from drengine.evidence.facts.trace import ChainTrace
 from drengine.model.facts import (
@@ -111,7 +111,7 @@ def incident_of(root: ChainTrace, plan: Plan) -> IncidentFacts | None:
         return None
     if input_ms != instant_ms(plan.created_at):
         return IncidentFacts(input_ms, is_named=True)
-    note = root.named.get("incident_at")
+    note = root.time_notes.get("incident_at")
     if note is not None:
         noted_ms = instant_ms(note.body["incident_at"])
         if noted_ms is not None:
@@ -127,7 +127,7 @@ def times_of(root: ChainTrace) -> tuple[TimeFacts, ...]:
     """
     times = []
     for name, event in TIMES.items():
-        note = root.named.get(name)
+        note = root.time_notes.get(name)
         if name == "incident_at" or note is None:
             continue
         at_ms = instant_ms(note.body[name])
@@ -135,7 +135,7 @@ def times_of(root: ChainTrace) -> tuple[TimeFacts, ...]:
             times.append(TimeFacts(event, at_ms, note.actor))
     gate_step = next((step.id for step in root.outline.runbook.steps if step.gate), "")
     first_gate = next((gate for gate in root.people.gates if gate.step == gate_step), None)
-    is_noted = "declared_at" in root.named
+    is_noted = "declared_at" in root.time_notes
     if not is_noted and first_gate is not None and first_gate.outcome == "approved":
         approval = first_gate.decisions[-1]
         times.append(TimeFacts("declared", approval.at.at_ms, approval.actor))
@@ -172,7 +172,7 @@ def recovery_time(
     reached = _compare_with_target(target_ms, actual_ms)
     why = ""
     if reached is Reached.MET:
-        reached, why = _qualify_met(users_of(traces), start)
+        reached, why = _qualify_met(consumer_search_of(traces), start)
     return ObjectiveFacts(
         name="RTO",
         target_ms=target_ms,
@@ -219,7 +219,7 @@ def _last_switched(traces: Sequence[ChainTrace]) -> Moment | None:
 
     It is also None if no search has counted the consumers, as in runs of earlier releases.
     """
-    users = users_of(traces)
+    users = consumer_search_of(traces)
     if users is None or users.key_count is None:
         return None
     proofs = (proof for proof in proofs_of(CONSUMERS, traces) if not proof.is_left_out)
@@ -264,7 +264,7 @@ def _last_proof(traces: Sequence[ChainTrace]) -> tuple[str, Moment] | None:
     Return None if no such proof has ended, or no search for consumers has succeeded. The search
     and the closing backup are not counted, because no service waits for them.
     """
-    if users_of(traces) is None:
+    if consumer_search_of(traces) is None:
         return None
     proofs = (proof for action in (KEYS, ROLES, CONSUMERS) for proof in proofs_of(action, traces))
     ends = [proof.trace.done for proof in proofs if proof.trace.done and not proof.is_left_out]
@@ -299,7 +299,7 @@ def _all_online_since(
         databases: (instance, name) of each.
     """
     # `trace.looks` has (time, evidence) for every record that lists the status of databases.
-    observations = [observation for trace in traces for observation in trace.looks]
+    observations = [observation for trace in traces for observation in trace.database_evidence]
     observations.sort(key=lambda observation: observation[0].at_ms)
     online: set[tuple[str, str]] = set()
     since = None
@@ -459,7 +459,7 @@ def criteria_of(
     )
     # The search for consumers is not counted: finding none without a key proves no recovery.
     proof_count = sum(criterion.holds is Holds.YES for criterion in criteria)
-    criteria += user_criteria(traces)
+    criteria += consumer_search_criteria(traces)
     is_talked = is_talked_through(traces)
     if is_talked:
         criteria = tuple(

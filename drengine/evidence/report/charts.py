@@ -561,7 +561,7 @@ def burn_down(facts: EvidenceFacts) -> BurnDown:
         most=total,
         window=round(to_x - from_x, 1),
         window_x=from_x,
-        uprights=tuple(_uprights(facts, span, window)),
+        uprights=tuple(_burn_down_lines(facts, span, window)),
         times=tuple(Upright(span.inside(ms), "time", clock(ms)) for ms in ticks_ms),
     )
 
@@ -579,7 +579,7 @@ def heal_window(facts: EvidenceFacts) -> tuple[int, int] | None:
     return began, began + window_ms
 
 
-def _uprights(
+def _burn_down_lines(
     facts: EvidenceFacts, span: Scale, window: tuple[int, int] | None
 ) -> Iterable[Upright]:
     """Yield the burn-down chart's vertical lines: RTO target, service back, end of auto-heal.

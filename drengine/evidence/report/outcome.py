@@ -480,7 +480,9 @@ def as_confirmation(wording: str, facts: EvidenceFacts, results: Sequence[str]) 
     return wording
 
 
-def summary_then(summary: str, facts: EvidenceFacts, since: RecoveryAftermath | None) -> str:
+def summary_marked_as_past(
+    summary: str, facts: EvidenceFacts, since: RecoveryAftermath | None
+) -> str:
     """Return a run's summary, marked as past if the report shows a later state beside it.
 
     `since` is the estate's state when the report was written. Its first line is about the recovery,
@@ -505,7 +507,7 @@ def _without_unchecked_claim(since: RecoveryAftermath) -> RecoveryAftermath:
     return replace(since, state="protection not checked by this run", lines=lines)
 
 
-def both_results(facts: EvidenceFacts, since: RecoveryAftermath | None) -> RecoveryAftermath:
+def protection_state(facts: EvidenceFacts, since: RecoveryAftermath | None) -> RecoveryAftermath:
     """Return the state of protection that a report shows beside the verdict; it may be empty.
 
     It combines a follow-up run's own result with `since`. The own result is left out if a later

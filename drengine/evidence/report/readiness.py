@@ -537,7 +537,9 @@ def read_check(records: Iterable[Record]) -> ReadinessCheck:
     )
 
 
-def until_checked(run: str, hsm: str, advice: str, *, is_lab: bool, at_ms: int) -> ReadinessCheck:
+def placeholder_check(
+    run: str, hsm: str, advice: str, *, is_lab: bool, at_ms: int
+) -> ReadinessCheck:
     """Return a stand-in for the readiness check of a recovered HSM, until a real one has run.
 
     Its only finding says that the HSM has not been checked. `run` is the recovery's id.

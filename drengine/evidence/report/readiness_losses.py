@@ -166,7 +166,7 @@ class ResourceTracker:
         }
         return ResourceTracker(present, self.unread, self.at_ms, missing)
 
-    def excuse(self, other: ResourceTracker) -> None:
+    def drop_moved_to(self, other: ResourceTracker) -> None:
         """Stop reporting the missing resources that another HSM's checks have found more recently.
 
         Such a resource has moved to that HSM, whose daily check backs up its keys. A missing

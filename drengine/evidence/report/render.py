@@ -34,7 +34,11 @@ from drengine.evidence.report.charts import (
     key_rows,
 )
 from drengine.evidence.report.exports import junit_of, oscal_of
-from drengine.evidence.report.outcome import both_results, count_databases, summary_then
+from drengine.evidence.report.outcome import (
+    count_databases,
+    protection_state,
+    summary_marked_as_past,
+)
 from drengine.evidence.report.pdf import pdf_of
 from drengine.evidence.report.people import people_of
 from drengine.evidence.report.results import (
@@ -166,7 +170,7 @@ def _render(
         incident: the summary of all runs of an incident, for the page for managers.
     """
     follow_up = follow_up_of(actions, facts)
-    protection = both_results(facts, follow_up.since)
+    protection = protection_state(facts, follow_up.since)
     missed = {objective.name: objective for objective in missed_objectives_of(facts)}
     tasks = sorted(work_of(facts), key=lambda task: task[0] in protection.closed)
     excluded = left_out(facts)
@@ -191,7 +195,7 @@ def _render(
         key_rows=key_rows(facts),
         state_rows=database_rows(facts),
         state_groups=database_groups(facts),
-        summary=summary_then(summary_of(facts), facts, follow_up.since),
+        summary=summary_marked_as_past(summary_of(facts), facts, follow_up.since),
         reservation=protection.reservation,
         protection=protection,
         database_count=count_databases(facts),

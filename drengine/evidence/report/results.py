@@ -54,7 +54,7 @@ def results_of(facts: EvidenceFacts) -> tuple[StepResult, ...]:
     )
 
 
-def shown_of(facts: EvidenceFacts) -> dict[str, object]:
+def gate_facts_of(facts: EvidenceFacts) -> dict[str, object]:
     """Return the facts that the gates showed to the approvers, by the name of the observation."""
     return {name: observed for gate in facts.gates for name, observed in gate.facts.items()}
 
@@ -75,7 +75,7 @@ def consumers_of(facts: EvidenceFacts) -> tuple[ConsumerRow, ...]:
     They are those that the approvers were shown. One counts as switched to the new key only if a
     step has verified that.
     """
-    planned = mapping(shown_of(facts).get("planned-consumers"))
+    planned = mapping(gate_facts_of(facts).get("planned-consumers"))
     proofs = {}
     for run in facts.runs:
         for step in run.steps:
@@ -118,7 +118,7 @@ def left_out(facts: EvidenceFacts) -> tuple[str, ...]:
 
 def forced_failovers(facts: EvidenceFacts) -> list[str]:
     """Name the groups that were to fail over without their old primary, and so lose data."""
-    failovers = objects(shown_of(facts).get("failovers"))
+    failovers = objects(gate_facts_of(facts).get("failovers"))
     return [text(failover["group"]) for failover in failovers if failover.get("data_loss")]
 
 
@@ -132,7 +132,7 @@ def last_statuses(facts: EvidenceFacts) -> dict[str, str]:
     return {f"{look.instance}/{look.name}": look.status for look in facts.database_looks}
 
 
-def found_by(facts: EvidenceFacts, action: str) -> str:
+def verification_message(facts: EvidenceFacts, action: str) -> str:
     """Return the message with which a successful step of this action verified its effect.
 
     It is that of the first such step in the run or its children, or empty if there is none.

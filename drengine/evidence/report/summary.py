@@ -25,13 +25,13 @@ from drengine.evidence.report.outcome import TOO_LATE, details, headline
 from drengine.evidence.report.results import (
     consumers_of,
     forced_failovers,
-    found_by,
+    gate_facts_of,
     last_statuses,
     left_out,
     recovers,
     results_of,
-    shown_of,
     subject_of,
+    verification_message,
 )
 from drengine.evidence.text import cut, duration, join_names, minute, protection_sentence
 from drengine.model.facts import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
@@ -175,7 +175,7 @@ def _standby_built(facts: EvidenceFacts) -> str:
 def _refresh_sentences(facts: EvidenceFacts) -> Iterator[str]:
     """Yield which keys a standby has received, and whether they work and are linked."""
     for action in ("standby.refresh", "proof.copy", "sql.name_unlinked"):
-        message = found_by(facts, action)
+        message = verification_message(facts, action)
         if not message:
             continue
         if action == "standby.refresh":  # it begins with the name of an HSM, which keeps its case
@@ -286,7 +286,7 @@ def _recovery_sentence(facts: EvidenceFacts, source: str, target: str) -> str:
     if _has_done(facts, "hsm.claim"):
         return f"The keys returned to the Managed HSM {target}{content}."
     # The run diagnosed and repaired the access to a key of an HSM that wasn't lost.
-    if cause := found_by(facts, "sql.key_access"):
+    if cause := verification_message(facts, "sql.key_access"):
         return (
             f"Found before anything was changed: {cut(cause, _MAX_CAUSE_LENGTH)}. The instances use"
             f" the key of {target} again."
@@ -421,14 +421,14 @@ def _backup_sentences(rpo: ObjectiveFacts) -> Iterator[str]:
 
 def _takeover_sentences(facts: EvidenceFacts) -> Iterator[str]:
     """Yield the age of the standby's keys, and the check of failover groups and SQL backups."""
-    taken_ms = instant_ms(mapping(shown_of(facts).get("standby")).get("refreshed_at"))
+    taken_ms = instant_ms(mapping(gate_facts_of(facts).get("standby")).get("refreshed_at"))
     if taken_ms is not None and facts.incident is not None:
         age_ms = facts.incident.at_ms - taken_ms
         reference = "the incident" if facts.incident.is_named else "the plan"
         when = f"{duration(abs(age_ms))} {'before' if age_ms >= 0 else 'after'} {reference}"
         yield f"The standby's keys are those of {minute(taken_ms)}, {when}."
     if facts.databases:
-        if message := found_by(facts, "sql.lost_settings"):
+        if message := verification_message(facts, "sql.lost_settings"):
             yield f"Failover groups and backups were read: {message}."
         else:
             yield "Failover groups and backups were not read."
@@ -513,7 +513,7 @@ def _old_hsm_limit(facts: EvidenceFacts) -> Iterator[str]:
 
     Such a run doesn't prove that they can be switched after its loss.
     """
-    source = mapping(shown_of(facts).get("source-hsm"))
+    source = mapping(gate_facts_of(facts).get("source-hsm"))
     if source.get("exists") and any(row.is_switched for row in consumers_of(facts)):
         name = text(source.get("name"))
         yield f"That consumers can be switched without their old key: {name} was still there."

@@ -49,7 +49,7 @@ def _not_found(path: str, code: str = "") -> LabFault:
     return LabFault(404, code, f"The Resource 'Microsoft.Network/{kind}/{name}' was not found.")
 
 
-def _find_top_level(call: LabCall) -> dict[str, Any] | None:
+def _require_available_top_level(call: LabCall) -> dict[str, Any] | None:
     """Return the network, endpoint or DNS zone that a request's path names or lies below, or None.
 
     Raise a 503 if its region is down. If the path names a child and this parent is missing, raise a
@@ -66,7 +66,7 @@ def _find_top_level(call: LabCall) -> dict[str, Any] | None:
 
 def _get(call: LabCall) -> Response:
     """Handle GET of a network resource; a 404 if it is missing, a 503 if its region is down."""
-    _find_top_level(call)
+    _require_available_top_level(call)
     document = call.tx.require(RESOURCE, call.request.path.lower(), _not_found(call.request.path))
     return json_response(200, render(call.tx, document), {"etag": document["etag"]})
 
@@ -85,7 +85,7 @@ def _list(call: LabCall) -> Response:
 
     Raise a 404 if the parent doesn't exist, and a 503 if its region is down.
     """
-    _find_top_level(call)
+    _require_available_top_level(call)
     head, _, kind = call.request.path.lower().rpartition("/")
     # a subscription's list goes over all resource groups
     prefix = head.partition("/providers/")[0] + "/"
@@ -120,7 +120,7 @@ def _put(call: LabCall) -> Response:
     """
     tx, path = call.tx, call.request.path
     body = call.request.json_object()
-    top_level = _find_top_level(call)
+    top_level = _require_available_top_level(call)
     old = tx.get(RESOURCE, path.lower())
     kind = network.kind_of(path)
     regions.require_up(tx, body.get("location"))
@@ -155,7 +155,7 @@ def _delete(call: LabCall) -> Response:
     """
     tx, path = call.tx, call.request.path
     kind = network.kind_of(path)
-    _find_top_level(call)
+    _require_available_top_level(call)
     document = tx.get(RESOURCE, path.lower())
     if document is None:
         return Response(204)
@@ -213,7 +213,7 @@ def _begin_operation(call: LabCall, operation: dict[str, Any]) -> dict[str, str]
     version = call.request.query.get("api-version", "2024-05-01")
     base = (
         f"https://{call.request.host}/subscriptions/{subscription}/providers/Microsoft.Network"
-        f"/locations/{(_find_top_level(call) or {}).get('location') or 'global'}"
+        f"/locations/{(_require_available_top_level(call) or {}).get('location') or 'global'}"
     )
     status_url = f"{base}/operations/{guid}?api-version={version}"
     if call.request.method != "DELETE":

@@ -73,7 +73,7 @@ class CallerPermissions:
         whole = f"/subscriptions/{subscription}"
         return any(covers(scope, whole) or covers(whole, scope) for scope, _ in self.roles)
 
-    def allow(self, action: str, scope: str) -> bool:
+    def allows(self, action: str, scope: str) -> bool:
         """Return whether an action is allowed at a scope."""
         if _matches_any(action, self.lacking):
             return False
@@ -145,7 +145,7 @@ def require(permissions: CallerPermissions, request: Request) -> None:
         has_role = permissions.has_role_in(request.path.split("/")[2])
         is_allowed = has_role and not _matches_any(action, permissions.lacking)
     else:
-        is_allowed = permissions.allow(action, request.path)
+        is_allowed = permissions.allows(action, request.path)
     if not is_allowed:
         raise refusal(request)
 
@@ -165,7 +165,7 @@ def filter_list(call: LabCall, response: Response) -> Response:
     def is_shown(resource: dict[str, Any]) -> bool:
         # The two actions differ for deleted HSMs and vaults, whose ids contain a location.
         actions = {list_action, action_of("GET", resource["id"])}
-        return all(permissions.allow(action, resource["id"]) for action in actions)
+        return all(permissions.allows(action, resource["id"]) for action in actions)
 
     body["value"] = [resource for resource in body["value"] if is_shown(resource)]
     return replace(response, body=json.dumps(body, separators=(",", ":")).encode())
@@ -200,7 +200,7 @@ def require_assignable(call: LabCall, identities: Iterable[str]) -> None:
 
 def require_linked(call: LabCall, action: str, scope: str) -> None:
     """Raise a 403 unless the caller may do `action` on `scope`, a resource named in the body."""
-    if not permissions_of(call).allow(action, scope):
+    if not permissions_of(call).allows(action, scope):
         raise linked_refusal(call, action, scope)
 
 

@@ -266,7 +266,7 @@ def build_estate_vaults(
             ]
             for holder in spec.vaults:
                 if vault.name in (holder.name, holder.copy_of):
-                    name = keystore.key_id(stored_name(holder.name), key.name)
+                    name = keystore.document_key(stored_name(holder.name), key.name)
                     tx.put(keystore.KEY, name, {"name": key.name, "versions": versions})
 
 

@@ -215,7 +215,7 @@ def append_block(target: Target) -> Response:
     Raise a `LabFault` if the blob is sealed, immutable or full, or if a permission, lease, MD5 or
     condition such as the append position doesn't fit.
     """
-    blob = _require_changeable_blob(target, "aw", "AppendBlob")
+    blob = _require_blob_for_write(target, "aw", "AppendBlob")
     content.check_mutable(blob, target.tx.now_ms)
     _check_append_position(target, blob)
     digest = _check_md5(target, target.request.body)
@@ -249,7 +249,7 @@ def _check_append_position(target: Target, blob: content.Blob) -> None:
 
 def seal(target: Target) -> Response:
     """Make an append blob permanently read-only; repeating the request changes nothing."""
-    blob = _require_changeable_blob(target, "aw", "AppendBlob")
+    blob = _require_blob_for_write(target, "aw", "AppendBlob")
     blob["sealed"] = True
     return _save_and_respond(target, blob, "blob.seal", 200, {"x-ms-blob-sealed": "true"})
 
@@ -341,7 +341,7 @@ def delete_blob(target: Target) -> Response:
 
     Permissions, conditional headers, a lease or immutability may refuse the deletion.
     """
-    blob = _require_changeable_blob(target, "d")
+    blob = _require_blob_for_write(target, "d")
     content.check_mutable(blob, target.tx.now_ms)
     content.remove(target.tx, target.key, blob)
     target.log_change("blob.delete")
@@ -353,7 +353,7 @@ def set_metadata(target: Target) -> Response:
 
     Permissions, conditional headers, a lease or immutability may refuse the change.
     """
-    blob = _require_changeable_blob(target, "w")
+    blob = _require_blob_for_write(target, "w")
     content.check_mutable(blob, target.tx.now_ms)
     blob["metadata"] = metadata_of(target.request)
     content.touch(target.tx, blob)
@@ -365,7 +365,7 @@ def set_properties(target: Target) -> Response:
 
     Permissions, conditional headers, a lease or immutability may refuse the change.
     """
-    blob = _require_changeable_blob(target, "w")
+    blob = _require_blob_for_write(target, "w")
     content.check_mutable(blob, target.tx.now_ms)
     metadata = blob["metadata"]
     _set_properties(target, blob)
@@ -376,7 +376,7 @@ def set_properties(target: Target) -> Response:
 
 def set_tier(target: Target) -> Response:
     """Change a block blob's access tier. Rehydration is immediate here; Azure takes hours."""
-    blob = _require_changeable_blob(target, "w", "BlockBlob")
+    blob = _require_blob_for_write(target, "w", "BlockBlob")
     tier = target.header("x-ms-access-tier").capitalize()
     if tier not in ("Hot", "Cool", "Cold", "Archive"):
         raise fault("InvalidHeaderValue")
@@ -385,7 +385,7 @@ def set_tier(target: Target) -> Response:
     return _save_and_respond(target, blob, "blob.set-tier", 202 if is_rehydrated else 200, {})
 
 
-def _require_changeable_blob(target: Target, any_of: str, kind: str = "") -> content.Blob:
+def _require_blob_for_write(target: Target, any_of: str, kind: str = "") -> content.Blob:
     """Return a blob after checking permissions, blob type, conditional headers and lease.
 
     Raise a `LabFault` if a check fails or the blob doesn't exist. Immutability isn't checked. The

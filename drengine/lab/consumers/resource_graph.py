@@ -135,7 +135,7 @@ def _run_query(call: LabCall) -> Response:
     visible_rows = [
         row
         for row in rows
-        if permissions.allow(f"{row['type']}/read", row["id"])
+        if permissions.allows(f"{row['type']}/read", row["id"])
         and row["subscriptionId"].lower() in readable_subscriptions
     ]
     visible_rows.sort(key=lambda row: row["id"].lower())

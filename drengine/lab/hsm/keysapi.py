@@ -271,7 +271,7 @@ def _update(call: LabCall) -> Response:
         version["ops"] = list(body["key_ops"])
     if body.get("tags") is not None:
         version["tags"] = body["tags"]
-    call.tx.put(keystore.KEY, keystore.key_id(hsm["name"], _key_name(call)), document)
+    call.tx.put(keystore.KEY, keystore.document_key(hsm["name"], _key_name(call)), document)
     _record_write(call, "hsm.key.update", hsm, f"{document['name']}/{version['version']}")
     return _respond_with_key(call, hsm, document, version)
 
@@ -310,7 +310,7 @@ def _set_rotation_policy(call: LabCall) -> Response:
         "lifetimeActions": body.get("lifetimeActions") or [],
         "attributes": attributes,
     }
-    call.tx.put(keystore.KEY, keystore.key_id(hsm["name"], _key_name(call)), document)
+    call.tx.put(keystore.KEY, keystore.document_key(hsm["name"], _key_name(call)), document)
     rotation.schedule_rotation(call.tx, hsm, document)
     _record_write(call, "hsm.key.rotation-policy", hsm, document["name"])
     return _respond_with_policy(call, document)
@@ -327,7 +327,7 @@ def _delete(call: LabCall) -> Response:
     """Soft-delete a key with all its versions, if the caller may; it can still be recovered."""
     hsm, document, _ = _find_key(call, "/keys/delete")
     document["deleted"] = call.tx.now_ms // 1000
-    key = keystore.key_id(hsm["name"], _key_name(call))
+    key = keystore.document_key(hsm["name"], _key_name(call))
     call.tx.delete(keystore.KEY, key)
     call.tx.put(keystore.DELETED_KEY, key, document)
     _record_write(call, "hsm.key.delete", hsm, document["name"])
@@ -338,7 +338,7 @@ def _find_deleted(call: LabCall, hsm: dict[str, Any]) -> dict[str, Any]:
     """Return the soft-deleted key that a request names, or raise a 404."""
     name = _key_name(call)
     missing = LabFault(404, "KeyNotFound", f"Deleted Key not found: {name}")
-    return call.tx.require(keystore.DELETED_KEY, keystore.key_id(hsm["name"], name), missing)
+    return call.tx.require(keystore.DELETED_KEY, keystore.document_key(hsm["name"], name), missing)
 
 
 def _get_deleted(call: LabCall) -> Response:
@@ -366,7 +366,7 @@ def _recover(call: LabCall) -> Response:
     hsm = _load_hsm(call, "/keys/deletedKeys/recover/action")
     document = _find_deleted(call, hsm)
     del document["deleted"]
-    key = keystore.key_id(hsm["name"], _key_name(call))
+    key = keystore.document_key(hsm["name"], _key_name(call))
     call.tx.delete(keystore.DELETED_KEY, key)
     call.tx.put(keystore.KEY, key, document)
     _record_write(call, "hsm.key.recover", hsm, document["name"])
@@ -380,7 +380,7 @@ def _purge(call: LabCall) -> Response:
     _, protected = state.deletion_policy(call.tx, hsm)
     if protected:
         raise LabFault(403, "Forbidden", "Purge protection is on; the key cannot be purged.")
-    call.tx.delete(keystore.DELETED_KEY, keystore.key_id(hsm["name"], _key_name(call)))
+    call.tx.delete(keystore.DELETED_KEY, keystore.document_key(hsm["name"], _key_name(call)))
     _record_write(call, "hsm.key.purge", hsm, document["name"])
     return replace(state.respond(call, 204, None), body=b"")
 
@@ -426,7 +426,7 @@ def _restore(call: LabCall) -> Response:
         ) from None
     _refuse_hsm_key_in_standard_vault(call, hsm, document["versions"][-1])
     name = document["name"]
-    key = keystore.key_id(hsm["name"], name)
+    key = keystore.document_key(hsm["name"], name)
     if call.tx.get(keystore.DELETED_KEY, key) is not None:
         raise keystore.deleted_conflict(name)
     if call.tx.get(keystore.KEY, key) is not None:

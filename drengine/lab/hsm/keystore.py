@@ -51,7 +51,7 @@ Version: TypeAlias = dict[str, Any]
 KeyDocument: TypeAlias = dict[str, Any]
 
 
-def key_id(hsm: str, name: str) -> str:
+def document_key(hsm: str, name: str) -> str:
     """Return the key under which the lab's store keeps the document of an HSM's key."""
     return f"{hsm}/{name.lower()}"
 
@@ -159,7 +159,7 @@ def add_version(tx: Tx, hsm: str, name: str, version: Version) -> KeyDocument:
 
     Raise a 409 if a deleted key has the name, or at the limit of versions or keys.
     """
-    key = key_id(hsm, name)
+    key = document_key(hsm, name)
     if tx.get(DELETED_KEY, key) is not None:
         raise deleted_conflict(name)
     document = tx.get(KEY, key) or {"name": name, "versions": []}
@@ -184,7 +184,7 @@ def deleted_conflict(name: str) -> LabFault:
 
 def find(tx: Tx, hsm: str, name: str, version: str = "") -> tuple[KeyDocument, Version]:
     """Return a key and one of its versions, the newest by default; raise a 404 if missing."""
-    document = tx.get(KEY, key_id(hsm, name))
+    document = tx.get(KEY, document_key(hsm, name))
     versions = document["versions"] if document else []
     if version:
         versions = [candidate for candidate in versions if candidate["version"] == version.lower()]

@@ -466,7 +466,7 @@ def _do_selective_restore(
     backed_up = contents.keys.get(name)
     if backed_up is None:
         raise BackupError(f"The backup holds no key named {payload['key']}.")
-    key = keystore.key_id(hsm["name"], name)
+    key = keystore.document_key(hsm["name"], name)
     if tx.get(keystore.DELETED_KEY, key) is not None:
         raise BackupError(f"The key {payload['key']} is deleted; purge it first.")
     existing_key = tx.get(keystore.KEY, key)

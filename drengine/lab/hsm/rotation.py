@@ -83,7 +83,7 @@ def _due_seconds(document: dict[str, Any]) -> int | None:
 def schedule_rotation(tx: Tx, hsm: dict[str, Any], document: dict[str, Any]) -> None:
     """Store when a key rotates next and schedule the job; clear that time if it never rotates."""
     seconds = _due_seconds(document)
-    key = keystore.key_id(hsm["name"], document["name"])
+    key = keystore.document_key(hsm["name"], document["name"])
     if seconds is None:
         if document.pop("rotate_ms", None) is not None:
             tx.put(keystore.KEY, key, document)

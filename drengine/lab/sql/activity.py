@@ -52,7 +52,7 @@ def make_inaccessible(
     _record_event(tx, database, _LOST, "Started", refusal.message)
 
 
-def record_lost(tx: Tx, database: Doc, *, for_good: bool) -> None:
+def record_autoheal_expired(tx: Tx, database: Doc, *, for_good: bool) -> None:
     """Log that an inaccessible database's auto-heal window has ended; the caller saves it.
 
     `for_good` marks a secondary database that can never be made accessible again, and has to be
@@ -62,7 +62,7 @@ def record_lost(tx: Tx, database: Doc, *, for_good: bool) -> None:
     _record_event(tx, database, _LOST, "Succeeded", database["inaccessible"]["message"])
 
 
-def is_cut_off(database: Doc) -> bool:
+def needs_reseeding(database: Doc) -> bool:
     """Return whether an inaccessible database can only be dropped and seeded again."""
     return bool((database["inaccessible"] or {}).get("for_good"))
 

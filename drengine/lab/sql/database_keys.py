@@ -6,7 +6,8 @@ unwrapped DEK is verified by decrypting the database's rows.
 
 Rules:
 - no transaction is open here: each attempt is an HTTPS call;
-- a key that was refused once is not tried again in the same `Ring`, so that a lost HSM costs
+- a key that was refused once is not tried again in the same `InstanceKeys`, so that a lost HSM
+costs
   one failed call and not one for each database.
 """
 
@@ -26,7 +27,7 @@ from drengine.lab.store import Tx
 
 
 @dataclass(slots=True)
-class Ring:
+class InstanceKeys:
     """The keys that an instance can try, and the keys that were refused.
 
     `caller` is the instance's identity. `service_key` protects its databases while the protector
@@ -99,7 +100,9 @@ class Ring:
             raise SqlKeyError(reason) from None
 
 
-def ring_of(lab: Lab, tx: Tx, instance_key: str, instance: state.Doc, *, prefer: str = "") -> Ring:
+def ring_of(
+    lab: Lab, tx: Tx, instance_key: str, instance: state.Doc, *, prefer: str = ""
+) -> InstanceKeys:
     """Return the identity and the keys with which an instance unwraps its databases' DEKs.
 
     `prefer` is the URI of the linked key to try first if a database's own key fails; by default
@@ -113,10 +116,10 @@ def ring_of(lab: Lab, tx: Tx, instance_key: str, instance: state.Doc, *, prefer:
     ]
     candidates.sort(key=lambda candidate: candidate[1] != preferred_uri)
     caller = state.caller_of(tx, instance)
-    return Ring(lab, caller, state.service_key(tx, instance_key), tuple(candidates))
+    return InstanceKeys(lab, caller, state.service_key(tx, instance_key), tuple(candidates))
 
 
-def wrap_dek(ring: Ring, dek: bytes, uri: str) -> str:
+def wrap_dek(ring: InstanceKeys, dek: bytes, uri: str) -> str:
     """Return a DEK in base64, wrapped by the key `uri`, or by the service key if it is empty."""
     if uri:
         wrapped = keycalls.use_key(ring.lab, ring.caller, uri, "wrapkey", dek)

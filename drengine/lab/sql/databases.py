@@ -107,11 +107,11 @@ def list_long_term_backups(call: LabCall) -> Response:
 
 def show(call: LabCall) -> Response:
     """Handle GET of a database."""
-    _, instance, database = called_database(call)
+    _, instance, database = requested_database(call)
     return json_response(200, arm_documents.database_body(instance, database))
 
 
-def called_database(call: LabCall) -> tuple[str, state.Doc, state.Doc]:
+def requested_database(call: LabCall) -> tuple[str, state.Doc, state.Doc]:
     """Return the instance's store key, the instance, and the database that a request's path names.
 
     Raise a 404 if either doesn't exist, and a 503 for a change while the region is down.
@@ -132,7 +132,7 @@ def writable_database(call: LabCall) -> tuple[str, state.Doc, state.Doc]:
     Raise a 404 if either doesn't exist, a 503 if the region is down, and a 400 if the database is
     inaccessible: such a database can only be deleted.
     """
-    instance_key, instance, database = called_database(call)
+    instance_key, instance, database = requested_database(call)
     if database["status"] == "Inaccessible":
         raise fault("CMKOperationNotAllowed", server=instance["name"])
     return instance_key, instance, database
@@ -217,7 +217,7 @@ def _remove_with_replica(tx: Tx, payload: dict[str, Any]) -> None:
 
 def show_encryption(call: LabCall) -> Response:
     """Handle GET of a database's encryption state, singly or as a list. It is always enabled."""
-    _, instance, database = called_database(call)
+    _, instance, database = requested_database(call)
     body = _encryption_body(instance, database)
     is_single = call.request.path.lower().endswith("/current")
     return json_response(200, body if is_single else {"value": [body]})
@@ -225,7 +225,7 @@ def show_encryption(call: LabCall) -> Response:
 
 def set_encryption(call: LabCall) -> Response:
     """Handle PUT of a database's encryption state; only `Enabled` is accepted."""
-    _, instance, database = called_database(call)
+    _, instance, database = requested_database(call)
     requested = (call.request.json_object().get("properties") or {}).get("state")
     if requested != "Enabled":
         raise LabFault(400, "InvalidParameterValue", "The lab keeps every database encrypted.")
@@ -239,7 +239,7 @@ def _encryption_body(instance: state.Doc, database: state.Doc) -> dict[str, Any]
 
 def show_retention(call: LabCall) -> Response:
     """Handle GET of a database's short-term or long-term backup retention policy."""
-    key, instance, database = called_database(call)
+    key, instance, database = requested_database(call)
     policy = _requested_policy_name(call)
     stored = call.tx.get(state.RETENTION, state.database_key(key, database["name"])) or {}
     properties = stored.get(policy) or _default_retention(call.lab, database, policy)
@@ -332,7 +332,7 @@ def reevaluate(call: LabCall) -> Response:
     name = call.match.groupdict().get("db")
     key, instance = state.requested_instance(call)
     if name:
-        called_database(call)
+        requested_database(call)
     call.effect, call.target = "sql.reevaluate", f"{instance['name']}/{name or '*'}"
     family = "managedDatabase" if name else "managedInstance"
     operation = "ReevaluateInaccessibleDatabaseState"
@@ -355,7 +355,7 @@ def reevaluate_job(lab: Lab, payload: dict[str, Any]) -> None:
         ring = database_keys.ring_of(lab, tx, instance_key, instance)
         inaccessible = _inaccessible_databases(tx, instance_key, payload["database"])
     outcomes = {
-        database_key: _reopen(ring, instance, database, role)
+        database_key: _try_unwrap(ring, instance, database, role)
         for database_key, database in inaccessible
     }
     with lab.store.transaction() as tx:
@@ -374,8 +374,8 @@ def _inaccessible_databases(tx: Tx, key: str, name: str | None) -> list[tuple[st
     ]
 
 
-def _reopen(
-    ring: database_keys.Ring, instance: state.Doc, database: state.Doc, role: str
+def _try_unwrap(
+    ring: database_keys.InstanceKeys, instance: state.Doc, database: state.Doc, role: str
 ) -> str | SqlRefusal:
     """Return the URI of the key that unwraps a database's DEK, or why it stays inaccessible.
 
@@ -393,7 +393,7 @@ def _reopen(
             after=role,
             database=database["name"],
         )
-    if activity.is_cut_off(database):
+    if activity.needs_reseeding(database):
         return refusal(
             "ManagedInstanceNoConditionToMakeDatabaseAccessible",
             database=database["name"],
@@ -480,7 +480,7 @@ def canary(call: LabCall) -> Response:
     return json_response(200, body)
 
 
-def _decrypt_rows(ring: database_keys.Ring, database: state.Doc) -> list[dict[str, Any]]:
+def _decrypt_rows(ring: database_keys.InstanceKeys, database: state.Doc) -> list[dict[str, Any]]:
     """Return a database's decrypted rows; raise a 503 if its own key doesn't unwrap its DEK."""
     try:
         dek, _ = ring.unwrap_dek(database, spares=False)

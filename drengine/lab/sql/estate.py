@@ -139,7 +139,7 @@ def build_instance(
         instance["state"] = state.STOPPED
     cycle_ms = int(settings.check_cycle * 1000)
     stagger_ms = number * _STAGGER_MS % max(1, cycle_ms // 2)
-    key_checks.start(tx, instance_key, instance, tx.now_ms + cycle_ms // 2 + stagger_ms)
+    key_checks.schedule_check(tx, instance_key, instance, tx.now_ms + cycle_ms // 2 + stagger_ms)
     if not state.is_server(resource_id):
         _build_network(tx, instance, number)
     state.store(tx, instance_key, instance)

@@ -89,7 +89,7 @@ def write_server(call: LabCall) -> Response:
             raise LabFault(400, "LocationRequired", "The location property is required.")
         server = new_instance(call.lab.tenant, resource_id, location)
         server["identity"] |= {"type": "None", "principal_id": None}
-        key_checks.start(call.tx, key, server, call.tx.now_ms)
+        key_checks.schedule_check(call.tx, key, server, call.tx.now_ms)
         state.store(call.tx, key, server)
     server = state.instance(call.tx, key)
     call.effect, call.target = "sql.server.write", server["name"]
@@ -222,13 +222,13 @@ def _accept_state_change(
 
 
 @operations.in_transaction
-def turn_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
+def finish_state_change_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
     """Complete the start or stop of an instance."""
     key = payload["instance"]
     instance = {**state.instance(tx, key), "state": payload["state"]}
     if payload["state"] == state.READY:
         # Stopping clears the cached keys, so the instance needs its HSM as soon as it runs again.
-        key_checks.start(tx, key, instance, tx.now_ms)
+        key_checks.schedule_check(tx, key, instance, tx.now_ms)
     tx.put(state.INSTANCES, key, instance)
     operations.finish(tx, payload, result=arm_documents.instance_body(tx, key, instance))
 

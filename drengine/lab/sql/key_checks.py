@@ -39,7 +39,7 @@ class _Finding:
     outage: bool = False
 
 
-def start(tx: Tx, instance_key: str, instance: state.Doc, first_ms: int) -> None:
+def schedule_check(tx: Tx, instance_key: str, instance: state.Doc, first_ms: int) -> None:
     """Schedule an instance's next key check for the virtual time `first_ms`.
 
     A check that was scheduled earlier then does nothing. The caller saves `instance`.
@@ -61,7 +61,9 @@ def check_job(lab: Lab, payload: dict[str, Any]) -> None:
         if instance is None or instance["next_check_ms"] != payload["due_ms"]:
             return
         if regions.is_down(tx, instance["location"]) or state.state_of(instance) != state.READY:
-            start(tx, instance_key, instance, tx.now_ms + int(lab.settings.check_cycle * 1000))
+            schedule_check(
+                tx, instance_key, instance, tx.now_ms + int(lab.settings.check_cycle * 1000)
+            )
             state.store(tx, instance_key, instance)
             return
         databases = [
@@ -78,7 +80,7 @@ def check_job(lab: Lab, payload: dict[str, Any]) -> None:
     _follow_newest_version(lab, instance_key)
 
 
-def lost_job(lab: Lab, payload: dict[str, Any]) -> None:
+def autoheal_expired_job(lab: Lab, payload: dict[str, Any]) -> None:
     """Job: record that a database's auto-heal window has ended, unless it has healed meanwhile.
 
     A secondary's database can then never be made accessible again, unless the setting
@@ -94,7 +96,7 @@ def lost_job(lab: Lab, payload: dict[str, Any]) -> None:
         is_cut_off = (
             inaccessibility["role"] == "Secondary" and lab.settings.lost_secondary == "stays-lost"
         )
-        activity.record_lost(tx, database, for_good=is_cut_off)
+        activity.record_autoheal_expired(tx, database, for_good=is_cut_off)
         tx.put(state.DATABASES, payload["row"], database)
 
 
@@ -106,7 +108,7 @@ def _group_by_key(databases: Databases) -> dict[str, Databases]:
     return databases_by_key
 
 
-def _check_key(ring: database_keys.Ring, databases: Databases) -> _Finding:
+def _check_key(ring: database_keys.InstanceKeys, databases: Databases) -> _Finding:
     """Check the key that protects `databases`, by unwrapping the DEK of the first database.
 
     During an outage of the key's host, the key counts as working if another linked key of the same
@@ -126,7 +128,7 @@ def _check_key(ring: database_keys.Ring, databases: Databases) -> _Finding:
 
 def _find_healed_databases(
     lab: Lab,
-    ring: database_keys.Ring,
+    ring: database_keys.InstanceKeys,
     databases_by_key: dict[str, Databases],
     findings: dict[str, _Finding],
 ) -> set[str]:
@@ -142,7 +144,7 @@ def _find_healed_databases(
             inaccessibility = database["inaccessible"]
             if findings[uri].refusal is not None or inaccessibility is None:
                 continue
-            if inaccessibility["since_ms"] < window_start_ms or activity.is_cut_off(database):
+            if inaccessibility["since_ms"] < window_start_ms or activity.needs_reseeding(database):
                 continue
             if ring.can_unwrap(database):
                 healed.add(database_key)
@@ -193,7 +195,7 @@ def _store_findings(
     seconds = lab.settings.check_cycle
     if any(database["status"] == "Inaccessible" for _, database in state.databases(tx, key)):
         seconds = min(seconds, lab.settings.heal_within)
-    start(tx, key, instance, tx.now_ms + int(seconds * 1000))
+    schedule_check(tx, key, instance, tx.now_ms + int(seconds * 1000))
     state.store(tx, key, instance)
 
 

@@ -37,7 +37,7 @@ from drengine.lab.store import Tx
 class _Switch:
     """Everything that a change of protector needs, read in one transaction."""
 
-    ring: database_keys.Ring
+    ring: database_keys.InstanceKeys
     databases: list[tuple[str, state.Doc]]
     target: state.Doc | None
     """The linked key, None for the service-managed one."""
@@ -242,8 +242,8 @@ def _apply_switch(
         if database is None:
             continue
         database |= {"wrapped": wrapped, "key_uri": switch.uri, "thumbprint": thumbprint}
-        stays_inaccessible = lab.settings.reevaluate_needed_after_protector or activity.is_cut_off(
-            database
+        stays_inaccessible = (
+            lab.settings.reevaluate_needed_after_protector or activity.needs_reseeding(database)
         )
         if database["status"] == "Inaccessible" and not stays_inaccessible:
             activity.make_accessible(tx, instance_key, database, "protector")

@@ -118,7 +118,7 @@ ROUTES: Final = (
 
 JOBS: Final = {
     "sql.check": key_checks.check_job,
-    "sql.database.lost": key_checks.lost_job,
+    "sql.database.lost": key_checks.autoheal_expired_job,
     "sql.database.delete": databases.delete_job,
     "sql.group.create": failover.create_job,
     "sql.group.delete": failover.delete_job,
@@ -127,7 +127,7 @@ JOBS: Final = {
     "sql.key.link": keys.link_job,
     "sql.key.unlink": keys.unlink_job,
     "sql.key.validate": keys.validate_job,
-    "sql.mi.turn": instances.turn_job,
+    "sql.mi.turn": instances.finish_state_change_job,
     "sql.mi.update": instances.update_job,
     "sql.protector.revalidate": protector.revalidate_job,
     "sql.protector.set": protector.set_job,

@@ -34,7 +34,7 @@ from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.session.contribute import check_request_and_domain, require_code
 from drengine.ceremony.session.session import Occasion, make_request
-from drengine.ceremony.workers.combine_shares import JoinOrder
+from drengine.ceremony.workers.combine_shares import CombineSharesOrder
 from drengine.ceremony.workers.combine_shares import perform as join
 from drengine.errors import DrError
 
@@ -96,7 +96,7 @@ class Scene:
         share: bytes | None = None,
     ) -> bytes:
         """What the combiner's child does; returns the blob."""
-        order = JoinOrder(
+        order = CombineSharesOrder(
             request=request or self.request.to_bytes(),
             domain=domain or self.domain.data,
             exchange_certificate=self.exchange.certificate_pem,

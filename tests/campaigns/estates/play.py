@@ -161,7 +161,7 @@ class Run:
             time.sleep(_POLL_SECONDS)  # the engine polls its inbox by the real time
         else:
             people.answer(view)
-        while people.holds_ceremony:
+        while people.is_ceremony_running:
             time.sleep(_POLL_SECONDS)
             people.answer(view)
         wakes = (wait.until_ms, *people.pending.values())

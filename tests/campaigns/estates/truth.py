@@ -151,7 +151,7 @@ def _databases(tx: Tx) -> Iterator[Database]:
                 instance=doc["name"],
                 name=row["name"],
                 is_online=is_online,
-                is_cut_off=activity.is_cut_off(row),
+                is_cut_off=activity.needs_reseeding(row),
                 takes_writes=is_online and sql.role_of(tx, key, doc) != "Secondary",
                 is_written_off=_DISCARD_TAG in (doc.get("tags") or {}),
             )
@@ -176,5 +176,5 @@ def live_logs(home: Path) -> str:
 def versions_of(home: Path, hsm: str, key: str) -> list[str]:
     """Return the versions of a key, the oldest first."""
     with reading(home / "lab.db", 0) as tx:
-        found = tx.require(keystore.KEY, keystore.key_id(hsm, key), LookupError(key))
+        found = tx.require(keystore.KEY, keystore.document_key(hsm, key), LookupError(key))
     return [one["version"] for one in found["versions"]]

@@ -46,7 +46,7 @@ def test_a_reader_that_trusts_an_empty_list_is_found(campaign, monkeypatch, scen
 
     failure = Failure("Microsoft.Sql/managedInstances", Side.BYSTANDER, Fault.FILTERED)
     assert judge(campaign.play(scene, failure)) == []
-    monkeypatch.setattr(Tenant, "find_filtered", find_nothing)
+    monkeypatch.setattr(Tenant, "find_incomplete_lists", find_nothing)
     assert [reason.partition(":")[0] for reason in judge(campaign.play(scene, failure))] == [oracle]
 
 

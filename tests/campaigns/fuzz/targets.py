@@ -31,7 +31,7 @@ from drengine.ceremony.documents.contribution import parse_attestation, parse_co
 from drengine.ceremony.documents.domain import inspect_restore_blob, parse_security_domain
 from drengine.ceremony.documents.request import parse_request
 from drengine.ceremony.documents.transcript import Transcript
-from drengine.ceremony.session.verify import prove
+from drengine.ceremony.session.verify import verify_transcript
 from drengine.engine.core.fold import fold
 from drengine.errors import InputFileError
 from drengine.journal import archive, codec
@@ -194,7 +194,7 @@ def _messages() -> st.SearchStrategy[tuple[str, bytes]]:
 _MESSAGES: Mapping[str, Callable[[bytes], object]] = {
     "request": parse_request,
     "attestation": parse_attestation,
-    "transcript": prove,
+    "transcript": verify_transcript,
     "blob": inspect_restore_blob,
 }
 

@@ -18,7 +18,7 @@ from campaigns.large_estate.processes import Process, Usage
 from drengine.app.status.view import RunFollower, RunView
 from drengine.clock import LabClock
 from drengine.drills.drill import TARGET, databases_of
-from drengine.drills.people import PlayedPeople, engage
+from drengine.drills.people import PlayedPeople, create_cast
 from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands
 from drengine.lab.spec import scaled_estate
@@ -121,7 +121,7 @@ class Recovery:
             self._home, speed=WORKING_SPEED, estate=estate, settings={"arm_budgets": True}
         )
         self._env = commands.env(self._home)
-        self._cast = engage(self._folder / "trust")
+        self._cast = create_cast(self._folder / "trust")
 
     def _take_inventory(self) -> None:
         self._do(

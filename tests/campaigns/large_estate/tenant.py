@@ -22,7 +22,7 @@ from campaigns.large_estate.__main__ import say
 from campaigns.large_estate.recovery import Recovery, Size, Trouble
 from drengine.clock import LabClock
 from drengine.drills.drill import databases_of
-from drengine.drills.people import engage
+from drengine.drills.people import create_cast
 from drengine.drills.processes import raise_on_termination
 from drengine.lab import commands
 from drengine.lab.spec import MAIN, EstateSpec, InstanceSpec, SubscriptionSpec, scaled_estate
@@ -99,7 +99,7 @@ class Tenant(Recovery):
         settings = {"arm_budgets": True}
         self._lab = commands.up(self._home, speed=1.0, estate=self._estate, settings=settings)
         self._env = commands.env(self._home)
-        self._cast = engage(self._folder / "trust")
+        self._cast = create_cast(self._folder / "trust")
 
     def _take_inventory(self) -> None:
         with self._measure("complete search, with the rest of the inventory", SEARCH_SECONDS):

@@ -74,7 +74,7 @@ def find_unswitchable(tx: Tx, hsm: str) -> dict[str, str]:
 
 def _is_served(tx: Tx, hsm: str, database: dict[str, Any]) -> bool:
     # A secondary database that was cut off stays inaccessible with any key, until it is reseeded.
-    is_usable = database["status"] != "Inaccessible" or activity.is_cut_off(database)
+    is_usable = database["status"] != "Inaccessible" or activity.needs_reseeding(database)
     return is_usable and _holds(tx, hsm, database["key_uri"])
 
 

@@ -25,7 +25,7 @@ from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_keys import perform as combine_on_one_machine
-from drengine.ceremony.workers.combine_shares import JoinOrder
+from drengine.ceremony.workers.combine_shares import CombineSharesOrder
 from drengine.ceremony.workers.combine_shares import perform as join
 from drengine.ceremony.workers.contribute import ContributeOrder
 from drengine.ceremony.workers.contribute import perform as contribute
@@ -127,7 +127,7 @@ def ours_by_contributions(domain, exchange, paths, one_time_key):
         ).to_bytes()
         for path in paths
     ]
-    order = JoinOrder(request, domain.data, exchange.certificate_pem, shares, NOW)
+    order = CombineSharesOrder(request, domain.data, exchange.certificate_pem, shares, NOW)
     return decode_base64(join(order, key)["blob"])
 
 

@@ -203,5 +203,8 @@ def test_people_are_taken_over_and_carried_into_a_new_kit_but_not_revived(zone):
 def test_the_container_to_which_a_recovery_moved_the_backups_is_signed(monkeypatch):
     run("init", "--kit", "kit", *FIRST)
     moved = {"container_url": f"{ACCOUNT}/hsm-backups"}
-    monkeypatch.setattr("drengine.app.init.draft.serving", lambda _: SimpleNamespace(storage=moved))
+    monkeypatch.setattr(
+        "drengine.app.init.draft.production_hsm_and_storage",
+        lambda _: SimpleNamespace(storage=moved),
+    )
     assert run("init", "--yes", *SIGN)["config"].items() >= moved.items()

@@ -17,7 +17,7 @@ from support import kits
 
 from drengine.app.kit.identity import identity_with_key, save_identity
 from drengine.app.kit.inventories import put_inventory
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import production_hsm_name
 from drengine.app.status.view import read_run
 from drengine.kit.config import Config
 from drengine.lab import commands
@@ -177,7 +177,7 @@ def test_a_takeover_survives_kills_and_lost_machines_and_a_second_loss_is_a_new_
     assert "Sealed and verified: the evidence of 2 runs." in said
     assert (night.site.home("third").folder / "evidence" / run / "reports/executive.html").exists()
     with night.site.open() as kit:
-        assert serving_hsm(kit) == STANDBY
+        assert production_hsm_name(kit) == STANDBY
 
     commands.disaster(night.lab, "hsm-deleted", STANDBY)
     assert night.recover("third", {"Start option 1": "n"})[0] == 0

@@ -17,7 +17,7 @@ from drengine.actions.discovery import discover_backup
 from drengine.actions.inventory.take_inventory import _list_backups
 from drengine.actions.lookup.storage import (
     folder_facts,
-    is_shut_out,
+    is_blocked_by_firewall,
     observe_storage_access,
     with_writable_container,
 )
@@ -238,8 +238,10 @@ def test_no_connection_to_a_private_account_counts_as_its_firewall_unless_its_re
     properties, url, lost_region, expected
 ):
     cloud, error = World(properties=properties).cloud, AzureError("timed out", transient=True)
-    assert asyncio.run(is_shut_out(cloud, url, error, lost_region)) is expected
-    assert not asyncio.run(is_shut_out(cloud, url, AzureError("busy", status=503, transient=True)))
+    assert asyncio.run(is_blocked_by_firewall(cloud, url, error, lost_region)) is expected
+    assert not asyncio.run(
+        is_blocked_by_firewall(cloud, url, AzureError("busy", status=503, transient=True))
+    )
 
 
 def test_a_plan_without_a_connection_takes_a_private_accounts_folder_or_names_the_secondary():

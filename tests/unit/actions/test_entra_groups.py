@@ -11,7 +11,7 @@ import pytest
 from support.fake_reads import context, ours
 
 from drengine.actions.action import Absent
-from drengine.actions.hsm.grants import GRANT, crowded_scopes
+from drengine.actions.hsm.grants import GRANT, scopes_over_role_limit
 from drengine.actions.sql.key_access import read_access
 from drengine.errors import NotAuthorized
 from drengine.model.cloud import (
@@ -165,7 +165,7 @@ def test_eleven_instances_of_one_group_do_not_crowd_their_key(can_validate, crow
     members = [instance(f"mi{number}") for number in range(11)]
     inventory = {"instances": members, "roles": [GROUP.to_json()]}
     ctx = World([], can_validate=can_validate).context(inventory=inventory)
-    assert crowded_scopes(ctx, [{"members": members}]) == crowded
+    assert scopes_over_role_limit(ctx, [{"members": members}]) == crowded
 
 
 @pytest.mark.parametrize(

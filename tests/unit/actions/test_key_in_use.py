@@ -12,7 +12,7 @@ from support.fake_reads import context
 from support.key_estate import NEW, OLD, Estate, Keys, consumer, kid, version
 
 from drengine.actions.keys.backups import NEEDED_TAG, OF_TAG, OTHERS, UseRecord
-from drengine.actions.keys.retiring import discover_retiring, find_lost
+from drengine.actions.keys.retiring import discover_retiring, find_consumers_without_key
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError
 from drengine.model.cloud import Database, FailoverGroup, Instance, KeptBackup, Permission
@@ -128,11 +128,11 @@ def test_the_watch_notices_servers_and_users_that_the_plan_did_not_know():
     estate = Estate(target=keys())
     estate.others = [consumer(SQL_SERVER, "shop", kid("other/1"))]
     ctx = planned(estate)
-    assert asyncio.run(find_lost(ctx)).lost == []
+    assert asyncio.run(find_consumers_without_key(ctx)).lost == []
     estate.links["mi-late"] = [kid(f"tde/{OLD}")]
     estate.others.append(consumer(DISK_SET, "late", kid(f"tde/{OLD}")))
     estate.sick = dict.fromkeys(("shop", "mi-late"), [Database("db", "Inaccessible")])  # noqa: RUF024
-    lost = asyncio.run(find_lost(ctx)).lost
+    lost = asyncio.run(find_consumers_without_key(ctx)).lost
     assert lost == ["mi-late/db", "shop/db", "disk encryption set late"]
 
 

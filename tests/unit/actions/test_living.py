@@ -142,7 +142,7 @@ KNOWN = {"keys": [key("tde", "1").to_json(), key("app", "1").to_json()]}
 
 def seen(azure: Azure, **more: Any) -> dict[str, Any]:
     given = {"plan": {"backup": TAKEN}, "inventory": KNOWN, **more}
-    return asyncio.run(living.observe_earlier(context(azure, **given)))
+    return asyncio.run(living.observe_restore_effects(context(azure, **given)))
 
 
 def test_keys_that_the_backup_cannot_hold_would_be_lost_and_the_others_come_back():
@@ -241,7 +241,7 @@ def test_without_an_inventory_the_keys_of_databases_are_named_as_not_known():
     azure, plan = Azure(key("tde", "1")), {"backup": TAKEN, "groups": GROUPS}
     azure.protector_uri = key("tde", "1").kid
     given = context(azure, plan=plan, inputs={"inventory": None})
-    facts = asyncio.run(living.observe_earlier(given))
+    facts = asyncio.run(living.observe_restore_effects(given))
     told = keys_lost({"earlier": facts, **UNUSED}, context(None))
     assert [key("tde", "1").kid in one.message for one in told] == [True, False]
 

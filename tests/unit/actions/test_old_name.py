@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from support.fake_reads import context, ours
 
-from drengine.actions.lookup.target import HOLDER_TAG, our_target
+from drengine.actions.lookup.target import HOLDER_TAG, require_own_target
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized
 from drengine.model.cloud import DeletedHsm, HsmTrace, NameCheck, Operation, OperationKind
@@ -122,7 +122,7 @@ def test_an_hsm_of_the_old_name_is_the_lost_one_where_not_all_of_the_proof_holds
     assert not all_hold(judged(ctx, "target-is-ours"))
     assert asyncio.run(REGISTRY.observers["source-hsm"](ctx))["exists"]
     with pytest.raises(GuardError):
-        asyncio.run(our_target(ctx))
+        asyncio.run(require_own_target(ctx))
 
 
 def test_the_runs_own_hsm_is_its_target_and_changes_nothing_of_what_people_approved():
@@ -130,15 +130,15 @@ def test_the_runs_own_hsm_is_its_target_and_changes_nothing_of_what_people_appro
     assert all_hold(judged(ctx, *RULES_OF_NAMES, "target-is-ours", "source-not-recoverable"))
     before = asyncio.run(REGISTRY.observers["source-hsm"](given()))
     assert asyncio.run(REGISTRY.observers["source-hsm"](ctx)) == before
-    assert asyncio.run(our_target(ctx)) == OWN
+    assert asyncio.run(require_own_target(ctx)) == OWN
 
 
 def test_a_child_run_leaves_the_proof_to_the_run_above_and_still_knows_another_host():
     ctx = given(live=OWN, made=None, own_target=True)
-    assert asyncio.run(our_target(ctx)) == OWN
+    assert asyncio.run(require_own_target(ctx)) == OWN
     taken = replace(OWN, tags={**OWN.tags, HOLDER_TAG: "9.x"})
     with pytest.raises(HandedOver):
-        asyncio.run(our_target(given(live=taken, made=None, own_target=True)))
+        asyncio.run(require_own_target(given(live=taken, made=None, own_target=True)))
 
 
 def test_a_rollback_leaves_the_hsm_at_which_others_look_for_their_keys():

@@ -22,7 +22,7 @@ from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.open import KitUse
 from drengine.app.kit.open_work import previous_inventory
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import OUTCOMES, RunOutcome, serving
+from drengine.app.kit.results import OUTCOMES, RunOutcome, production_hsm_and_storage
 from drengine.app.recover.options import REBUILD, UNDELETE
 from drengine.app.recover.safeguards import other_machine_warnings
 from drengine.app.recovery_plan.document import read_plan
@@ -113,7 +113,7 @@ def recover(site, source=HSM, target="second", *, by="otto", approver="ines", **
 
 def served(site):
     with site.open("runner", words=site.words) as kit:
-        return serving(kit)
+        return production_hsm_and_storage(kit)
 
 
 def test_the_check_follows_two_losses_a_failback_and_the_new_container(site):
@@ -550,7 +550,7 @@ def test_an_outdated_or_edited_file_a_bad_record_and_a_missing_standby_are_findi
     site.change(lambda content: with_person(content, "sam", "owner"))
     recover(site, by="job")
     with site.open("runner", KitUse.UNATTENDED, config=config) as kit:
-        history = HsmHistory.read(kit, serving(kit).hsm)
+        history = HsmHistory.read(kit, production_hsm_and_storage(kit).hsm)
         found = [*findings.kit_findings(kit), *findings.standby_findings(kit, history)]
         assert {one.rule for one in findings.people_findings(kit)} == {"roles", "domain-file"}
     assert [one.rule for one in found] == ["kit-files", "fingerprint", "unsigned", "no-standby"]

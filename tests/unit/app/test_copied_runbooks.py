@@ -19,7 +19,7 @@ from drengine.app.evidence.compare import all_facts
 from drengine.app.home import Home
 from drengine.app.library import Document, Library, find_shipped, shipped_runbook_names
 from drengine.app.runs.give_way import _is_recovery, _is_scheduled
-from drengine.app.status.copy_left import copy_left
+from drengine.app.status.copy_left import unpurged_hsm
 from drengine.app.status.next_commands import adopt_commands, replan_command
 from drengine.clock import SystemClock
 from drengine.engine.cancel import cancel
@@ -112,7 +112,7 @@ def derived(name: str) -> dict[str, Any]:
     env = cancelled_run(name, recovers=recovers(load(name), CATALOGUE, load))
     plan, store, run = env.plan, env.store, env.plan.run_id
     facts, state = read_sources(store, run).facts(), with_hsm_created(fold(store.read(run)))
-    left = copy_left(state)
+    left = unpurged_hsm(state)
 
     def nameless(text: str) -> str:
         return text.replace(run, "RUN").replace(

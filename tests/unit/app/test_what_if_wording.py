@@ -36,7 +36,7 @@ def test_an_instance_without_a_failover_partner_is_named_in_the_row_and_in_the_h
         "lost with the region, without a failover partner: sqlmi-c"
     )
     table = Forecast("h", 0, "", (LossForecast("deleted", "open"), region))
-    assert table.exceptions == ", except after the loss of its region (not recovered: sqlmi-c)"
+    assert table.except_clause == ", except after the loss of its region (not recovered: sqlmi-c)"
 
 
 def test_the_first_advice_names_a_role_for_every_missing_permission():

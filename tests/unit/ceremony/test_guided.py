@@ -25,7 +25,7 @@ from drengine.ceremony.documents.result import CeremonyResult, parse_result
 from drengine.ceremony.documents.spoken import blob_words, exchange_words
 from drengine.ceremony.documents.transcript import Transcript
 from drengine.ceremony.register.store import verified_enrolment, verified_proof
-from drengine.ceremony.session.verify import prove
+from drengine.ceremony.session.verify import verify_transcript
 from drengine.ceremony.workers import contribute, enroll
 from drengine.ceremony.workers.messages import ContributeOrder, KeySource
 from drengine.engine.chain import Chain
@@ -255,9 +255,11 @@ def test_a_result_for_something_else_is_refused(estate, result, exchange, other)
 def test_a_swapped_blob_is_refused_also_with_a_transcript_of_its_own(estate, result, exchange):
     run, (blob, transcript) = WaitingRun(estate, exchange), parse_result(result)
     swapped, unsigned = json.dumps(json.loads(blob), indent=1).encode(), Transcript()
-    body = {**prove(transcript).to_json(), "blob_sha256": sha256_hex(swapped)}
-    unsigned.append("combined_on_one_machine", "carl", body, prove(transcript).request.opened_ms)
-    prove(unsigned.to_bytes(), blob=swapped)
+    body = {**verify_transcript(transcript).to_json(), "blob_sha256": sha256_hex(swapped)}
+    unsigned.append(
+        "combined_on_one_machine", "carl", body, verify_transcript(transcript).request.opened_ms
+    )
+    verify_transcript(unsigned.to_bytes(), blob=swapped)
     for one in (transcript, unsigned.to_bytes()):
         with pytest.raises(VerificationError):
             run.submit(CeremonyResult(swapped, one).to_bytes())
@@ -347,7 +349,10 @@ def test_offline_no_share_enters_the_kit_and_the_kit_may_fail_midway(estate, exc
             carl.result()
         finally:
             away.rename(estate.site.root)
-    assert prove(parse_result(Path(carl.result_file).read_bytes()).transcript).channel == "offline"
+    assert (
+        verify_transcript(parse_result(Path(carl.result_file).read_bytes()).transcript).channel
+        == "offline"
+    )
 
 
 def test_offline_the_restore_blob_is_carried_although_the_kit_is_reachable(estate, exchange):

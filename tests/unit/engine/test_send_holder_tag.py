@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from support.fake_reads import target
 
 from drengine.actions.action import StepContext
-from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG, our_target, run_holder_tag
+from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG, require_own_target, run_holder_tag
 from drengine.engine.core.fold import apply, fold
 from drengine.engine.hosts import PendingSend, check_holder_tag
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized, UnknownOutcome
@@ -121,7 +121,7 @@ def test_a_later_or_an_equal_but_other_holder_stops_this_host(mine, theirs):
     assert refusal.value.exit_code == 7
     assert arm.patches == []
     with pytest.raises(HandedOver):
-        asyncio.run(our_target(context(arm, mine)))
+        asyncio.run(require_own_target(context(arm, mine)))
 
 
 def test_the_host_that_took_over_sets_the_tag_first_and_keeps_the_others():

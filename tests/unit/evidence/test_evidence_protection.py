@@ -611,7 +611,7 @@ def test_a_deputy_is_told_once_how_to_get_the_signature_and_not_to_seal(estate, 
 def test_without_any_inventory_the_next_step_is_to_accept_a_comparison_by_hand(
     estate, capsys, monkeypatch, typed, printed
 ):
-    monkeypatch.setattr(show, "typed_words", typed.split)
+    monkeypatch.setattr(show, "command_arguments", typed.split)
     recovery = estate.recover()
     estate.follow_up(recovery, {**LOCK, "kind": "inventory", "id": "inventory-1"})
     *_, with_file, last = end_of_recover(estate, recovery, capsys).splitlines()

@@ -150,7 +150,7 @@ def test_who_approves_a_switch_is_not_told_to_use_the_old_key():
 def test_an_outage_that_only_a_guard_saw_is_in_the_chart_and_counts_as_mended(found):
     row = {"instance": "mi", "name": "orders", "before": "Online", "status": "Online"}
     trace: Any = SimpleNamespace(
-        looks=[(Moment(9, 9), {"databases": [row]})],
+        database_evidence=[(Moment(9, 9), {"databases": [row]})],
         outages=[DatabaseLook("mi", "orders", Moment(5, 5), "Inaccessible")],
     )
     looks = database_status_changes([trace])

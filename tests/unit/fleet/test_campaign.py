@@ -73,9 +73,9 @@ def test_an_hsm_whose_last_drill_is_still_at_work_gets_no_second_one():
 
 
 def test_a_campaign_says_which_failure_holds_it_back():
-    assert YEARLY.held_back(held("two", has_failed=True), MORNING) == ""
+    assert YEARLY.why_halted(held("two", has_failed=True), MORNING) == ""
     assert (
-        YEARLY.held_back(held("one", has_failed=True), MORNING)
+        YEARLY.why_halted(held("one", has_failed=True), MORNING)
         == "one, which goes first, has failed"
     )
 

@@ -366,7 +366,7 @@ def test_a_listing_can_be_limited_to_roots_or_to_one_run_with_its_children(store
     assert [row.run for row in store.roots(routine=False, only_open=True)] == [OTHER, RUN]
     assert [row.run for row in store.roots(routine=False, limit=1)] == [OTHER]
     assert store.roots(routine=True) == []
-    assert store.runs_beginning_with(b"", with_routine=False) == [RUN, OTHER]
+    assert store.search_first_records(b"", with_routine=False) == [RUN, OTHER]
 
 
 def test_runs_are_listed_newest_first_with_children_behind_their_parents(store, writer):

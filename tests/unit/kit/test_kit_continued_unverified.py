@@ -31,7 +31,7 @@ from drengine.app.runs.with_kit import RunKit
 from drengine.app.sign_in import SignIn
 from drengine.app.status.protection import Protection, ProtectionStage, _with_unsigned_journal
 from drengine.app.status.result import read_facts
-from drengine.app.status.run_marks import require_review, unsigned_starter
+from drengine.app.status.run_marks import require_and_note_review, unsigned_starter
 from drengine.app.status.view import read_run
 from drengine.engine.chain import Chain
 from drengine.errors import GuardError, KitUnavailable, UsageError
@@ -230,12 +230,12 @@ def test_a_deputy_who_gives_an_operator_s_name_and_public_key_spares_no_review(s
 def test_a_review_does_not_cover_a_later_deputy(story):
     dora = story.take_over("dora")
     story.resume(dora)
-    require_review(dora.store, story.run, identity("dora").key.keyid)
+    require_and_note_review(dora.store, story.run, identity("dora").key.keyid)
     eve = story.carry(dora, "eve")
-    require_review(eve.store, story.run, identity("otto").key.keyid)
+    require_and_note_review(eve.store, story.run, identity("otto").key.keyid)
     story.resume(eve)
     with pytest.raises(GuardError):
-        require_review(eve.store, story.run, identity("otto").key.keyid)
+        require_and_note_review(eve.store, story.run, identity("otto").key.keyid)
 
 
 def test_a_run_stays_unsigned_until_the_kit_has_its_result(story):

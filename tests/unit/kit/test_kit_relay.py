@@ -162,7 +162,7 @@ def test_a_key_that_is_revoked_during_the_run_is_not_asked_and_passes_no_gate(it
 
     world = it.place.world
     run_kit = RunKit(it.kit.home, world.store, world.plan, None, SILENT, it.kit)
-    it.place.world = replace(world, judge=run_kit.without_removed_keys(world.judge))
+    it.place.world = replace(world, judge=run_kit.refusing_ended_keys(world.judge))
     it.site.change(revoke)
     send_reply(it.adas, it.run, ReplyKind.DECISION, decision(it, ADA))
     one_round(it)

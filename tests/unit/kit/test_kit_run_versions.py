@@ -27,7 +27,7 @@ from drengine.app.status.waits import approver_names
 from drengine.engine.core.commands import Append, DriverSession
 from drengine.engine.core.decide import decide
 from drengine.engine.core.scope import first_invalid_gate
-from drengine.engine.run_documents import add_version
+from drengine.engine.run_documents import add_kit_version
 from drengine.errors import JournalDamaged, KitRefused
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.evidence.bundle.verify_bundle import internal_problems, verify_bundle
@@ -278,7 +278,7 @@ def test_a_version_that_too_few_owners_signed_is_not_followed(start):
     run.admit(CYD)
     assert (run.place.chain.state.kit_version, len(versions_of(run.store, run.run))) == (0, 1)
     unsigned = run.site.chain[-1]
-    add_version(run.store, run.run, 2, unsigned.envelope.to_json())
+    add_kit_version(run.store, run.run, 2, unsigned.envelope.to_json())
     assert "needs the signature of 2 owners" in run.refusal(CYD)
     with pytest.raises(JournalDamaged):
         with_approvers(run.place.world, run.run, None)
@@ -309,7 +309,7 @@ class TestBothVerifiers:
         unsigned = sign_version(first, content, first.at_ms, kits.signer("olga"))
         run.refusal(ADA)
         run.refusal(BEN)
-        add_version(run.store, run.run, 2, unsigned.envelope.to_json())
+        add_kit_version(run.store, run.run, 2, unsigned.envelope.to_json())
         run.place.record_signals()
         for refused in run.verify(run.seal()):
             assert "version of the kit does not count: it needs the signature of 2" in refused

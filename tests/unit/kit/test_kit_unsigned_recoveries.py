@@ -14,7 +14,7 @@ from drengine.app.home import Home
 from drengine.app.kit.history import accept
 from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import serving, serving_hsm
+from drengine.app.kit.results import production_hsm_and_storage, production_hsm_name
 from drengine.app.kit.run_link import KitLink, link_to_kit
 from drengine.app.kit.unsigned_recoveries import open_recovery_times, unsigned_incidents
 from drengine.app.plans.from_kit import config_for, is_of_estate, kit_for_planning
@@ -146,7 +146,7 @@ def test_the_daily_job_pauses_for_a_day(site, tell, monkeypatch, days, result):
     job.not_run = lambda *_: ReadinessCheck("paused", OLD, False, 0, ())
     job.check = lambda *_: ReadinessCheck("backed up", OLD, False, 0, ())
     with site.open() as kit:
-        assert daily._back_up_and_check(job, kit, serving(kit)).run == result
+        assert daily._back_up_and_check(job, kit, production_hsm_and_storage(kit)).run == result
 
 
 def test_a_later_call_does_not_extend_the_pause_and_an_acceptance_ends_it(site, tell):
@@ -210,7 +210,7 @@ def test_recover_looks_first_at_the_newest_hsm_that_this_home_has_recovered(site
     with site.open() as kit:
         end_recovery(kit, OLD, NEW)
         run = end_recovery(kit, NEW, "third", target_container_url="https://moved")
-        assert (named_hsm(RecoverRequest(kit=kit))[0], serving_hsm(kit)) == ("third", OLD)
+        assert (named_hsm(RecoverRequest(kit=kit))[0], production_hsm_name(kit)) == ("third", OLD)
         assert config_for(kit, "third", is_lost=True).container_url == "https://moved"
         assert [mark.value for mark in recovery_marks(kit, "third", "https://moved")] == [
             f"the run {run}, which leads to third",

@@ -7,7 +7,7 @@ from support.kits import first_content, public_key, with_person
 
 from drengine.app.init.draft import with_trust
 from drengine.kit.people import change_roles, remove
-from drengine.trust.enroll import KeyToEnrol, enrol, list_address
+from drengine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
 
 PEOPLE = with_person(first_content(), "ada", "operator", "database-owner").people
 
@@ -19,7 +19,7 @@ def entry(name, key="", **more):
 def test_people_sealers_addresses_and_dates_are_taken_over_once(tmp_path):
     sam = entry("sam", roles=("owner", "database-owner"), until="2030-01-01T00:00:00Z")
     enrol(tmp_path, sam, entry("engine", sealer=True))
-    list_address(tmp_path, "https://dr.example.org")
+    add_or_remove_address(tmp_path, "https://dr.example.org")
     warnings = []
     people = with_trust(PEOPLE, tmp_path, warnings.append)
     assert people.find_person("sam").roles == ("database-owner",)

@@ -11,7 +11,7 @@ from drengine.model.key_state import (
     Cause,
     ConsumerReading,
     HasKey,
-    KeyHomes,
+    HsmRoster,
     count_with_key,
     decide_key_state,
     format_key_count,
@@ -20,7 +20,7 @@ from drengine.model.outcome import KeyCount, qualify_verdict
 
 OLD, NEW = (NamedHsm(name, "managedhsm.azure.net") for name in ("old", "new"))
 ON_OLD, ON_NEW = (f"{hsm.uri}keys/tde/1" for hsm in (OLD, NEW))
-MOVED = KeyHomes(NEW, (OLD,))
+MOVED = HsmRoster(NEW, (OLD,))
 YES, NO, UNKNOWN = HasKey.YES, HasKey.NO, HasKey.UNKNOWN
 USABLE = ConsumerReading(ON_NEW, key_problem="", has_role=True)
 
@@ -62,14 +62,14 @@ def test_a_server_that_azure_reports_as_inaccessible_lacks_its_key_whatever_its_
 
 def test_an_hsm_that_is_back_under_its_name_is_no_longer_lost():
     reading = ConsumerReading(ON_OLD, inaccessible=())
-    assert decide_key_state(reading, KeyHomes(OLD, (OLD,))).answer is YES
-    assert decide_key_state(reading, KeyHomes(None, (OLD,))).answer is NO
+    assert decide_key_state(reading, HsmRoster(OLD, (OLD,))).answer is YES
+    assert decide_key_state(reading, HsmRoster(None, (OLD,))).answer is NO
 
 
 def test_unknown_counts_against_the_result_and_deleted_stopped_or_moved_ones_do_not_count():
     states = [decide_key_state(reading, MOVED) for reading, _ in CASES.values()]
     assert count_with_key(states) == (2, 13)
-    assert sum(state.is_open for state in states) == 11
+    assert sum(state.may_lack_key for state in states) == 11
 
 
 def test_the_count_is_a_sentence():

@@ -20,7 +20,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
 from drengine.trust.approval import ApprovalStatement, Terms, asked_to_deliver
 from drengine.trust.check_approval import judge
-from drengine.trust.enroll import KeyToEnrol, enrol, list_address
+from drengine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
 from drengine.trust.passkeys import (
     Assertion,
     new_passkey,
@@ -138,8 +138,8 @@ def test_changing_any_byte_of_a_signature_makes_it_invalid(bundled):
 def test_a_trust_folder_keeps_passkeys_and_addresses(tmp_path, bundled):
     passkey = SoftPasskey()
     enrol(tmp_path, KeyToEnrol("ada", "passkey", passkey.text, (OFFICER,)))
-    assert list_address(tmp_path, f"{PAGE.upper()}:443/") == PAGE
-    list_address(tmp_path, LOCAL)
+    assert add_or_remove_address(tmp_path, f"{PAGE.upper()}:443/") == PAGE
+    add_or_remove_address(tmp_path, LOCAL)
     register = read_trust(tmp_path).register
     assert register.addresses == (LOCAL, PAGE)
     assert register.people[0].keys == (passkey.trusted,)
@@ -147,10 +147,10 @@ def test_a_trust_folder_keeps_passkeys_and_addresses(tmp_path, bundled):
     trust = bundled.Trust(tmp_path)
     assert trust.addresses == [LOCAL, PAGE]
     assert list(trust.owner) == [passkey.trusted.keyid]
-    list_address(tmp_path, LOCAL, remove=True)
+    add_or_remove_address(tmp_path, LOCAL, remove=True)
     assert read_trust(tmp_path).register.addresses == (PAGE,)
     with pytest.raises(InputError, match="does not list"):
-        list_address(tmp_path, LOCAL, remove=True)
+        add_or_remove_address(tmp_path, LOCAL, remove=True)
 
 
 def test_a_register_without_pages_has_the_digest_that_it_always_had(place):
@@ -167,14 +167,14 @@ def test_a_register_without_pages_has_the_digest_that_it_always_had(place):
 )
 def test_an_address_where_no_passkey_can_count_is_not_listed(tmp_path, text):
     with pytest.raises(InputError, match="not the address of a page"):
-        list_address(tmp_path / "trust", text)
+        add_or_remove_address(tmp_path / "trust", text)
     assert not (tmp_path / "trust").exists()
     with pytest.raises(ValueError, match="not the address"):
         typed_address(text)
 
 
 def test_a_list_with_an_address_in_another_form_says_how_to_write_it(tmp_path):
-    list_address(tmp_path, PAGE)
+    add_or_remove_address(tmp_path, PAGE)
     listed = tmp_path / "trust.json"
     listed.write_text(listed.read_text().replace(PAGE, f"{PAGE}/"))
     with pytest.raises(InputFileError, match=f"as {PAGE}"):

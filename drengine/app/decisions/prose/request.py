@@ -87,7 +87,9 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
     for name in sorted(shown.keys() - _MEMBERS):
         lines += in_full(name, shown[name])
 
-    lines += [describe_finding(finding, names) for finding in findings if _is_news(finding)]
+    lines += [
+        describe_finding(finding, names) for finding in findings if _announces_change(finding)
+    ]
     warnings += _unverified_warnings(shown)
     warnings += [
         describe_finding(finding, names)
@@ -120,7 +122,7 @@ def _describe_excerpt(name: str, excerpt: Mapping[str, Any], asked: Asked) -> st
     )
 
 
-def _is_news(finding: Mapping[str, Any]) -> bool:
+def _announces_change(finding: Mapping[str, Any]) -> bool:
     """Return whether a finding is a passed check that says what the run creates or replaces."""
     if finding["severity"] != "ok" or finding["rule"] not in _ANNOUNCING:
         return False

@@ -44,8 +44,10 @@ def guide_combiner(mailbox: Mailbox, name: str, *, again: bool) -> int:
     result = None if again else finished_result(mailbox, need)
     witness = ""
     if result:
-        output.talk("You have already completed this ceremony. To hold a new one, add --again.")
-        output.talk("If the operator has sent you a newer request, add --file FILE.")
+        output.say_to_stderr(
+            "You have already completed this ceremony. To hold a new one, add --again."
+        )
+        output.say_to_stderr("If the operator has sent you a newer request, add --file FILE.")
     while result is None:
         checked_need = mailbox.need or need
         domain = questions.find_domain(mailbox)
@@ -54,7 +56,9 @@ def guide_combiner(mailbox: Mailbox, name: str, *, again: bool) -> int:
             swap_accepted = _confirm_swap(key_process, checked_need)
             need = _confirm_certificate(mailbox)
             if (need.domain, need.run_class) != (checked_need.domain, checked_need.run_class):
-                output.talk("⚠ The operator's request has changed, so the checks are repeated.")
+                output.say_to_stderr(
+                    "⚠ The operator's request has changed, so the checks are repeated."
+                )
                 continue
             session = open_session(
                 mailbox,
@@ -97,7 +101,7 @@ def _confirm_swap(key_process: KeyProcess, need: NeededCeremony) -> bool:
     """
     if key_process.memory_locked or not key_process.swap_active or need.run_class != "incident":
         return False
-    output.talk(f"⚠ {SWAP_TEXT}.\n  To avoid that, run 'swapoff -a' and start again.")
+    output.say_to_stderr(f"⚠ {SWAP_TEXT}.\n  To avoid that, run 'swapoff -a' and start again.")
     return click.confirm("Continue anyway? The evidence will say so.", abort=True, err=True)
 
 
@@ -119,7 +123,7 @@ def _confirm_certificate(mailbox: Mailbox) -> NeededCeremony:
     first_need = questions.wait_for(
         mailbox, need_with_certificate, "Waiting for Azure to create the new HSM.", _REQUEST_NAME
     )
-    output.talk(
+    output.say_to_stderr(
         f"The exchange certificate of {first_need.target} is here. Call {first_need.operator}."
     )
     return questions.ask_words(
@@ -147,20 +151,24 @@ def _collect_shares(mailbox: Mailbox, session: CeremonySession) -> bool:
     def announce() -> None:
         file = mailbox.save("ceremony-request.json", request.to_bytes())
         collector.is_sent = mailbox.send(ReplyKind.CEREMONY_REQUEST, request.to_bytes())
-        output.talk(f"✓ The words match. The ceremony for {request.target} is open.")
+        output.say_to_stderr(f"✓ The words match. The ceremony for {request.target} is open.")
         recipients = "Custodians who can't reach the kit" if collector.is_sent else "The custodians"
-        output.talk(f"  {recipients} need this file:\n  {file}")
-        output.talk(for_someone_else(command("  They run: drengine ceremony --file {}", file.name)))
-        output.talk("  A machine that has never read the kit also needs: --file request.json")
-        output.talk(f"\nRead these words aloud to the custodians:\n  {request.words}\n")
+        output.say_to_stderr(f"  {recipients} need this file:\n  {file}")
+        output.say_to_stderr(
+            for_someone_else(command("  They run: drengine ceremony --file {}", file.name))
+        )
+        output.say_to_stderr(
+            "  A machine that has never read the kit also needs: --file request.json"
+        )
+        output.say_to_stderr(f"\nRead these words aloud to the custodians:\n  {request.words}\n")
         names = (
             ", ".join(custodian.name for custodian in request.custodians if custodian.name)
             or "the custodians"
         )
-        output.talk(
+        output.say_to_stderr(
             f"⏸ Waiting for {request.required} shares from {names}. Keep this terminal open."
         )
-        questions.say_how_to_carry(mailbox, "a share")
+        questions.explain_offline_transfer(mailbox, "a share")
 
     def poll() -> None:
         questions.pause(mailbox)
@@ -168,7 +176,9 @@ def _collect_shares(mailbox: Mailbox, session: CeremonySession) -> bool:
 
     session.serve(announce, poll)
     if collector.is_outdated:
-        output.talk("⚠ The exchange key has changed. Ask the custodians to repeat their command.")
+        output.say_to_stderr(
+            "⚠ The exchange key has changed. Ask the custodians to repeat their command."
+        )
     elif session.outcome != "combined":
         raise CeremonyError(
             f"the ceremony ended without a restore blob: {session.outcome}",
@@ -179,7 +189,9 @@ def _collect_shares(mailbox: Mailbox, session: CeremonySession) -> bool:
 
 def _confirm_unenrolled(name: str) -> bool:
     """Ask the combiner whether a share really came from a custodian who isn't enrolled."""
-    output.talk(f"⚠ {name} isn't enrolled in this machine's copy of the kit, which may be old.")
+    output.say_to_stderr(
+        f"⚠ {name} isn't enrolled in this machine's copy of the kit, which may be old."
+    )
     return click.confirm(f"Did {name} give you this share?", err=True)
 
 

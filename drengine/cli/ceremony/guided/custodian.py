@@ -46,7 +46,7 @@ def guide_custodian(mailbox: Mailbox, name: str) -> int:
     hardening = harden(may_write_files=True)
     unlocked = None
     if hardening.may_swap:
-        output.talk(
+        output.say_to_stderr(
             "⚠ This machine may swap memory to disk, so your key is checked after the code."
         )
     else:
@@ -69,12 +69,12 @@ def guide_custodian(mailbox: Mailbox, name: str) -> int:
         accept_digits=True,
     )
     witnesses = ", ".join(request.witnesses) or "none"
-    output.talk(
+    output.say_to_stderr(
         f"✓ The words match: {request.run_class}, HSM {request.target}, combiner"
         f" {request.combiner}, witness {witnesses}."
     )
     if not _matches_operator_request(request, mailbox.need):
-        output.talk("⚠ This machine has no matching request from the operator.")
+        output.say_to_stderr("⚠ This machine has no matching request from the operator.")
         click.confirm(f"Open your share for {request.target}?", abort=True, err=True)
 
     keys, is_encrypted = unlocked or _unlock_keys(mailbox, files, enrolment)
@@ -113,7 +113,9 @@ def _matches_operator_request(request: CeremonyRequest, need: NeededCeremony | N
 
 def _confirm_plain_key() -> None:
     """Ask whether to use a custodian key that has no passphrase; "no" aborts the command."""
-    output.talk("⚠ You have two keys: a signing key, and the custodian key that opens your share.")
+    output.say_to_stderr(
+        "⚠ You have two keys: a signing key, and the custodian key that opens your share."
+    )
     question = "Your custodian key isn't encrypted, and the evidence will say so. Use it?"
     click.confirm(question, abort=True, err=True)
 
@@ -145,7 +147,7 @@ def _find_key_files(mailbox: Mailbox, enrolment: Enrolment | None) -> OwnFiles:
 def _ask_until_file_exists(path: str, what: str) -> str:
     while not Path(path).is_file():
         if path:
-            output.talk(f"✗ There is no file {path}. Is its drive connected?")
+            output.say_to_stderr(f"✗ There is no file {path}. Is its drive connected?")
         path = str(ask_path(f"Path of {what}"))
     return path
 
@@ -168,7 +170,7 @@ def _unlock_keys(mailbox: Mailbox, files: OwnFiles, enrolment: Enrolment | None)
         custodian_secret = ask_secret("PIN of the token (one try)")
     proof = keys = None
     while not (proof and keys):
-        custodian_key = files.holder(custodian_secret or passphrase)
+        custodian_key = files.key_source(custodian_secret or passphrase)
         keys = Keys(custodian_key, KeySource(Path(files.signing_key), None, passphrase))
         try:
             proof = prove_possession(keys, at_ms=home.clock().now_ms())
@@ -177,7 +179,7 @@ def _unlock_keys(mailbox: Mailbox, files: OwnFiles, enrolment: Enrolment | None)
             if not error.locked_file:
                 raise
             if error.locked_file == files.signing_key:
-                output.talk("✗ That passphrase is wrong.")
+                output.say_to_stderr("✗ That passphrase is wrong.")
                 passphrase = ask_secret("Your passphrase")
             else:
                 custodian_secret = ask_secret(f"Passphrase of {files.custodian_key}")
@@ -187,5 +189,5 @@ def _unlock_keys(mailbox: Mailbox, files: OwnFiles, enrolment: Enrolment | None)
             hint="Run 'drengine join --custodian-key FILE' again, and ask an owner to admit you.",
         )
     remember_own_files(home, **asdict(files))
-    output.talk("✓ Your custodian key works. Your share has not been opened.")
+    output.say_to_stderr("✓ Your custodian key works. Your share has not been opened.")
     return _UnlockedKeys(keys, proof.holder.encrypted)

@@ -39,17 +39,19 @@ def find_domain(mailbox: Mailbox) -> bytes:
     """
     kit = mailbox.kit
     remembered_path = own_files(kit.home).sd_file
-    is_stored = kit.content.has_domain_file and kit.content.domain["sha256"] == mailbox.domain
-    domain = kit.get_object(mailbox.domain) if is_stored else None
+    is_stored = (
+        kit.content.has_domain_file and kit.content.domain["sha256"] == mailbox.domain_sha256
+    )
+    domain = kit.get_object(mailbox.domain_sha256) if is_stored else None
     while domain is None:
         path = Path(remembered_path) if remembered_path else _ask_for_domain(mailbox)
         try:
-            domain = read_expected_domain(path, mailbox.domain)
+            domain = read_expected_domain(path, mailbox.domain_sha256)
             remember_own_files(kit.home, sd_file=path)
         except DrError as error:
             show_mistake(error)
             remembered_path = ""
-    output.talk("✓ The security domain file is the expected one.")
+    output.say_to_stderr("✓ The security domain file is the expected one.")
     return domain
 
 
@@ -70,7 +72,7 @@ def _where_to_get_domain(mailbox: Mailbox) -> Iterator[str]:
     )
     # `domain_shown` is when a custodian last showed that they have the kit's domain file. A run
     # can ask for another domain.
-    is_kit_domain = mailbox.kit.content.domain["sha256"] == mailbox.domain
+    is_kit_domain = mailbox.kit.content.domain["sha256"] == mailbox.domain_sha256
     for person in list_members(mailbox.kit):
         if person.custodian:
             contact = f" ({person.contact})" if person.contact else ""
@@ -80,9 +82,9 @@ def _where_to_get_domain(mailbox: Mailbox) -> Iterator[str]:
             yield "  " + one_line(f"{person.name}{contact} {state}.")
 
 
-def say_how_to_carry(mailbox: Mailbox, what: str) -> None:
+def explain_offline_transfer(mailbox: Mailbox, what: str) -> None:
     """Explain how to hand over a file that arrives by offline transfer."""
-    output.talk(
+    output.say_to_stderr(
         f"  If you get {what} as a file, paste its path here, or save it in\n  {mailbox.inbox}"
     )
 
@@ -97,7 +99,7 @@ def pause(mailbox: Mailbox) -> None:
         if not line:
             raise KeyboardInterrupt
         if line.strip() and not _take_pasted_file(mailbox, line):
-            output.talk("✗ That is not the path of a file. Still waiting.")
+            output.say_to_stderr("✗ That is not the path of a file. Still waiting.")
 
 
 def wait_for(mailbox: Mailbox, find: Callable[[], T | None], message: str, file_name: str) -> T:
@@ -107,8 +109,8 @@ def wait_for(mailbox: Mailbox, find: Callable[[], T | None], message: str, file_
     """
     awaited = find()
     if not awaited:
-        output.talk(f"⏸ {message} Keep this terminal open.")
-        say_how_to_carry(mailbox, file_name)
+        output.say_to_stderr(f"⏸ {message} Keep this terminal open.")
+        explain_offline_transfer(mailbox, file_name)
     while not awaited:
         pause(mailbox)
         awaited = find()
@@ -139,7 +141,7 @@ def ask_words(
         comparison = compare_words(typed, by_digest, accept_digits=accept_digits)
         if comparison.matches:
             return by_digest[comparison.digest]
-        output.talk(f"✗ {mismatch}\n  {comparison.describe_mistake(attempt)}".rstrip())
+        output.say_to_stderr(f"✗ {mismatch}\n  {comparison.describe_mistake(attempt)}".rstrip())
 
 
 def _take_pasted_file(mailbox: Mailbox, typed: str) -> bool:

@@ -73,13 +73,13 @@ def guide(
             require_linux_to_combine()
         mailbox.need = _choose_ceremony(mailbox, needs)
         role = "a custodian" if part == "custodian" else "the combiner"
-        output.talk(f"{me.name}, you are {role} in this {mailbox.channel} ceremony.")
+        output.say_to_stderr(f"{me.name}, you are {role} in this {mailbox.channel} ceremony.")
         warn_of_tracing()
         if part == "custodian":
             try:
                 return guide_custodian(mailbox, me.name)
             except (click.Abort, KeyboardInterrupt):
-                output.talk("\nTo send your share, repeat this command.")
+                output.say_to_stderr("\nTo send your share, repeat this command.")
                 raise
         return guide_combiner(mailbox, me.name, again=again)
 
@@ -162,9 +162,9 @@ def _choose_ceremony(mailbox: Mailbox, needs: list[NeededCeremony]) -> NeededCer
     if not needs:
         return None
     if len(needs) == 1:
-        output.talk(_describe_need(mailbox, needs[0]))
+        output.say_to_stderr(_describe_need(mailbox, needs[0]))
         return needs[0]
     for number, need in enumerate(needs, 1):
-        output.talk(f"{number}. {_describe_need(mailbox, need)}")
+        output.say_to_stderr(f"{number}. {_describe_need(mailbox, need)}")
     choice = int(click.prompt("Which one", 1, type=click.IntRange(1, len(needs)), err=True))
     return needs[choice - 1]

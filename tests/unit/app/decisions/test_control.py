@@ -31,7 +31,7 @@ def test_a_run_that_no_process_drives_is_cancelled_at_once_and_only_once(home, p
     run = place.chain.run
     place.store.release(place.chain._lease)
     cancelled = cancel_run(home, place.store, run, DANA, "false alarm")
-    assert (cancelled.sent, cancelled.left) == (None, [])
+    assert (cancelled.sent, cancelled.remaining_changes) == (None, [])
     assert read_run(place.store, run).root.status is RunStatus.CANCELLED
     with pytest.raises(InputError, match="is cancelled"):
         cancel_run(home, place.store, run, DANA, "again")

@@ -32,7 +32,7 @@ def test_the_newest_recorded_backup_before_the_loss_is_chosen_and_no_restore_poi
     found = RecoveryDocuments(
         "new",
         inventories=[ChosenInventory("i", ended[OLD], {}, {}, [OTHER], [OLD])],
-        reported=[(OTHER, folder, ended[folder]) for folder in (POINT, NEW)],
+        backups_of_runs=[(OTHER, folder, ended[folder]) for folder in (POINT, NEW)],
         lineage=Lineage(restore_points=frozenset([POINT])),
     )
     backups = found.recorded_backups(secondary_url(OTHER))

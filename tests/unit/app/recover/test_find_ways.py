@@ -19,7 +19,7 @@ from drengine.errors import GuardError, InputError
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, DeletedHsm
 from drengine.model.consumers import DISK_SET, SQL_SERVER
-from drengine.model.key_state import Cause, ConsumerReading, KeyHomes, KeyState, decide_key_state
+from drengine.model.key_state import Cause, ConsumerReading, HsmRoster, KeyState, decide_key_state
 from drengine.model.lineage import Since, succession
 from drengine.model.outage import InaccessibleDatabase, Outage
 from drengine.model.plan import CloudIdentity
@@ -114,7 +114,7 @@ def test_online_databases_dont_show_that_a_role_is_still_there(find, unproved, i
     key = "https://prod.managedhsm.azure.net/keys/wrap/1"
     server = Consumer("/shop", SQL_SERVER, "shop", "g", "westeurope", "s", key)
     reading = ConsumerReading(key, inaccessible=(), unproved=unproved)
-    state = decide_key_state(reading, KeyHomes(NamedHsm("prod", "managedhsm.azure.net"), ()))
+    state = decide_key_state(reading, HsmRoster(NamedHsm("prod", "managedhsm.azure.net"), ()))
     azure = replace(NOTHING, live=[target(name="prod")], key_states=[(server, state)])
     with pytest.raises(GuardError) as refused:
         find(azure, RecoverRequest("prod"))

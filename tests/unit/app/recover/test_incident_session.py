@@ -18,7 +18,7 @@ from drengine.cli.recover.show import show_bundles
 from drengine.errors import GuardError, InputError
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import DISK_SET, MANAGED_INSTANCE
-from drengine.model.follow_up import still_unwanted
+from drengine.model.follow_up import accepted_missing_ids
 from drengine.model.key_state import Cause, KeyState
 from drengine.model.outage import InaccessibleDatabase
 from drengine.model.run import REJECTED, RunStatus, StepStatus
@@ -40,7 +40,7 @@ def continue_run(session, monkeypatch, ends, inbox=(), open_steps=()):
         root_run="r-1", owner=None, has_workers=False, rolls_back=False, states={}, steps=[]
     )
     view.inbox, view.root = inbox, Mock(run="r-1", status=RunStatus.WAITING)
-    view.open_steps = open_steps
+    view.steps_of_open_runs = open_steps
 
     def drive(run):
         runs[0] = replace(runs[0], is_over=True, is_abandoned=ends is not RunStatus.FINISHED)
@@ -191,7 +191,7 @@ def test_what_the_last_follow_up_left_out_stays_out(session, monkeypatch):
 def test_an_item_is_wanted_again_only_if_leaving_it_out_was_rejected(fact, ids):
     gate = Mock(error={"code": REJECTED}, gate=Mock(facts={fact: []}))
     follow_up = Mock(first_record={"inputs": {"accept_missing": [ROLE]}}, steps={"gate": gate})
-    assert still_unwanted(follow_up) == ids
+    assert accepted_missing_ids(follow_up) == ids
 
 
 def test_a_mistyped_id_is_refused_before_anyone_is_asked_to_cancel_a_run(session, monkeypatch):

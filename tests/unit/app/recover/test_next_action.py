@@ -28,8 +28,8 @@ def after(*runs, health=Health.SERVES, now_ms=9, hsm="new"):
 
 
 def test_each_run_leads_to_the_next():
-    assert after() is NextAction.COMPARE_WAYS
-    assert after(replace(DONE, kind=IncidentRunKind.CATCH_UP)) is NextAction.COMPARE_WAYS
+    assert after() is NextAction.COMPARE_OPTIONS
+    assert after(replace(DONE, kind=IncidentRunKind.CATCH_UP)) is NextAction.COMPARE_OPTIONS
     assert after(OPEN, health=None) is NextAction.RESUME
     assert after(FOUND_LATE) is NextAction.SWITCH_LATE
     assert after(FOUND_LATE, SWITCHED) is NextAction.PROTECT
@@ -46,13 +46,15 @@ def test_a_follow_up_that_was_cancelled_or_did_not_help_is_not_repeated():
 @pytest.mark.parametrize("later", [(), (PROTECTING,), (INCOMPLETE,), (PROTECTED,)])
 def test_a_second_loss_never_continues_the_first_recovery(later):
     assert after(DONE, *later, health=None) is NextAction.READ_HEALTH
-    assert after(DONE, *later, health=Health.LOST) is NextAction.COMPARE_WAYS
+    assert after(DONE, *later, health=Health.LOST) is NextAction.COMPARE_OPTIONS
 
 
 @pytest.mark.parametrize("now_ms", [9, MONTHS])
 @pytest.mark.parametrize("later", [(), (PROTECTING,), (INCOMPLETE,), (PROTECTED,)])
 def test_a_new_outage_comes_before_every_follow_up_of_any_age(later, now_ms):
-    assert after(DONE, *later, health=Health.NEW_OUTAGE, now_ms=now_ms) is NextAction.COMPARE_WAYS
+    assert (
+        after(DONE, *later, health=Health.NEW_OUTAGE, now_ms=now_ms) is NextAction.COMPARE_OPTIONS
+    )
 
 
 def test_late_instances_belong_to_the_recovery_until_their_run_has_ended():
@@ -63,9 +65,9 @@ def test_late_instances_belong_to_the_recovery_until_their_run_has_ended():
 
 
 def test_runs_that_are_cancelled_or_ended_elsewhere_or_for_another_hsm_are_not_continued():
-    assert after(replace(DONE, is_abandoned=True)) is NextAction.COMPARE_WAYS
-    assert after(replace(OPEN, has_moved=True)) is NextAction.COMPARE_WAYS
-    assert after(OPEN, hsm="other") is NextAction.COMPARE_WAYS
+    assert after(replace(DONE, is_abandoned=True)) is NextAction.COMPARE_OPTIONS
+    assert after(replace(OPEN, has_moved=True)) is NextAction.COMPARE_OPTIONS
+    assert after(OPEN, hsm="other") is NextAction.COMPARE_OPTIONS
 
 
 def test_a_follow_up_on_another_machine_is_imported_and_not_started_again():

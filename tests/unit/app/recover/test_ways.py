@@ -146,13 +146,16 @@ def test_the_loss_began_with_the_deletion_even_if_databases_noticed_it_later():
 
 def test_an_hsm_that_a_drill_has_purged_is_no_candidate_beside_one_that_is_used():
     copy = HsmDeletion(f"{ID}prod-copy", "2026-12-01T03:00:00Z", "")
-    seen = AzureState(WHERE, deletions=[copy, ENTRY], used={"prod": ["sql-a"]})
+    seen = AzureState(WHERE, deletions=[copy, ENTRY], instances_of_lost_hsms={"prod": ["sql-a"]})
     assert list(lost_hsm_candidates(seen)) == ["PROD"]
-    assert list(lost_hsm_candidates(replace(seen, used={}))) == ["prod-copy", "PROD"]
+    assert list(lost_hsm_candidates(replace(seen, instances_of_lost_hsms={}))) == [
+        "prod-copy",
+        "PROD",
+    ]
 
 
 def test_a_key_of_an_hsm_that_is_not_here_makes_it_a_candidate():
-    seen = AzureState(WHERE, live=[LIVE], used={"old": ["sql-a", "sql-b"]})
+    seen = AzureState(WHERE, live=[LIVE], instances_of_lost_hsms={"old": ["sql-a", "sql-b"]})
     assert lost_hsm_candidates(seen) == {
         "old": "not found in any readable subscription; 2 instances use its keys"
     }
@@ -245,14 +248,16 @@ def test_a_lost_region_is_replaced_by_one_of_its_geography_that_has_instances():
     seen = AzureState(
         WHERE,
         live=[replace(LIVE, location="West Europe")],
-        used={"prod": ["a", "b", "c", "d"]},
-        sites={"prod": ["eastus", "eastus", "northeurope", "westeurope"]},
+        instances_of_lost_hsms={"prod": ["a", "b", "c", "d"]},
+        instance_regions={"prod": ["eastus", "eastus", "northeurope", "westeurope"]},
         regions={"eastus": "US", "francecentral": "Europe"}
         | dict.fromkeys(("northeurope", "westeurope"), "Europe"),
     )
     assert lost_hsm(seen, "prod").next_region == "northeurope"
     assert lost_hsm(seen, "prod").local_instances == ("d",)
-    assert lost_hsm(replace(seen, sites={"prod": ["eastus"] * 4}), "prod").next_region == ""
+    assert (
+        lost_hsm(replace(seen, instance_regions={"prod": ["eastus"] * 4}), "prod").next_region == ""
+    )
 
 
 STANDBY = replace(

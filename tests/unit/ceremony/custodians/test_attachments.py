@@ -17,7 +17,7 @@ from drengine.ceremony.documents.contribution import (
 )
 from drengine.ceremony.documents.request import CeremonyRequest, InvitedCustodian
 from drengine.ceremony.documents.transcript import BlobProvenance, Transcript, combining_entries
-from drengine.ceremony.session.verify import prove
+from drengine.ceremony.session.verify import verify_transcript
 from drengine.engine.core.fold import apply
 from drengine.errors import VerificationError
 from drengine.model.findings import all_hold
@@ -244,7 +244,7 @@ def test_a_ceremony_that_made_no_blob_is_told_so():
 )
 def test_a_transcript_of_a_ceremony_that_broke_a_rule_does_not_hold(made, words):
     with pytest.raises(VerificationError, match=words):
-        prove(made.to_bytes())
+        verify_transcript(made.to_bytes())
 
 
 def test_a_closing_entry_alone_does_not_prove_that_a_blob_was_made():
@@ -253,7 +253,7 @@ def test_a_closing_entry_alone_does_not_prove_that_a_blob_was_made():
         forged.append(entry.kind, entry.actor, entry.body, entry.at_ms)
     forged.append("closed", "Olga", {"why": "combined", "reason": "made"}, 3001)
     with pytest.raises(VerificationError, match="no signed record of a blob"):
-        prove(forged.to_bytes())
+        verify_transcript(forged.to_bytes())
 
 
 def test_two_unenrolled_custodians_who_sign_with_one_key_count_once():
@@ -270,7 +270,7 @@ def test_two_unenrolled_custodians_who_sign_with_one_key_count_once():
         body = {"attestation": dataclasses.replace(stated, signature=signature).to_json()}
         forged.append("contributed", f"Custodian {at}", body, 2000 + at)
     with pytest.raises(VerificationError, match="counts Custodian 1 twice"):
-        prove(forged.to_bytes())
+        verify_transcript(forged.to_bytes())
 
 
 def test_an_attestation_by_a_key_that_is_not_enrolled_does_not_hold():
@@ -285,4 +285,4 @@ def test_an_attestation_by_a_key_that_is_not_enrolled_does_not_hold():
         shown = body if entry.seq == 1 else entry.body
         forged.append(entry.kind, entry.actor, shown, entry.at_ms)
     with pytest.raises(VerificationError, match="signed by another key"):
-        prove(forged.to_bytes())
+        verify_transcript(forged.to_bytes())

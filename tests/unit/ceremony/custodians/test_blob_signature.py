@@ -8,7 +8,7 @@ from campaigns.ceremony_damage.hall import FALSE, HOUR, Hall, Key
 from drengine.ceremony.documents.contribution import parse_contribution
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.transcript import Transcript
-from drengine.ceremony.session.verify import prove
+from drengine.ceremony.session.verify import verify_transcript
 from drengine.errors import VerificationError
 
 NAMES = {1: "Ada", 2: "Ben", 3: "Cleo"}
@@ -29,7 +29,7 @@ def lied(hall):
     """Cleo lied; the blob is made of the shares of Ada and Ben."""
     hall.add(signed(hall, 1), signed(hall, 2), signed(hall, 3, share=FALSE))
     blob = decode_base64(hall.ask("combine")["blob"])
-    (noted,) = prove(hall.transcript, blob=blob).remarks
+    (noted,) = verify_transcript(hall.transcript, blob=blob).remarks
     assert "the share of Cleo" in noted
     return blob
 
@@ -44,7 +44,7 @@ def chained(entries):
 
 def refused(entries, blob, words):
     with pytest.raises(VerificationError, match=words):
-        prove(chained(entries), blob=blob)
+        verify_transcript(chained(entries), blob=blob)
 
 
 def the(entries, kind):
@@ -136,6 +136,6 @@ def test_a_deviation_that_is_added_after_the_blob_says_that_nobody_signed_it(hal
     entries = hall.entries
     text = {"text": "Ben lied"}
     entries.append({**entries[-1], "kind": "deviation", "actor": "Olga", "body": text})
-    found = prove(chained(entries), blob=lied).remarks
+    found = verify_transcript(chained(entries), blob=lied).remarks
     assert found[-1] == "Olga: Ben lied (added after the blob was made, and not signed)"
     assert "not signed" not in found[0]

@@ -15,7 +15,7 @@ from drengine.ceremony.documents.contribution import Contribution, parse_contrib
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.session.session import Occasion, make_request
-from drengine.ceremony.workers.combine_shares import JoinOrder
+from drengine.ceremony.workers.combine_shares import CombineSharesOrder
 from drengine.ceremony.workers.combine_shares import perform as join
 from drengine.ceremony.workers.contribute import ContributeOrder
 from drengine.ceremony.workers.contribute import perform as contribute
@@ -80,7 +80,7 @@ class Room:
             "now_ms": now,
             **changed,
         }
-        return join(JoinOrder(**order), self.key)
+        return join(CombineSharesOrder(**order), self.key)
 
 
 @pytest.fixture

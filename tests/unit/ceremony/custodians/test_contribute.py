@@ -55,7 +55,7 @@ def no_child(monkeypatch):
     def fail(*_, **__):
         raise AssertionError("a child was started")
 
-    monkeypatch.setattr(contribute, "ask_holder", fail)
+    monkeypatch.setattr(contribute, "run_key_worker", fail)
 
 
 @pytest.fixture

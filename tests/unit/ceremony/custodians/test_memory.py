@@ -19,7 +19,7 @@ from drengine.ceremony.session.combine import KeySource, combine
 from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers import spawn
 from drengine.ceremony.workers.contribute import perform as contribute
-from drengine.ceremony.workers.messages import ContributeOrder, JoinOrder, write_order
+from drengine.ceremony.workers.messages import CombineSharesOrder, ContributeOrder, write_order
 from drengine.errors import CeremonyError
 
 ROOT = Path(__file__).parents[4]
@@ -81,7 +81,7 @@ def order_of(folder, domain, exchange, public):
         key = KeySource(folder / "keys" / f"{number}.key")
         words = (None, f"custodian {number}", "host 2", NOW, "0", "0" * 64)
         shares.append(contribute(ContributeOrder(request, domain.data, key, *words)).to_bytes())
-    return JoinOrder(request, domain.data, exchange.certificate_pem, shares, NOW)
+    return CombineSharesOrder(request, domain.data, exchange.certificate_pem, shares, NOW)
 
 
 def copies(probe, folder, needles, *, orders=None, planted=()):

@@ -142,8 +142,8 @@ def test_who_took_the_combiners_or_a_witness_name_is_named(make, entries, people
 
 def test_another_name_within_one_line_is_a_remark(entries, people, keys):
     register = CustodianRegister((*entries, entry(people[0], keys[0], "Dora", NOW - 500)))
-    (told,) = register.remarks(NOW)
+    (told,) = register.warnings(NOW)
     for word in (people[0].x5t, "'Ada'", "'Dora'", entries[0].file, "custodian-Dora"):
         assert word in told
     spelled = CustodianRegister((*entries, entry(people[0], keys[0], "ADA", NOW - 500)))
-    assert spelled.remarks(NOW) == ()
+    assert spelled.warnings(NOW) == ()

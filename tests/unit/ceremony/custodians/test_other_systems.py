@@ -11,7 +11,7 @@ from drengine import system
 from drengine.ceremony.documents.contribution import host_with_gaps
 from drengine.ceremony.documents.fields import is_plain_text
 from drengine.ceremony.session.contribute import reformat_to_digest
-from drengine.ceremony.session.verify import prove
+from drengine.ceremony.session.verify import verify_transcript
 from drengine.ceremony.workers import hardening, spawn, token
 from drengine.ceremony.workers.messages import KeySource
 from drengine.cli.ceremony.guided.questions import _parse_pasted_path
@@ -57,7 +57,7 @@ def test_the_transcript_names_the_custodian_whose_machine_lacked_protections(ope
     words = "ceremony contribute --request session/request.json --sd-file sd.json --key keys/1.key"
     assert run([*words.split(), "--name", "Ada", "--code", opened.code(), "--out", "a"]) == 0
     assert opened.combine("--contribution", "a", *opened.shares(2)).returncode == 0
-    proven = prove(opened.transcript.read_bytes())
+    proven = verify_transcript(opened.transcript.read_bytes())
     gaps = proven.attestations[0].statement.gaps
     (remark,) = (text for text in proven.remarks if "debuggers" in text)
     assert remark.endswith(f"Ada reported: {gaps}")

@@ -7,7 +7,7 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from drengine.ceremony.register.new_domain import check_custodians, check_people, names_in
+from drengine.ceremony.register.new_domain import check_custodians, check_people, look_up_custodians
 from drengine.ceremony.register.readiness import judge_readiness
 from drengine.ceremony.register.store import read_register
 from drengine.cli.ceremony.ready import ready_command
@@ -183,7 +183,7 @@ def test_one_person_with_two_shares_is_one_of_a_quorum(ceremony, domain):
         assert enroll(ceremony, number, name=name).returncode == 0
     found = ready(ceremony, domain)
     assert [one.standing for one in found.custodians] == ["ready", "same person", "ready"]
-    assert (found.ready, found.twice, found.reached) == (2, ("ADA ",), False)
+    assert (found.ready, found.holders_of_several_shares, found.reached) == (2, ("ADA ",), False)
 
 
 def test_a_domain_is_not_made_for_one_person_with_two_shares(ceremony, domain):
@@ -194,8 +194,8 @@ def test_a_domain_is_not_made_for_one_person_with_two_shares(ceremony, domain):
     latest = max(one.at_ms for one in register.enrolments)
     chosen = check_custodians(certificates, 2, by_register=True)
     with pytest.raises(QuorumError, match="one person would hold two shares"):
-        check_people(names_in(register, chosen, latest))
-    check_people(names_in(None, chosen, latest))
+        check_people(look_up_custodians(register, chosen, latest))
+    check_people(look_up_custodians(None, chosen, latest))
 
 
 def test_without_a_register_the_names_in_the_certificates_tell_who_is_one_person(writer, people):

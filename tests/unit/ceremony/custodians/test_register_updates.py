@@ -79,7 +79,7 @@ def test_an_entry_dated_9999_takes_over_nothing_and_is_told(write, ada, keys):
     assert register.current_enrolment(ada.x5t, NOW) == genuine
     found = standing(register, ada)
     assert (found.name, found.standing) == ("Ada", "ready")
-    told = register.remarks(NOW)
+    told = register.warnings(NOW)
     assert len(told) == 2
     assert all("dated 9999-12-31T23:59:59Z, after this machine's clock" in one for one in told)
 
@@ -91,7 +91,7 @@ def test_another_key_without_consent_makes_neither_count(write, ada, keys, at_ms
     register = write(entry(ada, keys[1], at_ms, "Mallory"), proof(ada, keys[1], at_ms))
     assert register.current_enrolment(ada.x5t, NOW) is None
     assert standing(register, ada).standing == "contested"
-    (told,) = register.remarks(NOW)
+    (told,) = register.warnings(NOW)
     for word in ("Ada", "Mallory", "two signing keys", "deleted the wrong file", "custodian-"):
         assert word in told
     with pytest.raises(CeremonyError, match="two signing keys"):
@@ -103,7 +103,7 @@ def test_the_key_before_consents_to_the_next(write, ada, keys):
     third = entry(ada, keys[2], NOW - MINUTE, "Ada Lovelace", earlier=keys[1])
     register = write(entry(ada, keys[0]), second, third)
     assert register.current_enrolment(ada.x5t, NOW) == third
-    (renamed,) = register.remarks(NOW)
+    (renamed,) = register.warnings(NOW)
     assert "is enrolled for 'Ada Lovelace'" in renamed
     require_valid_successor(register, entry(ada, keys[2], NOW))
     with pytest.raises(CeremonyError, match="that key has not signed") as refused:
@@ -134,7 +134,7 @@ def test_a_replaced_key_consents_to_nothing_more(write, ada, keys):
     assert register.current_enrolment(ada.x5t, NOW) == second
     register = write(entry(ada, keys[2], NOW - MINUTE, "Mallory", earlier=keys[0]))
     assert register.current_enrolment(ada.x5t, NOW) is None
-    assert "Mallory" in register.remarks(NOW)[0]
+    assert "Mallory" in register.warnings(NOW)[0]
 
 
 def test_the_same_key_may_change_place_and_contact_alone(write, ada, keys):
@@ -225,14 +225,14 @@ def test_the_challenge_of_another_custodian_proves_nothing(write, people, keys):
     )
     found = standing(register, ada)
     assert (found.standing, found.challenged_by_register) == ("never proved", False)
-    assert "answers a challenge that is not in the register" in register.remarks(NOW)[0]
+    assert "answers a challenge that is not in the register" in register.warnings(NOW)[0]
 
 
 def test_a_proof_dated_after_now_says_clock_wrong(write, ada, keys):
     register = write(entry(ada, keys[0]), proof(ada, keys[0], NOW + 730 * DAY_MS))
     found = standing(register, ada)
     assert (found.standing, found.days_since_proof) == ("clock wrong", None)
-    assert "after this machine's clock" in register.remarks(NOW)[0]
+    assert "after this machine's clock" in register.warnings(NOW)[0]
     assert standing(register, ada, NOW + 730 * DAY_MS).standing == "ready"
     within = write(proof(ada, keys[0], NOW + 15 * MINUTE))
     assert standing(within, ada).standing == "ready"

@@ -20,10 +20,10 @@ from drengine.ceremony.documents.fields import require_text
 from drengine.ceremony.documents.transcript import Transcript, read_transcript, remark
 from drengine.ceremony.session import contributions as minutes_module
 from drengine.ceremony.session import session as session_module
-from drengine.ceremony.session.verify import prove
+from drengine.ceremony.session.verify import verify_transcript
 from drengine.ceremony.workers import keeper as keeper_module
 from drengine.ceremony.workers.keeper import KeyProcess
-from drengine.ceremony.workers.messages import JoinOrder, write_order
+from drengine.ceremony.workers.messages import CombineSharesOrder, write_order
 from drengine.errors import CeremonyError, InputFileError, ShareError, VerificationError
 
 
@@ -73,7 +73,7 @@ def test_whatever_fails_in_one_message_is_noted_by_type_and_place_and_the_next_i
     assert hall.session._answer_or_refuse({"to": "do"})["error"]["kind"] == "InternalError"
     assert len(hall.add(hall.share(1), hall.share(2))["contributed"]) == 2
     assert "blob" in hall.ask("combine")
-    assert prove(hall.transcript).outcome == "combined"
+    assert verify_transcript(hall.transcript).outcome == "combined"
 
 
 # Finding 12: a bad contribution can be taken out, and honest ones go on without it.
@@ -88,7 +88,7 @@ def test_a_dropped_contribution_may_be_given_anew_and_the_transcript_says_both(h
     assert hall.add(hall.share(3))["contributed"][-1] == x5t
     made = hall.ask("combine")
     assert made["custodians"] == [hall.domain.people[0].x5t, x5t]
-    proven = prove(hall.transcript)
+    proven = verify_transcript(hall.transcript)
     assert proven.dropped == (f"Custodian 3 ({x5t}) by Olga: she says it is not hers",)
     assert [one.statement.x5t_256 for one in proven.attestations] == made["custodians"]
 
@@ -98,7 +98,7 @@ def test_that_the_very_contribution_that_was_taken_out_is_in_again_is_a_deviatio
     hall.add(message)
     hall.ask("drop", custodian="Custodian 1", by="Olga", reason="nobody knows her")
     assert "error" not in hall.add(message)
-    told = prove(hall.transcript).remarks
+    told = verify_transcript(hall.transcript).remarks
     assert any("is in again; it was taken out by Olga: nobody knows her" in text for text in told)
 
 
@@ -126,7 +126,7 @@ def test_a_transcript_that_drops_what_is_not_there_does_not_hold(hall, drops):
         for _ in range(copies):
             forged.append(entry.kind, entry.actor, entry.body, entry.at_ms)
     with pytest.raises(VerificationError, match=r"twice|drops a contribution that is not there"):
-        prove(forged.to_bytes())
+        verify_transcript(forged.to_bytes())
 
 
 def test_a_later_contribution_of_the_same_custodian_is_told_how_to_take_its_place(hall):
@@ -153,7 +153,7 @@ def test_a_share_that_does_not_fit_is_named_and_the_others_make_the_blob(hall, w
     assert [one["x5t_256"] for one in made["misfits"]] == [people[2].x5t]
     blob = (hall.folder / "restore-blob.json").read_bytes()
     assert writer.open_blob(blob, hall.exchange) == hall.domain.parts
-    proven = prove(hall.transcript, blob=blob)
+    proven = verify_transcript(hall.transcript, blob=blob)
     assert "Custodian 3" in proven.remarks[-1]
     assert proven.remarks[-1].endswith("the blob is made without it")
 
@@ -186,7 +186,7 @@ def test_a_right_share_that_two_gave_is_noted_and_accuses_nobody(hall):
     first = open_share(domain, None, SoftwareKey(hall.domain.people[0].key))
     hall.add(hall.share(1), hall.share(2), hall.share(3, share=first))
     assert hall.ask("combine")["misfits"] == []
-    assert "gave the same share" in prove(hall.transcript).remarks[-1]
+    assert "gave the same share" in verify_transcript(hall.transcript).remarks[-1]
 
 
 def test_the_name_of_someone_enrolled_with_another_certificate_is_refused(make_hall):
@@ -222,7 +222,7 @@ def test_a_full_disk_leaves_the_ceremony_open_and_a_later_blob_has_a_whole_trans
     assert hall.key.is_alive
     assert not hall.session.blob_path.exists()
     made = hall.ask("combine")
-    proven = prove(hall.transcript, blob=hall.session.blob_path.read_bytes())
+    proven = verify_transcript(hall.transcript, blob=hall.session.blob_path.read_bytes())
     assert (proven.outcome, proven.head) == ("combined", made["head"])
 
 
@@ -257,7 +257,7 @@ def test_a_ctrl_c_in_the_middle_waits_until_the_blob_is_kept_and_noted(hall):
     with pytest.raises(KeyboardInterrupt):
         hall.ask("combine")
     assert hall.kinds[-2:] == ["combined", "closed"]
-    prove(hall.transcript, blob=hall.session.blob_path.read_bytes())
+    verify_transcript(hall.transcript, blob=hall.session.blob_path.read_bytes())
 
 
 def test_a_full_transcript_still_lets_those_who_contributed_combine(hall, monkeypatch):
@@ -268,7 +268,7 @@ def test_a_full_transcript_still_lets_those_who_contributed_combine(hall, monkey
     assert hall.ask("status")["required"] == 2
     assert hall.transcript == before
     assert "blob" in hall.ask("combine")
-    assert prove(hall.transcript).outcome == "combined"
+    assert verify_transcript(hall.transcript).outcome == "combined"
 
 
 def test_refused_contributions_never_make_a_transcript_that_nobody_reads(make_hall):
@@ -281,7 +281,7 @@ def test_refused_contributions_never_make_a_transcript_that_nobody_reads(make_ha
     assert hall.kinds.count("refused") == 100
     hall.add(hall.share(2))
     assert "blob" in hall.ask("combine")
-    assert prove(hall.transcript).outcome == "combined"
+    assert verify_transcript(hall.transcript).outcome == "combined"
 
 
 @pytest.mark.parametrize("limit", ["MAX_ENTRIES", "MAX_TRANSCRIPT_BYTES", "MAX_BRACKETS"])
@@ -297,7 +297,7 @@ def test_what_would_not_be_read_back_is_not_noted(hall, monkeypatch, limit):
         patch.setattr(transcript_module, limit, now[limit])
         assert "the transcript is full" in hall.add(hall.share(3))["error"]["message"]
         with pytest.raises(CeremonyError, match="longer than anyone reads it back"):
-            hall.session._transcript.note(remark("one more"), at_ms=NOW)
+            hall.session._transcript.append(remark("one more"), at_ms=NOW)
     assert (hall.transcript, len(hall.screen)) == (content, screen)
     assert len(hall.add(hall.share(3))["contributed"]) == 3
 
@@ -357,7 +357,7 @@ def test_an_attempt_that_cannot_be_started_is_refused_and_the_keeper_lives(monke
         raise error
 
     monkeypatch.setattr(keeper_module.spawn, "ask_child", fail)
-    order = write_order(JoinOrder(b"", b"", b"", [], NOW))
+    order = write_order(CombineSharesOrder(b"", b"", b"", [], NOW))
     refused = json.loads(keeper_module._attempt(order, b"key", bytes))["error"]
     assert refused["kind"] == "CeremonyError"
     assert "could not be started" in refused["message"]
@@ -376,7 +376,10 @@ def test_a_blob_that_took_until_the_request_expired_has_a_transcript_that_holds(
 
     hall.key.before = slow
     assert hall.ask("combine")["at_ms"] == NOW + HOUR - 500
-    assert prove(hall.transcript, blob=hall.session.blob_path.read_bytes()).outcome == "combined"
+    assert (
+        verify_transcript(hall.transcript, blob=hall.session.blob_path.read_bytes()).outcome
+        == "combined"
+    )
     assert {entry["at_ms"] for entry in hall.entries[-2:]} == {NOW + HOUR - 500}
 
 
@@ -384,7 +387,7 @@ def test_a_contribution_in_the_last_moment_has_a_transcript_that_holds(hall):
     moments = iter([NOW + HOUR - 1, *[NOW + HOUR] * 9])
     hall.session._now_ms = lambda: next(moments)
     assert hall.add(hall.share(1))["contributed"]
-    assert len(prove(hall.transcript).attestations) == 1
+    assert len(verify_transcript(hall.transcript).attestations) == 1
 
 
 # Finding 2: a key that may come to lie on a disk is told of.
@@ -395,6 +398,6 @@ def test_a_key_that_may_be_swapped_out_is_noted_as_a_deviation(make_hall):
     hall.key.memory_locked, hall.key.swap_active = False, True
     hall.open(swap_accepted=True)
     assert hall.session.may_be_swapped
-    (remark,) = prove(hall.transcript).remarks
+    (remark,) = verify_transcript(hall.transcript).remarks
     assert "could not be locked while swap is active" in remark
     assert remark.endswith("accepted with --accept-swap")

@@ -8,7 +8,7 @@ import pytest
 from campaigns.ceremony_damage.hall import HOUR, NOW, Hall, Key
 
 from drengine import files
-from drengine.ceremony.session.verify import prove
+from drengine.ceremony.session.verify import verify_transcript
 from drengine.clock import SystemClock
 
 MINUTE = 60_000
@@ -40,7 +40,7 @@ def test_a_clock_that_is_set_ends_nothing_and_is_noted_once(make_hall, by, words
     refused = hall.add(hall.share(3))["error"]
     assert "the ceremony is closed: expired" in refused["message"]
     assert len(remarks(hall)) == 1
-    assert prove(hall.transcript).outcome == "expired"
+    assert verify_transcript(hall.transcript).outcome == "expired"
 
 
 def test_a_clock_that_is_set_back_to_where_it_was_is_noted_too(make_hall):
@@ -87,8 +87,8 @@ def test_a_folder_that_is_not_synced_keeps_memory_and_disk_of_one_mind(
 
     monkeypatch.setattr(files, "sync_folder", failing)
     made = hall.ask("combine")
-    assert made["head"] == prove(hall.transcript).head == hall.session._transcript.head
-    proven = prove(hall.transcript, blob=hall.session.blob_path.read_bytes())
+    assert made["head"] == verify_transcript(hall.transcript).head == hall.session._transcript.head
+    proven = verify_transcript(hall.transcript, blob=hall.session.blob_path.read_bytes())
     assert (proven.outcome, hall.session.outcome) == ("combined", "combined")
     told = [line for line in hall.screen if "could not be synced" in line]
     assert len(told) == 3 - good

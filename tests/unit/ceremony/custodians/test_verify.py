@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from drengine.ceremony.documents.contribution import HolderFacts, public_bytes
 from drengine.ceremony.documents.register import CustodianRegister, Enrolment
-from drengine.ceremony.session.verify import prove
+from drengine.ceremony.session.verify import verify_transcript
 from drengine.errors import VerificationError
 
 pytestmark = pytest.mark.slow
@@ -44,7 +44,7 @@ def known(hall, *more):
 
 def test_who_was_accepted_though_not_enrolled_is_shown_and_not_refused(hall):
     """The proof of the review: rightly held with --accept-unenrolled, and verify said no."""
-    found = prove(hall.transcript, register=known(hall))
+    found = verify_transcript(hall.transcript, register=known(hall))
     assert found.outcome == "combined"
     assert found.unsigned == ("Cleo",)
     assert found.to_json()["not_enrolled"] == [hall.domain.people[2].x5t]
@@ -52,23 +52,23 @@ def test_who_was_accepted_though_not_enrolled_is_shown_and_not_refused(hall):
 
 def test_who_enrols_later_does_not_undo_it(hall):
     later = entry(hall.domain.people[2], Ed25519PrivateKey.generate(), "Cleo", NOW + 1)
-    assert prove(hall.transcript, register=known(hall, later)).outcome == "combined"
+    assert verify_transcript(hall.transcript, register=known(hall, later)).outcome == "combined"
 
 
 def test_who_was_enrolled_and_was_invited_without_a_key_is_held_against_the_register(hall):
     """Leaving a key out of the request must not make its custodian's contribution anybody's."""
     third = entry(hall.domain.people[2], Ed25519PrivateKey.generate(), "Cleo")
     with pytest.raises(VerificationError, match=r"Cleo .* signed with a key that is not"):
-        prove(hall.transcript, register=known(hall, third))
+        verify_transcript(hall.transcript, register=known(hall, third))
 
 
 def test_who_was_invited_with_a_key_is_held_against_the_register(hall):
     other = CustodianRegister((entry(hall.domain.people[0], Ed25519PrivateKey.generate(), "Ada"),))
     with pytest.raises(VerificationError, match=r"Ada .* signed with a key that is not"):
-        prove(hall.transcript, register=other)
+        verify_transcript(hall.transcript, register=other)
 
 
 def test_a_register_that_knows_nobody_of_the_ceremony_proves_nothing(hall, people):
     stranger = CustodianRegister((entry(people[3], Ed25519PrivateKey.generate(), "Dora"),))
     with pytest.raises(VerificationError, match="it is another domain's"):
-        prove(hall.transcript, register=stranger)
+        verify_transcript(hall.transcript, register=stranger)

@@ -142,7 +142,7 @@ def test_an_option_names_the_instances_of_a_lost_region_and_counts_no_zero(purge
     situation, planned = purged([]), plan_with(points_of_no_return=[])
     situation, planned.findings = replace(situation, is_region_lost=True), {}
     situation.proposal.lost = replace(
-        situation.proposal.lost, live=Mock(location="westeurope"), local_instances=("alone",)
+        situation.proposal.lost, listed=Mock(location="westeurope"), local_instances=("alone",)
     )
     show.show_option(situation, planned, has_own_approvers=True)
     show.show_risks(situation, planned, 0)
