@@ -28,6 +28,9 @@ COMMANDS: Final = (COMMAND, CHECKED_COMMAND, READ_COMMAND)
 READ_ROLES: Final = "sql.roles"
 """The action that records the primary and the secondary of a failover group for later checks."""
 
+NEW_KEY_VERSION: Final = "key.new_version"
+"""The action that creates the key version which replaces the compromised ones."""
+
 READ_ACCESS: Final = "sql.key_access"
 """The action that records why instances lack their key, and the tags that they have."""
 

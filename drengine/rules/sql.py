@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import READ_ROLES
+from drengine.model.catalogue import NEW_KEY_VERSION, READ_ROLES
 from drengine.model.findings import (
     Finding,
     Findings,
@@ -78,11 +78,8 @@ def instances_run(facts: JsonObject, ctx: RuleContext) -> Findings:
     retirement of a key that is not compromised changes all of them in one step.
     """
     # Reports each stopped, stopping or starting instance. That blocks in the run of a single group,
-    # and in the retirement of a key; otherwise it warns. The plan for a compromised key only warns,
-    # too (`ctx.outputs` is empty only during planning), because its run first switches the running
-    # instances.
-    is_retiring = "retiring" in ctx.plan
-    needs_all_instances = is_retiring and bool(ctx.outputs or not ctx.inputs.get("compromised"))
+    # and in the retirement of a key; otherwise it warns.
+    needs_all_instances = "retiring" in ctx.plan and not _precedes_key_replacement(ctx)
     report = block if needs_all_instances or given_object(ctx.inputs, "group") else warn
     findings = []
     for name, group, state in facts["stopped"]["instances"]:
@@ -93,6 +90,18 @@ def instances_run(facts: JsonObject, ctx: RuleContext) -> Findings:
         findings.append(report("stopped", text, advice))
     findings += _stopped_at_plan_findings(ctx, facts["stopped"], blocks=needs_all_instances)
     return tuple(findings) or (ok("stopped", "no instance that uses the HSM is stopped"),)
+
+
+def _precedes_key_replacement(ctx: RuleContext) -> bool:
+    """Whether the check is for the plan or the gate that leads to replacing a compromised key.
+
+    The running instances must get off that key without waiting for a stopped one to start.
+    """
+    if not ctx.inputs.get("compromised"):
+        return False
+    if not ctx.outputs:  # the plan is being created
+        return True
+    return any(step.action == NEW_KEY_VERSION and ctx.step in step.needs for step in ctx.steps)
 
 
 def _stopped_at_plan_findings(

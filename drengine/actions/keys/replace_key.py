@@ -23,7 +23,14 @@ from drengine.actions.lookup.target_keys import why_unusable
 from drengine.actions.sql.protectors import GROUP_INPUT, warn_of_stopped_rotation
 from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
+from drengine.model.catalogue import (
+    NEW_KEY_VERSION,
+    ActionSpec,
+    Needs,
+    Parameter,
+    Permissions,
+    Repeat,
+)
 from drengine.model.cloud import REPLICATED_MS, KeyVersion, Operation, expiry_after, expiry_text
 from drengine.model.findings import block, ok
 from drengine.model.gather import each
@@ -229,7 +236,7 @@ class ReplaceProtector(Action):
 
 NEW_VERSION: Final = NewVersion(
     ActionSpec(
-        name="key.new_version",
+        name=NEW_KEY_VERSION,
         title="Make a new version of the key",
         in_production="creates a key version",
         repeat=Repeat.HARMLESS,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
@@ -17,7 +18,7 @@ from drengine.actions.key_use.key_users import find_users, users_of
 from drengine.actions.key_use.losing import RetiringVersions, instances_needing
 from drengine.actions.key_use.stopped_instances import instance_as_consumer, stopped_task
 from drengine.actions.regions.region_lost import discover_lost_region
-from drengine.actions.registry import REGISTRY
+from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.actions.sql.compare_settings import protector_changes, set_protector_command
 from drengine.actions.sql.groups import discover_groups, discover_stopped
 from drengine.actions.sql.lost_copies import link_command
@@ -28,6 +29,7 @@ from drengine.model.findings import Severity
 from drengine.model.key_state import Cause, KeyState
 from drengine.model.outcome import NOT_IN_PLAN
 from drengine.model.run import WORK_LEFT
+from drengine.runbook.loader import load_runbook
 
 MI = "/subscriptions/s/resourceGroups/rg/providers/Microsoft.Sql/managedInstances"
 OLD, NEW = (f"https://{name}.managedhsm.azure.net/keys/tde/1" for name in ("source", "target"))
@@ -131,6 +133,26 @@ def test_a_gate_names_it_and_only_a_key_retirement_is_refused(plan, severity):
     assert finding.severity is severity
     assert finding.message.startswith("dev uses the HSM, and was stopped")
     assert START in finding.advice
+
+
+@pytest.mark.parametrize(
+    ("step", "severity"),
+    [
+        ("approve-replace", Severity.WARN),
+        ("approve-disable", Severity.BLOCK),
+        ("unlink", Severity.BLOCK),
+    ],
+)
+def test_a_compromised_key_is_replaced_without_it_but_not_disabled(step, severity):
+    runbook = Path(__file__).parents[3] / "runbooks" / "key-retirement.yaml"
+    ctx = replace(
+        context(None, inputs={"compromised": True}),
+        plan={"retiring": {}, "stopped": PLANNED},
+        step=step,
+        steps=load_runbook(runbook.read_bytes(), runbook.name, CATALOGUE).steps,
+    )
+    (finding,) = REGISTRY.rules["stopped"].check({"stopped": {"instances": []}}, ctx)
+    assert finding.severity is severity
 
 
 @pytest.mark.parametrize("was_running", [True, False])
