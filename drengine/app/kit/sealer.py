@@ -9,6 +9,7 @@ from drengine.app.kit.identity import Identity
 from drengine.app.kit.local_copy import remembered_chain
 from drengine.app.reporter import Reporter
 from drengine.errors import DrError
+from drengine.kit.version import has_end
 
 
 def warn_unless_sealer(home: Home, me: Identity, reporter: Reporter) -> None:
@@ -21,9 +22,17 @@ def warn_unless_sealer(home: Home, me: Identity, reporter: Reporter) -> None:
         if not chain:
             return
         newest = chain[-1]
-        if all(key.keyid != me.key.keyid for key in newest.content.people.sealers):
+        sealers = {key.keyid: key for key in newest.content.people.sealers}
+        own_key = sealers.get(me.key.keyid)
+        if own_key is None:
             reporter.warning(
                 f"⚠ This key of {me.name} isn't an operator's in version {newest.number} of the"
                 " kit, the newest on this machine. The bundle doesn't verify with the kit until an"
                 f" owner has admitted {me.name} as an operator with 'drengine people'."
+            )
+        elif has_end(own_key):  # it stays listed so that earlier bundles verify
+            reporter.warning(
+                f"⚠ This key of {me.name} is no longer an operator's in version {newest.number} of"
+                " the kit, the newest on this machine. The bundle doesn't verify with the kit if"
+                " the key was revoked, or if the run has newer records. Have an operator seal it."
             )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from threading import Thread
 
 import pytest
@@ -11,6 +12,7 @@ from drengine.app.kit.identity import Identity
 from drengine.app.kit.sealer import warn_unless_sealer
 from drengine.cli.terminal import Terminal
 from drengine.errors import KitUnavailable
+from drengine.kit.people import remove
 
 
 def test_one_command_reports_each_outage_once_however_often_it_opens_the_kit(tmp_path, capsys):
@@ -48,9 +50,11 @@ def test_a_problem_that_comes_back_and_a_repeated_mistake_are_shown_again(tmp_pa
     assert capsys.readouterr().err.splitlines() == texts
 
 
-@pytest.mark.parametrize(("name", "warnings"), [("otto", 0), ("ines", 1), ("dora", 1)])
+@pytest.mark.parametrize(("name", "warnings"), [("otto", 0), ("ines", 1), ("dora", 1), ("rudi", 1)])
 def test_sealing_with_a_key_that_is_no_operators_is_warned_of(tmp_path, capsys, name, warnings):
     people = with_person(with_person(first_content(), "otto", "operator"), "ines", "approver")
+    people = with_person(people, "rudi", "operator")
+    people = replace(people, people=remove(people.people, "rudi", now_ms=1))
     site = Site(tmp_path, people)
     me = Identity(name, "p256", "", public_key(name).public, kit=site.address)
     warn_unless_sealer(site.home(), me, Terminal(site.home()))
