@@ -275,16 +275,16 @@ class PostgresStore(JournalStore):
             sql, lines_parameter = _append_statement(lines)
             values = number, token, expect.seq, expect.sha256, end.seq, end.sha256, lines_parameter
             if not (token == lease.token and lines and db.write(sql, values)):
-                self._raise_why_not_appended(db, lease, expect, is_empty=not lines)
+                self._require_nothing_to_append(db, lease, expect, is_empty=not lines)
         failpoints.reach("journal.after_sync")
         return records
 
-    def _raise_why_not_appended(
+    def _require_nothing_to_append(
         self, db: Connection, lease: Lease, expect: Head, *, is_empty: bool
     ) -> None:
-        """Raise the error that explains why nothing was appended.
+        """Raise the error that explains why no row was inserted, unless there was none to insert.
 
-        This returns only if there was nothing to append, and the lease and the head are valid.
+        The lease and the head are checked in either case.
         """
         self._check_lease(db, lease)
         head = tables.checked_head(db, lease.run)

@@ -338,7 +338,8 @@ class _ShellText:
         if inside == _COMMENT:
             quoted = " ".join(joined.splitlines())
         elif inside in (_SINGLE_QUOTE, _DOUBLE_QUOTE):
-            # Leave the author's quotes: between double quotes nothing escapes `!` in every shell.
+            # Close the author's quotes around the value, and reopen them after it: inside double
+            # quotes, no way to escape `!` works in every shell.
             is_plain = not joined or shlex.quote(joined) == joined
             quoted = joined if is_plain else f"{inside}{shlex.quote(joined)}{inside}"
         elif self.text.endswith(" -g ") and len(words) == 1 and _is_group_id(joined):

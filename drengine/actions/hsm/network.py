@@ -155,7 +155,12 @@ def _target_id(ctx: StepContext) -> str:
 
 
 async def _rules_to_set(ctx: StepContext, hsm: HsmResource) -> dict[str, Any]:
-    """Return the rules to set now: the final rules, unless a private endpoint is still missing."""
+    """Return the network rules to set now.
+
+    An HSM that was created with a firewall keeps its current rules until the instances have their
+    private endpoint. Any other gets the final rules, as `_choose_rules` adapts them: it may stay
+    public until the endpoint exists, or admit only the input `operator_addresses`.
+    """
     has_endpoints = await _has_endpoints(ctx, hsm)
     if planned_network(ctx).get("firewall") and needs_endpoint(ctx) and not has_endpoints:
         # Keep the current rules: someone may have added one to let the instances in.

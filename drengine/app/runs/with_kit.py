@@ -430,7 +430,10 @@ class RunKit:
             self.reporter.notice(command("To update the kit: drengine journal copy {}", run))
 
     def _update_copy(self, copy: KitCopy, signer: Signer | None) -> None:
-        """Update the journal copy. The first time, also record the run for the daily check."""
+        """Update the journal copy. The first time, also announce the run to the daily check.
+
+        Routine runs, tabletop exercises and runs that no operator signs aren't announced.
+        """
         copy.update()
         # Other machines must know of an incident even if this process is killed or never stops.
         if self.kit and signer and not self._is_announced:

@@ -118,7 +118,7 @@ def check_command(
       drengine check --schedule systemd                  write the files that run it every day
       drengine check --accept old-sql --note "retired"   a consumer is gone on purpose
     """
-    home = foreground.home_for_driving()
+    home = foreground.home_with_lab_variables()
     sign_in = SignIn(auth)
     if heartbeat and (accepted or job["schedule"] or job["refresh_standby"]):
         hint = "For a scheduled job, add 'heartbeat: env:NAME' to drengine.yaml."
@@ -268,7 +268,7 @@ def _refresh_standby(kit: Kit, sign_in: SignIn, output_format: str, *, if_due: b
     """
     from drengine.app.schedule.refresh import refresh_standby  # noqa: PLC0415 - not for --help
 
-    home = foreground.home_for_driving()
+    home = foreground.home_with_lab_variables()
     stop = foreground.StopOnSignals()
     kit = replace(kit, home=home, reporter=Terminal(home, quiet=output_format == "json"))
     run_result = refresh_standby(kit, sign_in, stop, if_due=if_due)

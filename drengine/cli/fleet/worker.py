@@ -58,10 +58,10 @@ def worker_command(*, slots: int, name: str, heartbeat: str) -> int:
             f"starting a worker: {error.name} is not installed",
             hint=install_command("fleet"),
         ) from error
-    from drengine.cli.runs.foreground import home_for_driving, stop_in_worker  # noqa: PLC0415 - loads Azure's libraries
+    from drengine.cli.runs.foreground import home_with_lab_variables, stop_in_worker  # noqa: PLC0415 - loads Azure's libraries
     from drengine.fleet.continue_run import WorkerSetup  # noqa: PLC0415 - as above
 
-    home = replace(home_for_driving(), worker=name)
+    home = replace(home_with_lab_variables(), worker=name)
     setup = WorkerSetup(home, auth, Terminal(home, quiet=True), stop_in_worker, heartbeat.strip())
     return serve(setup, slots)
 

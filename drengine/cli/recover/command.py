@@ -210,9 +210,9 @@ def _create_operator(
     """Return the object that asks and prints for `recover`, set up from the command's options."""
     # These modules load Azure's libraries, too.
     from drengine.cli.recover.operator import TerminalOperator  # noqa: PLC0415
-    from drengine.cli.runs.foreground import home_for_driving  # noqa: PLC0415
+    from drengine.cli.runs.foreground import home_with_lab_variables  # noqa: PLC0415
 
-    home = home_for_driving()
+    home = home_with_lab_variables()
     source_of = click.get_current_context().get_parameter_source
     return TerminalOperator(
         home=home,

@@ -59,7 +59,7 @@ _SIGNAL_EXIT_CODES: Final = {signal.SIGINT: 130, signal.SIGTERM: 143}
 
 def start_plan(path: Path, start: Start, **options: Any) -> int:
     """Start or continue the run of a plan file; return the exit code."""
-    home = home_for_driving()
+    home = home_with_lab_variables()
     words = command_arguments() or ["run", str(path)]
     try:
         plan = read_plan_file(path)
@@ -73,7 +73,7 @@ def start_plan(path: Path, start: Start, **options: Any) -> int:
 
 def resume_run(argument: str, **options: Any) -> int:
     """Continue the run that an argument names; return the exit code."""
-    home = home_for_driving()
+    home = home_with_lab_variables()
     with home.open() as store:
         run = run_to_act_on(store, argument)
         # Remember an open root run as the one that this terminal works on.
@@ -82,7 +82,7 @@ def resume_run(argument: str, **options: Any) -> int:
     return _drive(home, run, None, **options)
 
 
-def home_for_driving() -> Home:
+def home_with_lab_variables() -> Home:
     """Return the state directory, set up so that the commands of runbooks also work in a lab."""
     return replace(Home.from_environment(), lab_variables=lab_variables)
 

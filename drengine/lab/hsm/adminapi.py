@@ -85,7 +85,9 @@ def _assignment_body(document: dict[str, Any]) -> dict[str, Any]:
 
 def _list_definitions(call: LabCall) -> Response:
     """List the built-in roles and the HSM's custom roles, if the caller may read them."""
-    hsm = state.load_active(call, "/roleDefinitions/read/action", scope=_requested_scope(call))
+    hsm = state.authorize_on_active_hsm(
+        call, "/roleDefinitions/read/action", scope=_requested_scope(call)
+    )
     custom = [
         _custom_role_body(definition)
         for _, definition in call.tx.find(roles.DEFINITION, f"{hsm['name']}/")
@@ -95,7 +97,9 @@ def _list_definitions(call: LabCall) -> Response:
 
 def _get_definition(call: LabCall) -> Response:
     """Respond with a built-in or custom role, if the caller may read it; 404 if it is unknown."""
-    hsm = state.load_active(call, "/roleDefinitions/read/action", scope=_requested_scope(call))
+    hsm = state.authorize_on_active_hsm(
+        call, "/roleDefinitions/read/action", scope=_requested_scope(call)
+    )
     name = call.match["name"].lower()
     if name in roles.BUILT_IN:
         return state.respond(call, 200, _built_in_role_body(name))
@@ -109,7 +113,9 @@ def _custom_or_404(call: LabCall, hsm: str, name: str) -> dict[str, Any]:
 
 def _put_definition(call: LabCall) -> Response:
     """Create or replace a custom role, if the caller may; 400 for a built-in role."""
-    hsm = state.load_active(call, "/roleDefinitions/write/action", scope=_requested_scope(call))
+    hsm = state.authorize_on_active_hsm(
+        call, "/roleDefinitions/write/action", scope=_requested_scope(call)
+    )
     name = call.match["name"].lower()
     if name in roles.BUILT_IN:
         raise LabFault(400, "BadParameter", "A built-in role cannot be changed.")
@@ -130,7 +136,9 @@ def _put_definition(call: LabCall) -> Response:
 
 def _delete_definition(call: LabCall) -> Response:
     """Delete a custom role, if the caller may; 404 for a built-in or unknown role."""
-    hsm = state.load_active(call, "/roleDefinitions/delete/action", scope=_requested_scope(call))
+    hsm = state.authorize_on_active_hsm(
+        call, "/roleDefinitions/delete/action", scope=_requested_scope(call)
+    )
     name = call.match["name"].lower()
     definition = _custom_or_404(call, hsm["name"], name)
     call.tx.delete(roles.DEFINITION, f"{hsm['name']}/{name}")
@@ -144,7 +152,7 @@ def _list_assignments(call: LabCall) -> Response:
     A `$filter` on `principalId` limits the list to one principal.
     """
     scope = _requested_scope(call)
-    hsm = state.load_active(call, "/roleAssignments/read/action", scope=scope)
+    hsm = state.authorize_on_active_hsm(call, "/roleAssignments/read/action", scope=scope)
     principal_filter = _PRINCIPAL_FILTER.search(call.request.query.get("$filter", ""))
     # As documented, a list at `/` or `/keys` has the assignments at both, but none of single keys.
     listed_scopes = roles.scopes_above("/keys" if scope == "/" else scope)
@@ -158,7 +166,9 @@ def _list_assignments(call: LabCall) -> Response:
 
 
 def _get_assignment(call: LabCall) -> Response:
-    hsm = state.load_active(call, "/roleAssignments/read/action", scope=_requested_scope(call))
+    hsm = state.authorize_on_active_hsm(
+        call, "/roleAssignments/read/action", scope=_requested_scope(call)
+    )
     return state.respond(call, 200, _assignment_body(_assignment_or_404(call, hsm["name"])))
 
 
@@ -168,13 +178,13 @@ def _assignment_or_404(call: LabCall, hsm: str) -> dict[str, Any]:
 
 
 def _put_assignment(call: LabCall) -> Response:
-    """Create a role assignment, if the caller may.
+    """Create a role assignment, if the HSM is active and the caller has the permission.
 
     Raise a 400 for an unknown role or an invalid principal id, and a 409 if an assignment has the
     same name, or the same principal, role and scope.
     """
     scope = _requested_scope(call)
-    hsm = state.load_active(call, "/roleAssignments/write/action", scope=scope)
+    hsm = state.authorize_on_active_hsm(call, "/roleAssignments/write/action", scope=scope)
     properties = call.request.json_object().get("properties") or {}
     definition = _requested_definition(call, hsm["name"], properties.get("roleDefinitionId"))
     principal = str(properties.get("principalId") or "").lower()
@@ -208,7 +218,7 @@ def _requested_definition(call: LabCall, hsm: str, requested_id: object) -> str:
 def _delete_assignment(call: LabCall) -> Response:
     """Delete a role assignment by its name, if the caller may; 404 if there is none."""
     scope = _requested_scope(call)
-    hsm = state.load_active(call, "/roleAssignments/delete/action", scope=scope)
+    hsm = state.authorize_on_active_hsm(call, "/roleAssignments/delete/action", scope=scope)
     assignment = _assignment_or_404(call, hsm["name"])
     call.tx.delete(roles.ASSIGNMENT, f"{hsm['name']}/{assignment['name']}")
     call.effect, call.target = "hsm.role.delete", f"{hsm['name']}{scope} {assignment['name']}"
@@ -220,7 +230,7 @@ def _setting_body(value: str) -> dict[str, str]:
 
 
 def _list_settings(call: LabCall) -> Response:
-    hsm = state.load_active(call, "/settings/read/action")
+    hsm = state.authorize_on_active_hsm(call, "/settings/read/action")
     return state.respond(call, 200, {"settings": [_setting_body(hsm["setting"])]})
 
 
@@ -230,14 +240,14 @@ def _require_known_setting(call: LabCall) -> None:
 
 
 def _get_setting(call: LabCall) -> Response:
-    hsm = state.load_active(call, "/settings/read/action")
+    hsm = state.authorize_on_active_hsm(call, "/settings/read/action")
     _require_known_setting(call)
     return state.respond(call, 200, _setting_body(hsm["setting"]))
 
 
 def _update_setting(call: LabCall) -> Response:
     """Set the HSM's only setting, if the caller may; 404 for another name, 400 for a bad value."""
-    hsm = state.load_active(call, "/settings/write/action")
+    hsm = state.authorize_on_active_hsm(call, "/settings/write/action")
     _require_known_setting(call)
     value = str(call.request.json_object().get("value")).lower()
     if value not in SETTING_VALUES:

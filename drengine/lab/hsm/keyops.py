@@ -57,7 +57,7 @@ def _use_key(call: LabCall) -> Response:
     """
     action, operation = _OPERATIONS[call.match["operation"].lower()]
     name = call.match["name"]
-    hsm = state.load_active(call, action, scope=f"/keys/{name}")
+    hsm = state.authorize_on_active_hsm(call, action, scope=f"/keys/{name}")
     document, version = keystore.find(call.tx, hsm["name"], name, call.match["version"] or "")
     _require_usable(version, operation, call.tx.now_ms // 1000)
     body = call.request.json_object()
@@ -301,7 +301,7 @@ _OPERATION_FUNCTIONS: Final[dict[str, Callable[[keystore.Version, Fields], Field
 
 
 def _get_random_bytes(call: LabCall) -> Response:
-    state.load_active(call, "/rng/action", scope="/keys")
+    state.authorize_on_active_hsm(call, "/rng/action", scope="/keys")
     count = call.request.json_object().get("count")
     if not isinstance(count, int) or not 1 <= count <= MAX_RANDOM_BYTES:
         raise LabFault(400, "BadParameter", f"count must be 1 to {MAX_RANDOM_BYTES}.")

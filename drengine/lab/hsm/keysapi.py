@@ -46,7 +46,7 @@ def _load_hsm(call: LabCall, action: str) -> dict[str, Any]:
     restored.
     """
     has_key_name = "name" in call.match.re.groupindex
-    return state.load_active(
+    return state.authorize_on_active_hsm(
         call, action, scope=f"/keys/{_key_name(call)}" if has_key_name else "/keys"
     )
 

@@ -184,7 +184,7 @@ def _start_backup(call: LabCall) -> Response:
 
     Access to the storage is checked only when the job runs.
     """
-    hsm = state.load_active(call, "/backup/start/action")
+    hsm = state.authorize_on_active_hsm(call, "/backup/start/action")
     storage = storage_of(call.request.json_object())
     folder = folder_name(hsm["display_name"], call.tx.now_ms, call.lab.settings)
     return _respond_accepted(
@@ -203,7 +203,7 @@ def _require_precheck_support(call: LabCall) -> None:
 def _start_prebackup(call: LabCall) -> Response:
     """Start a job that only checks the storage access that a backup needs; respond with 202."""
     _require_precheck_support(call)
-    hsm = state.load_active(call, "/backup/start/action")
+    hsm = state.authorize_on_active_hsm(call, "/backup/start/action")
     storage = storage_of(call.request.json_object())
     return _respond_accepted(
         call, _begin_requested_job(call, hsm, "backup", verb="prebackup", storage=storage)
@@ -238,7 +238,7 @@ def _start_restore(call: LabCall) -> Response:
     Depending on the settings, raise a 400 if the HSM has a second region, or lacks a suitable
     backup of its own.
     """
-    hsm = state.load_active(call, "/restore/start/action")
+    hsm = state.authorize_on_active_hsm(call, "/restore/start/action")
     request = _parse_restore_request(call, "folderToRestore")
     settings = call.lab.settings
     if hsm.get("regions") and settings.restore_in_two_regions == "refuse":
@@ -254,7 +254,7 @@ def _start_restore(call: LabCall) -> Response:
 def _start_prerestore(call: LabCall) -> Response:
     """Start a job that only checks that a backup can be read and decrypted; respond with 202."""
     _require_precheck_support(call)
-    hsm = state.load_active(call, "/restore/start/action")
+    hsm = state.authorize_on_active_hsm(call, "/restore/start/action")
     request = _parse_restore_request(call, "folderToRestore")
     return _respond_accepted(
         call, _begin_requested_job(call, hsm, "restore", verb="prerestore", **request)
@@ -264,7 +264,7 @@ def _start_prerestore(call: LabCall) -> Response:
 def _start_selective_restore(call: LabCall) -> Response:
     """Start the restore of one key from a full backup, if the caller may; respond with 202."""
     name = call.match["name"]
-    hsm = state.load_active(call, "/restore/start/action")
+    hsm = state.authorize_on_active_hsm(call, "/restore/start/action")
     request = _parse_restore_request(call, "folder")
     return _respond_accepted(
         call, _begin_requested_job(call, hsm, "restore", verb="selective", key=name, **request)

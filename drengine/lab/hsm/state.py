@@ -92,7 +92,7 @@ def load(call: LabCall) -> dict[str, Any]:
     return hsm
 
 
-def load_active(call: LabCall, action: str, *, scope: str = "/") -> dict[str, Any]:
+def authorize_on_active_hsm(call: LabCall, action: str, *, scope: str = "/") -> dict[str, Any]:
     """Return the HSM's document as `load` does, for a request that performs a data action.
 
     Raise a `LabFault` if the HSM isn't activated or is being restored, or if the caller may not

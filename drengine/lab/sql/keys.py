@@ -100,9 +100,17 @@ def _check_unique(tx: Tx, key: str, name: str, uri: str) -> None:
             raise fault("ServerKeyUriAlreadyExists", uri=uri)
 
 
-def _accept(call: LabCall, key: str, operation: str, job: str, payload: dict[str, Any]) -> Response:
+def _accept(
+    call: LabCall, instance_key: str, operation: str, job: str, payload: dict[str, Any]
+) -> Response:
+    """Start an operation on an instance's keys; raise a `LabFault` if the instance isn't running.
+
+    `operation` is Azure's name for it, and `job` the lab's job that completes it.
+    """
     seconds = call.lab.settings.mi_key
-    return operations.accept(call, key, "managedInstanceKey", operation, job, payload, seconds)
+    return operations.accept(
+        call, instance_key, "managedInstanceKey", operation, job, payload, seconds
+    )
 
 
 def link_job(lab: Lab, payload: dict[str, Any]) -> None:

@@ -109,11 +109,20 @@ def _check_access(call: LabCall, key: str, instance: state.Doc, requested: dict[
 
 
 def _accept(
-    call: LabCall, key: str, operation: str, job: str, payload: dict[str, Any], seconds: float
+    call: LabCall,
+    instance_key: str,
+    operation: str,
+    job: str,
+    payload: dict[str, Any],
+    seconds: float,
 ) -> Response:
+    """Start an operation on a TDE protector; raise a `LabFault` if the instance isn't running.
+
+    `operation` is Azure's name for it, and `job` the lab's job that completes it.
+    """
     family = "managedInstanceEncryptionProtector"
-    payload = {"instance": key, **payload}
-    return operations.accept(call, key, family, operation, job, payload, seconds)
+    payload = {"instance": instance_key, **payload}
+    return operations.accept(call, instance_key, family, operation, job, payload, seconds)
 
 
 def set_job(lab: Lab, payload: dict[str, Any]) -> None:
