@@ -398,7 +398,6 @@ def _response_to_change(attempt: RequestAttempt, failure: Exception | None) -> S
         AzureError: the request was not sent, or the service refused it.
         UnknownOutcome: the request may have taken effect.
     """
-    # `left` means that the request's first byte may have left this machine.
     sent = [flight for flight in attempt.changing_flights() if flight.may_have_been_sent]
     if not sent:
         _raise_unsent(attempt, failure)

@@ -304,7 +304,7 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
                 flight, f"no complete answer within {self._total_seconds:g} s"
             ) from error
         except (ClientError, aiohttp.ClientError, OSError) as error:
-            # azure-core reports some lost responses as request errors; `flight.left` knows better.
+            # azure-core reports some lost responses as request errors; the flight knows better.
             raise _transport_error(flight, _describe_error(error)) from error
         finally:
             seconds = time.monotonic() - started
@@ -568,7 +568,8 @@ async def _note_departure(
 ) -> None:
     """Record in the request's `Flight` that it may have been sent. This is an aiohttp hook."""
     # aiohttp calls this just before the first byte is written, never for a proxy's CONNECT
-    context.trace_request_ctx.left = True
+    flight: Flight = context.trace_request_ctx
+    flight.may_have_been_sent = True
 
 
 def _forbid_silent_repeats(session: aiohttp.ClientSession) -> None:
