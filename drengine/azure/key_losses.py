@@ -109,18 +109,39 @@ async def read_logged_operations(
 def without_failed(entries: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
     """Return activity log entries without those of failed operations.
 
-    One operation has an entry for its start and one for its end, with the same correlation id.
+    An operation has an entry for its start and one for its end. Their correlation id alone doesn't
+    identify it: Terraform, for example, sends one id with all of its requests, and may repeat a
+    request that has failed.
     """
     entries = list(entries)
-    failed = {
-        doc.get("correlationId") for doc in entries if _member_value(doc, "status") == "failed"
-    }
-    failed -= {
-        doc.get("correlationId") for doc in entries if _member_value(doc, "status") == "succeeded"
-    }
-    return [
-        doc for doc in entries if not doc.get("correlationId") or doc["correlationId"] not in failed
-    ]
+    succeeded = set()
+    last_failure_ms: dict[tuple[str, str, str], int] = {}
+    for doc in entries:
+        operation = _operation_of(doc)
+        status = _member_value(doc, "status")
+        if status == "succeeded":
+            succeeded.add(operation)
+        elif status == "failed" and doc.get("correlationId"):
+            last_failure_ms[operation] = max(_logged_ms(doc), last_failure_ms.get(operation, 0))
+
+    def has_failed(doc: Mapping[str, Any]) -> bool:
+        operation = _operation_of(doc)
+        if operation in succeeded or operation not in last_failure_ms:
+            return False
+        return _logged_ms(doc) <= last_failure_ms[operation]
+
+    return [doc for doc in entries if not has_failed(doc)]
+
+
+def _operation_of(doc: Mapping[str, Any]) -> tuple[str, str, str]:
+    """Return a log entry's correlation id, resource and operation name."""
+    resource = str(doc.get("resourceId") or "").lower()
+    return str(doc.get("correlationId") or ""), resource, _member_value(doc, "operationName")
+
+
+def _logged_ms(doc: Mapping[str, Any]) -> int:
+    """Return the time of a log entry; 0 if it has none."""
+    return instant_ms(str(doc.get("eventTimestamp") or "")) or 0
 
 
 def _member_value(doc: Mapping[str, Any], member: str) -> str:

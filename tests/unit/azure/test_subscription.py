@@ -223,3 +223,26 @@ def test_someone_whose_delete_failed_is_not_named_as_the_deleter():
     entries += [entry("ben", 3, "Started"), entry("ben", 4, "Failed")]
     assert last_deleter(entries) == "ann"
     assert [deletion.at for deletion in deletions_in(entries)] == ["2026-11-18T01:00:00Z"]
+
+
+@pytest.mark.parametrize(
+    ("logged", "deleted"),
+    [
+        ([("hsm", "Started"), ("hsm", "Failed"), ("vault", "Succeeded")], False),
+        ([("hsm", "Started"), ("vault", "Failed")], True),
+        ([("hsm", "Started"), ("hsm", "Failed"), ("hsm", "Started")], True),
+    ],
+)
+def test_requests_that_share_a_correlation_id_fail_or_succeed_separately(logged, deleted):
+    types = {"hsm": "managedHSMs", "vault": "vaults"}
+    entries = [
+        {
+            "operationName": {"value": f"Microsoft.KeyVault/{types[name]}/delete"},
+            "resourceId": f"/{name}",
+            "correlationId": "one terraform run",
+            "eventTimestamp": f"2026-11-18T0{hour}:00:00Z",
+            "status": {"value": status},
+        }
+        for hour, (name, status) in enumerate(logged)
+    ]
+    assert bool(deletions_in(entries)) is deleted
