@@ -26,8 +26,11 @@ RETURN_MS: Final = 60 * 60_000
 Microsoft gives no limit: it depends on their size. This is the time that it allows for auto-heal.
 """
 
-LOG_DELAY_MS: Final = 20 * 60_000
-"""How late an entry can reach the activity log. Source: "Log data ingestion time"."""
+KEY_LOSS_LOG_DELAY_MS: Final = 30 * 60_000
+"""How long the activity log gets to show that a database has lost its key.
+
+Microsoft's troubleshooting guide for TDE gives 15 to 30 minutes, more than for other entries.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,7 +175,7 @@ def healing_ends_ms(copy: LostCopy, key_proved_ms: int) -> int:
         return copy.lost_ms + WINDOW_MS + HEALING_MS
     # What was recorded may be about an earlier loss, from which the copy has healed. Only when the
     # log has caught up with the proof does it show that no new loss followed.
-    log_complete_ms = key_proved_ms + LOG_DELAY_MS
+    log_complete_ms = key_proved_ms + KEY_LOSS_LOG_DELAY_MS
     if _has_key_returned_late(copy):
         return log_complete_ms
     closed_ms = _logged_window_end_ms(copy)

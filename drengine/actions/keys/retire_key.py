@@ -40,8 +40,10 @@ from drengine.model.cloud import Operation
 from drengine.model.findings import Findings, block, format_count, format_names, ok, warn
 from drengine.model.gather import AT_ONCE, each, send_each
 from drengine.model.run import WORK_LEFT
-from drengine.rules.dropping import LOG_DELAY_MS
 from drengine.shell import command
+
+_LOG_DELAY_MS: Final = 20 * 60_000
+"""Entries usually reach the activity log within this time. Source: "Log data ingestion time"."""
 
 _POLL_MS: Final = 300_000
 """How often the watched databases are read. They can auto-heal for 30 minutes."""
@@ -340,7 +342,7 @@ def _watch_ms(ctx: StepContext) -> int:
     """
     requested_ms = int(ctx.values["watch_ms"])
     if ctx.inputs.get("delete") and ctx.plan["retiring"]["instances"]:
-        return max(requested_ms, LOG_DELAY_MS)
+        return max(requested_ms, _LOG_DELAY_MS)
     return requested_ms
 
 

@@ -37,7 +37,8 @@ from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, is_same_id, part_of_id
 from drengine.model.inventory import FailoverGroupEntry, Inventory, objects_in
 from drengine.model.keep_known import last_read_at
-from drengine.model.times import MINUTE_MS, instant_ms, utc_seconds
+from drengine.model.times import instant_ms, utc_seconds
+from drengine.rules.dropping import KEY_LOSS_LOG_DELAY_MS
 
 GROUPS: Final = "Microsoft.Sql/locations/instanceFailoverGroups"
 PLANNED: Final = f"{GROUPS}/failover/action"
@@ -53,8 +54,6 @@ _GROUP_NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,62}", re.IGNORECASE)
 
 
 _AT_ONCE: Final = 16
-_LOG_DELAY_MS: Final = 30 * MINUTE_MS
-"""Log entries about a database's access to its key arrive up to this late."""
 
 _READ_SECONDS: Final = 30
 """How long to wait for the activity log. A slow or throttled log must not delay a recovery."""
@@ -412,7 +411,7 @@ async def _read_history(
                 roles_differ=failovers.roles_differ,
                 unread=failovers.unread,
                 logged=failovers.logged,
-                is_log_settled=ctx.now_ms - last_ms >= _LOG_DELAY_MS,
+                is_log_settled=ctx.now_ms - last_ms >= KEY_LOSS_LOG_DELAY_MS,
             )
             if not _may_have_wrong_roles(history, planned):
                 return history

@@ -576,7 +576,7 @@ def ask_for_missing(
     missing = {spec.name: spec.description for spec in needed if not proposal.has(spec.name)}
     if not (proposal.began or questions.can_ask):
         missing["incident_at"] = (
-            "when the loss began, in UTC. The activity log doesn't show it; its entries take up to"
+            "when the loss began, in UTC. The activity log doesn't show it; its entries can take"
             " 20 minutes. If it is unknown, give now: the auto-heal deadline is then an upper bound"
         )
     if missing:
