@@ -22,7 +22,7 @@ from drengine.cli.options import auth_option
 from drengine.engine.core.retry import poll_delay_ms, status_after_failed_poll
 from drengine.errors import AzureError, GuardError, QuorumError, StepFailed
 from drengine.model.addresses import hsm_name
-from drengine.model.cloud import OperationState, find_named
+from drengine.model.cloud import HsmResource, OperationState, find_named
 from drengine.model.times import utc_seconds
 from drengine.shell import command
 
@@ -168,19 +168,20 @@ async def _download_domain(
     from drengine.files import write_new  # noqa: PLC0415 - lazy for --help
 
     async with signed_in(Home.from_environment(), SignIn(auth), hsms=[hsm]) as session:
-        uri = await _find_hsm_uri(session.cloud, hsm, active_too=active_too)
+        before = await _find_hsm(session.cloud, hsm, active_too=active_too)
+        uri = before.uri
         domain, operation = await session.cloud.hsm(uri).start_download(certificates, quorum)
         # Before anything else, even before it is checked: this is the only copy.
         write_new(out, domain, "the security domain")
         checked_domain = check_new_domain(domain, certificates, quorum)
         facts = _download_record(hsm, uri, checked_domain, operation)
         write_new(record_path, json.dumps(facts, indent=2).encode() + b"\n", "the record")
-        await _wait_for_activation(session.cloud, hsm, operation)
+        await _wait_for_activation(session.cloud, before, operation)
     return {**facts, "out": str(out)}
 
 
-async def _find_hsm_uri(cloud: AzureCloud, name: str, *, active_too: bool) -> str:
-    """Return the URI of the HSM; refuse one that is missing, or active without `active_too`."""
+async def _find_hsm(cloud: AzureCloud, name: str, *, active_too: bool) -> HsmResource:
+    """Return the HSM; refuse one that is missing, or active without `active_too`."""
     hsm = find_named(await cloud.hsms.all(), name)
     if hsm is None:
         raise GuardError(f"there is no HSM {name} in a readable subscription; nothing was sent")
@@ -191,7 +192,7 @@ async def _find_hsm_uri(cloud: AzureCloud, name: str, *, active_too: bool) -> st
             " runbook custodian-rekey. The custodians of earlier copies can still open those"
             " copies.",
         )
-    return hsm.uri
+    return hsm
 
 
 def _download_record(
@@ -210,13 +211,16 @@ def _download_record(
     }
 
 
-async def _wait_for_activation(cloud: AzureCloud, name: str, operation: Operation) -> None:
+async def _wait_for_activation(
+    cloud: AzureCloud, before: HsmResource, operation: Operation
+) -> None:
     """Poll until the download's operation has succeeded.
 
-    If the service no longer knows the operation, the HSM's activation status decides.
+    If the service no longer knows the operation, the HSM's activation status decides. `before` is
+    the HSM as it was before the download.
 
     Raises:
-        StepFailed: the operation has failed, or has not ended in time.
+        StepFailed: the operation has failed, has not ended in time, or its result is unknown.
     """
     clock = Home.from_environment().clock()
     began_ms = clock.now_ms()
@@ -229,10 +233,8 @@ async def _wait_for_activation(cloud: AzureCloud, name: str, operation: Operatio
             status = status_after_failed_poll(error)
         if status.state is OperationState.SUCCEEDED:
             return
-        if status.state is OperationState.LOST:
-            hsm = find_named(await cloud.hsms.all(), name)
-            if hsm is not None and hsm.activation_status == "Active":
-                return
+        if status.state is OperationState.LOST and await _has_become_active(cloud, before):
+            return
         if status.state is OperationState.FAILED:
             raise StepFailed(
                 f"the download is saved, but the service reports: {status.error_code}"
@@ -246,3 +248,21 @@ async def _wait_for_activation(cloud: AzureCloud, name: str, operation: Operatio
         "the download is saved, but the HSM has not confirmed it yet",
         hint="az keyvault security-domain wait --target-operation download",
     )
+
+
+async def _has_become_active(cloud: AzureCloud, before: HsmResource) -> bool:
+    """Whether the download has activated the HSM; False if that can't be read at the moment.
+
+    Raises:
+        StepFailed: the HSM was active before, so its status says nothing about the download.
+    """
+    if before.activation_status == "Active":
+        raise StepFailed(
+            "the download is saved, but the service no longer reports whether it succeeded",
+            hint="Keep the earlier security domain, too, and download again to another file.",
+        )
+    try:
+        hsm = await cloud.hsms.get(before.resource_group, before.name)
+    except AzureError:
+        return False
+    return hsm is not None and hsm.activation_status == "Active"

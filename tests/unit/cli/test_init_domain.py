@@ -1,24 +1,39 @@
-"""`ceremony init-domain` reports an HSM as active only when Azure has said so."""
+"""`ceremony init-domain` reports a download as successful only when Azure has shown that."""
 
 from __future__ import annotations
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
 
 from drengine.cli.ceremony import init_domain
+from drengine.errors import AzureError, StepFailed
 from drengine.model.cloud import OperationState
 
 
-def test_a_lost_operation_is_followed_until_the_hsm_is_active(monkeypatch):
-    statuses = ["NotActivated", "NotActivated", "Active"]
+def hsm(status):
+    return SimpleNamespace(name="new", resource_group="rg", activation_status=status)
 
-    async def poll(_):
-        return SimpleNamespace(state=OperationState.LOST, retry_after_ms=0)
 
-    async def hsms():
-        return [SimpleNamespace(name="new", activation_status=statuses.pop(0))]
+def cloud_that_lost_the_operation(*reads):
+    lost = SimpleNamespace(state=OperationState.LOST, retry_after_ms=0)
+    return SimpleNamespace(
+        operations=SimpleNamespace(poll=AsyncMock(return_value=lost)),
+        hsms=SimpleNamespace(get=AsyncMock(side_effect=reads)),
+    )
 
+
+def test_a_lost_operation_is_followed_through_an_outage_until_the_hsm_is_active(monkeypatch):
     monkeypatch.setattr(init_domain, "poll_delay_ms", lambda *_: 0)
-    cloud = SimpleNamespace(operations=SimpleNamespace(poll=poll), hsms=SimpleNamespace(all=hsms))
-    asyncio.run(init_domain._wait_for_activation(cloud, "new", None))
-    assert statuses == []
+    outage = AzureError("unavailable", status=503, transient=True)
+    cloud = cloud_that_lost_the_operation(hsm("NotActivated"), outage, hsm("Active"))
+    asyncio.run(init_domain._wait_for_activation(cloud, hsm("NotActivated"), None))
+    assert cloud.hsms.get.await_count == 3
+
+
+def test_an_hsm_that_was_active_before_does_not_confirm_a_lost_operation():
+    cloud = cloud_that_lost_the_operation(hsm("Active"))
+    with pytest.raises(StepFailed, match="is saved"):
+        asyncio.run(init_domain._wait_for_activation(cloud, hsm("Active"), None))
