@@ -498,14 +498,17 @@ def _key_expiries(ctx: StepContext) -> Iterator[_Expiry]:
     uris = [str(instance["protector"]["uri"]) for instance in inventory["instances"]]
     protectors = used_keys(ctx.source, uris)
     newest: dict[str, KeyEntry] = {}
+    newest_enabled: dict[str, KeyEntry] = {}
     for key in sorted(inventory["keys"], key=lambda version: version.get("created") or 0):
         newest[key["name"]] = key
+        if key["enabled"]:
+            newest_enabled[key["name"]] = key
 
     def is_protector(key: KeyEntry) -> bool:
         if (key["name"], key["version"]) in protectors:
             return True
-        # A protector without a version uses the newest one.
-        return (key["name"], "") in protectors and key is newest[key["name"]]
+        # A protector without a version uses the newest enabled one.
+        return (key["name"], "") in protectors and key is newest_enabled.get(key["name"])
 
     for key in sorted(inventory["keys"], key=lambda version: not is_protector(version)):
         expires = key.get("exp")

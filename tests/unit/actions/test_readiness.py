@@ -16,10 +16,11 @@ PROTECTOR = {"protector": {"uri": "https://source.managedhsm.azure.net/keys/prot
 @pytest.mark.parametrize("version", ["/1", ""])
 def test_only_a_protector_takes_databases_down_with_it(version):
     instance = {"protector": {"uri": PROTECTOR["protector"]["uri"].removesuffix("/1") + version}}
+    disabled = {"name": "protector", "version": "2", "enabled": False, "created": 2}
     found = readiness.expiry_findings(
         context(
             None,
-            inventory={"keys": KEYS, "instances": [instance]},
+            inventory={"keys": [*KEYS, disabled], "instances": [instance]},
             inputs={"warn_before": 86_400_000, "expires": []},
             now_ms=NOW_MS,
         )
