@@ -202,7 +202,7 @@ def logs_rewritten(facts: JsonObject, ctx: RuleContext) -> Findings:
     """
     # Judges the output of `sys.dm_db_log_info` that a DBA submits; `given` says whether they have.
     # Blocks if it is incomplete, or shows transaction logs that are still encrypted under a
-    # retiring version (`against`). Without the output it only warns.
+    # retiring version (`against`). Without the output it warns, or blocks a deletion.
     logs, rule = facts["old-logs"], "old-logs"
     if not logs["needed"]:
         return (ok(rule, "no instance has it linked: no log can need it"),)
@@ -214,6 +214,8 @@ def logs_rewritten(facts: JsonObject, ctx: RuleContext) -> Findings:
             "NOT CHECKED: a database whose live log still needs the key can go down at its next"
             " restart or failover"
         )
+        if ctx.inputs.get("delete"):  # a deleted key can't simply be enabled again
+            return (block(rule, text, "Deliver the query's output, or plan without 'delete'."),)
         advice = "The run watches the databases, and enables the key again if one is lost."
         return (warn(rule, text, advice),)
     if logs["cut"]:

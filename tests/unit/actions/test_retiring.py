@@ -265,6 +265,13 @@ def test_a_row_that_was_cut_off_is_named_and_never_taken_for_one_that_needs_no_k
     assert [(one.severity, row in one.message) for one in found] == [("block", True)]
 
 
+@pytest.mark.parametrize(("delete", "severity"), [(False, "warn"), (True, "block")])
+def test_a_key_is_not_deleted_without_the_output_about_the_logs(delete, severity):
+    ctx = context(SimpleNamespace(), inputs={"delete": delete})
+    (finding,) = logs_rewritten({"old-logs": {"given": False, "needed": True}}, ctx)
+    assert finding.severity == severity
+
+
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
 def test_the_output_is_read_in_each_encoding_in_which_windows_saves_it(encoding):
     seen = logs_seen(f"one.z.net/Gehälter|{OLD_PRINT}\ntwo.z.net/db|", encoding)
