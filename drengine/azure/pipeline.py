@@ -364,6 +364,10 @@ async def _read_once(attempt: RequestAttempt, call: Callable[[], Awaitable[T]]) 
             raise _unreachable_error(attempt.what, error, last_request) from None
         if last_request is None:
             raise  # no request was sent, so this is a bug in drengine, not a fault of the service
+        if not last_request.status:
+            host = host_of(last_request.url)
+            message = f"{attempt.what}: no response from {host}: {error_reason(error)}"
+            raise AzureError(message, transient=True) from error
         # The SDK's models raise many kinds of errors on a malformed response.
         message = f"{attempt.what}: the answer of {host_of(last_request.url)} is not understood"
         raise AzureError(message, status=last_request.status, transient=True) from error
