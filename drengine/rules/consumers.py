@@ -75,7 +75,10 @@ def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     if not count:
         return (ok(rule, "no consumer needs a key"),)
     if keys.get("unlisted") and not ctx.inputs.get("own_target"):
-        text = f"whether {target} has the consumers' keys is not known: you may not list its keys"
+        text = (
+            f"whether {target} has the consumers' keys is not known: a missing role or its"
+            " firewall keeps you from listing them"
+        )
         return (warn(rule, text, "A consumer whose key is missing there can't be switched."),)
     return (ok(rule, f"{target} has the keys of {format_count(count, 'consumer')}"),)
 

@@ -271,7 +271,13 @@ RULES: Final[tuple[Rule, ...]] = (
         needs_inputs=Needs(("target_hsm",)),
         reads=("compromised", "key.retiring"),
     ),
-    rule_of("other-users", "No user of the key was missed", ("key-gaps",), SQL_KEYS, other_users),
+    rule_of(
+        "other-users",
+        "Scopes that weren't searched are named",
+        ("key-gaps",),
+        SQL_KEYS,
+        other_users,
+    ),
     rule_of(
         "standby-key-unused",
         "Nothing needs the key on a standby",

@@ -34,7 +34,9 @@ def name_available(facts: JsonObject, ctx: RuleContext) -> Findings:
             f"{check['name']} is soft-deleted until {deleted['scheduled_purge_date']}: the name"
             " is taken until then"
         )
-        return (block(rule, text, "Choose another name. drengine never purges by itself."),)
+        return (
+            block(rule, text, "Choose another name. A run purges only an HSM that it has created."),
+        )
     if check["live"] and check["run_tag"] == ctx.root:
         return (ok(rule, f"{check['name']} is taken by the HSM that this run has created"),)
     adopted = ctx.plan.get("abandoned") or {}

@@ -288,7 +288,7 @@ class CreateHsm(Action):
         name = ctx.target.name
         deleted = find_named(await ctx.cloud.hsms.deleted(), name)
         until = f", soft-deleted until {deleted.scheduled_purge_date}" if deleted else ""
-        return (ok("hsm-deleted", f"{name} is deleted{until}; drengine never purges by itself"),)
+        return (ok("hsm-deleted", f"{name} is deleted{until}; the rollback doesn't purge it"),)
 
     async def undo(self, ctx: StepContext) -> Operation | JsonObject:
         """Soft-delete the HSM that this run created.

@@ -62,7 +62,9 @@ _MAX_NAMES: Final = 5
 """The maximum number of names in a criterion's detail. The report's tables list all of them."""
 
 
-_HAVE_KEY: Final = "Every managed instance found, and every consumer the run switches, has its key"
+_HAVE_KEY: Final = (
+    "Every readable managed instance, and every consumer the run switches, has its key"
+)
 _HAVE_PRIMARY: Final = "No failover group that was found is left without a writable primary"
 
 RECOVERY: Final = "recovery"
