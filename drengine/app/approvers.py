@@ -41,7 +41,7 @@ from drengine.model.runbook import Gate, Runbook, RunClass
 from drengine.shell import command
 from drengine.trust.approval import Judged, Terms, read_standing
 from drengine.trust.approvers import Approver, describe_missing_approvers, who_may_approve
-from drengine.trust.check_approval import judge
+from drengine.trust.check_approval import check_signed_decision
 from drengine.trust.passkeys import why_not_at
 from drengine.trust.register import ApproverRegister, read_trust, without_passkeys
 
@@ -400,7 +400,7 @@ def _make_judge(store: JournalStore, run: RunId, first_register: ApproverRegiste
 
     def judge_in_run(doc: object, terms: Terms) -> Judged:
         if not terms.kit_version:
-            return judge(doc, terms, first_register)
+            return check_signed_decision(doc, terms, first_register)
         try:
             versions = versions_of(store, run)
         except JournalDamaged as error:

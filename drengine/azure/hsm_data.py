@@ -61,7 +61,10 @@ Source: "Azure Managed HSM service limits".
 _NOT_FOUND: Final = 404
 _CONFLICT: Final = 409
 _BUSY: Final = "Conflict"
-"""The code of a 409 while a backup or restore runs. During a restore, every request gets it."""
+"""The code of a 409 while a backup or restore runs.
+
+During a restore, every request gets it, except the one for the restore's status.
+"""
 
 _NEVER_UPLOADED: Final = frozenset({"NotFound", "ResourceNotFound", "404"})
 """Codes of a 404 that mean that no security domain was uploaded. No recording confirms them."""

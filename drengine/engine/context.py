@@ -21,9 +21,9 @@ from drengine.engine.core.optional_commands import time_allowed_ms
 from drengine.engine.core.retry import error_body, new_role_patience, waited_ms
 from drengine.engine.core.scope import (
     InvalidGate,
+    directly_needed_gates,
     expression_scope,
     first_invalid_gate,
-    gates_before,
     why_not_sending,
 )
 from drengine.engine.environment import Environment
@@ -562,7 +562,7 @@ async def drifted_gate(
     )
     if invalid_gate is not None:
         return invalid_gate
-    for gate_step in gates_before(step, active_run.runbook):
+    for gate_step in directly_needed_gates(step, active_run.runbook):
         approved = state.steps[gate_step.id].gate
         if gate_step.gate is None or approved is None:
             continue

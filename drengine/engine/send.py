@@ -1,4 +1,4 @@
-"""Send a step's request at most once, and reconcile the step if the response is lost.
+"""Send a step's request, and never send it again while the first one may still take effect.
 
 Each request has an `intent` record before it and an `answer` record after it. So a new process
 knows after a crash that a request may have taken effect, and checks that before it sends again.

@@ -23,7 +23,7 @@ from drengine.model.findings import format_count
 from drengine.model.first_record import FirstRecord, KitVersionLabel
 from drengine.model.records import KIT_VERSION
 from drengine.trust.approval import Judged, Terms
-from drengine.trust.check_approval import judge
+from drengine.trust.check_approval import check_signed_decision
 from drengine.trust.register import ApproverRegister
 
 Chain: TypeAlias = tuple[Version, ...]
@@ -429,13 +429,13 @@ def judge_in_version(
 
     The engine and `drengine verify` both use this rule, and `templates/verify.py` repeats it.
 
-    Besides the checks of `judge`, the signer's key must be valid in `version`. The result's `why`
-    is empty if the decision is accepted.
+    Besides the checks of `check_signed_decision`, the signer's key must be valid in `version`.
+    The result's `why` is empty if the decision is accepted.
 
     Parameters:
         register: the version's people, as far as the caller trusts their keys.
     """
-    judged = judge(doc, terms, register)
+    judged = check_signed_decision(doc, terms, register)
     if judged.why:
         return judged
     # A key that the version has ended no longer counts, even if the owner's clock was ahead.

@@ -18,7 +18,7 @@ from drengine.model.follow_up import follow_recoveries
 from drengine.model.records import KIT_VERSION, Record, RecordType, is_version_note
 from drengine.model.runbook import RunClass
 from drengine.trust.approval import read_approval
-from drengine.trust.check_approval import judge, terms_of
+from drengine.trust.check_approval import check_signed_decision, terms_of
 from drengine.trust.register import ApproverRegister
 
 
@@ -124,7 +124,9 @@ def _valid_approvals(
         request = records[approval.asked.seq]
         asked = replace(approval.asked, run_class=first_record["class"], sha256=request.sha256)
         terms = terms_of(asked, request.body, first_record, record.at_ms)
-        judged = judge(record.body["envelope"], terms, current_register.as_of(run_register))
+        judged = check_signed_decision(
+            record.body["envelope"], terms, current_register.as_of(run_register)
+        )
         is_approver = judged.person and set(judged.person.roles) - {OPERATOR}
         if is_approver and not judged.why and approval.decision == "approve":
             yield approval.by, approval.issued_ms

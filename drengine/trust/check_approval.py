@@ -31,7 +31,7 @@ from drengine.trust.register import ApproverRegister
 from drengine.trust.signatures import cms_verifies, ssh_verifies
 
 
-def judge(doc: object, terms: Terms, register: ApproverRegister) -> Judged:
+def check_signed_decision(doc: object, terms: Terms, register: ApproverRegister) -> Judged:
     """Check a signed decision; the result's `why` is the first reason to refuse it, or empty.
 
     The checks are, in order: the format, the signature, the request that was signed, the signer's

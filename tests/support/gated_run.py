@@ -30,7 +30,7 @@ from drengine.model.runbook import RunClass
 from drengine.runbook.loader import load_runbook
 from drengine.trust.approval import ApprovalStatement, Asked
 from drengine.trust.approvers import Approver, TrustedPublicKey
-from drengine.trust.check_approval import judge
+from drengine.trust.check_approval import check_signed_decision
 from drengine.trust.keys import keyid_of, make_key, public_pem
 from drengine.trust.register import ApproverRegister
 from drengine.trust.signatures import key_signer, sign_envelope
@@ -118,7 +118,7 @@ class Place:
             secret=None,
             owner="test",
             listener=lambda *_: None,
-            judge=lambda doc, terms: judge(doc, terms, self.register),
+            judge=lambda doc, terms: check_signed_decision(doc, terms, self.register),
             approvers=self.register.digest,
         )
         if kit_version:

@@ -3,10 +3,10 @@
 A second backup only creates another folder. A restore replaces every key and role assignment, so
 after a lost response it is never sent again without a person's decision.
 
-Azure's documents disagree on the age of the target's own backup. They ask for one that was taken 30
-minutes before the restore, and until 2022 for one that is at most 30 minutes old. Recorded restores
-were accepted seconds after a backup. So the restore is sent after a backup that is younger than 25
-minutes. If it is refused, it is sent again when that backup is 30 minutes old.
+Azure's documents disagree on the age of the target's own backup. They ask for one that was taken at
+least 30 minutes before the restore, and until 2022 for one that is at most 30 minutes old. Recorded
+restores were accepted seconds after a backup. So the restore is sent after a backup that is younger
+than 25 minutes. If it is refused, it is sent again when that backup is 30 minutes old.
 """
 
 from __future__ import annotations

@@ -393,7 +393,7 @@ class CheckLiving(OfLivingHsm, CheckRestore):
         return await super().start(_with_target_as_source(ctx))
 
 
-class RestoreLiving(OfLivingHsm, RestoreHsm):
+class RestoreProductionHsm(OfLivingHsm, RestoreHsm):
     """Restore an earlier backup of the HSM into itself."""
 
     async def before(self, ctx: StepContext) -> JsonObject:
@@ -506,7 +506,7 @@ CHECK_LIVING: Final = CheckLiving(
     )
 )
 
-RESTORE_LIVING: Final = RestoreLiving(
+RESTORE_LIVING: Final = RestoreProductionHsm(
     replace(
         RESTORE.spec,
         name="living.restore",

@@ -1,4 +1,7 @@
-"""Delete and purge the HSM that a rehearsal has created (the copy), and delete its backups.
+"""Delete and purge an HSM that this run has created (the copy), and delete its backups.
+
+A rehearsal or practice always ends with this. A rebuild, failback or standby build does it when it
+is cancelled or rejected early.
 
 No other action purges an HSM. A copy holds every key of a production HSM until it is purged, and a
 purge can't be undone. So each of the two requests needs a proof, read again directly before it,

@@ -145,9 +145,9 @@ def requested_hsm(ctx: StepContext) -> NewHsm:
 def firewall(only_from: Any, *, public_access: bool, trusted_services: bool) -> dict[str, Any]:
     """Return the firewall rules of a new HSM; `only_from` lists the only addresses to allow.
 
-    The rules have no effect without public access. They still deny by default then, because the
-    built-in policy "Azure Key Vault Managed HSM should disable public network access" checks
-    `defaultAction`.
+    Without public access, only `bypass` has an effect. The rules still deny by default then,
+    because the built-in policy "Azure Key Vault Managed HSM should disable public network access"
+    checks `defaultAction`.
 
     Raises:
         GuardError: `only_from` contains an address that the firewall doesn't accept.

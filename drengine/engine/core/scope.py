@@ -106,7 +106,7 @@ def first_invalid_gate(
     This uses only the journal; `engine/context.drifted_gate` also reads the approved facts again. A
     gate that was skipped by its `when` needs no approval.
     """
-    for gate in gates_before(step, runbook):
+    for gate in directly_needed_gates(step, runbook):
         step_state = state.steps[gate.id]
         if step_state.status is StepStatus.SKIPPED:
             continue
@@ -126,7 +126,7 @@ def why_compromised(step_state: StepState, state: RunState) -> str:
     return f"{step_state.id} was approved with a key that has since been revoked as compromised"
 
 
-def gates_before(step: Step, runbook: Runbook) -> tuple[Step, ...]:
+def directly_needed_gates(step: Step, runbook: Runbook) -> tuple[Step, ...]:
     """Return the gates that a step directly needs; their facts are read again before it sends."""
     return tuple(need for need in map(runbook.step, step.needs) if need.gate is not None)
 

@@ -45,7 +45,7 @@ from drengine.trust.approval import (
     asked_to_deliver,
     asked_to_note,
 )
-from drengine.trust.check_approval import judge, terms_of
+from drengine.trust.check_approval import check_signed_decision, terms_of
 from drengine.trust.register import ApproverRegister
 
 _SET_BACK_TOLERANCE_MS: Final = 5_000
@@ -425,7 +425,9 @@ class BundleWatch:
         start. The keys come from the trust folder, unless `trusts_bundle` is set.
         """
         if chain.version is None:
-            return judge(envelope, terms, self._register_at_start(chain.first_record))
+            return check_signed_decision(
+                envelope, terms, self._register_at_start(chain.first_record)
+            )
         signed = chain.version.content.people.register
         register = signed if self.trusts_bundle else self.register.as_of(signed)
         return judge_in_version(envelope, terms, chain.version, register)

@@ -323,7 +323,7 @@ def database_status_changes(traces: Sequence[ChainTrace]) -> tuple[DatabaseLook,
 
     A database's status from before the disaster comes first, if it is known, and has no time.
     """
-    # `trace.looks` has the evidence of every record that lists databases, and `trace.outages` the
+    # `database_evidence` comes from every record that lists databases, and `trace.outages` has the
     # databases that a finding reported as inaccessible.
     rows: list[tuple[Moment, Mapping[str, Any]]] = []
     for trace in traces:

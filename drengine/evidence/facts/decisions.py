@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from drengine.engine.core.scope import expression_scope, gates_before, is_irreversible
+from drengine.engine.core.scope import directly_needed_gates, expression_scope, is_irreversible
 from drengine.errors import ExpressionError
 from drengine.evidence.facts.json_fields import (
     count,
@@ -225,7 +225,7 @@ class PeopleLog:
         step = self.outline.runbook.step(text(record.body.get("step")))
         if not is_point_of_no_return(step, before, self.outline):
             return
-        gate_steps = gates_before(step, self.outline.runbook)
+        gate_steps = directly_needed_gates(step, self.outline.runbook)
         # The runbook doesn't mark this step as irreversible, only its action does. Such a step may
         # run although its gate is skipped.
         if step.is_unmarked:

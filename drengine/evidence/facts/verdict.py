@@ -298,7 +298,7 @@ def _all_online_since(
     Parameters:
         databases: (instance, name) of each.
     """
-    # `trace.looks` has (time, evidence) for every record that lists the status of databases.
+    # `database_evidence` has (time, evidence) for every record that lists the status of databases.
     observations = [observation for trace in traces for observation in trace.database_evidence]
     observations.sort(key=lambda observation: observation[0].at_ms)
     online: set[tuple[str, str]] = set()

@@ -19,7 +19,7 @@ from drengine.model.canonical import canonical, digest
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
 from drengine.trust.approval import ApprovalStatement, Terms, asked_to_deliver
-from drengine.trust.check_approval import judge
+from drengine.trust.check_approval import check_signed_decision
 from drengine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
 from drengine.trust.passkeys import (
     Assertion,
@@ -208,8 +208,8 @@ def test_a_signature_for_a_delivered_file_counts_for_that_file_only():
     envelope = sign_envelope(said.to_bytes(), ada.signer).to_json()
     register = ApproverRegister((ada.entry,), (PAGE,))
     terms = Terms(asked=asked, roles=(), break_glass=False, first_record=first_record, at_ms=1)
-    assert judge(envelope, terms, register).why == ""
-    assert "the facts" in judge(envelope, replace(terms, asked=other), register).why
+    assert check_signed_decision(envelope, terms, register).why == ""
+    assert "the facts" in check_signed_decision(envelope, replace(terms, asked=other), register).why
 
 
 def test_the_short_code_is_the_same_on_every_machine():
