@@ -306,6 +306,6 @@ RULES: Final[tuple[Rule, ...]] = (
         ("old-logs",),
         _ROTATION,
         logs_rewritten,
-        reads=("compromised",),
+        reads=("compromised", "delete"),
     ),
 )

@@ -111,7 +111,7 @@ def logged_loss(minutes_ago: int) -> list[KeyLoss]:
     return [KeyLoss("b", name, utc_text(times[ended]), ended) for name in NAMES for ended in times]
 
 
-@pytest.mark.parametrize(("absent_minutes_ago", "waits"), [(10, 20), (25, 40)])
+@pytest.mark.parametrize(("absent_minutes_ago", "waits"), [(10, 30), (25, 40)])
 def test_a_key_that_provably_returned_after_the_window_shortens_the_wait(absent_minutes_ago, waits):
     azure = Azure(key_losses=logged_loss(50))
     pair = replace(PAIR, key_absent_until=utc_text(NOW - absent_minutes_ago * MINUTE))

@@ -73,7 +73,9 @@ def failed_step(*children):
 def test_a_run_whose_child_was_rolled_back_is_cancelled_and_the_ways_are_offered(
     session, monkeypatch
 ):
-    monkeypatch.setattr(module, "cancel_run", cancel := Mock(return_value=Mock(left=())))
+    monkeypatch.setattr(
+        module, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
+    )
     steps = [failed_step(RunStatus.ROLLED_BACK)]
     continue_run(session, monkeypatch, RunStatus.CANCELLED, open_steps=steps)
     assert cancel.call_args.args[4].endswith("its step own/rebuild was rolled back")
@@ -212,7 +214,9 @@ def test_a_follow_up_from_before_the_new_outage_is_replaced(
     monkeypatch.setattr(module, "known_runs", lambda *_: runs)
     monkeypatch.setattr(module.RecoverySession, "_read_health", lambda *_: Health.SERVES)
     monkeypatch.setattr(module, "make_plan", plan := Mock())
-    monkeypatch.setattr(module, "cancel_run", cancel := Mock(return_value=Mock(left=())))
+    monkeypatch.setattr(
+        module, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
+    )
     session.operator.agrees.return_value = agrees
     session.carry_out()
     assert [call.args[2] for call in cancel.call_args_list] == cancelled
