@@ -37,7 +37,7 @@ def test_only_a_typed_word_and_a_reason_resolve_an_unknown_outcome(
     monkeypatch.setattr(operator.signal, "signal", lambda *_: None)
     monkeypatch.setattr(operator.TerminalOperator, "can_ask", True)
     monkeypatch.setattr("sys.stdin", Keyboard(typed))
-    flags = {"starts": starts, "verbose": False, "has_out": False, "has_auth": False}
+    flags = {"has_start_flag": starts, "verbose": False, "has_out": False, "has_auth": False}
     recover = operator.TerminalOperator(
         Home.from_environment(), SignIn(), None, Start(), Outputs(), None, "text", **flags
     )

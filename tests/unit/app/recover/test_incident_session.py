@@ -33,7 +33,7 @@ def session(tmp_path):
     return module.RecoverySession(home, request, "old", Mock(), Mock(), Mock(), SILENT)
 
 
-def continue_run(session, monkeypatch, ends, inbox=(), open_steps=()):
+def continue_run(session, monkeypatch, ends, inbox=(), steps_of_open_runs=()):
     """Continue a recovery that began two days ago; return the runbooks planned after it."""
     runs = [KnownRun("r-1", IncidentRunKind.RECOVERY, "rebuild", "old", "new", 1)]
     view = Mock(
@@ -77,7 +77,7 @@ def test_a_run_whose_child_was_rolled_back_is_cancelled_and_the_ways_are_offered
         module, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
     )
     steps = [failed_step(RunStatus.ROLLED_BACK)]
-    continue_run(session, monkeypatch, RunStatus.CANCELLED, open_steps=steps)
+    continue_run(session, monkeypatch, RunStatus.CANCELLED, steps_of_open_runs=steps)
     assert cancel.call_args.args[4].endswith("its step own/rebuild was rolled back")
     session.operator.keeps_run.assert_not_called()
     session.operator.choose_plan.assert_called_once_with(session.request, is_agreed=False)
@@ -87,7 +87,7 @@ def test_a_run_whose_child_was_rolled_back_is_not_cancelled_without_a_yes(sessio
     session.operator.agrees = lambda _, unattended: unattended
     steps = [failed_step(RunStatus.ROLLED_BACK)]
     with pytest.raises(GuardError) as refused:
-        continue_run(session, monkeypatch, RunStatus.CANCELLED, open_steps=steps)
+        continue_run(session, monkeypatch, RunStatus.CANCELLED, steps_of_open_runs=steps)
     assert "drengine cancel r-1 --reason TEXT" in refused.value.hint
 
 
@@ -128,7 +128,7 @@ def leave_role_out(session, monkeypatch, follow_up):
     session.request = replace(session.request, inputs={"accept_missing": f" {ROLE.upper()}"})
     view = Mock(
         steps=[],
-        open_steps=[],
+        steps_of_open_runs=[],
         root_run="r-2",
         owner=None,
         has_workers=False,
