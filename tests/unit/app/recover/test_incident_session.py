@@ -40,7 +40,7 @@ def continue_run(session, monkeypatch, ends, inbox=(), steps_of_open_runs=()):
         root_run="r-1", owner=None, has_workers=False, rolls_back=False, states={}, steps=[]
     )
     view.inbox, view.root = inbox, Mock(run="r-1", status=RunStatus.WAITING)
-    view.steps_of_open_runs = open_steps
+    view.steps_of_open_runs = steps_of_open_runs
 
     def drive(run):
         runs[0] = replace(runs[0], is_over=True, is_abandoned=ends is not RunStatus.FINISHED)
