@@ -7,7 +7,7 @@ continues.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -67,6 +67,7 @@ from drengine.model.follow_up import (
     protect_command,
 )
 from drengine.model.ids import RunId, region_key
+from drengine.model.key_state import Cause, HasKey, KeyState
 from drengine.model.outage import InaccessibleDatabase, awaits_reseeding
 from drengine.model.plan import Plan
 from drengine.model.recorded_text import late_inputs
@@ -216,8 +217,8 @@ class RecoverySession:
         )
         instances = {database.partition("/")[0] for database in databases}
         other_consumers = [
-            consumer
-            for consumer, _ in azure.without_key
+            (consumer, state)
+            for consumer, state in azure.without_key
             if consumer.type != MANAGED_INSTANCE or consumer.name not in instances
         ]
         consumers = self._consumers_in_new_outage(recovery, other_consumers)
@@ -280,7 +281,7 @@ class RecoverySession:
         return names_in_outage
 
     def _consumers_in_new_outage(
-        self, recovery: KnownRun, without_key: Sequence[Consumer]
+        self, recovery: KnownRun, without_key: Sequence[tuple[Consumer, KeyState]]
     ) -> list[str]:
         """Return the kind and name of each consumer in `without_key` that has lost its key again.
 
@@ -288,21 +289,25 @@ class RecoverySession:
         and none counts if the recovery didn't check its consumers. The recovery is imported from
         the kit if necessary. If it can't be read, all count.
         """
-        never_recovered: set[str] | None = set()
+        left_behind: Mapping[str, HasKey] | None = {}
         if without_key and not self.runs[-1].is_protected:
             try:
                 if not self.runs[0].is_here:
                     self._import(recovery.run)
-                never_recovered = read_left_without_key(self.home, recovery)
+                left_behind = read_left_without_key(self.home, recovery)
             except DrError as error:  # it must not hide an outage
                 self.reporter.warning(f"⚠ Run {recovery.run} can't be read: {error.message}")
-        if never_recovered is None:
+        if left_behind is None:
             return []  # nothing shows that they had their key; the follow-up run checks them
-        return [
-            f"{kind_of(consumer.type).singular} {consumer.name}"
-            for consumer in without_key
-            if consumer.id.lower() not in never_recovered
-        ]
+        names = []
+        for consumer, state in without_key:
+            after_recovery = left_behind.get(consumer.id.lower(), HasKey.YES)
+            if after_recovery is HasKey.NO:
+                continue  # it never got its key back
+            if after_recovery is HasKey.UNKNOWN and state.cause is Cause.ON_LOST_HSM:
+                continue  # it was never switched
+            names.append(f"{kind_of(consumer.type).singular} {consumer.name}")
+        return names
 
     def _turn_to_new_outage(
         self, recovery: KnownRun, databases: Sequence[str], consumers: Sequence[str]
@@ -804,12 +809,17 @@ def read_secondaries_left_down(home: Home, runs: Iterable[KnownRun]) -> tuple[se
     return names, ended_ms
 
 
-def read_left_without_key(home: Home, recovery: KnownRun) -> set[str] | None:
-    """Return the lower-case ids of the consumers that a recovery left without their key.
+def read_left_without_key(home: Home, recovery: KnownRun) -> dict[str, HasKey] | None:
+    """Return `NO` or `UNKNOWN` for each consumer that a recovery didn't find with its key.
 
-    Returns None if the recovery didn't check its consumers.
+    The keys are lower-case ids. Returns None if the recovery didn't check its consumers.
     """
     with home.open(only_reads=True) as store:
         view = read_run(store, recovery.run)
         users = read_facts(store, view.root_run, view.states).users
-    return None if users is None else {consumer.id.lower() for consumer in users.without_key}
+    if users is None:
+        return None
+    return {
+        consumer.id.lower(): HasKey.UNKNOWN if consumer.is_unknown else HasKey.NO
+        for consumer in users.without_key
+    }

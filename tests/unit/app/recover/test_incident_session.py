@@ -19,7 +19,7 @@ from drengine.errors import GuardError, InputError
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import DISK_SET, MANAGED_INSTANCE
 from drengine.model.follow_up import accepted_missing_ids
-from drengine.model.key_state import Cause, KeyState
+from drengine.model.key_state import Cause, HasKey, KeyState
 from drengine.model.outage import InaccessibleDatabase
 from drengine.model.run import REJECTED, RunStatus, StepStatus
 from drengine.model.runbook import RunClass
@@ -226,11 +226,13 @@ def test_a_follow_up_from_before_the_new_outage_is_replaced(
 @pytest.mark.parametrize(
     ("cause", "never_back", "is_protected", "health"),
     [
-        (Cause.NO_ROLE, set(), False, Health.NEW_OUTAGE),
-        (Cause.NO_ROLE, {"/disks"}, False, Health.SERVES),
-        (Cause.NO_ROLE, {"/disks"}, True, Health.NEW_OUTAGE),
+        (Cause.NO_ROLE, {}, False, Health.NEW_OUTAGE),
+        (Cause.NO_ROLE, {"/disks": HasKey.NO}, False, Health.SERVES),
+        (Cause.NO_ROLE, {"/disks": HasKey.NO}, True, Health.NEW_OUTAGE),
+        (Cause.KEY_UNUSABLE, {"/disks": HasKey.UNKNOWN}, False, Health.NEW_OUTAGE),
+        (Cause.ON_LOST_HSM, {"/disks": HasKey.UNKNOWN}, False, Health.SERVES),
         (Cause.NO_ROLE, None, False, Health.SERVES),
-        (Cause.UNREADABLE, set(), True, Health.SERVES),
+        (Cause.UNREADABLE, {}, True, Health.SERVES),
     ],
 )
 def test_a_consumer_that_had_its_key_and_is_known_to_lack_it_is_a_new_outage(
