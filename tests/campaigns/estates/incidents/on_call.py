@@ -269,7 +269,15 @@ class Operator:
             return True
         if self.is_protected():
             return False
-        return any([self._pass_on_tasks(), self._run_planned_tasks()])
+        return any([self._pass_on_tasks(), self._run_planned_tasks()]) or self._leave_group_out()
+
+    def _leave_group_out(self) -> bool:
+        """Cancel the child run of a group whose key is in no backup, as the last screen offers."""
+        offered = re.search(r"drengine cancel (r-\S+/\S+) --reason TEXT", self.terminal.text)
+        if not offered or "is not on the target" not in self.terminal.text:
+            return False
+        self._people.do(self.machine, "cancel", offered[1], "--reason", "no backup has its key")
+        return True
 
     def _is_new(self, advice: str) -> bool:
         """Whether this is the first time that the operator gets this advice."""

@@ -122,10 +122,10 @@ class _Stage:
         if "kit-down" in story:
             (self._folder / "kit-away").rename(kit)
             self._room.note("the kit is back")
+            if "going home" not in operator.happened:
+                operator.recover()
         if "going home" in operator.happened:
             self._new_outage()
-        elif "kit-down" in story:
-            operator.recover()
         self._judge_ending()
         self._judge_forecast()
 
