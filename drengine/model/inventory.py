@@ -31,6 +31,8 @@ class Inventory(TypedDict, total=False):
         taken_at: when it was taken. The values that `kept` names are older.
         kept: the path of each value that could not be read, and was taken from the previous
             inventory -> when it was last read. See `keep_known`. Absent if nothing was kept.
+        missed_losses: only in the input of a follow-up run. The earlier recoveries whose loss
+            happened before the inventory was taken, and that had none of their own.
 
         hsm: the HSM's resource.
         hsm_settings: the name of each setting inside the HSM -> its value. Only an administrator
@@ -75,6 +77,7 @@ class Inventory(TypedDict, total=False):
     schema: str
     taken_at: str
     kept: dict[str, str]
+    missed_losses: list[str]
 
     hsm: HsmEntry
     hsm_settings: dict[str, str] | None

@@ -15,7 +15,11 @@ from support.kits import Site, signer
 from drengine.app.home import Home
 from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.results import RunOutcome
-from drengine.app.plans.follow_up import refuse_if_superseded, with_inputs_of_recovery
+from drengine.app.plans.follow_up import (
+    recoveries_without_inventory,
+    refuse_if_superseded,
+    with_inputs_of_recovery,
+)
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest, load_runbook
 from drengine.app.store import find_run
@@ -122,6 +126,35 @@ def test_after_a_second_loss_what_the_first_one_took_away_still_counts(
     found = filled(recovery(SECOND, {**INPUTS, **again}), recovery=SECOND)
     assert len(json.loads(Path(found["inventory"]).read_bytes())["locks"]) == locks
     assert found.get("earlier_recoveries", []) == [FIRST] * locks
+
+
+@pytest.mark.parametrize(
+    ("supplied_at", "missed"),
+    [(None, [FIRST]), ("2026-12-01T11:00:00Z", [FIRST]), ("2026-12-01T09:00:00Z", None)],
+)
+def test_an_inventory_from_between_two_losses_does_not_account_for_the_first(
+    story, recovery, tmp_path, supplied_at, missed
+):
+    store = story("r-cccccccccccc").store
+
+    def taken(at: str) -> bytes:
+        hsm = {"id": GROUP, "name": "new"}
+        inventory = {"schema": "drengine/inventory/v1", "keys": [], "hsm": hsm, "taken_at": at}
+        return json.dumps(inventory).encode()
+
+    recovery(FIRST, INPUTS, ago_ms=86_400_000)
+    between = {"path": "/x.json", "sha256": store.put_object(taken("2026-12-02T00:00:00Z"))}
+    again = {"source_hsm": "new", "incident_at": "2026-12-03T00:00:00Z", "inventory": between}
+    second = recovery(SECOND, {**INPUTS, **again})
+    given = {}
+    if supplied_at:
+        (tmp_path / "supplied.json").write_bytes(taken(supplied_at))
+        given["inventory"] = str(tmp_path / "supplied.json")
+
+    found = filled(second, recovery=SECOND, **given)
+
+    assert recoveries_without_inventory(store, SECOND) == [FIRST]
+    assert json.loads(Path(found["inventory"]).read_bytes()).get("missed_losses") == missed
 
 
 def test_it_does_not_follow_a_recovery_whose_hsm_was_left_since(recovery):

@@ -448,6 +448,12 @@ def _find_unrecorded(ctx: StepContext) -> tuple[list[tuple[str, Change]], list[s
         why = "no inventory from before the loss was found, so compare it with your own records"
         return [("inventory", _whole_comparison(why))], []
     missing, not_checked = [], []
+    if missed := inventory.get("missed_losses"):
+        why = (
+            f"no inventory from before the loss that {format_names(missed)} recovered was found, so"
+            " compare it with your own records"
+        )
+        missing.append(("inventory", _whole_comparison(why)))
     for name, kind in KINDS.items():
         if not kind.member or inventory.get(kind.member) is not None:
             continue

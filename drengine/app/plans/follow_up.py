@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import reduce
 from itertools import dropwhile, takewhile
@@ -87,9 +87,23 @@ def inventories_of_recovery(store: JournalStore, run: RunId) -> list[str]:
     They are the inputs of that recovery, and of earlier ones whose HSM was never protected again.
     """
     runs = (run, *_unprotected_before(store, run))
-    files = filter(None, (_inputs_of(store, recovery).get("inventory") for recovery in runs))
-    digests = (file["sha256"] for file in files)
-    return [str(store.object_path(sha256)) for sha256 in digests if store.has_object(sha256)]
+    files = filter(None, (_stored_inventory(store, recovery) for recovery in runs))
+    return [str(store.object_path(file["sha256"])) for file in files]
+
+
+def recoveries_without_inventory(store: JournalStore, run: RunId) -> list[RunId]:
+    """Return the recoveries that a follow-up run of `run` covers, and that had no inventory.
+
+    The newest is first.
+    """
+    runs = (run, *_unprotected_before(store, run))
+    return [recovery for recovery in runs if not _stored_inventory(store, recovery)]
+
+
+def _stored_inventory(store: JournalStore, recovery: RunId) -> JsonObject | None:
+    """Return a recovery's input `inventory`; None if it had none, or the store lacks the file."""
+    file: JsonObject | None = _inputs_of(store, recovery).get("inventory")
+    return file if file and store.has_object(file["sha256"]) else None
 
 
 def _proved_recoveries(store: JournalStore) -> list[KnownRun]:
@@ -159,15 +173,36 @@ def _inputs_from_earlier_recoveries(store: JournalStore, run: RunId) -> dict[str
     their inventories and the run's are merged and stored, so that it shows what each loss took.
     """
     earlier = list(_unprotected_before(store, run))
-    inventory_inputs = (
-        _inputs_of(store, recovery).get("inventory") for recovery in (run, *earlier)
-    )
-    files = [file for file in inventory_inputs if file and store.has_object(file["sha256"])]
+    files = [file for recovery in (run, *earlier) if (file := _stored_inventory(store, recovery))]
     if not earlier or not files:
         return {"earlier_recoveries": [*earlier]}
-    merged = reduce(with_earlier, (read_inventory(store, file) for file in files))
+    inventories = [read_inventory(store, file) for file in files]
+    without_inventory = [recovery for recovery in earlier if not _stored_inventory(store, recovery)]
+    merged = _with_missed_losses(
+        store, reduce(with_earlier, inventories), without_inventory, oldest=inventories[-1]
+    )
     path = store.object_path(store.put_object(inventory_bytes(merged)))
     return {"inventory": str(path), "earlier_recoveries": [*earlier]}
+
+
+def _with_missed_losses(
+    store: JournalStore, merged: Inventory, recoveries: Iterable[str], *, oldest: Inventory
+) -> Inventory:
+    """Return `merged`, with those of the recoveries in `missed_losses` that it can't account for.
+
+    An inventory that was taken after a loss can't show what that loss took away.
+
+    Parameters:
+        recoveries: earlier recoveries that had no inventory of their own.
+        oldest: the oldest of the inventories that were merged.
+    """
+    taken_ms = instant_ms(oldest.get("taken_at")) or 0
+    missed = [run for run in recoveries if loss_of(store, RunId(run))[1] < taken_ms]
+    result = merged.copy()
+    result.pop("missed_losses", None)
+    if missed:
+        result["missed_losses"] = missed
+    return result
 
 
 def _read_inventory_input(file: Json) -> Inventory:
@@ -191,8 +226,9 @@ def _merge_inventories(
         InputError: the user's is of another HSM, or it is the only one and is from after the loss.
         InputFileError: it can't be read.
     """
-    inventory = _read_inventory_input(file)
-    runs = [run, *map(RunId, as_names(values["earlier_recoveries"]))]
+    supplied = inventory = _read_inventory_input(file)
+    without_inventory = as_names(values["earlier_recoveries"])
+    runs = [run, *map(RunId, without_inventory)]
     _, lost_ms = loss_of(store, run)
     is_before = (instant_ms(inventory.get("taken_at")) or lost_ms) < lost_ms
     hint = "Give an inventory from before the loss, or leave the input out."
@@ -202,14 +238,15 @@ def _merge_inventories(
             text = f"the inventory is of {name}, which run {run} did not recover; nothing was sent"
             raise InputError(text, hint=hint)
         if inherited := values.get("inventory"):
-            inventory = with_supplied(
-                _read_inventory_input(inherited), inventory, is_before_loss=is_before
-            )
+            own = _read_inventory_input(inherited)
+            without_inventory = own.get("missed_losses", [])
+            inventory = with_supplied(own, supplied, is_before_loss=is_before)
         elif not is_before:
             text = "the inventory was taken after the loss, so it can't show what is missing"
             raise InputError(f"{text}; nothing was sent", hint=hint)
     except (AttributeError, KeyError, TypeError):
         raise InputFileError("the given inventory is incomplete or damaged", hint=hint) from None
+    inventory = _with_missed_losses(store, inventory, without_inventory, oldest=supplied)
     return str(store.object_path(store.put_object(inventory_bytes(inventory))))
 
 

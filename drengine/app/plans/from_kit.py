@@ -25,6 +25,7 @@ from drengine.app.plans.follow_up import (
     follows_recovery,
     inventories_of_recovery,
     loss_of,
+    recoveries_without_inventory,
     with_inputs_of_recovery,
 )
 from drengine.app.plans.make_plan import FromKit, PlanRequest, load_runbook
@@ -477,12 +478,14 @@ def _choose_kit_inventory(
 def inventory_before_loss(kit: Kit, store: JournalStore, recovery: RunId) -> str:
     """Return the path of the kit's newest signed inventory from before a recovery's loss.
 
-    This is for the follow-up of a recovery that had no inventory, as when the kit was down. The
-    path is empty if there is none, or if the follow-up inherits an inventory from a recovery.
+    This is for the follow-up of a recovery that had no inventory, as when the kit was down. If it
+    also covers earlier recoveries, the loss is that of the oldest one without an inventory. The
+    path is empty if the kit has none, or if each recovery had its own.
     """
-    if inventories_of_recovery(store, recovery):
+    without_inventory = recoveries_without_inventory(store, recovery)
+    if not without_inventory:
         return ""
-    hsm, lost_ms = loss_of(store, recovery)
+    hsm, lost_ms = loss_of(store, without_inventory[-1])
     skip = partial(kit.skip, f"an inventory of {hsm}")
     for inventory in read_back_to(inventory_files(kit, hsm), hsm, (lost_ms - 1,), skip):
         if 0 < inventory.taken_ms < lost_ms:  # a later one can't show what the loss took away

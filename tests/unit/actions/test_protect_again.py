@@ -224,6 +224,7 @@ def test_the_estate_is_protected_only_when_nothing_is_missing(estate):
         ({"by_action": {**TAKEN, "recovery.backup": None}}, "backup"),
         ({"by_action": {**TAKEN, "recovery.inventory": None}}, "inventory"),
         ({"inventory": {"things": None}}, "things"),
+        ({"inventory": {"things": [], "missed_losses": ["r-first"]}}, "inventory"),
         ({"inputs": {"inventory": None}}, "inventory"),
     ],
 )
