@@ -38,6 +38,7 @@ _NOT_FOR_NOW = re.compile(
 _OTHER_RUNBOOK = re.compile(rf"drengine plan (?!{FOLLOW_UP})")
 _UNREACHABLE = re.compile(r"the run waits until someone creates one.*--input operator_addresses=")
 _BETWEEN_COMMANDS = re.compile(r"(?:;| &&) (?=az )")
+_LEAVE_OUT = re.compile(r"is not on the target.*? drengine cancel (r-\S+/\S+) --reason")
 _GONE = re.compile(r"\(it no longer exists\), id ([\w-]+)")
 _ON_HSM = re.compile(r"az keyvault (?:key|role|backup|restore|setting) ")
 _LATEST_TURN = {"deleted": 12, "purged": 40, "region-lost": 40}
@@ -63,6 +64,7 @@ class Operator:
             self.machine = NEW_LAPTOP
         self.journal = Journal(people.machine(self.machine) / "home", stack)
         self.happened: set[str] = set()
+        self.terminals: list[Terminal] = []
         self.leaves_follow_up = False
         self.outage: Callable[[], list[str]] = list
         self._story, self._azure, self._room, self._people = story, azure, room, people
@@ -272,9 +274,9 @@ class Operator:
         return any([self._pass_on_tasks(), self._run_planned_tasks()]) or self._leave_group_out()
 
     def _leave_group_out(self) -> bool:
-        """Cancel the child run of a group whose key is in no backup, as the last screen offers."""
-        offered = re.search(r"drengine cancel (r-\S+/\S+) --reason TEXT", self.terminal.text)
-        if not offered or "is not on the target" not in self.terminal.text:
+        """Leave out a group whose key is in no backup, with the command on the last screen."""
+        offered = _LEAVE_OUT.search(self.terminal.text)
+        if not offered or not self._is_new(offered[0]):
             return False
         self._people.do(self.machine, "cancel", offered[1], "--reason", "no backup has its key")
         return True
@@ -303,6 +305,7 @@ class Operator:
     def _start(self, words: Sequence[object]) -> Terminal:
         self._room.clock.move(self._room.clock.now_ms() + _TYPING_MS)
         self.terminal = self._people.start(self.machine, *words, answers=self._answers())
+        self.terminals.append(self.terminal)
         return self.terminal
 
     def _pass_on_tasks(self) -> bool:

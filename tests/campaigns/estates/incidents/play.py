@@ -177,6 +177,7 @@ class _Stage:
         self._room.note(f"{hsm}: {loss}")
         azure.lose(loss)
         self._lost_ms, self._first_call = azure.clock.now_ms(), self._last_call
+        self._operator.terminals.clear()
         self._last_truth, self._written_to = azure.truth(), judge.taking_writes(before)
         is_region_lost = loss == "region-lost"
         is_gone = loss == "purged" or (is_region_lost and not azure.spec.second_region)
@@ -230,7 +231,9 @@ class _Stage:
         truth = azure.truth()
         played.faults += judge.false_counts(operator.terminal.text, truth)
         calls = commands.log(azure.home, self._first_call)
-        played.faults += judge.hidden_losses(calls, operator.terminal.text)
+        # A second outage is an incident of its own, whose result doesn't repeat the first one's.
+        screens = "\n".join(terminal.text for terminal in operator.terminals)
+        played.faults += judge.hidden_losses(calls, screens)
         if not operator.journal.runs and not judge.out_of_service(truth):
             played.ending = "repaired without a run"
         elif operator.is_protected():
