@@ -125,16 +125,30 @@ class KnownRun:
         return now_ms - self.created_ms > _RECENT_MS
 
 
-def list_runs(store: JournalStore, naming: str = "") -> list[KnownRun]:
+def list_runs(store: JournalStore, *naming: str) -> list[KnownRun]:
     """Return the runs that belong to incidents, of all run classes, the oldest first.
 
     These are recoveries, failbacks, standby catch-ups, switches of late instances and follow-up
     runs. Damaged runs, and recoveries that don't prove their keys, are left out.
 
     Parameters:
-        naming: read only the runs whose first record contains this HSM name or run id.
+        naming: read only the runs whose first record contains one of these HSM names or run ids.
     """
     return [run for run in _read_runs(store, naming) if run.kind is not IncidentRunKind.UNPROVED]
+
+
+def _connected_runs(store: JournalStore, recovery: RunId) -> list[KnownRun]:
+    """Return the runs that name a recovery or, also indirectly, one of its HSMs, the oldest first.
+
+    A fleet's store has the recoveries of many other HSMs, and each open one is slow to read.
+    """
+    names: set[str] = {recovery}
+    while True:
+        runs = list_runs(store, *names)
+        hsms = {hsm for run in runs for hsm in (run.source, run.target) if hsm}
+        if hsms <= names:
+            return runs
+        names |= hsms
 
 
 def attempts_to_recover(store: JournalStore, hsm: str) -> list[KnownRun]:
@@ -144,18 +158,18 @@ def attempts_to_recover(store: JournalStore, hsm: str) -> list[KnownRun]:
     """
     return [
         run
-        for run in reversed(_read_runs(store, hsm))
+        for run in reversed(_read_runs(store, [hsm] if hsm else []))
         if run.way in _RECOVERY_PURPOSES
         if str(run.inputs.get("source_hsm") or run.inputs.get("hsm")).lower() == hsm.lower()
     ]
 
 
-def _read_runs(store: JournalStore, naming: str) -> list[KnownRun]:
-    """Return the incident runs whose first record contains `naming`, the oldest first.
+def _read_runs(store: JournalStore, naming: Sequence[str]) -> list[KnownRun]:
+    """Return the incident runs whose first record contains one of `naming`, the oldest first.
 
     An empty `naming` selects all incident runs. Runs that can't be read are left out.
     """
-    search_terms = (canonical(naming),) if naming else purpose.RECOVERY_MARKS
+    search_terms = [canonical(name) for name in naming] or purpose.RECOVERY_MARKS
     matching = store.search_first_records(*search_terms, with_routine=False)
     rows = {row.run: row for row in store.roots(routine=False)}
     runs = []
@@ -271,7 +285,8 @@ def incident_runs(store: JournalStore, recovery: RunId) -> list[RunId]:
 
     If the store lacks the recovery, return only its follow-up runs. Tabletops are left out.
     """
-    runs = [listed for listed in list_runs(store) if listed.run_class != RunClass.TABLETOP]
+    connected = _connected_runs(store, recovery)
+    runs = [listed for listed in connected if listed.run_class != RunClass.TABLETOP]
     for listed in runs:
         if listed.run == recovery:
             return [member.run for member in runs_of_incident(runs, listed)]
@@ -352,7 +367,7 @@ def superseded_by(runs: Sequence[KnownRun], recovery: KnownRun) -> str:
 def earlier_recoveries(store: JournalStore, recovery: RunId) -> list[RunId]:
     """Return the recoveries that `recovery` supersedes, also indirectly, the oldest first."""
     chain: list[KnownRun] = []
-    for candidate in reversed(list_runs(store)):
+    for candidate in reversed(_connected_runs(store, recovery)):
         is_superseded = candidate.is_recovery and any(
             supersedes(later, candidate) for later in chain
         )

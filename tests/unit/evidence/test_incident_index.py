@@ -29,6 +29,8 @@ from drengine.app.kit.results import record_result
 from drengine.app.kit.storage import Folder
 from drengine.app.recover.next_action import Health, NextAction, next_action
 from drengine.app.status.protection import protection_of
+from drengine.app.status.recoveries import earlier_recoveries
+from drengine.app.status.view import read_run
 from drengine.cli import output
 from drengine.cli.main import run
 from drengine.kit.call import KitCall
@@ -478,3 +480,21 @@ def test_an_approver_s_key_stays_unlocked_for_the_follow_up_but_not_for_another_
             for story in (recovery, follow_up, other)
         ]
     assert used == ["first unlock", "first unlock", "second unlock"]
+
+
+def test_showing_a_recovery_reads_no_journal_of_another_hsm(night, monkeypatch):
+    first = night.estate.recover(**UNDELETE)
+    other = night.estate.recover(incident_at=INCIDENT, target_hsm="fabrikam-hsm")
+    second = night.estate.recover(**REBUILD)
+    third = night.estate.recover(incident_at=INCIDENT, source_hsm=NEW, target_hsm="contoso-third")
+    read_runs, read = set(), type(night.store).read
+
+    def noting_read(store, run, *more):
+        read_runs.add(run)
+        return read(store, run, *more)
+
+    monkeypatch.setattr(type(night.store), "read", noting_read)
+    read_run(night.store, third.run)
+    assert {first.run, second.run} <= read_runs
+    assert other.run not in read_runs
+    assert earlier_recoveries(night.store, third.run) == [first.run, second.run]
