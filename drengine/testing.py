@@ -57,7 +57,7 @@ steps:
     with: {values}
     guards: {{after: [holds]}}
   - id: stay
-    gate: {{ask: Shall the effect stay?}}
+    gate: {{ask: Keep the effect?}}
 """
 _PLACES: Final = ("journal.before_write", "journal.after_sync")
 _REPEATABLE: Final = (Repeat.READ, Repeat.BY_NAME, Repeat.HARMLESS)

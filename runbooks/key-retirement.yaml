@@ -132,7 +132,7 @@ steps:
       rules: [key-unused, stopped, old-logs, backups-known, other-users]
       ask: >-
         Unlink these versions of ${inputs.key} from the instances, and disable them in ${inputs.hsm} and
-        the listed standbys? Any user that the search missed (see the gaps) also loses them. This can be
+        the listed standbys? Any consumer that the search missed (see the unchecked scopes) also loses them. This can be
         undone.
     expected: {duration: 10m, source: "planning value: people"}
 

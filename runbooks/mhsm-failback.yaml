@@ -473,7 +473,7 @@ steps:
     expected: {duration: 1m, source: planning value}
 
   - id: prove-users
-    title: Check all subscriptions for users without their key
+    title: Check all subscriptions for consumers without their key
     needs: [consumers, prove-databases]
     action: proof.users
     with:

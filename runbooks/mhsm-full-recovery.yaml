@@ -268,7 +268,7 @@ steps:
 
   # It finds what the plan didn't wait for, and what was added since. The switch doesn't wait for it.
   - id: search-tenant
-    title: Search all subscriptions for other users of the keys
+    title: Search all subscriptions for other consumers
     needs: [declare]
     when: "${inputs.search_tenant}"
     optional: true
@@ -651,7 +651,7 @@ steps:
 
   # After the backup, so that the inventory follows it directly and can use its listing.
   - id: prove-users
-    title: Check all subscriptions for users without their key
+    title: Check all subscriptions for consumers without their key
     needs: [search-tenant, repoint, switch-consumers, prove-databases, closing-backup]
     when: "${inputs.search_tenant}"
     action: proof.users

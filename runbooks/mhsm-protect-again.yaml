@@ -1,12 +1,12 @@
 apiVersion: drengine/v1
 kind: Runbook
 name: mhsm-protect-again
-title: Restore the protection of a recovered HSM and its users
+title: Restore the protection of a recovered HSM and its consumers
 situation: a recovery has ended, and protection is still missing
 description: >-
   Follows any recovery. Compares the estate with the inventory from before the loss, and puts back
   what is missing: secondaries and failover groups, audit log, retention policies, role assignments,
-  other users of the keys, the standby or second region, automatic rotation and the lock. It skips
+  other consumers, the standby or second region, automatic rotation and the lock. It skips
   what is already right, and deletes no HSM, key or backup.
 recovers: false  # the recovery that it follows has proved the keys
 
@@ -14,7 +14,7 @@ recovers: false  # the recovery that it follows has proved the keys
 inputs:
   recovery:
     type: string
-    description: id of the recovery; by default the newest one in this home
+    description: id of the recovery; by default the newest one in this state directory
     default: "@latest"
   source_hsm:
     type: hsm_name
@@ -47,11 +47,11 @@ inputs:
     optional: true
   earlier_recoveries:
     type: string_list
-    description: recoveries before this one after which the estate was never protected; by default from this home
+    description: recoveries before this one after which the estate was never protected; by default from this state directory
     default: []
   last_follow_up:
     type: string
-    description: the last finished run of this runbook, whose backup may be enough; by default from this home
+    description: the last finished run of this runbook, whose backup may be enough; by default from this state directory
     optional: true
   accept_missing:
     type: string_list
@@ -185,7 +185,7 @@ steps:
       roles: [hsm-administrator]
       facts: [planned-changes, standby-roles]
       rules: [left-to-people]
-      ask: Make these changes, so that ${inputs.target_hsm} and its users are as safe as before the loss?
+      ask: Make these changes, so that ${inputs.target_hsm} and its consumers are as safe as before the loss?
     expected: {duration: 5m, source: "planning value: people"}
 
   - id: endpoints

@@ -214,7 +214,7 @@ steps:
     expected: {duration: 10m, source: "one key-check cycle of ten minutes"}
 
   - id: prove-users
-    title: Check all subscriptions for users without their key
+    title: Check all subscriptions for consumers without their key
     needs: [prove-databases, switch-consumers]
     action: proof.users
     with:

@@ -286,7 +286,7 @@ steps:
     expected: {duration: 20m, source: "two key-check cycles of ten minutes"}
 
   - id: prove-users
-    title: Check all subscriptions for users without their key
+    title: Check all subscriptions for consumers without their key
     needs: [prove-databases]
     action: proof.users
     with:

@@ -3,9 +3,9 @@ kind: Runbook
 name: mhsm-standby-attach
 title: Attach an old standby to the new production HSM, and refresh it
 description: >-
-  A part of mhsm-protect-again, whose gate approves it. Tags the standby as that of the serving HSM,
+  A part of mhsm-protect-again, whose gate approves it. Tags the standby as that of the production HSM,
   restores a new backup into it, proves each key on both, and links the keys to every instance. A
-  standby that has a user, or a key version that the serving HSM lacks, is left as it is.
+  standby that has a consumer, or a key version that the production HSM lacks, is left as it is.
 recovers: false  # nothing is switched to the standby
 
 inputs:
@@ -27,11 +27,11 @@ inputs:
     description: "the state that they show then: ready, or taken-over"
   accepted_gaps:
     type: string_list
-    description: gaps in the search for users of the standby, as the approval lists them
+    description: unchecked scopes that may hide a consumer of the standby, as the approval lists them
     default: []
   inventory:
     type: document
-    description: the inventory from before the loss; its users are checked, too
+    description: the inventory from before the loss; its consumers are checked, too
     optional: true
   container_url:
     type: url

@@ -137,7 +137,7 @@ steps:
       rules:
         [standby-ready, standby-answers, standby-needed, K09, compared, unknown-roles, rights, switch,
          consumer-keys, consumers, endpoints, T02, earlier-failover, kept-values, pipelines]
-      ask: Declare ${inputs.source_hsm} lost, and switch its users to the standby ${inputs.standby_hsm}?
+      ask: Declare ${inputs.source_hsm} lost, and switch its consumers to the standby ${inputs.standby_hsm}?
     expected: {duration: 2m, source: "planning value: approvers are standing by"}
 
   # From here on no refresh may replace the standby's keys. It never waits for Azure.
@@ -240,7 +240,7 @@ steps:
 
   # It finds what the plan didn't wait for, and what was added since. The switch doesn't wait for it.
   - id: search-tenant
-    title: Search all subscriptions for other users of the keys
+    title: Search all subscriptions for other consumers
     phase: verify
     needs: [approve-takeover]
     optional: true
@@ -279,7 +279,7 @@ steps:
     with: {groups: "${plan.groups}"}
 
   - id: prove-users
-    title: Check all subscriptions for users without their key
+    title: Check all subscriptions for consumers without their key
     needs: [search-tenant, prove-databases, consumers]
     action: proof.users
     with:

@@ -165,7 +165,7 @@ steps:
     expected: {duration: 20m, source: "two key-check cycles of ten minutes"}
 
   - id: prove-users
-    title: Check all subscriptions for users without their key
+    title: Check all subscriptions for consumers without their key
     needs: [prove-databases]
     when: "${inputs.search_tenant and len(inputs.only_instances) == 0}"
     action: proof.users

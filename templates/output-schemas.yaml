@@ -70,7 +70,7 @@ objects:
     waits: Wait[] - What people have to do before the open run can continue.
     open_tasks: integer - The number of open manual tasks.
   Estate:
-    incidents: Incident[] - The incidents of this home and the kit, the oldest first. Drills are left out.
+    incidents: Incident[] - The incidents of this state directory and the kit, the oldest first. Drills are left out.
     unreadable_runs: string[] - The runs of incidents whose copy in the kit can't be read.
     unknown: string[] - A sentence for each kit that can't be read. The other members may then be incomplete or outdated.
     last_check: string[] - The kit's newest daily check, in sentences.
@@ -196,7 +196,7 @@ objects:
     runs: Run[] - The run, then its child runs.
     hold?: Hold - Present while a fleet holds the run.
     unreached: Unreached[] - Undelivered notifications.
-    other_open_incidents: string[] - The ids of this home's other open incidents.
+    other_open_incidents: string[] - The ids of this state directory's other open incidents.
   Copy:
     hsm: string - Its name.
     since_ms: integer - Since when it exists.
@@ -247,7 +247,7 @@ objects:
     known: string[] - Information that is not a finding.
     unknown: string[] - For the command ready, why the kit can't be read, so that the findings may be outdated.
     replaces: string[] - The HSMs that this one has replaced.
-    what_if: object|null - How each loss would end; see docs/what-if.md. Null if it wasn't planned.
+    what_if: object|null - How each loss would end; see drengine explain what-if. Null if it wasn't planned.
     incidents: Incident[] - The incidents for which something is left to do, and the newest for 30 days.
   CheckFinding:
     rule: string - The id of the rule or check.

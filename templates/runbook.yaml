@@ -38,7 +38,7 @@ steps:
     title: Approve the group
     gate:
       roles: [service-owner]
-      ask: "Shall ${inputs.group} be made in ${inputs.location}? Ticket: ${steps.ticket.outputs.text}"
+      ask: "Create ${inputs.group} in ${inputs.location}? Ticket: ${steps.ticket.outputs.text}"
     expected: {duration: 10m, source: our estimate}
 
   # A command is a list of words; no shell reads it. Its check ends with 0 if the work is done, and
@@ -53,7 +53,7 @@ steps:
 
   # What people do outside the run. It closes the report until it is done.
   - id: work-left
-    title: What is left for people to do
+    title: Manual tasks
     work:
       - who: service desk
         do: tell the owners of the logs

@@ -460,7 +460,7 @@ BACK_UP_SERVING: Final = BackUpServing(
     replace(
         BACKUP.spec,
         name="recovery.backup",
-        title="Back up the HSM that now serves",
+        title="Back up the production HSM",
         parameters=(
             Parameter(
                 "earlier",
@@ -490,7 +490,7 @@ INVENTORY_OF_SERVING: Final = InventoryOfServing(
     replace(
         TAKE_INVENTORY.spec,
         name="recovery.inventory",
-        title="Take the inventory of the HSM that now serves",
+        title="Take the inventory of the production HSM",
         parameters=(
             Parameter(
                 "written_off", "instances that aren't read", required=False, type="string_list"

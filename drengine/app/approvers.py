@@ -1,4 +1,4 @@
-"""Store the register of approvers with a run, and check signatures against it.
+"""Store the trust folder with a run, and check signatures against it.
 
 The register is stored with the journal, so that every host accepts the same signatures. A register
 from a trust folder can't change later. A register from a kit is replaced by each newer version of
@@ -59,7 +59,7 @@ def with_approvers(
     initiator: str | None = None,
     begun_by: Sequence[str] = (),
 ) -> Setup:
-    """Return `env` with a check for signed decisions, if the run has a register of approvers.
+    """Return `env` with a check for signed decisions, if the run has a trust folder.
 
     For a new run, the register in `folder` is checked and stored with the journal. An existing run
     keeps the register that it began with. Without a register, `env` is returned unchanged.
@@ -86,8 +86,7 @@ def with_approvers(
     if register is not None and register.digest != recorded_digest:
         how = "with another" if recorded_digest else "without a"
         raise UsageError(
-            f"run {run} was started {how} register of approvers, which cannot change; nothing was"
-            " sent",
+            f"run {run} was started {how} trust folder, which cannot change; nothing was sent",
             hint=command("Leave --approvers out: drengine resume {}", run),
         )
     if not recorded_digest:  # the run was started without a register
@@ -175,7 +174,7 @@ def with_standing(env: Setup, run: RunId, file: Path | None) -> Setup:
 
     Raises:
         InputFileError: the file is not a standing approval.
-        UsageError: `file` is given, but the run has no register of approvers to check it against.
+        UsageError: `file` is given, but the run has no trust folder to check it against.
     """
     if file is None:
         if _STANDING not in env.store.documents(run):
@@ -275,7 +274,7 @@ def _reachable_gates(plan: Plan, load: Callable[[PlanPart], Runbook]) -> Iterato
 
 
 def _recorded_digest(store: JournalStore, run: RunId) -> str | None:
-    """Return the digest of the register of approvers that a run's first record names.
+    """Return the digest of the trust folder that a run's first record names.
 
     The digest is empty if the run has no register, and None if the run doesn't exist yet.
     """
@@ -284,7 +283,7 @@ def _recorded_digest(store: JournalStore, run: RunId) -> str | None:
 
 
 def stored_register(store: JournalStore, run: RunId, digest: str) -> ApproverRegister:
-    """Return the register of approvers that is stored with a run's journal.
+    """Return the trust folder that is stored with a run's journal.
 
     Raises:
         JournalDamaged: it is missing or invalid, or doesn't have `digest`, which is from the run's
@@ -293,11 +292,9 @@ def stored_register(store: JournalStore, run: RunId, digest: str) -> ApproverReg
     try:
         register = ApproverRegister.from_json(store.get_document(run, DOCUMENT))
     except ValueError as error:
-        raise JournalDamaged(f"run {run}: its register of approvers {error}") from None
+        raise JournalDamaged(f"run {run}: its trust folder {error}") from None
     if register.digest != digest:
-        raise JournalDamaged(
-            f"run {run}: its register of approvers is not the one that record 0 names"
-        )
+        raise JournalDamaged(f"run {run}: its trust folder is not the one that record 0 names")
     return register
 
 
@@ -330,7 +327,7 @@ def rejected_key_hint(store: JournalStore, state: RunState, signal: Signal) -> s
             run,
         )
     return command(
-        "Sign with the key and role of a person in the run's register. The register cannot"
+        "Sign with the key and role of a person in the run's trust folder. That cannot"
         " change. If it is wrong: drengine cancel {} --reason TEXT, correct it, and make a new"
         " plan.",
         run,
@@ -340,7 +337,7 @@ def rejected_key_hint(store: JournalStore, state: RunState, signal: Signal) -> s
 def judge_of(store: JournalStore, state: RunState) -> Judge | None:
     """Return the function that checks a run's signed decisions.
 
-    The result is None if the run has no register of approvers.
+    The result is None if the run has no trust folder.
 
     Raises:
         JournalDamaged: the stored register is missing or was changed.
@@ -353,7 +350,7 @@ def judge_of(store: JournalStore, state: RunState) -> Judge | None:
 def judge_at_cancel(store: JournalStore, run: RunId) -> Judge | None:
     """Return the function that checks the signed decisions of a run that is being cancelled.
 
-    The result is None if the run has no register of approvers, and also if the register is damaged,
+    The result is None if the run has no trust folder, and also if the register is damaged,
     because that must not prevent a cancel.
     """
     with suppress(JournalError):

@@ -124,7 +124,7 @@ def update_copy(store: JournalStore, run: RunId, copied_to: str, reporter: Repor
     """
     if kit_link(store, root_of(run)):  # only an operator's key can sign that copy
         reporter.warning(
-            "⚠ The kit doesn't show this yet, and a take-over from it would miss it.\n"
+            "⚠ The kit doesn't show this yet, so another machine would miss it.\n"
             + command("  To update the kit: drengine journal copy {}", root_of(run))
         )
     if not copied_to or copied_to.startswith(TO_KIT):

@@ -233,7 +233,7 @@ def remove_key(home: Home, folder: Path, name: str, keyid: str, *, sealer: bool 
 
 
 def _runs_with_key(home: Home, keyid: str) -> list[str]:
-    """Return the root runs whose register of approvers has a key with this id prefix."""
+    """Return the root runs whose trust folder has a key with this id prefix."""
     if not home.has_runs():
         return []
     with home.open() as store:
@@ -242,7 +242,7 @@ def _runs_with_key(home: Home, keyid: str) -> list[str]:
 
 
 def _register_has_key(store: JournalStore, run: RunId, keyid: str) -> bool:
-    """Return whether the register of approvers that a run began with has a key with this prefix."""
+    """Return whether the trust folder that a run began with has a key with this prefix."""
     if "approvers" not in store.documents(run):
         return False
     people: Any = store.get_document(run, "approvers")["people"]

@@ -16,7 +16,8 @@ from drengine.model.ids import RunId
 LATEST: Final = "@latest"
 _IN_DATABASE: Final = "in-database"
 _ELSEWHERE: Final = (
-    "Set DRENGINE_HOME to use another home, or DRENGINE_DATABASE for a fleet's runs. If the run is"
+    "Set DRENGINE_HOME to use another state directory, or DRENGINE_DATABASE for a fleet's runs."
+    " If the run is"
     " on another machine, do not start it again here: use 'drengine approval request' there, and"
     " 'drengine approval sign' here"
 )
@@ -77,7 +78,7 @@ def find_run(store: JournalStore, text: str) -> RunId:
         )
     raise InputError(
         f"there is no run '{text}' in {store.location}",
-        hint="'drengine status --all' lists the runs of this home. " + _ELSEWHERE,
+        hint="'drengine status --all' lists the runs of this state directory. " + _ELSEWHERE,
     )
 
 

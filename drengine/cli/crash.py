@@ -95,7 +95,7 @@ def _write_crash_file(text: str) -> str:
                 (folder / name).unlink()  # a full disk leaves an incomplete file
             continue
         return str(folder / name)
-    return "no file, because neither the home nor a temporary folder can be written"
+    return "no file, because neither the state directory nor a temporary folder can be written"
 
 
 def _candidate_folders() -> list[Path]:

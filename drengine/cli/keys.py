@@ -212,7 +212,7 @@ def _print_trusted(folder: Path, entry: KeyToEnrol, trusted: TrustFolderKey) -> 
         remove_command = command(
             "drengine key trust {} {} --remove {}", folder, trusted.approver, keyid
         )
-        output.say(f"Next: {remove_command}   # if it shall seal only")
+        output.say(f"Next: {remove_command}   # if it should only seal")
 
 
 def _print_passkey(folder: Path, trusted: TrustFolderKey) -> None:
@@ -250,7 +250,8 @@ def _remove_key(folder: Path, name: str, keyid: str, output_format: str, *, seal
         output.say("  Bundles that it sealed can no longer be verified with this folder")
         return 0
     output.say(
-        f"✓ {folder}: the key {full_keyid} of {name} was removed; no run in this home used it"
+        f"✓ {folder}: the key {full_keyid} of {name} was removed; no run in this state directory"
+        " used it"
     )
     output.say(
         command("Next: drengine key trust {} NAME --public FILE   # under the right name", folder)

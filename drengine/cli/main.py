@@ -156,7 +156,7 @@ COMMANDS: Final[dict[str, Lazy]] = {
     ),
     "explain": Lazy(
         "runbooks.explain:explain_command",
-        "Explain a code, a rule, an action; print the guide.",
+        "Print the manual; explain a term or a code.",
         LEARN,
     ),
     "completion": Lazy("completion:completion_command", "Print a shell completion script.", LEARN),
@@ -327,8 +327,8 @@ def cli() -> None:
     """Protect an Azure Managed HSM, and recover it and its databases, with evidence.
 
     Try it without Azure: 'drengine drill'. Protect a real HSM: 'drengine init'. After a loss:
-    'drengine recover'. Each command prints the next one. See also 'drengine explain guide' and
-    'drengine explain exit-codes'.
+    'drengine recover'. Each command prints the next one. 'drengine explain' lists the pages of the
+    manual.
     """
 
 

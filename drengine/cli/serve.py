@@ -69,7 +69,7 @@ def serve_command(
     port: int | None,
     address: str | None,
 ) -> int:
-    """Show the runs of this home as pages in a browser, until Ctrl-C.
+    """Show the runs of this state directory as pages in a browser, until Ctrl-C.
 
     \b
       drengine serve                        starts, and prints a link for you
@@ -105,15 +105,15 @@ def serve_command(
             has_other_address = normalize_address(address or site) != site
             if has_other_address or port not in (None, served_port):
                 raise InputError(
-                    f"this home is served already, at {site} from port {served_port}; no link"
-                    " was made",
+                    f"this state directory is served already, at {site} from port {served_port};"
+                    " no link was made",
                     hint="Leave --address and --port out, or end that process first.",
                 )
             print_links(site)
             return 0
         if invited:
             raise InputError(
-                "the pages of this home are not served; no link was made",
+                "the pages of this state directory are not served; no link was made",
                 hint="drengine serve   # leave it running, and invite from another terminal",
             )
         port = port or _DEFAULT_PORT

@@ -50,7 +50,7 @@ class PlayedPeople:
         lab: the lab's status document.
         environment: the lab's environment variables, for the custodians' process.
         folder: where requests, blobs and logs may be written.
-        cast: the approvers' keys; None if the run has no register of approvers.
+        cast: the approvers' keys; None if the run has no trust folder.
         simulated: False only for an incident in a lab, which accepts no simulated people.
         text: what they deliver as a file or a note.
     """

@@ -117,14 +117,14 @@ def protect_lines(home: Path, status: Mapping[str, Any]) -> list[str]:
     custody = ("--custodian-key", domain["keys"][0], "--sd-file", domain["file"])
     files = command("--kit {} --sd-file {}", kit, domain["file"])
     return [
-        "To protect the HSM, run these in an empty folder. Each --person has a home of their own.",
+        "To protect the HSM, run these in an empty folder. Each --person has their own machine.",
         f"You:       {client} {program} init {files}",
         f"Approver:  {join('ines')}",
         f"Custodian: {join('ada', *custody)}",
         f"           The keys of all {len(domain['keys'])} custodians are in that folder.",
         f"You:       {client} {program} people",
         f"You:       {client} {program} check",
-        f"To play a recovery with these people: {program} explain lab",
+        f"To play a recovery with these people: {program} explain tutorial",
     ]
 
 

@@ -347,7 +347,7 @@ SITUATIONS: Final[dict[str, Situation]] = {
         switches_consumers=True,
     ),
     "mhsm-recover-deleted": Situation(
-        "the HSM was deleted: bring it back",
+        "the HSM was deleted: undelete it",
         "soft-delete",
         "is deleted",
         inputs=_deleted_hsm_inputs,
@@ -373,7 +373,7 @@ SITUATIONS: Final[dict[str, Situation]] = {
         inputs=_without_incident,
         is_recovery=True,
     ),
-    "mhsm-standby-build": Situation("a living HSM gets a standby", inputs=_standby_inputs),
+    "mhsm-standby-build": Situation("a production HSM gets a standby", inputs=_standby_inputs),
     "mhsm-standby-takeover": Situation(
         "an HSM with a standby was purged: switch to the standby",
         prepare=_lose_with_standby,
@@ -399,13 +399,15 @@ SITUATIONS: Final[dict[str, Situation]] = {
         inputs=_consumer_inputs,
         estate=_CONSUMERS_ESTATE,
     ),
-    "mhsm-region-extend": Situation("a living HSM gets a second region", inputs=_extension_inputs),
+    "mhsm-region-extend": Situation(
+        "a production HSM gets a second region", inputs=_extension_inputs
+    ),
     "mhsm-practice": Situation(
         "make a small HSM, lose it, and recover it", inputs=_practice_inputs
     ),
-    "mhsm-rehearsal": Situation("recover a living HSM into a copy", inputs=_rehearsal_inputs),
+    "mhsm-rehearsal": Situation("recover a production HSM into a copy", inputs=_rehearsal_inputs),
     "mhsm-standby-refresh": Situation(
-        "the standby of a living HSM gets its new keys",
+        "the standby of a production HSM gets its new keys",
         prepare=_add_standby,
         inputs=_refresh_inputs,
     ),

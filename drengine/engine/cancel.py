@@ -36,7 +36,7 @@ def cancel(
     sent is lost without a trace.
 
     Parameters:
-        approvers: checks signed notes; None if the run has no register of approvers.
+        approvers: checks signed notes; None if the run has no trust folder.
 
     Raises:
         Locked: a running process drives the run.

@@ -100,7 +100,7 @@ class RunSetup:
 
     Attributes:
         load: returns the runbook of a part of the plan.
-        judge: checks signed decisions; None if the run was started without a register of approvers.
+        judge: checks signed decisions; None if the run was started without a trust folder.
         approvers: digest of that register, for record 0; empty if there is none.
         kit_version: the version of the kit that the register is from, for record 0; None if the run
             doesn't follow a kit.

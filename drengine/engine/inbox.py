@@ -195,12 +195,12 @@ def check_deliverer(
     """Check the signature of a person who delivers a file on a web page.
 
     The signature must cover the step's delivery request and this file. The result also has a
-    `refusal` if the run has no register of approvers, the step has not asked for a file, or the
+    `refusal` if the run has no trust folder, the step has not asked for a file, or the
     file isn't stored.
     """
     step_state = state.steps[str(signal.body["step"])]
     if approvers is None or step_state.request_seq < 0:
-        return SignalCheck("the run has no register of approvers, or asks for no file")
+        return SignalCheck("the run has no trust folder, or asks for no file")
     request = next(iter(store.read(state.run, step_state.request_seq - 1)))
     sha256 = str(signal.body.get("sha256"))
     try:
@@ -221,13 +221,13 @@ def check_stored_note(
     """Check a note whose file is stored with the journal, and its signature if it has one.
 
     The result has a `refusal` if the text or the file is not accepted, or if the signature is
-    invalid or the run has no register of approvers to check it with.
+    invalid or the run has no trust folder to check it with.
     """
     checked = check_person_note(signal, store.get_object)
     if "envelope" not in signal.body or checked.refusal:
         return checked
     if approvers is None:
-        return SignalCheck("the run has no register of approvers")
+        return SignalCheck("the run has no trust folder")
     asked = note_request_of(store, signal)
     return _check_envelope(signal, approvers, _terms_without_gate(asked, state, at_ms))
 
@@ -288,12 +288,12 @@ def check_signature(
     """Check the signature of an approval, a rejection or a withdrawal.
 
     The result has a `refusal` if the signed decision doesn't count for the gate's current request.
-    Nothing is checked or refused here if the run has no register of approvers, or the step has no
+    Nothing is checked or refused here if the run has no trust folder, or the step has no
     gate request.
 
     Parameters:
         step: None if the runbook cannot be read.
-        approvers: checks it against the register of approvers; None if the run has no register.
+        approvers: checks it against the trust folder; None if the run has no register.
     """
     step_id = str(signal.body["step"])
     step_state = state.steps.get(step_id)

@@ -72,7 +72,7 @@ def stored_version(store: JournalStore, run: RunId, number: int) -> JsonObject:
 
 
 def current_register(store: JournalStore, run: RunId, first_record: FirstRecord) -> Any:
-    """Return a run's register of approvers as JSON, for display: it is not verified again."""
+    """Return a run's trust folder as JSON, for display: it is not verified again."""
     if numbers := version_numbers(store, run, first_record):
         return register_in(stored_version(store, run, numbers[-1]))
     return store.get_document(root_of(run), "approvers")

@@ -134,7 +134,7 @@ def copy_has_more(
         relation = f"is another chain from record {first_difference} on"
     message = (
         f"run {run}: its copy in {run_folder} {relation}: it ends with {_describe_head(copy_head)},"
-        f" the journal of this home with {_describe_head(local_head)}. "
+        f" the journal of this state directory with {_describe_head(local_head)}. "
     )
     nothing_changed = " This host sent nothing, and the copy was not changed"
     import_command = command("drengine journal import {} --take-over REASON", run_folder)
@@ -143,19 +143,19 @@ def copy_has_more(
         return HandedOver(
             f"{message}According to the copy, another host took the run over.{nothing_changed}",
             hint="Continue on the other host. If that host has failed, too, import it into a new"
-            f" home: {import_elsewhere}",
+            f" state directory: {import_elsewhere}",
         )
     if first_difference is None:
         resume_command = command("drengine resume {}", root)
         hint = f"{import_command}   # adds what is missing here; then: {resume_command}"
     else:
         hint = (
-            "Continue with the chain that is right. The copy's, into a new home:"
+            "Continue with the chain that is right. The copy's, into a new state directory:"
             f" {import_elsewhere}"
         )
     return JournalError(
-        f"{message}What was done with the run since is not known here: was this home put back from"
-        f" a backup?{nothing_changed}",
+        f"{message}What was done with the run since is not known here: was this state directory"
+        f" put back from a backup?{nothing_changed}",
         hint=hint,
     )
 

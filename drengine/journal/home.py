@@ -126,8 +126,8 @@ def advice_for_unusable_home(home: Path) -> str:
     except JournalError as error:
         return error.hint
     return (
-        "Free some space there, or make it writable again. Do not choose another home: it does not"
-        " contain these runs and would start them again. To read them: drengine status"
+        "Free some space there, or make it writable again. Do not choose another state directory:"
+        " it does not contain these runs and would start them again. To read them: drengine status"
     )
 
 
@@ -144,8 +144,8 @@ def has_journal(home: Path) -> bool:
         return False
     except OSError as error:
         hint = (
-            "Use the account that owns the runs. Another home does not contain them: a recovery"
-            " would start again there."
+            "Use the account that owns the runs. Another state directory does not contain them: a"
+            " recovery would start again there."
         )
         raise _unusable_home_error(home, f"cannot be read: {error.strerror}", hint) from None
 

@@ -387,7 +387,8 @@ def _open_error(path: Path, error: Exception) -> JournalError:
     if getattr(error, "sqlite_errorcode", None) in _NOT_A_STORE:
         return JournalDamaged(
             f"opening the journal store {path}: {error}; nothing was changed",
-            hint="Restore the file from a copy, or import an exported journal into another home.",
+            hint="Restore the file from a copy, or import an exported journal into another state"
+            " directory.",
         )
     return JournalError(
         f"opening the journal store {path}: {error}; nothing was changed",

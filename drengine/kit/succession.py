@@ -1,7 +1,7 @@
 """Decide which HSM is the production HSM after recoveries, from their signed approvals.
 
 An approval signs the hash of its gate's request. The journal is a hash chain, so that also covers
-record 0, with the run's class, its register of approvers, its HSMs and its backup container.
+record 0, with the run's class, its trust folder, its HSMs and its backup container.
 """
 
 from __future__ import annotations

@@ -186,7 +186,7 @@ class DecisionFacts:
         signer: the id of the key that signed it, empty if nothing is signed.
         page: where a passkey signed it, and which machine served that page; else empty.
         break_glass: given in an emergency, in place of all required approvers.
-        by_initiator: whether this person started the run, according to the run's register of
+        by_initiator: whether this person started the run, according to the run's trust folder of
             approvers; None without a register, or if the operator was unverified.
         standing: when a standing approval was signed and how long it is valid; else empty.
         operator_unverified: someone had driven the run without an admitted operator's key.

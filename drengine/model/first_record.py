@@ -44,7 +44,7 @@ class FirstRecord(_WithRunClass):
             if there is no such limit.
         origin, child_actions: copied from the plan's summary, see `RecoveryOrigin`. Always absent
             in a child run.
-        approvers: the digest of the register of approvers. Absent if the run has no register, and
+        approvers: the digest of the trust folder. Absent if the run has no register, and
             so accepts unsigned decisions.
         kit_version: the version of the kit that the register is from. Absent if the run doesn't
             follow a kit, and so keeps the approvers of its start.

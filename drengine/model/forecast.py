@@ -155,7 +155,7 @@ class LossForecast:
         """Return the texts of the row by heading. A cell that doesn't apply is empty."""
         heals = {True: "met, if the run starts at once", False: "missed at this estimate", None: ""}
         return {
-            "Way": self._describe_way(),
+            "Option": self._describe_way(),
             "Cause": "; ".join(self.obstacles),
             "Open instead": self._describe_other_way(),
             "Keys back": self._describe_time(),
@@ -195,7 +195,7 @@ class LossForecast:
             option = OptionForecast(
                 self.way, self.title, left_behind=self.left_behind, possibly_left=self.may_be_left
             )
-        without_key = self._describe_left(option) if self.way else "unknown: no way was planned"
+        without_key = self._describe_left(option) if self.way else "unknown: no option was planned"
         return ". ".join(filter(None, (without_key, self._describe_search())))
 
     def _describe_search(self) -> str:

@@ -213,7 +213,7 @@ def signed_payload(envelope: Any) -> bytes:
 
 
 def register_in(envelope: Any) -> Any:
-    """Return the register of approvers in a kit version's file, without checking a signature."""
+    """Return the trust folder in a kit version's file, without checking a signature."""
     content: Any = parse_strict(signed_payload(envelope).decode())
     return content["approvers"]
 

@@ -90,7 +90,7 @@ def _inactive_hsm_cause(hsm: JsonObject) -> AccessCause:
     if state == DELETED:
         text = f"the HSM {name} was deleted; Azure keeps it until {hsm['purged_at']}"
         how = command("drengine plan mhsm-recover-deleted --input hsm={}", name)
-        return AccessCause(cause_id, text, Fix.RUNBOOK, f"Bring it back: {how}")
+        return AccessCause(cause_id, text, Fix.RUNBOOK, f"Undelete it: {how}")
     if why := hsm.get("unknown"):
         text = f"whether the HSM {name} exists is not known: {why}"
         how = command("drengine recover --hsm {}", name)
@@ -98,7 +98,8 @@ def _inactive_hsm_cause(hsm: JsonObject) -> AccessCause:
             cause_id, text, Fix.PEOPLE, f"Plan again once it can be read. If it is lost: {how}"
         )
     if state == GONE:
-        text = f"the HSM {name} is neither alive nor deleted: it was purged, and its keys with it"
+        text = f"the HSM {name} is neither active nor soft-deleted: it was purged, and its keys"
+        " with it"
         how = command("drengine recover --hsm {}", name)
         return AccessCause(cause_id, text, Fix.RUNBOOK, f"Restore its backup into a new one: {how}")
     text = f"the HSM {name} is {state}, and answers no instance"

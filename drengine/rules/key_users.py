@@ -18,7 +18,7 @@ def gap_warnings(rule: str, gaps: Iterable[str]) -> Iterator[Finding]:
         "Approving accepts that it may lose the key. The HSM's audit log shows who used the key."
     )
     for gap in gaps:
-        yield warn(rule, f"a user of the key may have been missed: {gap}", advice)
+        yield warn(rule, f"a consumer may have been missed: {gap}", advice)
 
 
 def application_advice(users: Iterable[str]) -> str:

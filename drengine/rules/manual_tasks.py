@@ -21,7 +21,7 @@ def pause_pipelines(facts: JsonObject, ctx: RuleContext) -> Findings:
     return (
         reminder(
             _PIPELINES,
-            "pause the Terraform and Bicep pipelines that deploy this HSM or its users",
+            "pause the Terraform and Bicep pipelines that deploy this HSM or its consumers",
             "Their next apply can destroy the recovered HSM, or switch databases to another key."
             " After the recovery, mhsm-protect-again writes what to change in the code.",
         ),

@@ -49,7 +49,7 @@ def _missing_endpoint_warnings(planned: JsonObject, ctx: RuleContext) -> Finding
     name = ctx.inputs["target_hsm"]
     warnings = []
     for endpoint in planned["missing"]:
-        text = f"{name} lacks {endpoint['title']}, so its users may not reach it"
+        text = f"{name} lacks {endpoint['title']}, so its consumers may not reach it"
         warnings.append(warn(_RULE, text, endpoint["commands"]))
     return tuple(warnings)
 

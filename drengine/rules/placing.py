@@ -53,7 +53,7 @@ def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
     # can be written to; what is merely doubtful warns.
     access = facts["storage-access"]
     if problems := access["problems"]:
-        subject = "the SAS" if access["by"] == "sas" else "the way to the storage"
+        subject = "the SAS" if access["by"] == "sas" else "the access to the storage"
         if access["by"] == "delegation":
             advice = "Plan with storage_identity, or with a SAS that the storage takes as env:NAME."
         else:

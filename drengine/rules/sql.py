@@ -284,7 +284,8 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
         why = losses["unread"] or "a database's entry comes 15 to 30 minutes late"
         text += f" (the activity log has no entry: {why}; counted from the incident)"
     if end_ms > ctx.now_ms and not losses["ended"]:
-        text += f"; they auto-heal if the key is reachable by {utc_seconds(end_ms)}"
+        subject = "it auto-heals" if len(inaccessible) == 1 else "they auto-heal"
+        text += f"; {subject} if the key is reachable by {utc_seconds(end_ms)}"
         if is_partly_logged:
             is_from_log = start_ms == logged_ms
             text += " at the latest" if is_from_log else ", counted from the incident"

@@ -80,14 +80,12 @@ def refresh_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (block(rule, f"a takeover by {name} has begun: consumers may use it", rebuild),)
     if not standby["answers"]:
         text = f"{source} does not answer: {standby['why']}"
-        advice = command(
-            "If it is lost, the standby is the way back: drengine recover --hsm {}", source
-        )
+        advice = command("If it is lost, switch to the standby: drengine recover --hsm {}", source)
         return (block(rule, text, advice),)
     if outages := standby["outages"]:
         text = f"{source} had an outage within the last hour, last at {outages[-1]}"
         advice = (
-            "Instances may have switched to the standby by themselves. Plan again an hour later."
+            "Instances may have switched to the standby automatically. Plan again an hour later."
         )
         return (block(rule, text, advice),)
     if unread := standby["unread"]:
@@ -298,11 +296,13 @@ def standby_attachable(facts: JsonObject, ctx: RuleContext) -> Findings:
     accepted = as_names(ctx.inputs.get("accepted_gaps"))
     if gaps := [gap for gap in comparison["gaps"] if gap not in accepted]:
         text = (
-            f"a user of {name} may be hidden, and the approval doesn't cover that:"
+            f"a consumer of {name} may be hidden, and the approval doesn't cover that:"
             f" {format_names(gaps)}"
         )
         return (block(rule, text, "Plan again: the gate then lists it."),)
-    text = f"no user of {name} was found, and {comparison['serving']} has each of its key versions"
+    text = (
+        f"no consumer of {name} was found, and {comparison['serving']} has each of its key versions"
+    )
     return (ok(rule, text),)
 
 
@@ -344,7 +344,7 @@ REFRESH_RULES: Final[tuple[Rule, ...]] = (
 RULES: Final[tuple[Rule, ...]] = (
     rule_of(
         "standby-attachable",
-        "The old standby has no user, and no key of its own",
+        "The old standby has no consumer, and no key of its own",
         ("old-standby",),
         f"{BACKUPS}: a restore replaces all keys",
         standby_attachable,
@@ -375,7 +375,7 @@ RULES: Final[tuple[Rule, ...]] = (
     ),
     rule_of(
         "standby-needed",
-        "The HSM is lost, and a takeover is the way back",
+        "The HSM is lost, and a takeover is needed",
         ("source-hsm", "source-unknown"),
         RECOVERY,
         standby_needed,

@@ -326,7 +326,7 @@ def without_value(
             elif declared and KNOWN_DISCOVERIES[name] not in discoveries:
                 # The standard name is missing if several results of the source differ.
                 message = f"{subject} one discovery of source '{name}', for {reader}"
-                hint = f"Name the one that it shall read '{KNOWN_DISCOVERIES[name]}'."
+                hint = f"Name the one that it should read '{KNOWN_DISCOVERIES[name]}'."
                 yield error_at(step.position, f"{message}; {' and '.join(declared)} differ", hint)
             elif declared and discoveries[KNOWN_DISCOVERIES[name]] is None:
                 # None is the result of a discovery whose `when` is false.

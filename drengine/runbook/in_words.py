@@ -48,7 +48,7 @@ _MEANINGS: Final = {
     "hsm.network later_endpoints": "there are {|no }other private endpoints to create",
     "hsm.original alive": "the original HSM {still|no longer} exists",
     "hsm.policies purge_protection": "{a|no} policy requires purge protection",
-    "inventory.inspect consumers": "the inventory lists {|no }other users of the keys",
+    "inventory.inspect consumers": "the inventory lists {|no }other consumers",
     "key.retiring rows": "{an|no} instance has the key linked",
     "key.retiring standbys": "the HSM has {a|no} standby",
     "key.watch lost": "{a|no} database lost access during the watch",

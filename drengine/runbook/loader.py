@@ -361,7 +361,7 @@ def _check_kind(step: StepDoc, path: Path, problems: Problems) -> None:
     if step.work and "with_" in step.model_fields_set:
         problems.add((*path, "with"), "`with` is not for a step with work", at_key=True)
     if step.action == WORK_ACTION:
-        problems.add((*path, "action"), f"work for people is written under the key `{WORK}`")
+        problems.add((*path, "action"), f"manual tasks are written under the key `{WORK}`")
     if step.action in COMMANDS and step.action != COMMAND:
         key = "check" if step.action == CHECKED_COMMAND else "read_only"
         message = f"it is written as `action: {COMMAND}`, with `{key}`"

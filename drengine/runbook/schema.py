@@ -242,7 +242,7 @@ class StepDoc(_Doc):
     delivery: DeliveryDoc | None = None
     runbook: str | None = Field(None, description="Name of a sub-runbook, never a path.")
     work: list[WorkDoc] | None = Field(
-        None, min_length=1, description="Work for people; what is open closes status and report."
+        None, min_length=1, description="Manual tasks; status and the report list the open ones."
     )
     with_: dict[str, Any] = Field(default_factory=dict, alias="with")
     needs: list[str] | None = Field(

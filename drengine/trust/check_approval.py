@@ -76,7 +76,7 @@ def signer_in(
     (signature,) = envelope.signatures
     owner_and_key = register.owner_of(signature.keyid)
     if owner_and_key is None:
-        return f"the key {signature.keyid[:16]} is not in the register of approvers"
+        return f"the key {signature.keyid[:16]} is not in the run's trust folder"
     person, key = owner_and_key
     if key.kind == passkeys.KIND:
         if asked is None:

@@ -73,7 +73,7 @@ class DecisionPages:
         ]
 
     def who_can_sign(self, store: JournalStore, run: RunId) -> list[str]:
-        """Return the people of a run's register whose passkeys are valid on these pages."""
+        """Return the people of a run's trust folder whose passkeys are valid on these pages."""
         if passkeys.why_no_passkeys(store, run, self._site.address):
             return []
         return [person.name for person in passkeys.passkey_holders(store, run)]

@@ -393,7 +393,7 @@ def test_a_decision_is_signed_elsewhere_and_brought_back(keys, command, away):
     ("name", "options", "word"),
     [
         ("carl", (), "does not hold the role"),
-        ("erik", (), "not in the register of approvers"),
+        ("erik", (), "not in the trust folder"),
         ("ada", ("--at", "2026-01-01T00:00:00Z", "--valid", "5m"), "it expired at"),
     ],
     ids=["another role", "a stranger", "expired"],
@@ -677,7 +677,9 @@ def test_a_key_under_the_wrong_name_is_taken_out_and_entered_under_the_right_one
     assert command("key", "trust", folder, "ada", "--remove", keyid, *public).code == 2
     assert command("key", "trust", folder, "ada").code == 2
     ended = command("key", "trust", folder, "ada", "--remove", keyid)
-    assert (ended.code, "no run in this home used it" in ended.out) == (0, True), ended.err
+    assert (ended.code, "no run in this state directory used it" in ended.out) == (0, True), (
+        ended.err
+    )
     assert not (folder / "approvers" / "ada-2.pem").exists()
     assert command("key", "trust", folder, "dora", *public).code == 0
     assert listed(folder)["dora"] == [keyid]

@@ -311,7 +311,7 @@ def test_a_home_without_runs_is_no_error_and_says_what_names_another(command, ho
         assert (ended.code, "there is no run 'r-123'" in ended.err) == (3, True)
     for ended in (before, command("status"), command("status", "--all")):
         assert ended.code == 0
-        assert "set DRENGINE_HOME to use another home" in ended.out
+        assert "set DRENGINE_HOME to use another state directory" in ended.out
         assert "Next: drengine recover   # where an HSM is lost" in ended.out
         assert "Next: drengine plan RUNBOOK --class incident --out plan.json" in ended.out
     ended = command("resume", "@latest")

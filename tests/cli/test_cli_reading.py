@@ -76,7 +76,7 @@ def test_a_bug_is_told_although_there_is_no_room_for_its_traceback(tmp_path):
         check=False,
     )
     assert "a bug in drengine: ValueError" in ended.stdout, ended.stderr
-    assert "neither the home nor a temporary folder can be written" in ended.stdout
+    assert "neither the state directory nor a temporary folder can be written" in ended.stdout
 
 
 @contextmanager
@@ -116,7 +116,7 @@ def test_no_advice_for_a_home_that_cannot_be_written_leads_to_a_second_recovery(
         pytest.raises(JournalError, match=r"Permission denied|not writable") as refused,
     ):
         SqliteStore(read_only)
-    assert "Do not choose another home" in refused.value.hint
+    assert "Do not choose another state directory" in refused.value.hint
     assert "drengine status" in refused.value.hint
 
 

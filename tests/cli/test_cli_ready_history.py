@@ -130,7 +130,7 @@ def test_a_gap_is_no_disappearance_and_ends_no_finding(site, gap):
     site.check(consumers=[FILES])
     site.check(**gap)
     assert site.findings() == []
-    assert "a gap in the search may hide it" in site.hsms()["old"]["known"][0]
+    assert "an unchecked scope may hide it" in site.hsms()["old"]["known"][0]
     site.check()
     site.check(**gap)
     assert site.findings()[0].startswith(FILES_GONE)
@@ -237,7 +237,7 @@ def test_a_home_without_a_check_is_shown_the_command_with_its_newest_recovery(si
     done = command("ready")
     assert done.code == 3
     assert (
-        "drengine plan mhsm-backup-readiness --class drill --input source_hsm=newer --input"
+        "drengine plan mhsm-backup-readiness --class routine --input source_hsm=newer --input"
         " 'sd_file=my domain.json' --input container_url=https://a.example/b --input"
         " storage_identity=/id --out check.json"
     ) in done.err

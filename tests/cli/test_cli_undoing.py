@@ -363,4 +363,4 @@ def test_what_people_left_out_is_said_and_is_no_failure_any_more(command, member
     found = command("status", "-o", "json").document["left_out"]
     assert found == [{"run": RUN, "step": "repoint", "members": ["sqlmi-01"]}]
     parent.tell((R.RUN_FINISHED, {"why": "done", "for": []}))
-    assert "⚠ finished without what people gave up" in command("status").out
+    assert "⚠ finished without what people excluded" in command("status").out

@@ -131,7 +131,7 @@ def test_a_standby_that_took_over_is_missing_and_is_one_again_after_a_failback(s
     takeover = carried_out(site, "mhsm-standby-takeover", **names, **given)
     plan = planned(site, takeover)
     assert listed(plan, "by_people", "standby") == [
-        f"{STANDBY} serves now, and a new one needs a quorum of custodians"
+        f"{STANDBY} is the production HSM now, and a new one needs a quorum of custodians"
     ]
     assert "hsm.restore" not in effects_of(site, plan)
     domain = site.status["security_domain"]["file"]

@@ -207,8 +207,8 @@ def test_what_must_not_count_is_refused_with_the_reason_and_recorded(served, new
     assert (token[0], "No such decision waits" in token[1]) == (403, True)
 
     stranger = ada.post(path, **{**signed, "credential": "bm9ib2R5"})
-    assert (stranger[0], "not in the register" in stranger[1]) == (409, True)
-    assert "not in the register" in place.record_signals().body["why"]
+    assert (stranger[0], "not in the run's trust folder" in stranger[1]) == (409, True)
+    assert "not in the run's trust folder" in place.record_signals().body["why"]
 
     path, signed = ada.prepare(place)
     status, page = ada.post(path, **signed)

@@ -72,7 +72,7 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
     ]
     changes += map(_task_for_lost_region, in_lost_region)
     reader.raise_if_transient()
-    why = f"the search doesn't show it among the users of {ctx.target.name}"
+    why = f"the search doesn't show it among the consumers of {ctx.target.name}"
     for consumer in known_consumers.unseen:
         if only_names_hsm(consumer):
             continue
@@ -88,7 +88,7 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
             )
         )
 
-    title = f"other users of the keys of {ctx.source.name}"
+    title = f"other consumers of {ctx.source.name}"
     unsearched_scopes = search.unread if ctx.source.host != ctx.target.host else ()
     reasons = {gap: f"not searched: {gap}" for gap in unsearched_scopes}
     compared = {change.id.lower() for change in changes}

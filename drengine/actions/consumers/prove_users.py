@@ -483,9 +483,7 @@ class SearchUsers(ReadAction):
         result = await _LostHsmConsumers(ctx).run_early(only_likely=True)
         results = [(ctx, result), *await _search_predecessors(ctx)]
         tasks = [warn(_RULE, task) for pair in results for task in _manual_tasks(*pair)]
-        nothing_new = ok(
-            _RULE, f"{_describe_search(result)}: found no further user of the keys so far"
-        )
+        nothing_new = ok(_RULE, f"{_describe_search(result)}: found no further consumer so far")
         return Verified((*(tasks or [nothing_new]), *_gap_findings(result)))
 
     def manual(self, ctx: StepContext) -> str:
@@ -643,7 +641,7 @@ ACTIONS: Final = (
     SearchUsers(
         ActionSpec(
             name="users.search",
-            title="Search all subscriptions for users of the keys that the plan doesn't have",
+            title="Search all subscriptions for consumers that the plan doesn't have",
             parameters=(
                 *_PARAMETERS,
                 Parameter(
@@ -662,7 +660,7 @@ ACTIONS: Final = (
     ProveUsers(
         ActionSpec(
             name="proof.users",
-            title="Search all subscriptions for users that are still without their key",
+            title="Search all subscriptions for consumers that are still without their key",
             parameters=_PARAMETERS,
             outputs=("since",),
             repeat=Repeat.READ,

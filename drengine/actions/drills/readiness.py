@@ -592,7 +592,7 @@ def _gap_findings(ctx: StepContext) -> Iterator[Finding]:
     unchecked_scopes = [gap for gap in gaps if not principal_of(gap)]
     for texts, severity in ((unchecked_scopes, Severity.WARN), (principals, Severity.INFO)):
         if overflow := texts[_MOST_GAPS:]:
-            text = f"the inventory of this check lists {len(overflow)} more gaps"
+            text = f"the inventory of this check lists {len(overflow)} more unchecked scopes"
             texts[_MOST_GAPS:] = [f"{text} (checksum {_checksum(overflow)})"]
         for text in texts:
             advice = f"{why} {gap_remedy(text) or 'Make it readable.'}"
@@ -645,7 +645,7 @@ def _custodian_findings(ctx: StepContext) -> Iterator[Finding]:
     folder = str(ctx.inputs.get("register") or "")
     if not folder:
         text = "whether a quorum can be reached is not known: no register of custodians is named"
-        advice = "Have them enroll (drengine explain ceremony), and name the folder: input register"
+        advice = "Have them enroll, and name the folder as register: drengine explain without-a-kit"
         yield warn(rule, text, advice)
         return
     try:

@@ -521,7 +521,7 @@ DISCOVERIES: Final = (
         discover_recovery,
         (
             Parameter("run", "id of the recovery", type="string"),
-            Parameter("hsm", "name of the HSM that serves since then", type="string"),
+            Parameter("hsm", "name of the production HSM", type="string"),
             Parameter("follow_up", "the last run that followed it", required=False, type="string"),
             Parameter(
                 "earlier", "unprotected recoveries before it", required=False, type="string_list"

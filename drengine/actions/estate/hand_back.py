@@ -152,8 +152,8 @@ class HandBack(ReadAction):
             for kind, why in current.unread.items()
         ]
         task = (
-            f"platform team: if Terraform or Bicep deploys {hsm.name} or its users, follow these"
-            f" instructions before the pipelines resume: {command('cat {}', path)}"
+            f"platform team: if Terraform or Bicep deploys {hsm.name} or its consumers, follow"
+            f" these instructions before the pipelines resume: {command('cat {}', path)}"
         )
         return Verified(tuple(findings), {"sha256": sha256, WORK_LEFT: [task]})
 
@@ -663,7 +663,7 @@ DISCOVERIES: Final = (
         (
             Parameter("file", "the path of a state, or of `terraform show -json`", type="string"),
             Parameter("source_hsm", "name of the lost HSM", type="string"),
-            Parameter("target_hsm", "name of the HSM that serves now", type="string"),
+            Parameter("target_hsm", "name of the production HSM", type="string"),
             Parameter(
                 "earlier",
                 "the earlier losses of recovery.inspect",

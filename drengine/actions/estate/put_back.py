@@ -149,7 +149,7 @@ KINDS: Final[Mapping[str, ResourceKind]] = {
         is_often_unread=True,
         send=send_setting,
     ),
-    CONSUMERS: ResourceKind("other users of the keys", consumer_changes),
+    CONSUMERS: ResourceKind("other consumers", consumer_changes),
     "server-rotation": ResourceKind(
         "automatic key rotation of SQL servers", rotation_changes, send=send_rotation
     ),

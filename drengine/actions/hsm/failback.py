@@ -275,7 +275,7 @@ class CheckOldHsmUnused(ReadAction):
             finding = warn(rule, f"{hsm.name} is still used by {format_names(consumer_names)}")
             task = f"do not delete {hsm.name}: it is still used by {format_names(consumer_names)}"
         elif await _has_standby_tags(ctx, hsm.name):
-            finding = ok(rule, f"no user of {hsm.name} was found; it can be a standby again")
+            finding = ok(rule, f"no consumer of {hsm.name} was found; it can be a standby again")
             protect_again = protect_command(ctx.root, ctx.run_class)
             task = f"make {hsm.name} the standby of {ctx.target.name} again: {protect_again}"
         elif gaps:

@@ -630,7 +630,7 @@ def _find_mismatch(
         return block(
             _RULE,
             f"it is of a ceremony of class {ceremony_class}, this run is of class {run_class}",
-            "A drill's ceremony never serves an incident: hold a new one.",
+            "A drill's ceremony can't be used in an incident: hold a new one.",
         )
     for name, actual in made_for.items():
         if name != "exchange" and name not in expects:

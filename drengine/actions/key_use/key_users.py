@@ -217,7 +217,7 @@ def affects_everything(error: AzureError) -> bool:
 
 def gap_task(gap: str) -> str:
     """Return the manual task for an unchecked scope or unknown principal, described in `gap`."""
-    return f"HSM administrator: check whether this hides a user of the keys: {with_remedy(gap)}"
+    return f"HSM administrator: check whether this hides a consumer: {with_remedy(gap)}"
 
 
 def instances_path(subscription: str) -> str:

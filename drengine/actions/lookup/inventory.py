@@ -16,7 +16,8 @@ from drengine.model.times import instant_ms, typed_ms, utc_text
 
 WHERE_IT_IS_LOST: Final = (
     "If the HSM is already lost, look for an earlier inventory: with its backups, in evidence"
-    " bundles (artifacts/keys/inventory.before.json), in backups of drengine's home and in the"
+    " bundles (artifacts/keys/inventory.before.json), in backups of drengine's state directory"
+    " and in the"
     " folder of --copy-to; 'grep -rl drengine/inventory/v1 FOLDER' finds it. Without one,"
     " mhsm-full-recovery still works, with fewer checks"
 )

@@ -218,7 +218,7 @@ async def why_may_be_empty(
     instead = max(larger, key=rank, default="")
     relative = owners[instead] if instead else linked_first[0]
     if linked_first:
-        why = "It is older than the key rows of the HSM's users"
+        why = "It is older than the key rows of the HSM's consumers"
     else:
         why = f"It is less than half as large as a backup of {relative.name}"
     return {

@@ -491,7 +491,7 @@ async def _find_missing_version(
     names = " and ".join(short_name(member["id"]) for member in ctx.values["group"]["members"])
     cause = (
         f"the databases of {names} need the key version {key}/{version}, which {hsm.name} doesn't"
-        " have. Unless another backup has that version, they are lost for good"
+        " have. Unless another backup has that version, they are permanently lost"
     )
     return _MissingAccess(cause, keys.remedy(key_uri))
 

@@ -168,14 +168,14 @@ class AttachStandby(UpdateTarget):
 ATTACH: Final = AttachStandby(
     hsm_update_spec(
         name="standby.attach",
-        title="Attach the standby to the serving HSM",
+        title="Attach the standby to the production HSM",
         in_production="changes the state of a standby",
         parameters=(
             Parameter("of", "the HSM whose standby it is when the plan is made", type="string"),
             Parameter("state", "its state then: ready, or taken-over", type="string"),
         ),
         outputs=("attached",),
-        outlasts="the standby stays attached to the serving HSM",
+        outlasts="the standby stays attached to the production HSM",
         needs=Needs(("target_hsm", "resource_group", "source_hsm")),
     )
 )

@@ -212,7 +212,7 @@ async def _assess_standbys(ctx: StepContext, hsms: Sequence[HsmResource]) -> lis
         try:
             return await _assess_standby(ctx, hsm, production)
         except AzureError as error:  # a standby in a lost region must not stop the rest
-            why = f"its keys and users can't be compared: {error.message}"
+            why = f"its keys and consumers can't be compared: {error.message}"
             return _OldStandby(hsm, Next.PEOPLE, why, (_follow_up_command(ctx),))
 
     standbys = await each(assess, _related_standbys(ctx, hsms))
@@ -277,7 +277,7 @@ def _former_standbys(
         name = str(recorded[lower_name]["name"])
         place: StandbyEntry | HsmEntry = recorded[lower_name]
         if lower_name == ctx.target.name.lower():
-            fate = "serves now"
+            fate = "is the production HSM now"
             # The two swap places: the new standby goes where the lost HSM was.
             place = cast("HsmEntry", {**place, **inventoried})
         elif find_named(hsms, name):
@@ -343,7 +343,7 @@ def _change_title(ctx: StepContext, standby: _OldStandby) -> str:
         " HSM's, and link its keys to the instances"
     )
     if standby.gaps:
-        title += f". This accepts that a user of it may be hidden: {'; '.join(standby.gaps)}"
+        title += f". This accepts that a consumer of it may be hidden: {'; '.join(standby.gaps)}"
     return title
 
 
@@ -421,7 +421,7 @@ async def _left_over_task(ctx: StepContext, hsm: HsmResource) -> str:
     try:
         comparison = await observe_old_standby(_as_refresh(ctx, hsm))
     except AzureError:
-        conditions.append("you have checked its keys and users, which can't be read now")
+        conditions.append("you have checked its keys and consumers, which can't be read now")
     else:
         if why := why_not_attachable(comparison):
             return f"do not delete {hsm.name}: {why}. {cost}"

@@ -234,7 +234,7 @@ class Mailbox:
     def save(self, name: str, data: bytes) -> Path:
         """Write a message to a file for an offline transfer, and return its path."""
         path = self.folder / "out" / name
-        replace_file(path, data, "the file to carry", mode=CARRIED_MODE)
+        replace_file(path, data, "the file for offline transfer", mode=CARRIED_MODE)
         return path
 
     def skip(self, name: str, why: str) -> None:

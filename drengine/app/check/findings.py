@@ -113,7 +113,7 @@ def administrator_remarks(inventory: Inventory, principal: str) -> Iterator[str]
     ):
         yield (
             f"this check ran as {principal}, an administrator of the HSM. If that is the daily"
-            " job's identity, remove that role: drengine explain schedule"
+            " job's identity, remove that role: drengine explain permissions"
         )
 
 
@@ -396,12 +396,10 @@ def with_fleet_database(
         elif not address.startswith("/"):  # a host name, such as an alias
             remarks.append(
                 f"the fleet's database {address} wasn't checked, because that isn't an Azure"
-                " server's own name. Set fleet_database in drengine.yaml: drengine explain check"
+                " server's own name. Set fleet_database in drengine.yaml: drengine explain fleet"
             )
         elif len(todo) == len(check.todo):  # a resource id that matches no consumer
-            remarks.append(
-                f"{address} isn't a known user of the keys; whether it exists wasn't checked"
-            )
+            remarks.append(f"{address} isn't a known consumer; whether it exists wasn't checked")
     return replace(check, todo=tuple(todo), known=tuple(remarks))
 
 

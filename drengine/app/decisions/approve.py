@@ -4,7 +4,7 @@
 to confirm an answer, or to type a passphrase, if the run would not accept it.
 
 A decision is bound to the request that was shown, so it can't approve anything that has changed
-since. A run that was started with a register of approvers accepts only signed decisions. The
+since. A run that was started with a trust folder accepts only signed decisions. The
 docstring of this package lists where a decision is checked.
 """
 
@@ -171,7 +171,7 @@ def require_signer(state: RunState, *, has_signer: bool) -> None:
     """Refuse an unsigned decision if the run accepts only signed ones.
 
     Raises:
-        GuardError: the run has a register of approvers, and `has_signer` is false.
+        GuardError: the run has a trust folder, and `has_signer` is false.
     """
     if state.first_record.get("approvers") and not has_signer:
         raise GuardError(

@@ -96,7 +96,7 @@ def why_no_passkeys(store: JournalStore, root: RunId, address: str) -> str:
 
 
 def passkey_holders(store: JournalStore, root: RunId) -> list[Approver]:
-    """Return the people in a run's register who have a passkey."""
+    """Return the people in a run's trust folder who have a passkey."""
     people = current_approvers(store, root).people
     return [person for person in people if any(key.kind == KIND for key in person.keys)]
 
@@ -319,7 +319,7 @@ def _find_passkey_holder(
     approver = next((person for person in register.people if person.name == name), None)
     if approver is None or not _passkeys_of(register, name):
         raise InputError(
-            f"the run's register has no passkey of {name[:60]!r}; nothing was sent",
+            f"the run's trust folder has no passkey of {name[:60]!r}; nothing was sent",
             hint="Decide in a terminal. A new passkey counts for runs that begin later or, in a"
             " run with a kit, as soon as owners have admitted it.",
         )

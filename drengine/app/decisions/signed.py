@@ -97,7 +97,7 @@ def _put_in_inbox(
 
 
 def _signer_actor(store: JournalStore, run: RunId, keyid: str, signed: ApprovalStatement) -> str:
-    """Return the journal's name for the owner of a key, from the run's register.
+    """Return the journal's name for the owner of a key, from the run's trust folder.
 
     For an unknown key, this is the name in the statement; the engine refuses such a decision.
     """

@@ -79,7 +79,7 @@ from drengine.trust.signatures import Signer
 _ONLY_KNOWN_KITS: Final = KitOptions(has_file=False)
 _POSSIBLE_CHANGES: Final = "there are later checks, acceptances or incidents on other machines"
 
-_PLAN_COMMAND: Final = "drengine plan mhsm-backup-readiness --class drill"
+_PLAN_COMMAND: Final = "drengine plan mhsm-backup-readiness --class routine"
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,8 +130,8 @@ def assess_readiness(
                     "the kit can't be read, so its checks are unknown", hint="\n".join(unknown)
                 )
             raise InputError(
-                f"no run of this home has checked {request.hsm or 'an HSM'}: whether it could be"
-                " recovered is not known",
+                f"no run of this state directory has checked {request.hsm or 'an HSM'}: whether"
+                " it could be recovered is not known",
                 hint=first_check_command(store, request.hsm),
             )
         if request.page is not None:
@@ -484,7 +484,9 @@ def _write_inventory(runs: _LocalRuns, results: list[HsmReadiness], path: Path) 
         check for check in runs.checks if check.hsm.lower() == hsm and check.inventory
     ]
     if not checks_with_inventory:
-        raise InputError("--inventory: no check of this home has taken one; nothing was written")
+        raise InputError(
+            "--inventory: no check of this state directory has taken one; nothing was written"
+        )
     replace_file(path, runs.store.get_object(checks_with_inventory[-1].inventory), "the inventory")
 
 

@@ -481,7 +481,7 @@ class RecoverySession:
         if not view.root.status.is_over:
             self.reporter.notice(
                 f"Run {run} is being cancelled or rolled back. Finishing that first. To compare"
-                " the ways without waiting, run this command with --new in another terminal."
+                " the options without waiting, run this command with --new in another terminal."
             )
             result = self.operator.drive(run)
             if not result.view.root.status.is_over:
@@ -533,7 +533,7 @@ class RecoverySession:
                 try:
                     import_from_kit(kit, head, "continued with drengine recover", self.access)
                 except DrError as error:
-                    error.hint += "\nTo compare the ways regardless of that run, add --new."
+                    error.hint += "\nTo compare the options regardless of that run, add --new."
                     raise
         self._has_imported = True
         self._reload_runs()

@@ -367,7 +367,7 @@ def _merge_person(people: People, incoming: Approver, warn: Warn) -> Approver:
     keys = []
     for key in incoming.keys:
         if why := _why_key_is_refused(people, existing, key):
-            warn(f"A key of {incoming.name} was not taken over: {why}.")
+            warn(f"A key of {incoming.name} was not imported: {why}.")
         else:
             keys.append(key)
     if _is_removed(existing):
@@ -375,7 +375,7 @@ def _merge_person(people: People, incoming: Approver, warn: Warn) -> Approver:
             warn(f"{person.name} was removed from the kit, and stays removed.")
     elif withheld := ",".join(sorted(set(incoming.roles) - set(person.roles))):
         give_roles = command("drengine people --role {}", f"{person.name}={withheld}")
-        warn(f"Roles of {person.name} were not taken over. To give them: {give_roles}")
+        warn(f"Roles of {person.name} were not imported. To give them: {give_roles}")
     accounts = tuple(dict.fromkeys((*person.accounts, *incoming.accounts)))
     return replace(person, keys=_merge_keys((*person.keys, *keys)), accounts=accounts)
 
@@ -447,7 +447,7 @@ def with_register(people: People, folder: Path, earlier: Sequence[People], warn:
             continue
         newest_ms = max(enrolment.at_ms for enrolment in enrolments)
         if history_of(enrolments, at_ms=newest_ms).conflicting:
-            warn(f"The entry of {name} was not taken over: another signing key contests it.")
+            warn(f"The entry of {name} was not imported: another signing key contests it.")
         else:
             accepted_x5ts.add(x5t)
 

@@ -229,7 +229,7 @@ class _CarriedVersions:
         return file_bytes(version.envelope) if version else None
 
     def create(self, name: str, data: bytes) -> bool:  # noqa: ARG002 - as `Storage`
-        raise KitUnavailable("a carried request can't be written to")
+        raise KitUnavailable("a request from an offline transfer can't be written to")
 
     def archived_names(self) -> frozenset[str]:
         return frozenset()

@@ -224,7 +224,7 @@ class KitCopy:
         import_command = command("drengine journal import {} --take-over REASON", self._run)
         if self._holder and holder_rank(listed.holder) > holder_rank(self._holder):
             raise HandedOver(
-                f"according to the kit, {listed.by} has taken over run {self._run}; this machine"
+                f"according to the kit, {listed.by} continues run {self._run}; this machine"
                 " sends nothing more for it",
                 hint="Continue there. If that machine has failed: DRENGINE_HOME=NEW_FOLDER"
                 f" {import_command}",

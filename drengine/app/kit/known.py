@@ -105,8 +105,8 @@ def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
         if not is_confirmed:
             raise KitRefused(
                 why,
-                hint="If this machine serves that estate too, ask one of its owners for the twelve"
-                " words, and give them once with --words. If not, find out who changed"
+                hint="If this machine is used for that estate too, ask one of its owners for the"
+                " twelve words, and give them once with --words. If not, find out who changed"
                 " drengine.yaml.",
             )
     if rival and rival.would_be_replaced_by(kit):

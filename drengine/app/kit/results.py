@@ -227,8 +227,8 @@ def _find_approved_journal(kit: Kit, store: JournalStore, run: RunId, operator: 
         else:
             return journal
     kit.reporter.warning(
-        f"⚠ The daily check won't follow this recovery, because {errors[0]}. If another HSM serves"
-        " now, an owner sets 'hsm' in drengine.yaml, and runs: drengine init"
+        f"⚠ The daily check won't follow this recovery, because {errors[0]}. If another HSM is in"
+        " production now, an owner sets 'hsm' in drengine.yaml, and runs: drengine init"
     )
     return b""
 

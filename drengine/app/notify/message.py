@@ -117,7 +117,7 @@ def news_of(store: JournalStore, view: RunView, *, has_kit: bool = False) -> New
         ending = ending_of(store, view)
         point = Point(f"{view.root_run}/ended", "ended", "", f"The run has ended: {ending.word}.")
         tasks = open_task_lines(view)
-        heading = ["Left for people to do:"] if tasks else []
+        heading = ["Manual tasks:"] if tasks else []
         return News(view, [point], [*ending.reasons, *heading, *tasks], ending)
     if view.root.is_left:  # a worker has left the run for the next one, so it counts as driven
         view = replace(view, owner="a worker")

@@ -125,7 +125,8 @@ def _newest_recovery(store: JournalStore) -> RunId:
         return recovery.run
     raise InputError(
         f"no recovery in {store.location} has proved its keys; nothing was sent",
-        hint="Plan in the home of the recovery. This lists its runs: drengine status --all",
+        hint="Plan in the state directory of the recovery. This lists its runs: drengine status"
+        " --all",
     )
 
 
@@ -173,11 +174,14 @@ def _inputs_from_earlier_recoveries(store: JournalStore, run: RunId) -> dict[str
     their inventories and the run's are merged and stored, so that it shows what each loss took.
     """
     earlier = list(_unprotected_before(store, run))
-    files = [file for recovery in (run, *earlier) if (file := _stored_inventory(store, recovery))]
+    file_by_recovery = {
+        recovery: _stored_inventory(store, recovery) for recovery in (run, *earlier)
+    }
+    files = [file for file in file_by_recovery.values() if file]
     if not earlier or not files:
         return {"earlier_recoveries": [*earlier]}
     inventories = [read_inventory(store, file) for file in files]
-    without_inventory = [recovery for recovery in earlier if not _stored_inventory(store, recovery)]
+    without_inventory = [recovery for recovery in earlier if not file_by_recovery[recovery]]
     merged = _with_missed_losses(
         store, reduce(with_earlier, inventories), without_inventory, oldest=inventories[-1]
     )
@@ -281,7 +285,7 @@ def _check_recovery(store: JournalStore, run: RunId) -> None:
     """Raise `InputError` unless a run is a recovery that proved its keys and isn't superseded."""
     if not any(candidate.run == run and candidate.is_recovery for candidate in list_runs(store)):
         raise InputError(
-            f"run {run} is not a recovery after which an HSM serves; nothing was sent",
+            f"run {run} is not a recovery that left a production HSM; nothing was sent",
             hint="Name a rebuild, undelete, takeover or failback: drengine status --all",
         )
     if not _has_proved_keys(store, run):

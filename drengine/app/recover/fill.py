@@ -139,7 +139,7 @@ def fill_surviving_hsm(
 ) -> None:
     """Fill in the inputs of `mhsm-region-failover` for an HSM that serves from its other region."""
     proposal.add("region", proposal.lost.lost_region, "your word")
-    proposal.add("source_hsm", hsm.name, "it serves from its other region")
+    proposal.add("source_hsm", hsm.name, "it works in its other region")
     proposal.add("resource_group", hsm.resource_group, "that of the HSM")
     _add_inventory(proposal, documents, proposal.began_ms)
     # For the backups that the run takes.

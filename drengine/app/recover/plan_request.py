@@ -194,8 +194,9 @@ def with_runbook_file(
         replaced = stands_for(Runbooks().library.load(document), OPTION_RUNBOOKS)
         if not replaced:
             raise InputError(
-                f"{request.way} doesn't extend, copy or run one of the ways to recover an HSM",
-                hint=f"The ways: {', '.join(OPTION_RUNBOOKS)}. 'drengine plan' takes any runbook.",
+                f"{request.way} doesn't extend, copy or run one of the recovery options",
+                hint=f"The options: {', '.join(OPTION_RUNBOOKS)}. 'drengine plan' takes any"
+                " runbook.",
             )
     except DrError as error:
         _offer_shipped(error, questions, reporter, request.hsm)

@@ -89,10 +89,10 @@ def refuse_without_safe_option(
     if lost.why_unknown and named_runbook in ("", UNDELETE):
         others = "".join(f"\n  {proposal.retry('--way', runbook)}" for runbook in possible)
         raise GuardError(
-            f"{lost.name} {lost.state}. Undeleting it would take only minutes, so no other way was"
-            " planned; nothing was changed",
+            f"{lost.name} {lost.state}. Undeleting it would take only minutes, so no other option"
+            " was planned; nothing was changed",
             hint="Get that role, or sign in with an account that has it, and run the command"
-            f" again. If you know that the HSM is permanently lost, choose a way:{others}",
+            f" again. If you know that the HSM is permanently lost, choose an option:{others}",
         )
 
 

@@ -81,7 +81,7 @@ def write_call_file(kit: Kit, run: str, data: bytes) -> None:
     """Write a root run's signed requests to its exchange folder, for offline transfer."""
     file = exchange_folder(kit.home.folder, RunId(run)) / CALL_FILE
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    replace_file(file, data, "the request to carry")
+    replace_file(file, data, "the request for offline transfer")
 
 
 def close_ended_calls(kit: Kit, store: JournalStore, signer: Signer) -> None:

@@ -43,8 +43,8 @@ from drengine.runbook.plan_file import read_plan
 _MAX_PLAN_BYTES: Final = 16 * 1024 * 1024
 _UNSIGNED_WARNING: Final = (
     "⚠ Without --approvers FOLDER this run accepts unsigned decisions: everyone who can write to"
-    " this home can approve under any name. This cannot change after the start; signed decisions"
-    " then need a new plan"
+    " this state directory can approve under any name. This cannot change after the start; signed"
+    " decisions then need a new plan"
 )
 _AUTH_DOCUMENT: Final = "auth"
 """The document that stores how a run signs in, if that is not `USUAL_AUTH`."""

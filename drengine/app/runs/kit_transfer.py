@@ -95,7 +95,9 @@ def copy_to_kit(
             access.record_result(kit, store, run, signer)
             kit.flush()
         elif not is_signed_register(kit, view.root.first_record.get("approvers")):
-            reporter.warning("⚠ The run's approvers aren't the kit's, so no one can take it over.")
+            reporter.warning(
+                "⚠ The run's approvers aren't the kit's, so no other machine can continue it."
+            )
         copy.update(whole=True)
         announce_call(kit, build_call(kit, store, stored_plan(store, run), view), signer)
         if not kit.flush() and kit.problem:
@@ -175,7 +177,7 @@ def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) ->
                 KitCopy(kit, store, head.run, signer).update()
         except DrError as error:
             kit.reporter.warning(
-                f"⚠ The kit doesn't show this take-over yet: {error.message}. {error.hint}"
+                f"⚠ The kit doesn't show this import yet: {error.message}. {error.hint}"
             )
     return imported
 

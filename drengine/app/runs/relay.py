@@ -71,7 +71,7 @@ _NOBODY_LEFT: Final = (
 
 
 _NO_CUSTODIANS: Final = (
-    "⚠ Custodians can't be called through the kit, because two people haven't approved a gate for"
+    "⚠ Custodians can't be asked through the kit, because two people haven't approved a gate for"
     " this key. Have an owner admit you as an operator, and run this command again. Or hold the"
     " ceremony with files: drengine ceremony --help"
 )

@@ -218,7 +218,9 @@ class RunKit:
         if start.approvers is None:
             return replace(start, approvers=trust_folder(kit), kit_version=kit.version)
         if not is_signed_register(kit, read_trust(start.approvers).register.digest):
-            self._warn("⚠ --approvers differs from the kit, so no one can take this run from it.")
+            self._warn(
+                "⚠ --approvers differs from the kit, so no other machine can continue this run."
+            )
         return start
 
     @property

@@ -57,7 +57,8 @@ def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> D
         with kit.home.open(only_reads=True) as store:
             why = ending_of(store, result.view).reasons if root.status.is_over else result.reasons
         text = f"run {root.run}: {'; '.join(why) or root.status}"
-        notify([Todo("refresh", text, "See the job's log, and: drengine explain schedule")])
+        advice = "See the job's log, and: drengine explain mhsm-standby-refresh"
+        notify([Todo("refresh", text, advice)])
     return result
 
 

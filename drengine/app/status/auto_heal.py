@@ -240,7 +240,9 @@ def deadline_line(estimate: AutoHealEstimate, now_ms: int) -> str:
     if estimate.late_ms <= 0 and estimate.is_upper_bound:
         verdict = f"⚠ {verdict}. Whether that is enough depends on when the outage began."
     elif estimate.late_ms <= 0:
-        verdict = f"✓ {verdict}, about {-estimate.late_ms // 60_000} min more than needed."
+        spare_minutes = -estimate.late_ms // 60_000
+        spare = f"about {spare_minutes} min" if spare_minutes else "less than a minute"
+        verdict = f"✓ {verdict}, {spare} more than needed."
     elif now_ms < estimate.ends_ms:
         late = _format_minutes(estimate.late_ms)
         verdict = f"⚠ {verdict}. Expected to be about {late} late: databases then {LOST_IF_LATE}."

@@ -125,7 +125,7 @@ def run_word(view: RunView, ended: RunResult | None = None) -> tuple[str, str, s
     """
     status = view.root.status
     if view.is_taken_over:
-        return "⇢", "taken over by another machine", "yellow"
+        return "⇢", "continued on another machine", "yellow"
     if view.root.handed_to:
         return "⇢", f"handed over to {view.root.handed_to}", "yellow"
     if why_check_failed(view):
@@ -139,7 +139,7 @@ def run_word(view: RunView, ended: RunResult | None = None) -> tuple[str, str, s
             return "⚠", word, "yellow"
         return "✗", word, "red"
     if status is RunStatus.FINISHED and any(steps_with_excluded_members(view)):
-        return "⚠", "finished without what people gave up", "yellow"
+        return "⚠", "finished without what people excluded", "yellow"
     if status is RunStatus.FINISHED and ended is not None and ended.caveat:
         word = f"{ended.headline}, {ended.caveat}"
         if ended.is_open:

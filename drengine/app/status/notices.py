@@ -171,7 +171,7 @@ def rollback_word(view: RunView) -> str:
         return ""
     if view.is_unattended:
         return "rollback left alone"
-    words = {RunStatus.ROLLING_BACK: "rolling back", RunStatus.CANCELLED: "rollback given up"}
+    words = {RunStatus.ROLLING_BACK: "rolling back", RunStatus.CANCELLED: "rollback abandoned"}
     return words.get(state.status, f"rollback {state.status}")
 
 

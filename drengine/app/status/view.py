@@ -105,7 +105,7 @@ class RunView:
             abandoned, or a follow-up of one.
         plan: the frozen plan; None if it can't be read.
         planned_skips: paths of the steps that the plan already knows will be skipped.
-        approvers: the people in the run's register.
+        approvers: the people in the run's trust folder.
         custodians: the names of the enrolled custodians, if the run follows a kit.
         submitted_by: starters in a fleet that the journal may not have yet.
         newest_ms: the time of the newest record.

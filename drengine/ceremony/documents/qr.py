@@ -35,7 +35,7 @@ def _make_code(content: bytes) -> segno.QRCode:
     if len(content) > MAX_CODE_BYTES:
         raise CeremonyError(
             f"the message has {len(content)} bytes; one QR code holds {MAX_CODE_BYTES}",
-            hint="Carry the file.",
+            hint="Send the file instead.",
         )
     # Use the lowest error correction: a screen has no dirt on it, and smaller codes scan faster.
     return segno.make_qr(content, error="l", mode="byte", boost_error=False)

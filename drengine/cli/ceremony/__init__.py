@@ -83,8 +83,9 @@ def ceremony(**guide_options: Any) -> int:
       Custodian   contribute
       Afterwards  verify, attach
 
-    How to hold one: 'drengine explain ceremony'. If all keys are in one place: 'combine --key
-    ...'.
+    \b
+      drengine explain ceremony         how to take part
+      drengine explain without-a-kit    the subcommands
     """
     from drengine.ceremony.workers import hardening  # noqa: PLC0415 - lazy for --help
 

@@ -52,7 +52,8 @@ _NEEDS_NEW_PROOF: Final = ("overdue", "never proved", "clock wrong")
     "accepted",
     metavar="NAME",
     multiple=True,
-    help="Accept a gap, or that a standby or other resource (name or id) is gone; repeatable.",
+    help="Accept an unchecked scope, or that a standby or other resource (name or id) is gone;"
+    " repeatable.",
 )
 @click.option(
     "--by", default="", help="With --accept: who. With a kit, the operator who signs is recorded."
@@ -86,20 +87,20 @@ def ready_command(
     Prints one line for each HSM, and each finding with its remedy to standard error. Exits
     with 10 if anything is to be done, or the kit can't be read. It takes no backup, and a check
     that did not run is a finding, too. With a kit, it shows the findings and acceptances of
-    'drengine check'. Without one, it reads this home's runs of mhsm-backup-readiness:
+    'drengine check'. Without one, it reads this state directory's runs of mhsm-backup-readiness:
 
     \b
-      drengine plan mhsm-backup-readiness --class drill --inputs readiness.yaml --out plan.json
+      drengine plan mhsm-backup-readiness --class routine --inputs readiness.yaml
       drengine run plan.json
       drengine ready --page ready.html
 
     A standby or consumer that an earlier check found, and the last one didn't, is a finding until
-    it is back or someone accepts that with --accept. After a recovery in this home, the result is
-    about the HSM that serves now.
+    it is back or someone accepts that with --accept. After a recovery on this machine, the result
+    is about the production HSM.
 
     With --standby it reads whether the HSM's standby has every key version in
     use, and exits with 10 if not. A scheduled job can then refresh the standby at once: see
-    'drengine explain mhsm-standby-refresh'.
+    'drengine explain without-a-kit'.
 
     With --sd-file and --register it only checks whether enough custodians of a security
     domain can take part. A custodian is counted if they are enrolled with the domain's

@@ -87,7 +87,8 @@ _job_options = options(
     "accepted",
     metavar="NAME",
     multiple=True,
-    help="As an operator, accept a gap, or that a resource (name or id) is gone; repeatable.",
+    help="As an operator, accept an unchecked scope, or that a resource (name or id) is gone;"
+    " repeatable.",
 )
 @click.option("--note", default="", help="With --accept: why.")
 @passphrase_option
@@ -111,7 +112,7 @@ def check_command(
     Prints one line, and each finding with its remedy to standard error. Exits with 0 if the
     estate is ready, and with 10 if there is anything to do. The inventory and the signed result
     are stored in the kit, so the machine that runs this needs to keep nothing. After an approved
-    recovery, it checks the HSM that serves now.
+    recovery, it checks the production HSM.
 
     \b
       drengine check

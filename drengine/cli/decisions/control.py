@@ -69,7 +69,7 @@ def continue_command(*, run: str, reason: str, output_format: str) -> int:
 @record_answers_option
 @output.output_option
 def cancel_command(*, run: str, reason: str, sure: bool, output_format: str) -> int:
-    """End RUN for good: it sends nothing new, releases its targets and cannot be resumed.
+    """End RUN permanently: it sends nothing new, releases its targets and cannot be resumed.
 
     If a process is driving the run, that process ends it; otherwise it ends at once. On a
     terminal the command asks for confirmation first, and lists what stays in Azure.
@@ -110,7 +110,7 @@ def _confirm_cancel(store: JournalStore, run: RunId) -> None:
         confirm("cancel", can_ask=True)
         return
     output.say_to_stderr(
-        f"{run} ends for good: it cannot be resumed, and to continue you need a new plan"
+        f"{run} ends permanently: it cannot be resumed, and to continue you need a new plan"
     )
     leftovers = remaining_changes(view, run)
     for leftover in leftovers:

@@ -70,7 +70,7 @@ def _open_tasks(
 @kit_options
 @output.output_option
 def list_command(*, everything: bool, kit: KitOptions, output_format: str) -> int:
-    """List the corrective actions of this home, and the manual tasks of incidents.
+    """List the corrective actions of this state directory, and the manual tasks of incidents.
 
     With a kit, these include the incidents of other machines; no run is imported. What is overdue
     is marked. Close a task with `drengine actions close`.
@@ -100,7 +100,7 @@ def list_command(*, everything: bool, kit: KitOptions, output_format: str) -> in
         output.say(f"⚠ {line}")
     if not (all_rows or task_list.unknown):
         closed = "" if everything else "; '--all' lists closed ones"
-        where = "this home or the kit" if task_list.kit else "this home"
+        where = "this state directory or the kit" if task_list.kit else "this state directory"
         output.say(f"There is no open corrective action in {where}{closed}.")
     return 0
 

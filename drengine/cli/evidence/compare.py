@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 @click.option("--count-lab", is_flag=True, help="Accept a run in a lab as a test.")
 @output.output_option
 def coverage_command(*, every: str, overdue: bool, count_lab: bool, output_format: str) -> int:
-    """Show which controls and scenarios the runs in this home support, and which tests are overdue.
+    """Show which controls and scenarios the stored runs support, and which tests are overdue.
 
     A run in a lab does not test your real systems: it is listed, but a control that was tested
     only in a lab stays overdue, unless you give --count-lab.
@@ -78,7 +78,7 @@ def _format_coverage(
         when = utc(scenario["ended_ms"])
         yield f"{banner} {scenario['runbook']}  {scenario['verdict']}  {when}  {scenario['run']}"
     if not scenarios:
-        yield "There is no run in this home, so nothing was tested."
+        yield "There is no run in this state directory, so nothing was tested."
     framework = ""
     for row in rows:
         if row.framework != framework:
@@ -144,7 +144,7 @@ def diff_command(*, run: str, other: str, output_format: str) -> int:
 @click.command("trends")
 @output.output_option
 def trends_command(*, output_format: str) -> int:
-    """Show times, deviations and slowest steps of every run in this home."""
+    """Show times, deviations and slowest steps of every run in this state directory."""
     from drengine.app.evidence.compare import trends  # noqa: PLC0415 - loads the evidence rules
     from drengine.evidence.text import duration, utc  # noqa: PLC0415 - as above
 

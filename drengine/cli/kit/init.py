@@ -52,14 +52,14 @@ _estate_options = options(
     click.option(
         "--ceremony",
         type=click.Choice(["offline", "connected"], case_sensitive=False),
-        help="How sealed shares reach the combiner: as carried files (offline, the default), or"
+        help="How sealed shares reach the combiner: by offline transfer (offline, the default), or"
         " through the kit.",
     ),
     click.option(
         "--runbook", multiple=True, metavar="NAME=FILE", help="Replace a shipped runbook."
     ),
-    click.option("--trust", type=_FOLDER, help="Take over this trust folder."),
-    click.option("--register", type=_FOLDER, help="Take over this register of custodians."),
+    click.option("--trust", type=_FOLDER, help="Import this trust folder."),
+    click.option("--register", type=_FOLDER, help="Import this register of custodians."),
     click.option("--key", type=_FILE, help="Use this existing key file, not a new one."),
     click.option("--synced-folder", is_flag=True, help="The kit's folder is synced elsewhere."),
     click.option("--new-kit", is_flag=True, help="Start again at --kit, as the only owner."),
@@ -129,7 +129,7 @@ def init_command(
 ) -> int:
     """Set up the protection of a Managed HSM: write drengine.yaml and the kit.
 
-    Finds the HSM, the users of its keys and its backups, and asks for the rest. The kit is a blob
+    Finds the HSM, its consumers and its backups, and asks for the rest. The kit is a blob
     container or shared folder with what a recovery needs. Nothing else in Azure is changed: for
     missing permissions you get the commands. Run it again to sign a change of drengine.yaml.
 

@@ -250,7 +250,7 @@ def disaster_command(*, home: Path, kind: str, target: str, output_format: str) 
       recovered-elsewhere          --target HSM: all instances use that one now
       standby-built                no disaster: the source HSM gets a standby
       standby-apart                the same, in the standby's subscription
-      instance-added               --target [SUBSCRIPTION/]NAME: a new user of the HSM
+      instance-added               --target [SUBSCRIPTION/]NAME: a new consumer of the HSM
       region-lost  region-back     --target REGION
       key-deleted  key-disabled    --target KEY
       wrong-restore                the source HSM gets the keys of another backup

@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     "--way",
     default="",
     metavar="RUNBOOK",
-    help="Plan this way, given by its name or as your own runbook file; by default,"
+    help="Plan this option, given by its name or as your own runbook file; by default,"
     " the quickest of those that leave the fewest consumers without a key.",
 )
 @click.option(
@@ -79,7 +79,7 @@ if TYPE_CHECKING:
     "--start", is_flag=True, help="Start or continue without asking. Approvals are still needed."
 )
 @click.option(
-    "--new", is_flag=True, help="Compare the ways, even if a recovery could be continued."
+    "--new", is_flag=True, help="Compare the options, even if a recovery could be continued."
 )
 @click.option(
     "--what-if",
@@ -106,9 +106,9 @@ def recover_command(
     what_if: bool,
     **options: Any,
 ) -> int:
-    """Recover a lost HSM: compare the ways, start one, and continue until it is protected.
+    """Recover a lost HSM: compare the options, start one, and continue until it is protected.
 
-    Shows whether the HSM can be undeleted, has a standby or must be rebuilt, how long each way
+    Shows whether the HSM can be undeleted, has a standby or must be rebuilt, how long each option
     takes, who is needed, and which resources stay without a key. Inputs come from Azure, the kit,
     earlier runs and your files. You are asked only for what is not found there.
 

@@ -51,7 +51,7 @@ from drengine.model.plan import Plan
 from drengine.shell import command
 from drengine.text import one_line, strip_quotes
 
-_NEW_HINT = "To compare the ways regardless of that run, add --new."
+_NEW_HINT = "To compare the options regardless of that run, add --new."
 
 
 @dataclass(slots=True)
@@ -237,7 +237,7 @@ class TerminalOperator:
         if self.can_ask:
             output.say_to_stderr(f"Run {run} {doubt}. Cancelling it undoes nothing.")
             output.say_to_stderr(
-                "To check first which ways are possible, exit and add --out plan.json."
+                "To check first which options are possible, exit and add --out plan.json."
             )
             question = "Type continue or cancel, or press Enter to exit"
             if answer := _ask_choice(question, "continue", "cancel"):
@@ -402,7 +402,7 @@ class TerminalQuestions:
         """
         return self.can_ask and click.confirm(
             f"Azure lists {hsm.name} in {hsm.location}, and it does not answer. Is that region lost"
-            " for good, or not waited for?",
+            " for longer than you can wait?",
             default=False,
             err=True,
         )
@@ -418,7 +418,7 @@ class TerminalQuestions:
         else:
             observation = f"but this machine can't tell whether it does in {region}"
         return self.can_ask and click.confirm(
-            f"{hsm.name} answers, {observation}. Is that region lost for good, or not waited for?",
+            f"{hsm.name} answers, {observation}. Is that region lost for longer than you can wait?",
             default=False,
             err=True,
         )
@@ -430,7 +430,7 @@ class TerminalQuestions:
         """
         return self.can_ask and click.confirm(
             f"{hsm.name} does not answer this machine. One of its two regions is {region}. Is that"
-            " region lost for good, or not waited for?",
+            " region lost for longer than you can wait?",
             default=False,
             err=True,
         )

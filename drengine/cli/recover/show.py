@@ -428,10 +428,10 @@ def show_situation(situation: RecoverySituation) -> None:
         output.say("Lost since: unknown")
     output.say_wrapped(map(one_line, (_consumers_line(situation.users), *loss_warnings(situation))))
     for gap in situation.users.gaps[:_GAPS_SHOWN]:
-        output.say(one_line(f"⚠ There may be more users: {with_remedy(gap)}"))
+        output.say(one_line(f"⚠ There may be more consumers: {with_remedy(gap)}"))
     if hidden_gaps := situation.users.gaps[_GAPS_SHOWN:]:
         output.say(
-            f"⚠ The search has {format_count(len(hidden_gaps), 'more gap')}; -o json lists them all"
+            f"⚠ {format_count(len(hidden_gaps), 'more unchecked scope')}; -o json lists them all"
         )
     for outcome in situation.outcomes:
         option = outcome.option
@@ -454,7 +454,7 @@ def _other_option_commands(situation: RecoverySituation) -> Iterator[str]:
     """Yield a line with the command that plans each possible option except the chosen one."""
     for outcome in rank_options(situation.outcomes):
         if outcome.option != situation.chosen:
-            yield f"To plan the other way: {situation.proposal.retry_with(outcome.option)}"
+            yield f"To plan the other option: {situation.proposal.retry_with(outcome.option)}"
 
 
 @contextmanager
@@ -487,7 +487,7 @@ def loss_warnings(situation: RecoverySituation) -> Iterator[str]:
 def _consumers_line(users: UserSearch) -> str:
     """Return a sentence on how many consumers of the HSM's keys were found, and where."""
     searched = format_count(users.subscriptions, "subscription")
-    text = f"Users of its keys: {users.found or 'none'} found in {searched}"
+    text = f"Consumers: {users.found or 'none'} found in {searched}"
     if not users.whole_tenant:
         text += " and in Resource Graph. The rest of the tenant has not been searched yet"
     return text
@@ -501,7 +501,7 @@ def _option_lines(outcome: OptionOutcome, users: UserSearch, *, is_repeated: boo
     """
     instances_without_key = outcome.protectors_missing
     if instances_without_key and instances_without_key == users.instances:
-        yield "No SQL managed instance gets its key this way"
+        yield "No SQL managed instance gets its key with this option"
     else:
         if instances_without_key:
             claim = "The databases of the other instances have their key"
@@ -511,7 +511,7 @@ def _option_lines(outcome: OptionOutcome, users: UserSearch, *, is_repeated: boo
             claim = "Databases have their key"
         yield f"{claim} after {outcome.range_text}, {_HEALS[outcome.heals]}"
     if _covers_everyone(outcome, users):
-        yield "Covers all known users of this HSM"
+        yield "Covers all known consumers of this HSM"
     yield from option_doubts(outcome)
 
 
@@ -533,7 +533,7 @@ def option_doubts(outcome: OptionOutcome) -> Iterator[str]:
     coverage, at_risk = outcome.option.coverage, outcome.at_risk
     doubts = {
         "Left without a key": at_risk.certain,
-        "Probably left without a key (one user reports a refused switch)": at_risk.probable,
+        "Probably left without a key (one customer reports a refused switch)": at_risk.probable,
         _UNCONFIRMED: [*map(str, coverage.unconfirmed)],
         "Not confirmed that these accept a new address": at_risk.unconfirmed,
         f"Without a key until {PROTECT} adds their region": at_risk.delayed,

@@ -104,7 +104,7 @@ def _format_unknowns(
             yield from _format_cell("Not read", _shorten(reads, verbose))
             yield from _format_cell("To settle it", unread.remedy)
     yield from _format_cell(
-        "Gaps", _shorten([with_remedy(gap) for gap in unchecked_scopes], verbose)
+        "Unchecked", _shorten([with_remedy(gap) for gap in unchecked_scopes], verbose)
     )
 
 

@@ -37,7 +37,7 @@ EXIT_CODES: Final[Mapping[str, str]] = {
     "12": "An outcome is unknown: a request may have taken effect, and nothing more was sent."
     " Check it in Azure, then 'drengine resolve'.",
     "13": "You are not signed in, or a permission is missing. Use 'az login'; 'drengine explain"
-    " guide' lists the roles.",
+    " permissions' lists the roles.",
     "14": "The journal is damaged or its store failed. Nothing is repaired automatically; the"
     " message names the record.",
     "15": "The quorum ceremony was refused and made no restore blob. The message says why.",
@@ -114,8 +114,8 @@ CODES: Final[Mapping[str, CodeExplanation]] = {
     "DR-L001": CodeExplanation(
         "Locked or reserved",
         "Another process is driving the run, or an unfinished run has reserved the target. The"
-        " message names it, and 'drengine status RUN' shows it. 'drengine cancel' ends a run for"
-        " good.",
+        " message names it, and 'drengine status RUN' shows it. 'drengine cancel' ends a run"
+        " permanently.",
     ),
     "DR-G001": CodeExplanation(
         "Refused by a guard",
@@ -129,7 +129,7 @@ CODES: Final[Mapping[str, CodeExplanation]] = {
     ),
     "DR-G010": CodeExplanation(
         "Lab and cloud do not match",
-        "A plan, session or answer is for the lab, and the other side is Azure, or the reverse."
+        "A plan, session or response is for the lab, and the other side is Azure, or the reverse."
         " Nothing was sent. For the lab use 'drengine lab exec -- ...'; for Azure unset"
         " DRENGINE_LAB.",
     ),
@@ -157,13 +157,13 @@ CODES: Final[Mapping[str, CodeExplanation]] = {
     ),
     "DR-O001": CodeExplanation(
         "An outcome is unknown",
-        "The answer to a request was lost, and drengine could not find out whether it took"
+        "The response to a request was lost, and drengine could not find out whether it took"
         " effect. It was not repeated, because that could destroy something. Check it in Azure"
         " (the journal contains the commands), then 'drengine resolve RUN STEP --found' or"
         " '--absent', with a reason.",
     ),
     "DR-A001": CodeExplanation(
-        "Azure answered with an error", "The message shows the text and code from Azure."
+        "Azure responded with an error", "The message shows the text and code from Azure."
     ),
     "DR-A010": CodeExplanation(
         "Not signed in, or a permission is missing",
@@ -204,7 +204,8 @@ CODES: Final[Mapping[str, CodeExplanation]] = {
     "DR-J002": CodeExplanation(
         "The journal is damaged",
         "A record does not follow from the one before it. drengine never repairs this. Use"
-        " another copy of the home or export; 'drengine journal verify' names the record.",
+        " another copy of the state directory or export; 'drengine journal verify' names the"
+        " record.",
     ),
     "DR-J003": CodeExplanation(
         "The store failed",
@@ -212,14 +213,15 @@ CODES: Final[Mapping[str, CodeExplanation]] = {
         " process ended on purpose. Repair the disk; then 'drengine resume' reads what was saved.",
     ),
     "DR-J004": CodeExplanation(
-        "Another process took the run over",
+        "Another process continues the run",
         "This process can no longer write to the journal and has ended. It wrote nothing after"
         " that.",
     ),
     "DR-J005": CodeExplanation(
         "Another host has the run",
-        "The run was handed over ('drengine journal export --hand-over'), or another host took it"
-        " over, as the target HSM's tag 'drengine-holder' shows. This host sends nothing more for"
+        "The run was handed over ('drengine journal export --hand-over'), or another host has"
+        " imported it, as the target HSM's tag 'drengine-holder' shows. This host sends nothing"
+        " more for"
         " it. Continue on the host that the message names. If the run was never imported there,"
         " 'drengine take-over RUN --reason' takes it back.",
     ),
@@ -255,7 +257,7 @@ _NETWORK: Final = CodeExplanation(
 _KEY: Final = CodeExplanation(
     "The key cannot be used as a protector",
     "It is disabled, expired, of a size that SQL does not support (it supports RSA 2048 and"
-    " 3072), an old version, or its HSM lacks purge protection. That stays on for ever:"
+    " 3072), an old version, or its HSM lacks purge protection. It can't be turned off again:"
     " az keyvault update-hsm --hsm-name HSM --enable-purge-protection true",
 )
 _MISSING: Final = CodeExplanation(

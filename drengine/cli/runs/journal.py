@@ -157,7 +157,7 @@ def import_command(
 ) -> int:
     """Import RUN from the kit, or a run from an exported FILE, after checking all of it.
 
-    Without an argument, it lists the kit's runs. More: drengine explain kit-runs
+    Without an argument, it lists the kit's runs. More: drengine explain recover
 
     Before its first request, this host writes its name to a tag of the target HSM
     (drengine-holder). The other host reads this tag before each request, and then stops.
@@ -180,9 +180,9 @@ def import_command(
         run_id, next_command = imported
     if output_format == "json":
         return output.emit("drengine/imported/v1", {"run": run_id, "next": next_command})
-    output.say(f"✓ {run_id} was imported, and the take-over is recorded")
+    output.say(f"✓ {run_id} was imported, and continues on this machine")
     if take_over:
-        output.say("It was taken over: check that the process on the other host has ended.")
+        output.say("It wasn't handed over: check that the process on the other host has ended.")
     output.say(f"Next: {next_command}")
     return 0
 
@@ -191,7 +191,7 @@ def import_command(
 @click.argument("run_or_folder")
 @output.output_option
 def verify_command(*, run_or_folder: str, output_format: str) -> int:
-    """Verify all journals of a run in this home, or of a folder of exported journals.
+    """Verify all journals of a run in this state directory, or of a folder of exported journals.
 
     Exits with 0 if they are complete and unchanged, otherwise with 9.
     """

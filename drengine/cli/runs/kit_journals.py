@@ -164,11 +164,11 @@ def _require_confirmation(head: CopyHead, reason: str, typed: str, output_format
     )
     output.say_to_stderr("  command, drengine asks you to check that it wasn't sent already.")
     output.say_to_stderr(f"  Make sure that the run has stopped on {head.by}'s machine.")
-    output.say_to_stderr("  Whoever takes a run over can't approve its remaining gates.")
+    output.say_to_stderr("  Whoever imports a run can't approve its remaining gates.")
     if not typed and can_ask(output_format):
-        typed = click.prompt("To take the run over, type its id", err=True)
+        typed = click.prompt("To continue the run here, type its id", err=True)
     if typed.strip().lower() != head.run.lower():
         raise InputError(
-            "the take-over wasn't confirmed with the run's id; nothing was imported",
+            "the import wasn't confirmed with the run's id; nothing was imported",
             hint=f"Repeat the command and type the id, or add --confirm {head.run}",
         )

@@ -211,7 +211,7 @@ def run_command(
     stop it: 'drengine watch' shows it in another terminal.
 
     With a drengine.yaml or --kit, the approvers and notifications come from the kit, and the
-    journals are copied there, signed with your key. More: drengine explain kit-runs
+    journals are copied there, signed with your key. More: drengine explain kit
 
     Exit codes: 0 recovered, 10 finished but late or not recovered (the last lines say which), 4 a
     step failed, 5 waiting for a person, 8 refused and nothing sent, 12 an outcome is unknown.

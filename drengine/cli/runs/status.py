@@ -66,7 +66,10 @@ _NO_ESTATE: Final[dict[str, Any]] = {
 @click.command("status")
 @run_or_latest
 @click.option(
-    "--all", "every", is_flag=True, help="List the runs of this home, except routine ones."
+    "--all",
+    "every",
+    is_flag=True,
+    help="List the runs of this state directory, except routine ones.",
 )
 @click.option(
     "--routine", is_flag=True, help="List the routine runs: daily checks and standby refreshes."
@@ -84,7 +87,7 @@ def status_command(
 
     RUN is an id, its first characters, or @latest (the default), which is never a routine run.
     It may be a run of another machine that the kit has a copy of; nothing is imported. The
-    current incidents follow, from this home and the kit, and then the last daily check.
+    current incidents follow, from this state directory and the kit, and then the last daily check.
     """
     home = Home.from_environment()
     is_text = output_format != "json"
@@ -166,7 +169,8 @@ def _report_run(
             raise InputError(f"this machine can't read run '{run}' now", hint="\n".join(reasons))
     if store is None:
         raise InputError(
-            f"there is no run '{run}' in {home.folder}", hint="DRENGINE_HOME names another home"
+            f"there is no run '{run}' in {home.folder}",
+            hint="DRENGINE_HOME names another state directory",
         )
     run_id = find_run(store, run)
     now_ms = home.clock().now_ms()
@@ -250,7 +254,7 @@ def _report_only_routine(home: Home, store: JournalStore, *, is_text: bool) -> d
     if not newest:
         return _report_no_runs(home, store.location, is_text=is_text)
     if is_text:
-        output.say("There is no incident or drill in this home. The newest routine run:")
+        output.say("There is no incident or drill in this state directory. The newest routine run:")
         _print_rows(home, store, newest)
         _warn_of_open_runs(store.roots(routine=True, only_open=True, limit=1))
         output.say(
@@ -368,7 +372,7 @@ def _report_no_runs(home: Home, where: str, *, is_text: bool) -> dict[str, Any]:
     """
     if not is_text:
         return {"home": where, "runs": []}
-    output.say(f"There is no run in {where} yet; set DRENGINE_HOME to use another home.")
+    output.say(f"There is no run in {where} yet; set DRENGINE_HOME to use another state directory.")
     output.say(
         "To list the runs that other machines have copied to the kit: drengine journal import"
     )

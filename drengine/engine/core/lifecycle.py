@@ -1,7 +1,7 @@
 """Define the lifecycles of a step and of a run, each as one state machine.
 
-A trigger is a type of journal record. The fold's tables, `drengine explain states` and the
-diagrams in docs/design.md are all derived from `STEP` and `RUN`.
+A trigger is a type of journal record. The fold's tables and `drengine explain states` are derived
+from `STEP` and `RUN`.
 
 The machines have no callbacks and hold no run's state: the driver first makes a record durable,
 and the fold then looks up the status that it leads to.

@@ -41,7 +41,7 @@ class Sources:
     """The inputs of a run's evidence: the plan's document and the lines of every chain.
 
     Attributes:
-        register: the register of approvers, if the run was started with one.
+        register: the trust folder, if the run was started with one.
         load: returns the document of a SHA-256 that is kept next to the journal.
     """
 
@@ -96,7 +96,7 @@ def read_sources(store: JournalStore, run: RunId, family: Sequence[RunId] | None
 
 # README.txt               how to verify manually
 # SHA256SUMS               digest of every other file
-# approvers.json           the register of approvers, if the run has one
+# approvers.json           the trust folder, if the run has one
 # facts.json               the facts, which a verifier computes again
 # journals/<run>.jsonl     one chain each; `/` in a run's id is `~` in the name
 # plan.json                the plan in canonical form

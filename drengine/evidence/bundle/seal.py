@@ -261,9 +261,9 @@ def read_documents(
             if store.has_object(sha256):
                 documents[sha256] = store.get_object(sha256)
             else:
-                lost[sha256] = f"{description} ({sha256}) is not in this home"
+                lost[sha256] = f"{description} ({sha256}) is not in this state directory"
         except JournalError:
-            lost[sha256] = f"{description} ({sha256}) is damaged in this home"
+            lost[sha256] = f"{description} ({sha256}) is damaged in this state directory"
     if not_lost := [sha256 for sha256 in without.digests if sha256 not in lost]:
         raise InputError(
             f"sealing {run}: {', '.join(not_lost)} is not a document that this run names and that"
@@ -276,8 +276,8 @@ def read_documents(
         first = undeclared[0]
         raise InputError(
             f"sealing {run}: {reasons}; nothing was sealed",
-            hint="Copy the file into the home folder, as"
-            f" objects/{first[:2]}/{first}. If it is lost for good, give the same command"
+            hint="Copy the file into the state directory, as"
+            f" objects/{first[:2]}/{first}. If it is permanently lost, give the same command"
             f" with {options}--reason TEXT",
         )
     return documents

@@ -159,7 +159,7 @@ class BundleWatch:
         unsigned: the number of decisions without a signature.
         artifacts: file name -> digest of the evidence that steps read back.
         attached: the digests of the documents that are attached to records.
-        unregistered: runs that asked for decisions without a register of approvers.
+        unregistered: runs that asked for decisions without a trust folder.
         notes: where the machine's clock was set back, and whether the operator was unverified.
         set_back_ms: the most that the clock was set back. Earlier records may be that far ahead.
     """
@@ -323,7 +323,7 @@ class BundleWatch:
         """Verify and count an approval, rejection, voiding or delivery, and yield its problem.
 
         Voidings and deliveries need no signature. Approvals and rejections need one if the run has
-        a register of approvers.
+        a trust folder.
         """
         body, envelope = record.body, record.body.get("envelope")
         if record.type in (R.GATE_VOIDED, R.DELIVERY_ACCEPTED) and envelope is None:
@@ -452,7 +452,7 @@ class BundleWatch:
         owner = None if self.run_register is None else self.run_register[1].owner_of(keyid)
         if owner is not None:
             return (
-                f"; by the run's register it is {owner[0].name}'s: if they left since, enter it"
+                f"; by the run's trust folder it is {owner[0].name}'s: if they left since, enter it"
                 " again with 'drengine key trust' and --until"
             )
         if chain.version and chain.version.content.people.register.owner_of(keyid):
@@ -485,7 +485,7 @@ class BundleWatch:
     def _count_unsigned(self, chain: _WatchedChain, seq: object, record: Record) -> None:
         """Count an unsigned approval for the request in record `seq`.
 
-        Nothing is counted for a rejection, or in a run that has a register of approvers.
+        Nothing is counted for a rejection, or in a run that has a trust folder.
         """
         request = chain.requests.get(seq) if isinstance(seq, int) else None
         if request is None or chain.first_record.get("approvers"):

@@ -152,7 +152,7 @@ def _verify(
 
     Parameters:
         others: earlier bundles, to check the chain of bundles.
-        takes_unsigned: accept runs that had no register of approvers, although `trust` has one.
+        takes_unsigned: accept runs that had no trust folder, although `trust` has one.
         has_trust_folder: False if `trust` was taken from the bundle. The seal's signature is then
             not verified.
     """
@@ -399,12 +399,12 @@ def _check_decision_files(check: FolderCheck, watch: BundleWatch) -> None:
 
 
 def _report_runs_without_register(check: FolderCheck, watch: BundleWatch) -> None:
-    """Report each run that had no register of approvers, so that its decisions are unsigned."""
+    """Report each run that had no trust folder, so that its decisions are unsigned."""
     people = len(watch.register.people)
     for run in sorted(watch.unregistered):
         check.problem(
             run,
-            "was asked for decisions with no register of approvers, so that none is signed,"
+            "was asked for decisions with no trust folder, so that none is signed,"
             f" but the trust folder names {people} who approve; where that is as it was meant,"
             " verify with --unsigned-decisions",
         )

@@ -1,6 +1,6 @@
 """Follow what people decided and delivered in a run, and find out who they were.
 
-A person started the run if the register of approvers lists them with the account that started it.
+A person started the run if the trust folder lists them with the account that started it.
 Without a register only names can be compared, and two different names prove nothing.
 """
 
@@ -320,7 +320,7 @@ class Deciders:
 
 
 def _people_by_key(register: JsonObject) -> dict[str, Approver]:
-    """Return key id -> the person who owns that key, for a register of approvers."""
+    """Return key id -> the person who owns that key, for a trust folder."""
     return {
         text(key.get("keyid")): _approver(row)
         for row in objects(register.get("people"))
@@ -329,7 +329,7 @@ def _people_by_key(register: JsonObject) -> dict[str, Approver]:
 
 
 def _approver(row: JsonObject) -> Approver:
-    """Parse a person in a register of approvers, leaving out their keys."""
+    """Parse a person in a trust folder, leaving out their keys."""
     return Approver(
         name=text(row.get("name")),
         roles=texts(row.get("roles")),

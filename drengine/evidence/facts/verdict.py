@@ -637,6 +637,6 @@ def _describe_abandoned_children(runs: Sequence[RunFacts]) -> Iterator[str]:
     if abandoned:
         finished = sum(run.status == RunStatus.FINISHED for run in members)
         yield (
-            f"people gave up {len(abandoned)} of {len(members)} ({', '.join(abandoned[:5])});"
+            f"people excluded {len(abandoned)} of {len(members)} ({', '.join(abandoned[:5])});"
             f" {finished} of {len(members)} finished"
         )

@@ -630,7 +630,7 @@ def database_groups(facts: EvidenceFacts) -> StateChart:
     # An instance or group that was excluded from the run, and never read, gets a row, too.
     observed = {look.instance for look in facts.database_looks}
     unobserved = [name for name in left_out(facts) if name not in observed]
-    labelled += [(name, [DatabaseLook(name, "", None, "given up")]) for name in unobserved]
+    labelled += [(name, [DatabaseLook(name, "", None, "excluded")]) for name in unobserved]
     labelled.sort(key=lambda row: row[1][-1].status == _ONLINE)
     return _state_rows(facts, labelled)
 

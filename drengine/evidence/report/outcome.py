@@ -347,7 +347,7 @@ def details(facts: EvidenceFacts) -> Iterator[str]:
         gaps = facts.users.gaps
         shown = [cut(gap, _LONGEST_GAP).rstrip(".") for gap in gaps[:_MOST_GAPS]]
         suffix = f"; and {len(gaps) - len(shown)} more" if gaps[_MOST_GAPS:] else ""
-        yield f"The search may have missed users of the keys: {'; '.join(shown)}{suffix}."
+        yield f"The search may have missed consumers: {'; '.join(shown)}{suffix}."
 
 
 def _stopped_consumer_lines(facts: EvidenceFacts) -> Iterator[str]:
@@ -405,7 +405,7 @@ def lines_at_end(facts: EvidenceFacts) -> tuple[str, ...]:
         others.append(f"Also not checked: {', '.join(unknown[MOST_NAMES:])}.")
     lines = list(dict.fromkeys((*headline(facts), *others, *_remedy_lines(facts), *details(facts))))
     if facts.users is None and facts.databases:  # for example, with a plan of an old version
-        lines.append("This run didn't search all subscriptions for other users of the keys.")
+        lines.append("This run didn't search all subscriptions for other consumers.")
     return tuple(lines)
 
 

@@ -48,7 +48,7 @@ class LostResource:
         """What happened, as far as it is known."""
         resource = f"the {self.resource.kind} {self.resource.name}"
         if not self.is_certain:
-            return f"{resource} was not found, but a gap in the search may hide it"
+            return f"{resource} was not found, but an unchecked scope may hide it"
         if self.resource.kind == STANDBY:
             return (
                 f"{resource} is gone: it was deleted, or is no longer tagged as that of {self.hsm}"
@@ -56,10 +56,13 @@ class LostResource:
         if self.resource.is_safeguard:
             return f"{resource} is gone: an earlier check of {self.hsm} found it"
         if self.moved_to:
-            return f"{resource} has moved to {self.moved_to}, which no check of this home backs up"
+            return (
+                f"{resource} has moved to {self.moved_to}, which no check of this state"
+                " directory backs up"
+            )
         return (
             f"{resource} no longer uses {self.hsm}: it was deleted, or has moved to a key that no"
-            " check of this home backs up"
+            " check of this state directory backs up"
         )
 
     def finding(self) -> Acceptable:

@@ -124,7 +124,7 @@ def _summary_sentences(facts: EvidenceFacts) -> Iterator[str]:
     excluded = () if facts.status in _ABANDONED else left_out(facts)
     if excluded:
         verb = "recovered" if recovers(facts) else "done"
-        yield f"Given up by people, and not {verb}: {join_names(excluded)}."
+        yield f"Excluded by people, and not {verb}: {join_names(excluded)}."
     yield from _approval_sentences(facts)
     yield _deviations_sentence(facts)
 

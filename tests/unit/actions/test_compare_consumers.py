@@ -116,7 +116,7 @@ def send(kind: str, tenant: Tenant, change: Change) -> None:
         (STORAGE_ACCOUNT, None, Next.PEOPLE, "it no longer exists"),
         (COSMOS, NEW, Next.NOTHING, ""),
         (COSMOS, OLD, Next.PEOPLE, "after a loss: no ("),
-        (COSMOS, OTHER, Next.PEOPLE, "the search doesn't show it among the users of target"),
+        (COSMOS, OTHER, Next.PEOPLE, "the search doesn't show it among the consumers of target"),
     ],
 )
 def test_a_recorded_consumer_is_right_only_with_a_key_of_the_serving_hsm(kind, now, expected, why):

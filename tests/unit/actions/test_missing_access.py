@@ -61,7 +61,7 @@ def test_a_key_version_that_is_newer_than_the_backup_is_named_with_its_instances
     pair = {"members": [MEMBER, {"id": "/mi-copy"}]}
     assert fail_revalidation(hsm_with("v1"), pair).detail.startswith(
         "the databases of mi-new and mi-copy need the key version tde/v2, which target doesn't have."
-        " Unless another backup has that version, they are lost for good."
+        " Unless another backup has that version, they are permanently lost."
     )
 
 

@@ -196,14 +196,14 @@ def guard(estate: Estate, *accepted: str) -> Severity:
 def test_a_principal_that_only_the_standby_has_is_listed_and_blocks_unless_it_was_accepted():
     estate = Estate([SERVING, SPARE], principals={"spare": ["app", "both"], "target": ["both"]})
     (change,) = estate.changes()
-    gap = change.title.partition("a user of it may be hidden: ")[2]
+    gap = change.title.partition("a consumer of it may be hidden: ")[2]
     assert (change.next, gap.split()[:2], "both" in gap) == (Next.PUT, ["principal", "app"], False)
     assert (guard(estate), guard(estate, gap)) == (Severity.BLOCK, Severity.OK)
 
 
 def test_a_standby_that_cannot_be_reached_is_left_to_people():
     (change,) = Estate([SERVING, SPARE], unreachable="spare").changes()
-    assert change.why == "its keys and users can't be compared: no connection"
+    assert change.why == "its keys and consumers can't be compared: no connection"
 
 
 @pytest.mark.parametrize(("held", "needed"), [("1", Next.NOTHING), ("12", Next.PUT)])

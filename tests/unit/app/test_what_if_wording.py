@@ -18,7 +18,8 @@ VAULT_WRITE = "Microsoft.KeyVault/vaults/accessPolicies/write"
 
 
 @pytest.mark.parametrize(
-    ("way", "left"), [("mhsm-recover-deleted", "none found"), ("", "unknown: no way was planned")]
+    ("way", "left"),
+    [("mhsm-recover-deleted", "none found"), ("", "unknown: no option was planned")],
 )
 def test_a_blocked_way_without_consumers_says_how_far_the_search_went(way, left):
     row = LossForecast("deleted", "blocked", way, subscriptions=1)

@@ -130,7 +130,7 @@ class Forger:
         (file or self.journal).write_bytes(b"".join(lines))
 
     def unsign(self) -> None:
-        """Leave out the register of approvers and all that they signed, children first."""
+        """Leave out the trust folder and all that they signed, children first."""
         files = sorted((self.path / "journals").iterdir(), reverse=True)
         heads: dict[str, dict] = {}
         for file in files:

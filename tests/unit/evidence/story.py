@@ -175,7 +175,7 @@ class Story:
 
     @property
     def register(self):
-        """The register of approvers that the run keeps, None where it has none."""
+        """The trust folder that the run keeps, None where it has none."""
         return self.cast.register.to_json() if self.cast else None
 
     # time and records

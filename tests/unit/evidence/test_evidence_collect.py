@@ -336,7 +336,7 @@ def test_a_run_without_one_group_says_how_many_of_how_many_recovered(plain_run, 
     unfinished = Criterion("F1", "Every run ended", Holds.NO, "2 of 3 chains")
     found = verdict_of((top, replace(first, status="cancelled"), second), [unfinished], ())
     assert found[0] is Verdict.NOT_RECOVERED
-    assert found[1][0] == f"people gave up 1 of 2 ({first.item}); 1 of 2 finished"
+    assert found[1][0] == f"people excluded 1 of 2 ({first.item}); 1 of 2 finished"
 
 
 def given_up(tell, store, kind=R.RUN_CANCELLED):

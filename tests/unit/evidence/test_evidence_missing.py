@@ -41,7 +41,9 @@ def problems(bundle, cast):
 
 def test_a_lost_document_is_named_and_nothing_is_sealed(run, tmp_path):
     _, sealed = run
-    with pytest.raises(InputError, match=f"{SHA256}.* is not in this home; nothing") as refused:
+    with pytest.raises(
+        InputError, match=f"{SHA256}.* is not in this state directory; nothing"
+    ) as refused:
         sealed()
     assert f"--without {SHA256} --reason TEXT" in refused.value.hint
     assert not (tmp_path / "bundle").exists()

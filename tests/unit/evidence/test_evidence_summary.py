@@ -338,16 +338,16 @@ def test_a_run_without_one_group_says_what_came_back_and_what_people_gave_up(par
         f"4 of 4 managed instance databases online, without {partly.runs[1].item} and sqlmi-old."
         in told
     )
-    assert f"Given up by people, and not recovered: {partly.runs[1].item} and sqlmi-old." in told
+    assert f"Excluded by people, and not recovered: {partly.runs[1].item} and sqlmi-old." in told
     assert "came to their end" not in told
     assert f"databases Online, without {partly.runs[1].item} and sqlmi-old<" in render_html(partly)
     table = render_html(partly).partition('id="databases"')[2].partition("</section>")[0]
-    assert f"Given up by people:</b> {partly.runs[1].item} and sqlmi-old." in table
+    assert f"Excluded by people:</b> {partly.runs[1].item} and sqlmi-old." in table
 
 
 def test_what_people_gave_up_comes_first_among_the_databases_over_time(partly):
     rows = database_groups(partly).rows
-    given_up = [row.label for row in rows if row.verdict == "given up"]
+    given_up = [row.label for row in rows if row.verdict == "excluded"]
     assert given_up == [partly.runs[1].item, "sqlmi-old"] == [row.label for row in rows[:2]]
 
 

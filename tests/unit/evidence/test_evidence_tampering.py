@@ -289,12 +289,12 @@ def test_a_role_or_account_of_later_is_told_and_spoils_no_decision_for_both(forg
     assert done.returncode == 0, done.stdout
 
 
-@case("20c", "by the run's register it is alice's: if they left since|its key is not trusted")
+@case("20c", "by the run's trust folder it is alice's: if they left since|its key is not trusted")
 def an_approver_whom_the_trust_folder_does_not_know_any_more(forger):
     forger.trust(lambda doc: doc["people"].pop(0))
 
 
-@case("20b", "not in the register", both=True)
+@case("20b", "not in the (register|run's trust folder)", both=True)
 def a_decision_by_somebody_who_was_no_approver_when_the_run_began(forger):
     register = forger.document("inputs/approvers.json")
     register["people"] = [each for each in register["people"] if each["name"] != "bob"]
@@ -559,7 +559,7 @@ def a_childs_register_dropped_by_an_insider(forger):
     forger.rebuild()
 
 
-@case("38", "asked for decisions with no register of approvers", both=True)
+@case("38", "asked for decisions with no trust folder", both=True)
 def a_signed_run_made_an_unsigned_one_by_an_insider(forger):
     forger.unsign()
     forger.rebuild()
@@ -968,4 +968,4 @@ def test_the_trust_folder_alone_says_whose_key_counts(honest, tmp_path):
     enrol(tmp_path / "trust", KeyToEnrol("engine", "p256", public_pem(make_key()), sealer=True))
     told = [str(p) for p in verify_bundle(honest, read_trust(tmp_path / "trust")).problems]
     assert any("a key that the trust folder lacks" in text for text in told)
-    assert any("is not in the register of approvers" in text for text in told)
+    assert any("is not in the trust folder" in text for text in told)

@@ -29,7 +29,7 @@ def test_the_report_of_the_next_attempt_has_the_one_that_was_given_up(night):
     attempt = night.estate.begin(RECOVERY, **inputs).reads("work", outputs={"work_left": [TASK]})
     publish(night, attempt)
     accept(night.kit, "contoso-hsm", [attempt.run], "its machine is lost", kits.signer("olga"))
-    assert "Not recovered: the recovery was given up" in shown(night.folder(), "result")
+    assert "Not recovered: the recovery was abandoned" in shown(night.folder(), "result")
     recovery = night.estate.recover(**inputs)
     folder = night.folder(attempt.run)
     assert (folder.name, attempt.run in shown(folder, "evidence")) == (recovery.run, True)

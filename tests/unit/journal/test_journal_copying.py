@@ -124,7 +124,10 @@ def test_a_home_that_is_older_than_the_copy_may_not_go_on(older, store, share, j
         JournalCopy(older, share).check(RUN)
     there, here = store.head(RUN), older.head(RUN)
     assert f"ends with record {there.seq} ({there.sha256[:12]}…)" in refused.value.message
-    assert f"this home with record {here.seq} ({here.sha256[:12]}…)" in refused.value.message
+    assert (
+        f"this state directory with record {here.seq} ({here.sha256[:12]}…)"
+        in refused.value.message
+    )
     assert "This host sent nothing, and the copy was not changed" in refused.value.message
     take = f"drengine journal import {share / RUN} --take-over REASON   # adds"
     assert refused.value.hint.startswith(take)
@@ -156,7 +159,9 @@ def test_the_first_record_of_a_process_is_refused_whatever_its_type(older, write
 
 @pytest.mark.usefixtures("older")
 def test_a_home_without_the_run_does_not_begin_it_anew(share):
-    with pytest.raises(JournalError, match="the journal of this home with no record") as refused:
+    with pytest.raises(
+        JournalError, match="the journal of this state directory with no record"
+    ) as refused:
         JournalCopy(MemoryStore(), share).check(RUN)
     assert refused.value.hint.startswith("drengine journal import")
 

@@ -169,7 +169,7 @@ def openssl(tools):
 
 
 def test_a_person_counts_from_their_admission_on_also_on_pages(run):
-    assert "not in the register" in run.refusal(CYD)
+    assert "not in the run's trust folder" in run.refusal(CYD)
     run.admit(CYD)
     assert run.refusal(CYD) == ""
     assert approver_names(read_run(run.store, run.run), [ROLE]) == ("ada", "ben", "cyd")

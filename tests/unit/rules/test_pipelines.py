@@ -20,7 +20,7 @@ from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass
 from drengine.rules.catalogue import RULES
 
-PAUSE = "pipelines: pause the Terraform and Bicep pipelines that deploy this HSM or its users."
+PAUSE = "pipelines: pause the Terraform and Bicep pipelines that deploy this HSM or its consumers."
 RUNBOOK = b"""
 apiVersion: drengine/v1
 kind: Runbook

@@ -35,7 +35,9 @@ def test_an_unsigned_decision_does_not_count(place):
 
 
 def test_a_key_that_nobody_enrolled_does_not_count(place, make_person):
-    assert_refused(place.decide(make_person("mallory", "security-officer")), "not in the register")
+    assert_refused(
+        place.decide(make_person("mallory", "security-officer")), "not in the run's trust folder"
+    )
 
 
 def test_another_ones_signature_under_a_known_key_id_does_not_verify(place, make_person):

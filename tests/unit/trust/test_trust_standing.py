@@ -86,7 +86,9 @@ def test_one_for_a_lab_counts_for_no_real_hsm_and_the_reverse(place, standing):
 
 
 def test_one_that_somebody_else_signed_does_not_count(place, standing, make_person):
-    assert_ended(place, give(place, standing, make_person("eve").signer), "not in the register")
+    assert_ended(
+        place, give(place, standing, make_person("eve").signer), "not in the run's trust folder"
+    )
 
 
 def test_where_the_gate_warns_a_person_must_look(place, standing):

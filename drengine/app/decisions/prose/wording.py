@@ -186,7 +186,7 @@ def _describe_context(context: Any) -> Iterator[str]:
         if option["chosen"]:
             sentence = f"As of the plan: {_describe_timing(option)}."
             if all(other["in_time"] is False for other in options):
-                sentence += " No other way is in time."
+                sentence += " No other option is in time."
             yield sentence
     for option in options:
         if option["in_time"] and not option["chosen"]:
@@ -208,7 +208,7 @@ SAID_BY_FACT: Final = {
     _GRANTS["hsm.grant_identities"]: "planned-grants",
 }
 """Sentence -> the fact that replaces it, because it names the principals."""
-OTHER_WAY: Final = "Another way would be in time"
+OTHER_WAY: Final = "Another option would be in time"
 CONTEXT: Final = Wording(
     _describe_context,
     "source target principal reject_ends_run effects.action effects.title effects.admins"
@@ -403,7 +403,7 @@ def _describe_reseed(fact: Any) -> Iterator[str]:
 
 def _describe_changes(fact: Any) -> Iterator[str]:
     """Yield the changes that a follow-up run makes, those it can't, and how to omit one."""
-    yield f"Changes to {fact['hsm']} and its users:"
+    yield f"Changes to {fact['hsm']} and its consumers:"
     yield from (f"- {change}" for change in fact["changes"])
     if fact.get("new"):
         yield f"NEW, not in the kit that an owner signed: {join_names(fact['new'])}."

@@ -62,7 +62,7 @@ def test_a_drills_contribution_never_serves_an_incident(opened):
     opened.printed.clear()
     opened.session.rename(opened.folder / "old")
     opened.open("--class", "incident", "--witness", "Wanda")
-    assert_refused(opened.combine(*drill), "a drill's share never serves an incident")
+    assert_refused(opened.combine(*drill), "a drill's share can't be used in an incident")
 
 
 def test_an_incident_needs_a_witness(ceremony):
