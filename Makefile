@@ -10,7 +10,7 @@ JOBS ?= 2
 PYTEST_ARGS ?=
 
 .PHONY: help drill test test-all test-rest announce lint types contracts packages suites
-.PHONY: bench simulate readiness nights permissions pdf dist offline share pages locks versions clean
+.PHONY: bench simulate readiness nights permissions pdf dist offline share pages docs locks versions clean
 
 help:
 	@echo "make drill      destroy, recover and protect an embedded lab; evidence in build/drill"
@@ -19,14 +19,15 @@ help:
 	@echo "make test-rest  only the tests that 'make test' leaves out"
 	@echo "make lint, make types, make contracts   one check of 'make test'"
 	@echo "make share      regenerate the manual page and the completions after changing a command"
-	@echo "make pages      regenerate the step tables in runbooks/*.md after changing a runbook"
+	@echo "make pages      regenerate commands, error codes, permissions and settings in docs/"
+	@echo "make docs       build the manual as a site with search, in build/site"
 	@echo "make pdf        install WeasyPrint, for reports as PDF"
 	@echo "make dist       wheel, sdist, SBOM and the offline folder in dist/ (WHEELS=no: without it)"
 	@echo "make locks      pin the packages again (UPGRADE=1: their newest releases)"
 	@echo "make versions   a drill with the lowest and one with the newest packages that are allowed"
 	@echo "make clean      remove the virtual environment, build/, dist/ and caches"
 	@echo
-	@echo "Long checks and measurements (docs/testing.md):"
+	@echo "Long checks and measurements (CONTRIBUTING.md):"
 	@echo "make bench      speed against its goals (BENCH=\"journal lab\": only these sections)"
 	@echo "make simulate   recoveries by seed in a simulated world (SEEDS=100000)"
 	@echo "make estates    generated incidents, from init to the days after (ESTATES=50 FIRST=0)"
@@ -147,7 +148,10 @@ share: $(READY)
 	@$(BIN)/python .ci/share.py share
 
 pages: $(READY)
-	@$(BIN)/python .ci/step_tables.py runbooks
+	@$(BIN)/python .ci/pages.py docs
+
+docs: $(DRILL)
+	@sh .ci/site $(BIN)/python
 
 locks: $(RELEASE)
 	@sh .ci/lock $(BIN)/uv

@@ -78,7 +78,9 @@ def test_every_command_that_a_text_of_the_package_names_exists():
     assert bad == []
 
 
-@pytest.mark.parametrize("folder", ["templates", "runbooks", "docs", "README.md", "SECURITY.md"])
+@pytest.mark.parametrize(
+    "folder", ["templates", "runbooks", "docs", "README.md", "SECURITY.md", "CONTRIBUTING.md"]
+)
 def test_every_command_that_a_document_names_exists(folder):
     place = ROOT / folder
     files = [place] if place.is_file() else sorted(p for p in place.rglob("*") if p.is_file())

@@ -20,7 +20,7 @@ from drengine.trust.keys import make_key, public_pem
 from drengine.trust.passkeys import fingerprint, short_code
 from drengine.trust.register import read_trust
 
-GUIDE = Path(__file__).parents[2] / "docs" / "reference.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "without-a-kit.md"
 GATES = ("declare", "approve-upload", "approve-restore", "repoint/approve-repoint")
 
 

@@ -172,7 +172,7 @@ def test_a_webhook_is_a_cloud_event_that_its_receiver_can_check(story, told, hoo
     run, to = story().asks(roles=["approver"]), hook()
     assert told(run, to.entry) == []
     [(headers, body)] = to.taken
-    manual = (Path(__file__).parents[2] / "docs/notifications.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/automation.md").read_text()
     example = {"base64": base64, "hmac": hmac, "time": time}
     exec(re.findall(r"```python\n(.*?)```", manual, re.DOTALL)[0], example)  # noqa: S102 - our manual
     assert example["is_genuine"](headers, body, SECRET)
@@ -301,7 +301,7 @@ def test_a_run_that_did_not_recover_is_not_told_as_a_success(story, monkeypatch)
     run = story().tell(BEGUN, found, (R.STEP_SUCCEEDED, {"step": "declare"}), (R.RUN_FINISHED, {}))
     [message] = messages(run)
     assert message.title.endswith("The run has ended: not recovered.")
-    assert "files-1 still has the old key\nLeft for people to do:\n○ start dc-1" in message.text
+    assert "files-1 still has the old key\nManual tasks:\n○ start dc-1" in message.text
     assert message.event["data"]["ok"] is False
 
 
@@ -323,7 +323,7 @@ def test_who_is_needed_learns_of_the_deadline_and_of_the_page(story):
     run.store.put_document(run.run, "approvers", {"addresses": ["https://dr.example.org"]})
     [message] = messages(run.asks())
     heal, still, page = message.event["data"]["details"]
-    assert "of sqlmi-a heal by themselves only if their key is back by 2026-12-01T10:30:00Z" in heal
+    assert "of sqlmi-a auto-heal only if their key is back by 2026-12-01T10:30:00Z" in heal
     assert "do not fail over" in still
     assert f"passkey, decide at https://dr.example.org/runs/{run.run}" in page
     assert heal in message.text

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import runpy
-import shutil
 from pathlib import Path
 
 import pytest
@@ -119,15 +117,3 @@ def test_every_shipped_runbook_is_shown_without_expressions():
     for found in map(description_of, shipped_runbook_names()):
         assert [text for _, text in outline(found) if "${" in text] == []
         assert [step.when for *_, step in found.paths() if "the plan's" in step.when] == []
-
-
-@pytest.mark.slow
-def test_the_step_tables_are_current_and_one_that_drifts_is_rewritten(tmp_path):
-    tables = runpy.run_path(str(ROOT / ".ci" / "step_tables.py"))["main"]
-    assert tables(ROOT / "runbooks", check=True) is None
-    shutil.copy(ROOT / "runbooks" / "custodian-rekey.yaml", tmp_path)
-    text = (ROOT / "runbooks" / "custodian-rekey.md").read_text()
-    (page := tmp_path / "custodian-rekey.md").write_text(text.replace("| download |", "| get |"))
-    assert page.name in tables(tmp_path, check=True)
-    tables(tmp_path, check=False)
-    assert page.read_text() == text

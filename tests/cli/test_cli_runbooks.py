@@ -11,8 +11,7 @@ from drengine.app.library import shipped_runbook_names
 from drengine.trust.keys import make_key, public_pem
 
 ROOT = Path(__file__).resolve().parents[2]
-ROW = re.compile(r"^\| ([^|\n]+) \| \[([\w-]+)\]\(runbooks/\2\.md\)", re.MULTILINE)
-PAGE = re.compile(r"\]\(runbooks/([\w-]+)\.md\)")
+PAGE = re.compile(r"\]\(\.\./runbooks/([\w-]+)\.md\)")
 
 
 @pytest.fixture(autouse=True)
@@ -25,12 +24,9 @@ def listed(command):
     return command("runbooks", "-o", "json").document["runbooks"]
 
 
-def test_the_readme_has_the_runbooks_that_the_program_lists(command):
-    readme = (ROOT / "README.md").read_text("utf-8")
-    known = {each["runbook"]: each["situation"] for each in listed(command)}
-    assert {*PAGE.findall(readme)} == known.keys()
-    if rows := ROW.findall(readme):
-        assert {name: situation for situation, name in rows} == known
+def test_the_manual_has_the_runbooks_that_the_program_lists(command):
+    index = (ROOT / "docs/shipped-runbooks.md").read_text("utf-8")
+    assert set(PAGE.findall(index)) == {each["runbook"] for each in listed(command)}
 
 
 def test_runbooks_of_the_folder_are_listed_and_a_broken_one_says_so(command, folder):

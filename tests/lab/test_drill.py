@@ -167,6 +167,17 @@ def test_the_drill_recovers_where_azure_is_as_strict_as_its_documents(tmp_path: 
         commands.down(folder / "lab")
 
 
+def readme_output() -> str:
+    readme = (Path(__file__).parents[2] / "README.md").read_text("utf-8")
+    shown = readme.partition("$ make drill\n")[2].partition("```")[0]
+    assert "DRILL" in shown
+    return shown.replace("build/drill", "evidence").replace("…\n", "")
+
+
+def without_figures(text: str) -> list[str]:
+    return [re.sub(r"\d+", "0", line.strip()) for line in text.splitlines()]
+
+
 def check_output(said: str, folder: Path) -> None:
     lines = said.splitlines()
     (verdict,) = [line for line in lines if "DRILL" in line]
@@ -175,6 +186,7 @@ def check_output(said: str, folder: Path) -> None:
     assert sum(-(-len(line) // 100) for line in lines[lines.index(verdict) :]) <= 20
     bundle = bundle_of(folder)
     assert "Report  evidence/report.html" in lines
+    assert set(without_figures(readme_output())) <= set(without_figures(said))
     assert lines[-3].endswith("verify evidence --trust evidence/trust")
     assert (bundle / "reports" / "report.html").is_file()
 

@@ -1,4 +1,4 @@
-"""The quickest way back, by the lab's clock: all of `make quickest` is in docs/testing.md."""
+"""The quickest way back, by the lab's clock: all of `make quickest` is in docs/limits-and-figures.md."""
 
 from __future__ import annotations
 

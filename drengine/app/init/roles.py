@@ -40,13 +40,13 @@ _RECOVERY_OPTIONS: Final = (
     options.REBUILD,
     options.FAIL_OVER,
 )
-_OPERATOR_RUNBOOKS: Final = (
+OPERATOR_RUNBOOKS: Final = (
     *_RECOVERY_OPTIONS,
     options.TRIAGE,
     "consumers-repoint",
     "mhsm-protect-again",
 )
-_JOB_RUNBOOKS: Final = ("mhsm-backup-readiness",)
+JOB_RUNBOOKS: Final = ("mhsm-backup-readiness",)
 _JOB_ROLE_ID: Final = "5f0c7a52-93d1-4b6e-8c47-d2e1a90b3f68"
 """Fixed, so that `update` creates the role or replaces it. Each `create` would add another."""
 
@@ -57,8 +57,11 @@ _MissingPermissions = AsyncIterator[tuple[str, list[str]]]
 """For each missing permission, a description and the commands that grant it."""
 
 
-def _action_specs(kit: Kit, runbooks: Iterable[str]) -> list[ActionSpec]:
-    """Return the specs of the actions that these runbooks and their children use."""
+def action_specs(kit: Kit | None, runbooks: Iterable[str]) -> list[ActionSpec]:
+    """Return the specs of the actions that these runbooks and their children use.
+
+    Without a kit, the runbooks are the shipped ones. Steps that clean up are left out.
+    """
     in_use = map(Runbooks(kit).usable, runbooks)
     # Cleaning up after a cancelled run would need the permission to purge every HSM.
     actions = {step.action for runbook in in_use for step in runbook.steps() if not step.clean_up}
@@ -68,7 +71,7 @@ def _action_specs(kit: Kit, runbooks: Iterable[str]) -> list[ActionSpec]:
 def operator_needs(kit: Kit, inventory: Inventory) -> ActionsByScope:
     """Return the permissions that this estate's recovery options need, by scope."""
     config = kit.content.config
-    specs = _action_specs(kit, _OPERATOR_RUNBOOKS)
+    specs = action_specs(kit, OPERATOR_RUNBOOKS)
     instances = [str(instance["id"]) for instance in inventory.get("instances") or ()]
     consumers = [str(consumer["id"]) for consumer in inventory.get("consumers") or ()]
     standbys = [str(standby["id"]) for standby in inventory.get("standbys") or ()]
@@ -98,7 +101,7 @@ def operator_role(config: Config, needs: ActionsByScope) -> dict[str, Any]:
     return {
         "Name": f"drengine-operator-{config.hsm_name}",
         "IsCustom": True,
-        "Description": f"Recovers {config.hsm_name}, and switches the users of its keys.",
+        "Description": f"Recovers {config.hsm_name}, and switches its consumers.",
         "Actions": ["*/read", *sorted(changing_actions)],
         "NotActions": [],
         "AssignableScopes": [
@@ -107,21 +110,23 @@ def operator_role(config: Config, needs: ActionsByScope) -> dict[str, Any]:
     }
 
 
+def job_actions(kit: Kit | None) -> set[str]:
+    """Return every data action inside the HSM that the daily job may need."""
+    specs = action_specs(kit, JOB_RUNBOOKS)
+    declared = {action for spec in specs for action in spec.permissions.inside_hsm}
+    return declared | {"roleDefinitions/read/action"}  # without it, no custom role can be read
+
+
 def job_role(kit: Kit, inventory: Inventory) -> dict[str, Any]:
     """Return the daily job's role inside the HSM, for `az keyvault role definition update`.
 
     Outside the HSM, the job needs no custom role, because it only reads there.
     """
-    actions = {
-        action
-        for spec in _action_specs(kit, _JOB_RUNBOOKS)
-        for action in spec.permissions.inside_hsm
-    }
+    actions = job_actions(kit)
     if not kit.content.config.check.get("check_restore", True):  # this role also allows a restore
         actions = {action for action in actions if not action.startswith("restore/")}
     if not needs_signing(inventory):
         actions.discard("keys/sign/action")
-    actions.add("roleDefinitions/read/action")  # without it, the check can't read any custom role
     return {
         "name": _JOB_ROLE_ID,
         "roleName": "drengine-daily-job",

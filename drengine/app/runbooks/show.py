@@ -15,7 +15,6 @@ from drengine.runbook.describe import DescribedStep, Description, describe
 from drengine.runbook.durations import format_duration
 from drengine.text import one_line
 
-TABLE_HEAD: Final = "| step | what happens | who | can't be undone |"
 _CHECK_LABELS: Final = {
     "before": "Checked before",
     "after": "Checked after",
@@ -236,31 +235,6 @@ def _actors_and_irreversibility(step: DescribedStep) -> tuple[str, str]:
     if any(child.irreversible for child in child_steps):
         return who, "possibly, in the child runbook"
     return who, ""
-
-
-def step_table(description: Description) -> Iterator[str]:
-    """Yield the lines of a Markdown table with a row for each phase and step."""
-    yield from (TABLE_HEAD, "|---|---|---|---|")
-    for phase in description.phases:
-        if phase.id:
-            yield f"| **phase {phase.id}** | **{_escape_markdown(phase.title)}** | | |"
-        for step in phase.steps:
-            sentences = [step.title]
-            if step.when:
-                sentences.append(f"Only if {step.when}")
-            if step.child:
-                sentences.append(f"Runs {step.child.name}")
-            if step.optional:
-                sentences.append("Optional")
-            sentences += [
-                f"Cleans up {text}" for label, text in step.details if label == "Cleans up"
-            ]
-            cells = (
-                step.id,
-                ". ".join(filter(None, sentences)),
-                *_actors_and_irreversibility(step),
-            )
-            yield one_line(f"| {' | '.join(map(_escape_markdown, cells))} |")
 
 
 def _mermaid_label(*lines: str) -> str:

@@ -1,4 +1,4 @@
-"""Explain codes, rules and actions: `drengine explain`, `rules`."""
+"""Explain pages, terms, codes, rules and actions: `drengine explain`, `rules`."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from typing import Any, Final
 import click
 
 from drengine.cli import output
+from drengine.cli.runbooks import manual
 from drengine.cli.runbooks.codes import CODES, EXIT_CODES, SERVICE_CODES
 from drengine.errors import InputError
-from drengine.installation import manual_pages
 from drengine.model.catalogue import ActionSpec, Irreversible, Repeat
+from drengine.runbook.suggest import did_you_mean
 from drengine.text import spell_ms
 
 _ACTIONS_SCHEMA: Final = "drengine/action-catalogue/v1"
@@ -24,7 +25,7 @@ _REPEATS: Final = {
     Repeat.FINDABLE: "its effect is found by looking",
     Repeat.NEVER: "never repeated without a person",
 }
-_SCOPES: Final = {
+SCOPES: Final = {
     "hsm_resource": "on the target HSM, or on its resource group if the run creates it",
     "subscription": "on the subscription of the target HSM",
     "identity": "on the managed identity in storage_identity",
@@ -93,7 +94,7 @@ def _format_action(spec: ActionSpec) -> Iterator[str]:
         yield f"  may read  {', '.join(spec.reads)}"
     for scope, names in asdict(spec.permissions).items():
         if names:
-            yield f"  Permissions {_SCOPES[scope]}"
+            yield f"  Permissions {SCOPES[scope]}"
             yield from (f"    {name}" for name in names)
 
 
@@ -129,25 +130,33 @@ def rules_command(*, output_format: str) -> int:
 
 
 @click.command("explain")
-@click.argument("code")
+@click.argument("words", metavar="[TOPIC]", nargs=-1)
 @output.output_option
-def explain_command(*, code: str, output_format: str) -> int:
-    """Explain CODE: an error (DR-O001), an exit code (12), a rule, an action, or an error of Azure.
+def explain_command(*, words: tuple[str, ...], output_format: str) -> int:
+    """Print a page of the manual, or explain a term, a code, a rule or an action.
 
-    Works without a network. 'drengine explain exit-codes' lists all exit codes, 'drengine explain
-    actions' the actions for runbooks, and 'drengine explain states' the lifecycles of runs and
-    steps. CODE can also be a page of the manual:
-    'guide' for operators, 'serve' for pages in a browser, 'fleet' for many hosts, 'ceremony' for
-    custodians, 'lab' for practice, or the name of a shipped runbook.
+    Works without a network. Without a TOPIC, it lists the pages.
+
+    \b
+      drengine explain recover            a page, or a shipped runbook's page
+      drengine explain security domain    a term of the glossary
+      drengine explain DR-O001            an error, an exit code (12), or an error of Azure
+      drengine explain hsm.restore        an action, or a rule (H04)
+
+    The topics 'exit-codes', 'actions' and 'states' list all exit codes, the actions for runbooks,
+    and the lifecycles of runs and steps.
     """
+    code = " ".join(words)
+    if not code:
+        return _print_page("manual", manual.table_of_contents(), output_format)
     if code == "exit-codes":
         return _print_exit_codes(output_format)
     if code == "actions":
         return _print_actions(output_format)
     if code == "states":
         return _print_states(output_format)
-    if page := manual_pages().get(code.lower()):
-        return _print_page(page.stem, page.read_text("utf-8"), output_format)
+    if page := manual.find_page(code):
+        return _print_page(code.lower(), page, output_format)
     explanation = _find_explanation(code)
     if explanation is None:
         return _print_action(code, output_format)
@@ -194,9 +203,9 @@ def _print_action(name: str, output_format: str) -> int:
                 f"{name} cannot be used: {why}", hint="Correct it, and install it again."
             )
         raise InputError(
-            f"'{name}' is unknown",
-            hint="a code such as DR-O001, 'exit-codes', 'states', a rule ('drengine rules'),"
-            " an action ('drengine explain actions') or a page such as 'guide'",
+            f"'{name}' is unknown{did_you_mean(name.lower(), manual.topics())}",
+            hint="'drengine explain' lists the pages, 'drengine explain glossary' the terms,"
+            " 'drengine rules' the rules and 'drengine explain actions' the actions.",
         )
     if output_format == "json":
         return output.emit(_ACTIONS_SCHEMA, {"actions": [_action_json(spec)]})
@@ -225,14 +234,19 @@ def _print_exit_codes(output_format: str) -> int:
 
 
 def _find_explanation(code: str) -> tuple[str, str] | None:
-    """Return the title and text for an error code, exit code or rule; None for anything else."""
+    """Return the title and text for an error code, exit code, rule or term; otherwise None."""
     if explanation := CODES.get(code.upper()):
         return explanation
     if explanation := SERVICE_CODES.get(code):
         return explanation
     if meaning := EXIT_CODES.get(code):
         return "exit code", meaning
-    return _find_rule(code)
+    rule, term = _find_rule(code), manual.find_term(code)
+    if rule and term:
+        return rule[0], f"{term.meaning} The rule of this name: {rule[1]}"
+    if term:
+        return term.name, term.meaning
+    return rule
 
 
 def _find_rule(code: str) -> tuple[str, str] | None:

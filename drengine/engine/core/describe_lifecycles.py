@@ -1,4 +1,4 @@
-"""Describe the machines of `engine/core/lifecycle` as JSON, as text and as Mermaid diagrams."""
+"""Describe the machines of `engine/core/lifecycle` as JSON and as text."""
 
 from __future__ import annotations
 
@@ -43,7 +43,6 @@ _MEANINGS: Final[Mapping[str, Mapping[str, str]]] = {
 }
 
 _ANY_STATUS: Final = "any status"
-_MAX_ARROWS_PER_RECORD: Final = 2
 
 
 def lifecycles() -> JsonObject:
@@ -65,35 +64,6 @@ def lifecycle_lines() -> Iterator[str]:
             meaning = _MEANINGS[machine_name].get(source)
             yield f"  {source}: {meaning}" if meaning else f"  from {source}"
             yield from lines
-
-
-def mermaid(machine_name: str) -> str:
-    """Return the diagram of the `run` or `step` lifecycle.
-
-    To keep it readable, records that keep a status are omitted, and a record with many sources
-    gets one arrow, whose label lists the other sources.
-    """
-    machine = _MACHINES[machine_name]
-    edges: dict[tuple[str, str], list[str]] = {}
-    for (label, dest), all_sources in _sources_by_transition(machine_name).items():
-        sources = [source for source in all_sources if source != dest]
-        if len(sources) > _MAX_ARROWS_PER_RECORD:
-            long_label = f"{label}<br>also from {', '.join(sources[1:])}"
-            edges.setdefault((sources[0], dest), []).append(long_label)
-        else:
-            for source in sources:
-                edges.setdefault((source, dest), []).append(label)
-
-    lines = ["stateDiagram-v2"]
-    nodes = dict.fromkeys(node for edge in edges for node in edge)
-    lines += [f'state "{node}" as {_node_id(node)}' for node in nodes if " " in node]
-    lines.append(f"[*] --> {machine.initial}")
-    for (source, dest), labels in edges.items():
-        lines.append(f"{_node_id(source)} --> {_node_id(dest)}: {'<br>'.join(labels)}")
-    for node, state in machine.states.items():
-        if state.final:
-            lines.append(f"{_node_id(node)} --> [*]")
-    return "\n  ".join(lines) + "\n"
 
 
 def _describe_machine(machine_name: str) -> dict[str, Any]:
@@ -126,7 +96,3 @@ def _sources_by_transition(machine_name: str) -> dict[tuple[str, str], list[str]
         if len(excluded) <= 1:
             sources[transition] = [" except ".join([_ANY_STATUS, *excluded])]
     return sources
-
-
-def _node_id(status: str) -> str:
-    return status.replace(" ", "_")

@@ -23,7 +23,7 @@ from typing import Any
 import pytest
 
 from drengine.drills.processes import Engine
-from drengine.installation import runbook_folder
+from drengine.installation import manual_pages
 from drengine.lab import commands
 from drengine.lab.clock import LabHomeClock
 from drengine.model.times import utc_seconds
@@ -142,8 +142,8 @@ class Site:
         self.engine = Engine(self.environment, self.folder / "engine.log")
 
     def scheduled(self, name: str) -> int:
-        """Run a script of the runbook's page, as cron does, and return its exit code."""
-        page = (runbook_folder() / "mhsm-standby-refresh.md").read_text(encoding="utf-8")
+        """Run a script of the manual, as cron does, and return its exit code."""
+        page = manual_pages()["without-a-kit"].read_text(encoding="utf-8")
         for text in re.findall(r"```sh\n(.*?)```", page, re.DOTALL):
             path = self.folder / re.findall(r"# /srv/dr/([\w-]+)", text)[0]
             path.write_text(

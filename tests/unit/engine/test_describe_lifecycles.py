@@ -1,8 +1,8 @@
-"""The lifecycles as JSON, text and diagrams."""
+"""The lifecycles as JSON and as text."""
 
 from __future__ import annotations
 
-from drengine.engine.core.describe_lifecycles import lifecycle_lines, lifecycles, mermaid
+from drengine.engine.core.describe_lifecycles import lifecycle_lines, lifecycles
 from drengine.model.run import RunStatus, StepStatus
 
 
@@ -32,12 +32,3 @@ def test_the_text_lists_under_a_status_the_records_that_lead_out_of_it():
         "-> in doubt answer.lost",
     ]
     assert lines[-2:] == ["from any status except sending", "-> pending generation.ended"]
-
-
-def test_a_diagram_draws_a_record_that_most_statuses_allow_once_and_no_loops():
-    lines = [line.strip() for line in mermaid("step").splitlines()]
-    ended = [line for line in lines if "generation.ended" in line]
-    assert ended == ["any_status_except_sending --> pending: generation.ended"]
-    assert "pending --> probing: step.begun<br>also from failed, refused" in lines
-    assert 'state "in doubt" as in_doubt' in lines
-    assert not any("operation.polled" in line for line in lines)

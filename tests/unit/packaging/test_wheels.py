@@ -46,6 +46,8 @@ def test_the_requirements_keep_markers_and_list_the_hash_of_each_wheel(tmp_path)
     assert str(tmp_path) not in text
 
 
-def test_the_guide_has_the_two_commands_that_make_offline_runs():
-    _, create, install = documented_commands("setup")
-    assert documented_commands("guide") == [create, install]
+def test_the_manual_has_the_commands_that_make_offline_runs_in_their_order():
+    checksum, create, install, _ = documented_commands("install")
+    assert checksum.startswith("sha256sum ")
+    assert " -m venv " in create
+    assert " pip install --no-index " in install

@@ -1,0 +1,262 @@
+"""Rewrite the generated parts of docs/; with --check, only name the pages that are outdated.
+
+A generated part is between the lines `<!-- generated: NAME -->` and `<!-- end -->`.
+"""  # noqa: INP001 - a script
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import asdict
+from functools import cache
+from itertools import pairwise
+from pathlib import Path
+from typing import Final
+
+import click
+
+from drengine.app.init.roles import JOB_RUNBOOKS, OPERATOR_RUNBOOKS, action_specs, job_actions
+from drengine.app.kit.runbooks import Runbooks
+from drengine.app.library import catalogue
+from drengine.cli.main import SHOWS_ALL, cli
+from drengine.cli.runbooks.codes import CODES, EXIT_CODES, SERVICE_CODES
+from drengine.cli.runbooks.explain import SCOPES
+from drengine.installation import runbook_folder
+from drengine.lab import settings
+from drengine.model.catalogue import ActionSpec
+from drengine.model.hsm_roles import roles_for
+from drengine.rules.placing import role_allowing
+
+_GENERATED: Final = re.compile(r"(<!-- generated: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+_REFRESH: Final = "mhsm-standby-refresh"
+_OTHER_ROLES: Final = {
+    "keys/deletedKeys/read": "Managed HSM Crypto User",
+    "keys/deletedKeys/recover": "Managed HSM Crypto Officer",
+    "Microsoft.Authorization/roleAssignments/": "Role Based Access Control Administrator",
+    "Microsoft.KeyVault/deletedManagedHsms/read": "Reader",
+    "Microsoft.KeyVault/vaults/accessPolicies/": "Key Vault Contributor",
+    "Microsoft.KeyVault/vaults/keys/": "Key Vault Crypto Officer",
+    "Microsoft.Network/": "Network Contributor",
+    "Microsoft.Storage/storageAccounts/blobServices/containers/blobs/delete": (
+        "Storage Blob Data Contributor"
+    ),
+    "Microsoft.Storage/storageAccounts/blobServices/containers/blobs/read": (
+        "Storage Blob Data Reader"
+    ),
+}
+"""The beginning of a permission -> its built-in role, for those whose role no plan names."""
+
+
+def _text(text: str) -> str:
+    """Return plain text as Markdown on one line, with quoted commands as code."""
+    text = re.sub(r"'((?:drengine|az) [^']+)'", r"`\1`", " ".join(text.split()))
+    parts = text.split("`")
+    parts[::2] = [re.sub(r"([*\[\]])", r"\\\1", part).replace("<", "&lt;") for part in parts[::2]]
+    return "`".join(parts)
+
+
+def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterator[str]:
+    yield f"| {' | '.join(head)} |"
+    yield f"|{'---|' * len(head)}"
+    for row in rows:
+        cells = (cell.replace("|", "&#124;") for cell in row)
+        yield f"| {' | '.join(cells)} |"
+
+
+def _actions_by_scope(specs: Iterable[ActionSpec]) -> dict[str, list[str]]:
+    declared = defaultdict(set)
+    for spec in specs:
+        for scope, actions in asdict(spec.permissions).items():
+            declared[scope].update(actions)
+    return {scope: sorted(declared[scope]) for scope in SCOPES if declared[scope]}
+
+
+def _built_in_roles(scope: str, actions: Sequence[str]) -> list[str]:
+    """Return built-in roles that together allow the actions of one scope."""
+    roles = set(roles_for(actions)) if scope == "inside_hsm" else set()
+    for action in actions:
+        others = [role for start, role in _OTHER_ROLES.items() if action.startswith(start)]
+        if others:
+            roles.add(others[0])
+        elif role_allowing(action):
+            roles.add(role_allowing(action))
+        elif not roles_for([action]):
+            raise SystemExit(f"Add the built-in role that allows {action} to {__file__}.")
+    return sorted(roles)
+
+
+def _permissions_table(specs: Iterable[ActionSpec], hsm_scope: str) -> Iterator[str]:
+    scopes = {**SCOPES, "hsm_resource": hsm_scope, "other": "on the backup container"}
+    scopes["consumers"] = "on each disk encryption set, SQL Database server and storage account"
+    rows = [
+        (
+            scopes[scope],
+            ", ".join(f"*{role}*" for role in _built_in_roles(scope, actions)),
+            "<br>".join(f"`{action}`" for action in actions),
+        )
+        for scope, actions in _actions_by_scope(specs).items()
+    ]
+    return _table(("Scope", "Built-in roles", "Permissions"), rows)
+
+
+def operator_permissions() -> Iterator[str]:
+    """Yield the table of what an operator needs for every recovery option and the follow-up run."""
+    hsm_scope = "on the subscription or resource groups of the HSM and its standby"
+    return _permissions_table(action_specs(None, OPERATOR_RUNBOOKS), hsm_scope)
+
+
+def daily_job_permissions() -> Iterator[str]:
+    """Yield the table of the daily job's custom role."""
+    actions = ", ".join(f"`{action}`" for action in sorted(job_actions(None)))
+    return _table(("Custom role", "Permissions"), [("*drengine-daily-job*", actions)])
+
+
+def refresh_permissions() -> Iterator[str]:
+    """Yield the table of what the standby's refresh needs."""
+    # That step is optional, and a job that could assign roles could make itself an administrator.
+    specs = [spec for spec in _all_specs(_REFRESH) if spec.name != "hsm.grant_identities"]
+    return _permissions_table(specs, "on the standby")
+
+
+def other_permissions() -> Iterator[str]:
+    """Yield the table of the built-in roles for each runbook that no other table covers."""
+    covered = {*OPERATOR_RUNBOOKS, *JOB_RUNBOOKS, _REFRESH}
+    rows = []
+    for name in _runbooks_with_pages():
+        by_scope = _actions_by_scope(_all_specs(name))
+        inside = _built_in_roles("inside_hsm", by_scope.pop("inside_hsm", ()))
+        outside = {role for item in by_scope.items() for role in _built_in_roles(*item)}
+        if name not in covered and (inside or outside):
+            rows.append((_link(name), ", ".join(sorted(outside - {"Reader"})), ", ".join(inside)))
+    return _table(("Runbook", "Azure roles besides Reader", "Roles inside the HSMs"), rows)
+
+
+@cache
+def _runbooks() -> Runbooks:
+    return Runbooks()
+
+
+def _all_specs(runbook: str) -> list[ActionSpec]:
+    """Return the actions of a runbook and its children, including those that clean up."""
+    actions = {step.action for step in _runbooks().find(runbook).steps()}
+    return [spec for name, spec in catalogue().actions.items() if name in actions]
+
+
+def _runbooks_with_pages() -> list[str]:
+    return sorted(page.stem for page in runbook_folder().glob("*.md"))
+
+
+def _link(runbook: str) -> str:
+    return f"[{runbook}](../runbooks/{runbook}.md)"
+
+
+def shipped_runbooks() -> Iterator[str]:
+    """Yield the table of the runbooks, with the situation that each one is for."""
+    runbooks = [_runbooks().find(name).runbook for name in _runbooks_with_pages()]
+    rows = [(_link(book.name), _text(book.situation or book.title)) for book in runbooks]
+    return _table(("Runbook", "Situation"), rows)
+
+
+def error_codes() -> Iterator[str]:
+    """Yield the exit codes, drengine's errors and Azure's errors, each with its remedy."""
+    yield from ("## Exit codes", "")
+    yield from _table(("Code", "Meaning"), ((n, _text(text)) for n, text in EXIT_CODES.items()))
+    yield from ("", "## Errors of drengine")
+    for code, (title, body) in CODES.items():
+        yield from ("", f"### {code}: {title}", "", _text(body))
+    yield from ("", "## Errors of Azure")
+    codes_by_explanation = defaultdict(list)
+    for code, explanation in SERVICE_CODES.items():
+        codes_by_explanation[explanation].append(f"`{code}`")
+    for (title, body), codes in codes_by_explanation.items():
+        yield from ("", f"### {title}", "", ", ".join(codes), "", _text(body))
+
+
+def commands() -> Iterator[str]:
+    """Yield a section for each command, with its usage, description and options."""
+    root = click.Context(cli, info_name="drengine", terminal_width=100, **cli.context_settings)
+    root.meta[SHOWS_ALL] = True
+    for context in _contexts_below(root):
+        command = context.command
+        level = "##" if context.parent is root else "###"
+        usage = " ".join([context.command_path, *command.collect_usage_pieces(context)])
+        yield from (f"{level} {context.command_path}", "", "```text", usage, "```", "")
+        for paragraph in inspect.cleandoc(command.help or "").split("\n\n"):
+            if paragraph.startswith("\b\n"):
+                yield from ("```text", paragraph.removeprefix("\b\n"), "```", "")
+            else:
+                yield from (_text(paragraph), "")
+        options = [param for param in command.params if isinstance(param, click.Option)]
+        records = filter(None, (option.get_help_record(context) for option in options))
+        rows = [(f"`{flags.replace('|', ', ')}`", _text(text)) for flags, text in records]
+        if rows:
+            yield from (*_table(("Option", "Description"), rows), "")
+
+
+def _contexts_below(context: click.Context) -> Iterator[click.Context]:
+    """Yield a context for each subcommand, at every depth and in alphabetical order."""
+    group = context.command
+    if not isinstance(group, click.Group):
+        return
+    for name in sorted(group.list_commands(context)):
+        command = group.get_command(context, name)
+        if command and not command.hidden:
+            below = click.Context(command, context, name)
+            yield below
+            yield from _contexts_below(below)
+
+
+def lab_settings() -> Iterator[str]:
+    """Yield the table of the lab's settings. Their descriptions exist only in the source."""
+    (definition,) = ast.parse(inspect.getsource(settings.Settings)).body
+    statements = getattr(definition, "body", [])
+    rows = []
+    for field, docstring in pairwise(statements):
+        if not isinstance(field, ast.AnnAssign) or field.value is None:
+            continue
+        name, default = ast.unparse(field.target), ast.unparse(field.value)
+        values = ast.unparse(field.annotation).removeprefix("Literal").strip("[]")
+        meaning = ast.literal_eval(docstring.value) if isinstance(docstring, ast.Expr) else ""
+        if repr(settings.STRICT.get(name)) not in ("None", default):
+            default += f"; strict: {settings.STRICT[name]!r}"
+        rows.append((f"`{name}`", values.replace("|", "or"), default, " ".join(meaning.split())))
+    return _table(("Setting", "Values", "Default", "Meaning"), rows)
+
+
+_GENERATORS: Final[dict[str, Callable[[], Iterable[str]]]] = {
+    "commands": commands,
+    "daily-job-permissions": daily_job_permissions,
+    "error-codes": error_codes,
+    "lab-settings": lab_settings,
+    "operator-permissions": operator_permissions,
+    "other-permissions": other_permissions,
+    "refresh-permissions": refresh_permissions,
+    "shipped-runbooks": shipped_runbooks,
+}
+
+
+def _regenerate(part: re.Match[str]) -> str:
+    begin, name, end = part.groups()
+    body = "\n".join(_GENERATORS[name]()).strip()
+    return f"{begin}\n{body}\n\n{end}"
+
+
+def main(folder: Path, *, check: bool) -> str | None:
+    """Update or check the pages in a folder; return what is wrong, if anything."""
+    outdated = []
+    for page in sorted(folder.glob("*.md")):
+        text = page.read_text("utf-8")
+        current = _GENERATED.sub(_regenerate, text)
+        if current != text:
+            outdated.append(page.name)
+            if not check:
+                page.write_text(current, "utf-8")
+    return f"Outdated: {', '.join(outdated)}. Run: make pages" if check and outdated else None
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1]), check="--check" in sys.argv))
