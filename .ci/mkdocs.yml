@@ -1,0 +1,104 @@
+site_name: drengine
+site_description: Disaster recovery for Azure Managed HSM
+docs_dir: ../build/site-source
+site_dir: ../build/site
+use_directory_urls: false
+exclude_docs: __pycache__/
+
+theme:
+  name: material
+  font: false # the site must also work without the internet
+  icon: {logo: material/shield-key}
+  features: [navigation.sections, navigation.footer, content.code.copy, search.highlight]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate}
+
+extra_css: [site-files/style.css]
+extra_javascript: [site-files/search.js]
+hooks: [site_ranking.py]
+
+plugins:
+  - search:
+      separator: '[^\w]+'
+      pipeline: [trimmer] # keeps words such as "no", by which messages differ
+      fields:
+        title: {boost: 10}
+
+markdown_extensions:
+  - tables
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      # the same anchors as on GitHub
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - Overview: README.md
+  - Start:
+      - docs/tutorial.md
+      - docs/concepts.md
+      - docs/install.md
+      - docs/first-steps.md
+  - Protect:
+      - docs/protect.md
+      - docs/permissions.md
+      - docs/check.md
+      - docs/kit.md
+      - docs/azure.md
+  - Recover:
+      - docs/recover.md
+      - docs/approvers-and-custodians.md
+      - docs/troubleshooting.md
+      - docs/infrastructure-as-code.md
+      - docs/audit.md
+  - Extend:
+      - docs/runbooks.md
+      - docs/automation.md
+      - docs/fleet.md
+  - Reference:
+      - docs/commands.md
+      - docs/error-codes.md
+      - docs/without-a-kit.md
+      - docs/lab.md
+      - docs/formats.md
+      - docs/security.md
+      - docs/limits-and-figures.md
+      - docs/upgrade.md
+  - Runbooks:
+      - docs/shipped-runbooks.md
+      - runbooks/consumers-repoint.md
+      - runbooks/custodian-rekey.md
+      - runbooks/key-retirement.md
+      - runbooks/keyvault-pair-clone.md
+      - runbooks/keyvault-pair-rotate.md
+      - runbooks/mhsm-backup-readiness.md
+      - runbooks/mhsm-failback.md
+      - runbooks/mhsm-full-recovery.md
+      - runbooks/mhsm-practice.md
+      - runbooks/mhsm-protect-again.md
+      - runbooks/mhsm-recover-deleted.md
+      - runbooks/mhsm-region-extend.md
+      - runbooks/mhsm-region-failover.md
+      - runbooks/mhsm-rehearsal.md
+      - runbooks/mhsm-rollback-restore.md
+      - runbooks/mhsm-standby-attach.md
+      - runbooks/mhsm-standby-build.md
+      - runbooks/mhsm-standby-catch-up.md
+      - runbooks/mhsm-standby-refresh.md
+      - runbooks/mhsm-standby-takeover.md
+      - runbooks/sqlmi-repoint.md
+      - runbooks/sqlmi-reseed-group.md
+      - runbooks/sqlserver-ekm-repoint.md
+      - runbooks/tde-inaccessible-triage.md
+  - Develop:
+      - CONTRIBUTING.md
+      - docs/design.md
+      - CHANGELOG.md
+      - Report a vulnerability: SECURITY.md

@@ -1,0 +1,20 @@
+"""A hook of MkDocs: rank the pages with remedies first in search results, and history last."""  # noqa: INP001 - a script
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+_BOOSTS: Final = {
+    "docs/troubleshooting.md": 2.0,
+    "docs/commands.md": 0.5,
+    "docs/design.md": 0.3,
+    "docs/formats.md": 0.5,
+    "CHANGELOG.md": 0.2,
+    "CONTRIBUTING.md": 0.3,
+}
+
+
+def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
+    """Set a page's boost here, because `drengine explain` would print front matter."""
+    page.meta["search"] = {"boost": _BOOSTS.get(page.file.src_uri, 1.0)}
+    return markdown
