@@ -7,7 +7,8 @@ drills: $(READY)
 .PHONY: situations
 situations: $(READY)
 	@DRENGINE_SITUATIONS=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile tests/situations \
-		tests/web/test_displays_agree.py tests/lab/test_sizes.py tests/lab/test_compare.py
+		tests/web/test_displays_agree.py tests/lab/test_sizes.py tests/lab/test_compare.py \
+		tests/campaigns/estates/incidents/test_seeds.py
 
 # The public estates after three losses each, and seven drills in the built-in landing zone.
 # ESTATE=two-regions and LOSS=purge, undelete or new_name choose among the former.

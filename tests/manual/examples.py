@@ -1,0 +1,62 @@
+"""Read the commands of a page, and type them into a shell as its reader would."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import sys
+import termios
+from collections.abc import Mapping
+from pathlib import Path
+
+from support.ceremony_people import AtTerminal
+from support.night import PASS
+
+ROOT = Path(__file__).parents[2]
+_BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.DOTALL | re.MULTILINE)
+
+
+def blocks_of(page: str, language: str) -> list[str]:
+    text = (ROOT / page).read_text("utf-8")
+    return [block for kind, block in _BLOCK.findall(text) if kind == language]
+
+
+def commands_of(block: str) -> list[str]:
+    """Return the commands of a `console` block, without prompts, comments and output."""
+    lines = block.replace("\\\n", " ").splitlines()
+    typed = [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
+    return [" ".join(line.partition(" #")[0].split()) for line in typed]
+
+
+def environment_of(home: Path) -> dict[str, str]:
+    """Return the variables of a user who has only installed drengine."""
+    programs = f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}"
+    return {"HOME": str(home), "PATH": programs, "PYTHONPATH": str(ROOT), "TERM": "dumb"}
+
+
+class Shell(AtTerminal):
+    """One line in bash, at a terminal. Everyone has the same passphrase."""
+
+    program = ("bash", "-c")
+
+    def __init__(
+        self,
+        environment: Mapping[str, str],
+        line: str,
+        folder: Path,
+        answers: Mapping[str, str | list[str]] | None = None,
+    ) -> None:
+        answers = {"[Pp]assphrase": PASS, **(answers or {})}
+        super().__init__(environment, line, answers=answers, cwd=folder)
+
+    def _open(self) -> tuple[int, int]:
+        keyboard, device = super()._open()
+        termios.tcsetwinsize(keyboard, (35, 100))
+        return keyboard, device
+
+    def kill(self) -> None:
+        """End the command, too, and not only its shell."""
+        if self.process.poll() is None:
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()

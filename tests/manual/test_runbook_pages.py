@@ -1,0 +1,217 @@
+"""The first example of each runbook's page starts that runbook, in an estate that has a kit."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from manual.examples import ROOT, Shell, blocks_of, commands_of, environment_of
+from support.night import PASS, ROLES
+
+from drengine.app.home import Home
+from drengine.app.status.view import read_run
+from drengine.drills.situations import SITUATIONS
+from drengine.lab import commands
+from drengine.lab.spec import EstateSpec, GroupSpec, InstanceSpec
+from drengine.model.times import utc_text
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+HSM = "contoso--hsm"
+FOLLOW_A_RECOVERY = ("mhsm-protect-again", "mhsm-standby-attach", "sqlmi-reseed-group")
+"""Their example is `drengine recover` after a recovery, which the tutorial's test reaches."""
+
+DISASTERS = {
+    "consumers-repoint": ["recovered-elsewhere"],
+    "custodian-rekey": [],
+    "key-retirement": [],
+    "keyvault-pair-clone": [],
+    "keyvault-pair-rotate": [],
+    "mhsm-failback": ["recovered-elsewhere"],
+    "mhsm-full-recovery": ["hsm-purged"],
+    "mhsm-practice": [],
+    "mhsm-recover-deleted": ["hsm-deleted"],
+    "mhsm-region-extend": [],
+    "mhsm-region-failover": ["region-lost"],
+    "mhsm-rehearsal": [],
+    "mhsm-rollback-restore": ["wrong-restore"],
+    "mhsm-standby-build": [],
+    "mhsm-standby-catch-up": ["standby-built", "hsm-purged"],
+    "mhsm-standby-takeover": ["standby-built", "hsm-purged"],
+    "sqlmi-repoint": ["recovered-elsewhere"],
+    "sqlserver-ekm-repoint": ["recovered-elsewhere"],
+    "tde-inaccessible-triage": ["access-revoked"],
+}
+"""Runbook -> what happens in the lab before a reader opens its page."""
+ON_THE_NEW_HSM = ("mhsm-failback", "sqlserver-ekm-repoint")
+"""Their kit names the new HSM, as it does after a recovery by drengine."""
+SCHEDULED = ("mhsm-backup-readiness", "mhsm-standby-refresh")
+
+
+def first_example(runbook: str) -> list[str]:
+    return commands_of(blocks_of(f"runbooks/{runbook}.md", "console")[0])
+
+
+class Estate:
+    """A lab, and the machines of the operator olga and the approver ines."""
+
+    def __init__(self, home: Path) -> None:
+        self.home, self.lab, self.folder = home, home / "lab", home / "estate"
+
+    def environment(self, person: str) -> dict[str, str]:
+        own = {"DRENGINE_HOME": str(self.home / person), "PASS": PASS}
+        return commands.env(self.lab) | environment_of(self.home) | own
+
+    def ask(self, line: str, person: str = "olga", exit_codes=(0,)) -> dict:
+        done = subprocess.run(
+            ["bash", "-c", f"drengine {line} --passphrase env:PASS -o json"],
+            env=self.environment(person),
+            cwd=self.folder,
+            capture_output=True,
+            check=False,
+        )
+        assert done.returncode in exit_codes, done
+        return json.loads(done.stdout)
+
+    def protect(self) -> None:
+        self.folder.mkdir()
+        domain = commands.status(self.lab)["security_domain"]["file"]
+        self.ask(f"init --name olga --kit {self.lab}/kit --sd-file {domain}")
+        code = self.ask("join --name ines", "ines")["code"]
+        self.ask(f"people --admit '{code}' --role ines={ROLES}")
+        self.check()
+
+    def check(self) -> None:
+        self.ask("check", exit_codes=(0, 10))
+
+    def suffer(self, disaster: str) -> None:
+        commands.disaster(self.lab, disaster)
+        if disaster == "standby-built":
+            self.ask("init --yes")
+            self.check()
+
+    def shell(self, line: str, person: str = "olga") -> Shell:
+        answers = {"Start option": "y", "Is that region lost|Are its instances in": "y"}
+        answers |= {"When did the incident|Enter if unknown": "", "location": "northeurope"}
+        return Shell(self.environment(person), self.with_lab_values(line), self.folder, answers)
+
+    def with_lab_values(self, text: str) -> str:
+        """Replace the example's names and times with the lab's, as readers do with their own."""
+        lab = commands.status(self.lab)
+        values = {
+            "contoso-hsm2": f"{HSM}-dr",
+            "contoso-hsm": HSM,
+            "contoso-keys-we": "contoso--we",
+            "contoso-keys-ne": "contoso--ne",
+            "=contoso-fog": "=vault-fog",
+            "_group=contoso-standby": "_group=contoso-dr",
+            "_group=contoso-rehearsal": "_group=contoso-dr-rehearsal",
+            "group: contoso-practice": "group: contoso-dr-rehearsal",
+            "contoso-practice": "contoso--practice",
+            "contosopractice.blob.core.windows.net/practice": (
+                f"{lab['storage']['account']}.blob.core.windows.net/{lab['storage']['container']}"
+            ),
+            "/mnt/elsewhere": str(self.home / "elsewhere"),
+            "IDENTITY_ID": lab["identity"]["id"],
+            "2026-11-22T03:00Z": utc_text(lab["clock"]["now_ms"] - 5000),
+        }
+        for example, value in values.items():
+            text = text.replace(example, value)
+        return text
+
+    def newest_runbook(self) -> str:
+        with Home(self.home / "olga", self.lab).open() as store:
+            newest = store.roots(routine=False)[0]
+            return read_run(store, newest.run).root.first_record["runbook"]["name"]
+
+
+@pytest.fixture(scope="module")
+def protected(tmp_path_factory):
+    """The folder of a protected estate, and a copy from which each test restores it."""
+    folder = tmp_path_factory.mktemp("pages")
+    estate = Estate(folder / "home")
+    on_vaults = SITUATIONS["keyvault-pair-clone"].estate
+    instance = InstanceSpec("sqlmi-v", "westeurope", ("stock",), "tde-2025", vault="contoso--we")
+    groups = (*EstateSpec().groups, GroupSpec("vault-fog", instance, "sqlmi-w", "northeurope"))
+    commands.up(estate.lab, estate=replace(on_vaults, groups=groups), speed=20)
+    try:
+        estate.protect()
+        commands.set_clock(estate.lab, speed=0)
+    finally:
+        commands.down(estate.lab)
+    return estate, shutil.copytree(estate.home, folder / "copy", symlinks=True)
+
+
+@pytest.fixture
+def estate(protected):
+    estate, copy = protected
+    shutil.rmtree(estate.home)
+    shutil.copytree(copy, estate.home, symlinks=True)
+    commands.up(estate.lab, speed=20)
+    yield estate
+    commands.down(estate.lab)
+
+
+def write_the_files_of_the_page(estate: Estate, runbook: str) -> None:
+    page = f"runbooks/{runbook}.md"
+    for language, name in (("yaml", "practice.yaml"), ("csv", "instances.csv")):
+        for block in blocks_of(page, language):
+            text = estate.with_lab_values(block).replace("tde-key", "sqlmi-tde")
+            (estate.folder / name).write_text(text.replace("backup-key", "app-wrap"))
+    shutil.copy(estate.lab / "custodians" / "custodians.pem", estate.folder)
+
+
+def oldest_key_version(estate: Estate) -> str:
+    line = "drengine inventory --hsm contoso-hsm --out inventory.json"
+    with estate.shell(line) as shell:
+        assert shell.finish() == 0, shell.said
+    keys = json.loads((estate.folder / "inventory.json").read_bytes())["keys"]
+    versions = [key for key in keys if key["name"] == "sqlmi-tde"]
+    return min(versions, key=lambda key: key["created"])["version"]
+
+
+@pytest.mark.parametrize("runbook", DISASTERS)
+def test_the_first_example_starts_the_runbook_and_reaches_its_first_gate(estate, runbook):
+    for disaster in DISASTERS[runbook]:
+        estate.suffer(disaster)
+    if runbook in ON_THE_NEW_HSM:
+        configuration = estate.folder / "drengine.yaml"
+        moved = configuration.read_text().replace(f"HSMs/{HSM}", f"HSMs/{HSM}-dr")
+        configuration.write_text(moved)
+        estate.ask("init --yes")
+        estate.check()
+    write_the_files_of_the_page(estate, runbook)
+    example = " && ".join(first_example(runbook))
+    if runbook == "key-retirement":
+        example = example.replace("0123456789abcdef" * 2, oldest_key_version(estate))
+
+    with estate.shell(example) as shell:
+        shell.expect(r"Waiting for ")
+
+    assert estate.newest_runbook() == runbook
+    assert "refused" not in shell.said.rpartition("passphrase")[2]
+
+
+def test_the_daily_check_and_the_refresh_are_set_up_by_their_examples(estate):
+    estate.suffer("standby-built")
+    (check,), (approve, schedule) = map(first_example, SCHEDULED)
+    for line, person, exit_code in (
+        (approve, "ines", 0),
+        (schedule, "olga", 0),
+        (check, "olga", 10),
+    ):
+        with estate.shell(line, person) as shell:
+            assert shell.finish() == exit_code, shell.said
+    assert "standing approval" not in shell.said
+    assert estate.ask("check --refresh-standby")["status"] == "finished"
+
+
+def test_every_page_has_a_first_example_that_a_test_runs():
+    pages = {page.stem for page in ROOT.glob("runbooks/*.md")}
+    assert pages == {*DISASTERS, *SCHEDULED, *FOLLOW_A_RECOVERY}
+    for runbook in FOLLOW_A_RECOVERY:
+        assert first_example(runbook) == ["drengine recover"]
