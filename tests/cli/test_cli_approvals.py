@@ -393,7 +393,7 @@ def test_a_decision_is_signed_elsewhere_and_brought_back(keys, command, away):
     ("name", "options", "word"),
     [
         ("carl", (), "does not hold the role"),
-        ("erik", (), "not in the trust folder"),
+        ("erik", (), "not in the run's trust folder"),
         ("ada", ("--at", "2026-01-01T00:00:00Z", "--valid", "5m"), "it expired at"),
     ],
     ids=["another role", "a stranger", "expired"],

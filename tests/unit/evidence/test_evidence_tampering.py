@@ -968,4 +968,4 @@ def test_the_trust_folder_alone_says_whose_key_counts(honest, tmp_path):
     enrol(tmp_path / "trust", KeyToEnrol("engine", "p256", public_pem(make_key()), sealer=True))
     told = [str(p) for p in verify_bundle(honest, read_trust(tmp_path / "trust")).problems]
     assert any("a key that the trust folder lacks" in text for text in told)
-    assert any("is not in the trust folder" in text for text in told)
+    assert any("is not in the run's trust folder" in text for text in told)
