@@ -404,7 +404,7 @@ def _report_runs_without_register(check: FolderCheck, watch: BundleWatch) -> Non
     for run in sorted(watch.unregistered):
         check.problem(
             run,
-            "was asked for decisions with no trust folder, so that none is signed,"
+            "was asked for decisions with no register of approvers, so that none is signed,"
             f" but the trust folder names {people} who approve; where that is as it was meant,"
             " verify with --unsigned-decisions",
         )

@@ -559,7 +559,7 @@ def a_childs_register_dropped_by_an_insider(forger):
     forger.rebuild()
 
 
-@case("38", "asked for decisions with no trust folder", both=True)
+@case("38", "asked for decisions with no register of approvers", both=True)
 def a_signed_run_made_an_unsigned_one_by_an_insider(forger):
     forger.unsign()
     forger.rebuild()
