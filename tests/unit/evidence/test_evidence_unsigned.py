@@ -43,7 +43,7 @@ def test_a_folder_that_names_people_wants_to_be_told_that_none_of_them_signed(
 ):
     trust = read_trust(cast.trust)
     (problem,) = map(str, verify_bundle(unsigned, trust).problems)
-    assert "asked for decisions with no trust folder" in problem
+    assert "asked for decisions with no register of approvers" in problem
     assert "verify with --unsigned-decisions" in problem
     assert problem in alone(unsigned, cast.trust).stdout
     assert verify_bundle(unsigned, trust, takes_unsigned=True).holds
