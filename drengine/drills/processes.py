@@ -10,13 +10,13 @@ import json
 import select
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from types import FrameType
 from typing import Final
 
+from drengine import system
 from drengine.drills.turns import IdleReport
 from drengine.errors import StepFailed
 
@@ -173,10 +173,9 @@ def _start_process(
     Its output overwrites `log`. With `uses_pipes`, only standard error does, and standard input
     and output are pipes.
     """
-    # -P: nothing that happens to be in the current folder is imported.
     with log.open("wb") as stream:
         return subprocess.Popen(  # noqa: S603 - our own interpreter and package
-            [sys.executable, "-P", "-m", module, *arguments],
+            system.module_command(module, *arguments),
             env={**environment, "PYTHONPATH": _PACKAGE},
             stdin=subprocess.PIPE if uses_pipes else subprocess.DEVNULL,
             stdout=subprocess.PIPE if uses_pipes else stream,

@@ -13,13 +13,13 @@ import select
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from drengine import system
 from drengine.errors import InputError, StepFailed
 from drengine.lab.client import LoopbackClient
 from drengine.lab.clock import LabHomeClock
@@ -186,7 +186,7 @@ def _start_module(
     descriptor = os.open(lab.log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     with os.fdopen(descriptor, "ab") as log_file:
         return subprocess.Popen(  # noqa: S603 - our own interpreter and module
-            [sys.executable, "-m", module, *arguments],
+            system.module_command(module, *arguments),
             env={**environment, "PYTHONPATH": package_root},
             stdin=subprocess.DEVNULL,
             stdout=log_file,

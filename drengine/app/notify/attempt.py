@@ -6,12 +6,12 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from drengine import system
 from drengine.app.notify.addresses import address_name, with_secrets
 from drengine.app.notify.send import SECONDS, Address, SendResult
 from drengine.app.secrets import SecretResolver
@@ -109,10 +109,10 @@ class SendAttempt:
         done.set()
 
     def _run(self, address: Address) -> SendResult:
-        # The secrets go through a pipe: a process's arguments and environment can be read.
         """Run the child process until it ends, and return its result, or why it gave none."""
-        with subprocess.Popen(
-            [sys.executable, "-P", "-m", "drengine.app.notify.send"],
+        # The secrets go through a pipe: a process's arguments and environment can be read.
+        with subprocess.Popen(  # noqa: S603 - our own interpreter and module
+            system.module_command("drengine.app.notify.send"),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
