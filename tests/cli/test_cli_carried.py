@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from support.kit_requests import RUN, Keyboard, request
 
 from drengine.app.decisions.offline import read_signed
 from drengine.app.kit.identity import Identity, save_identity
@@ -15,7 +16,6 @@ from drengine.cli.kit.person import TerminalPerson
 from drengine.errors import KitRefused, UsageError
 from drengine.kit.call import CeremonyCall, GateCall, KitCall
 from drengine.kit.people import remove
-from tests.cli.test_cli_waiting import RUN, Keyboard, request
 from tests.support.kits import Site, first_content, private_key, public_key, signer, with_person
 
 CALL = KitCall(

@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     load_pem_private_key,
 )
+from support.kit_changes import revoke, runbook, sign_as_released, store
 from support.kits import Site, first_content, private_key, with_person
 from unit.ceremony.conftest import load_writer
-from unit.kit.test_kit_lock import revoke, runbook, sign_as_released, store
 
 from drengine.app.kit.config_file import load_config
 from drengine.app.kit.identity import read_identity

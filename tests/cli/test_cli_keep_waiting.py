@@ -10,6 +10,7 @@ from dataclasses import replace
 
 import pytest
 from support.ceremony_people import AtTerminal
+from support.kit_requests import FAILED, RUN, request
 
 from drengine.app.decisions.offline import read_signed
 from drengine.app.kit.identity import Identity, save_identity
@@ -17,7 +18,6 @@ from drengine.app.kit.messages import queue_call
 from drengine.kit.call import GateCall, KitCall, sign_unverified_call
 from drengine.kit.people import JoinRequest, remove
 from drengine.trust.keys import save_key
-from tests.cli.test_cli_waiting import FAILED, RUN, request
 from tests.support.kits import Site, first_content, private_key, public_key, signer, with_person
 
 PASS, OTHER_RUN = "correct horse battery", "r-000000000002"

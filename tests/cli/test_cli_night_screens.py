@@ -9,13 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import kits
-from unit.kit.test_kit_unverified import (  # noqa: F401 - `it` is a fixture
-    current_call,
-    identity,
-    it,
-    send,
-    sender,
-)
+from support.unverified_sender import current_call, identity, it, send, sender
 
 from drengine.app.ceremony.mailbox import Mailbox
 from drengine.app.kit import people
@@ -33,7 +27,8 @@ from drengine.kit.call import CeremonyCall, GateCall, KitCall
 from drengine.kit.people import admit, change_roles
 from drengine.shell import next_command
 
-# ruff: noqa: F811 - the tests take the imported fixture
+__all__ = ["it"]  # a fixture
+
 
 LAB = "drengine lab exec"
 

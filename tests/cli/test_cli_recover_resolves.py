@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from support.kit_requests import Keyboard
+from support.sent_records import unknown
 
 from drengine.app.home import Home
 from drengine.app.runs.drive import DriveResult
@@ -11,8 +13,6 @@ from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
 from drengine.cli.recover import operator
 from drengine.engine.core.commands import StopReason
-from tests.cli.test_cli_said import unknown
-from tests.cli.test_cli_waiting import Keyboard
 
 
 @pytest.mark.parametrize(

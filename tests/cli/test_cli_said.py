@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 
 import pytest
+from support.sent_records import of, sent, unknown
 
 from drengine.model.ids import RunId
 from drengine.model.records import RecordType as R
@@ -13,32 +14,10 @@ RUN, OTHER = "r-0123456789ab", "r-aaaaaaaaaaaa"
 OPERATION = {"operation": {"kind": "arm", "url": "https://x"}}
 
 
-def of(step, *records):
-    return [(kind, {"step": step, **(body[0] if body else {})}) for kind, *body in records]
-
-
-def sent(step="create-hsm"):
-    return of(
-        step,
-        (R.STEP_BEGUN, {"attempt": 1}),
-        (R.PROBE_ABSENT,),
-        (R.GUARDS_HELD,),
-        (R.INTENT, {"action": "hsm.create"}),
-    )
-
-
 def done(step="create-hsm"):
     return [
         *sent(step),
         *of(step, (R.ANSWER_OPERATION, OPERATION), (R.OPERATION_SUCCEEDED,), (R.STEP_SUCCEEDED,)),
-    ]
-
-
-def unknown(step="create-hsm"):
-    error = {"message": "not known"}
-    return [
-        *sent(step),
-        *of(step, (R.ANSWER_LOST, {"why": "reset"}), (R.OUTCOME_UNKNOWN, {"error": error})),
     ]
 
 

@@ -11,10 +11,13 @@ from pathlib import Path
 
 import pytest
 from support.memory_store import MemoryStore
+from support.stamp_authority import Authority, authority, serve
 
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.evidence.bundle.timestamps import stamp_bundle
 from drengine.trust.register import read_trust
+
+__all__ = ["authority", "serve"]  # fixtures
 
 pytestmark = pytest.mark.tools("openssl")
 
@@ -26,10 +29,6 @@ def load(name):
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     return module
-
-
-stamps = load("test_evidence_stamps")
-authority, serve = stamps.authority, stamps.serve
 
 
 @pytest.fixture
@@ -80,7 +79,7 @@ def test_a_stamp_verifies_with_an_openssl_that_writes_crlf_and_has_no_configurat
 def test_a_second_authority_does_not_put_the_first_one_out(command, authority, root, tmp_path):
     other = tmp_path / "other"
     other.mkdir()
-    second = stamps.Authority(other)
+    second = Authority(other)
     for file in (root, other / "root.crt"):
         ended = command("key", "trust-tsa", tmp_path / "trust", "--root", file, "-o", "json")
         assert [row["anchor"] for row in ended.document["entered"]] == [True]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import json
 import shutil
 import subprocess
@@ -10,6 +9,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 import pytest
+from support.kit_requests import FAILED, RUN, SHA, Keyboard, request
 
 from drengine.app.decisions import waiting
 from drengine.app.decisions.offline import read_signed
@@ -22,26 +22,11 @@ from drengine.errors import GuardError, KitUnavailable
 from drengine.kit.call import GateCall, KitCall
 from drengine.kit.people import JoinRequest, admit, remove
 from drengine.kit.records import sign_record
-from drengine.model.canonical import digest
-from drengine.trust.approval import REQUEST_SCHEMA, Asked
 from drengine.trust.check_approval import signer_in
 from drengine.trust.keys import public_text
 from tests.support.kits import Site, first_content, private_key, public_key, signer, with_person
 
-RUN, SHA = "r-000000000001", "0123456789abcdef" * 4
-FAILED = [{"rule": "H06", "severity": "block", "message": "no such region"}]
 BLOB = {"restore-blob": {"sha256": SHA, "made": {}}}
-
-
-def request(run=RUN, run_class="incident", **changed):
-    shown = {"step": "go", "ask": "Go?", "facts": {}, "roles": ["dba", "commander"], **changed}
-    asked = Asked(run, SHA, run_class, False, "go", 4, digest(shown), SHA, shown["facts"])
-    return {"schema": REQUEST_SCHEMA, "shown": shown, "asked": asked.to_json()}
-
-
-class Keyboard(io.StringIO):
-    def isatty(self):
-        return True
 
 
 class Night:

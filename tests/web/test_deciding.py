@@ -15,7 +15,7 @@ from support.gated_run import Place
 from support.soft_passkey import SoftPasskey
 from web.approver import Approver
 from web.conftest import faults_of
-from web.test_shown import ask, words
+from web.page_text import ask, words
 
 from drengine.app.kit.run_link import KitLink, link_to_kit
 from drengine.ceremony.documents.spoken import blob_words

@@ -7,10 +7,9 @@ from threading import Event, Thread
 from typing import ClassVar
 
 import pytest
-from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
-from selenium.webdriver.support.ui import WebDriverWait
+from web.browser_page import errors, text, wait_for
 from web.conftest import faults_of, press
 
 from drengine.model.records import RecordType as R
@@ -19,21 +18,6 @@ from drengine.web.parts import PlayedPart, PlayedParts
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 MARKUP = "<img src=x onerror=document.title='hit'><b>bold</b>"
-
-
-def text(browser, place: str) -> str:
-    return browser.find_element(By.CSS_SELECTOR, place).text
-
-
-def wait_for(browser, place: str, words: str) -> None:
-    replaced = [StaleElementReferenceException]  # between finding a part and reading it
-    WebDriverWait(browser, 300, ignored_exceptions=replaced).until(
-        lambda _: words in text(browser, place), f"{place} never says {words!r}"
-    )
-
-
-def errors(browser) -> list[str]:
-    return [row["message"] for row in browser.get_log("browser") if row["level"] == "SEVERE"]
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ import sys
 import pytest
 from selenium.webdriver.support.ui import WebDriverWait
 from web.approver import Approver
+from web.browser_page import errors, wait_for
 from web.conftest import faults_of
-from web.test_pages import errors, wait_for
 
 from drengine.ceremony.documents.result import CeremonyResult
 from drengine.ceremony.documents.transcript import transcript_beside

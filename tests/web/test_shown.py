@@ -6,13 +6,12 @@ import json
 import re
 import shlex
 from base64 import b64encode
-from html import unescape
 
 import pytest
 from support.soft_passkey import SoftPasskey
-from web.test_refused import ADDRESS, RUN, Client
+from web.client import RUN
+from web.page_text import ask, words
 
-from drengine.app.home import Home
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.status.command_prefix import VARIABLE, program
 from drengine.app.status.result import RunResult
@@ -22,22 +21,9 @@ from drengine.model.records import RecordType as R
 from drengine.model.records import with_excerpts
 from drengine.model.run import WORK_LEFT
 from drengine.trust.register import NAME
-from drengine.web.sign_in import SignIns
-from drengine.web.site import Site
 
 PAGE = f"/runs/{RUN}"
 DECIDE = f"/decide?run={RUN}&step=declare"
-
-
-def ask(home, path, name="ada", **more):
-    """Ask a new server: each has read the journal up to now."""
-    client = Client(Site(Home(home), ADDRESS, SignIns(home)))
-    client.sign_in(name, may_note=True)
-    return client.ask(path, **more)
-
-
-def words(answer):
-    return " ".join(unescape(re.sub(r"<[^>]+>", "", answer.text)).split())
 
 
 def leaves(begun, *work):

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.lab_approvals import COMMANDER, OFFICER, approve, hold_ceremony
 
 from drengine.lab import commands
 from drengine.model.ids import run_id_of
@@ -15,7 +16,6 @@ from drengine.model.ids import run_id_of
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 LEFT = "contoso--left"
-COMMANDER, OFFICER = ("ada", "incident-commander"), ("ben", "security-officer")
 
 
 def planned(place: Any, **inputs: object) -> tuple[Path, str]:
@@ -23,25 +23,6 @@ def planned(place: Any, **inputs: object) -> tuple[Path, str]:
     code, said, plan = place.plan(target_hsm=LEFT, protects_sql=False, **inputs)
     assert code == 0, said
     return plan, run_id_of(str(json.loads(plan.read_bytes())["digest"]))
-
-
-def approve(place: Any, run: str, gate: str, person: tuple[str, str]) -> str:
-    """Approve a gate, and resume the run until it waits again or ends."""
-    words = ("--as", person[0], "--role", person[1], "--yes")
-    code, said = place.run("approve", run, gate, *words)
-    assert code == 0, said
-    return str(place.run("resume", run, "--no-copy")[1])
-
-
-def hold_ceremony(place: Any, run: str) -> None:
-    domain, request = place.lab["security_domain"], place.folder / "request"
-    assert place.run("request", run, "restore-blob", "--out", request)[0] == 0
-    files = ("--sd-file", domain["file"], "--exchange-cert", request / "exchange.cer")
-    keys = ("--key", domain["keys"][0], "--key", domain["keys"][1])
-    blob = place.folder / "blob.json"
-    assert place.run("ceremony", "combine", *files, *keys, "--out", blob)[0] == 0
-    code, said = place.run("deliver", run, "restore-blob", blob, "--ceremony", "combine")
-    assert code == 0, said
 
 
 @pytest.fixture(scope="module")

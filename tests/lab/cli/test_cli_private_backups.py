@@ -6,12 +6,11 @@ import json
 from typing import Any
 
 import pytest
+from support.lab_approvals import COMMANDER, OFFICER, approve, hold_ceremony
+from support.terminal import typed
 
 from drengine.lab import commands
 from drengine.model.ids import run_id_of
-
-from .test_cli_adopt import COMMANDER, OFFICER, approve, hold_ceremony
-from .test_cli_recover import typed
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -4,98 +4,22 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
-from support.fake_reads import closed_hsm, context
+from unit.actions.fake_copies import COPY, FIRST, HOST, JOB, MI, World, group
 
 from drengine.actions.action import Present
 from drengine.actions.registry import REGISTRY
-from drengine.errors import AzureError, Waiting
+from drengine.errors import Waiting
 from drengine.model.cloud import (
-    Database,
-    FailoverGroup,
     InstanceKey,
     KeyLoss,
-    Operation,
-    OperationKind,
     OperationState,
-    OperationStatus,
     Protector,
 )
 from drengine.model.findings import Severity, all_hold
 from drengine.model.follow_up import task_key
 from drengine.model.times import instant_ms
-
-MI = "/subscriptions/s/resourceGroups/rg/providers/Microsoft.Sql/managedInstances"
-HOST = "https://target.managedhsm.azure.net/keys/k"
-FIRST, COPY = f"{MI}/first", f"{MI}/copy"
-JOB = Operation(OperationKind.ARM, "https://management.azure.com/job")
-
-
-def group(**more: Any) -> dict[str, Any]:
-    databases = [{"name": "pay", "status": "Inaccessible"}]
-    members = [
-        {"id": FIRST, "name": "first", "role": "Primary"},
-        {"id": COPY, "name": "copy", "role": "Secondary"},
-    ]
-    place = {"resource_group": "rg", "location": "west", "databases": databases}
-    return {
-        "name": "fog",
-        "failover_group": {"name": "fog", "resource_group": "rg"},
-        "members": [{**member, **place} for member in members],
-        **more,
-    }
-
-
-class World:
-    """A failover group, there or gone, and the state of the databases of its members."""
-
-    def __init__(self, first: str, copy: str, *, dropped: bool = False) -> None:
-        self.status = {"first": first, "copy": copy}
-        self.dropped = dropped
-        self.refuses = False
-        self.tries = True
-        self.logged: list[KeyLoss] = []
-        self.keys_there: list[InstanceKey] = []
-        self.protector_now = Protector("k", "AzureKeyVault", f"{HOST}/1", "AA", False)
-
-    async def failover_groups(self, _: Any) -> list[FailoverGroup]:
-        one = FailoverGroup("f", "fog", "rg", "west", "Primary", "", FIRST, COPY)
-        return [] if self.dropped else [one]
-
-    async def databases(self, instance: str) -> list[Database]:
-        status = self.status[instance.rsplit("/", 1)[-1]]
-        return [Database("pay", status)] if status else []
-
-    async def inaccessible(self, instance: str) -> list[Database]:
-        return [one for one in await self.databases(instance) if one.status == "Inaccessible"]
-
-    async def losses(self, *_: object) -> list[KeyLoss]:
-        return self.logged
-
-    async def protector(self, *_: object) -> Protector:
-        return self.protector_now
-
-    async def keys(self, _: str) -> list[InstanceKey]:
-        return self.keys_there
-
-    def tries_keys(self) -> bool:
-        return self.tries
-
-    async def start_reevaluate(self, _: str) -> Operation:
-        if self.refuses:
-            raise AzureError("no condition", status=400)
-        return JOB
-
-    async def poll(self, _: Operation) -> OperationStatus:
-        return OperationStatus(OperationState.FAILED, error_code="NoCondition")
-
-    def given(self, **more: Any) -> Any:
-        cloud = SimpleNamespace(sql=self, rows=self, operations=self, hsm=closed_hsm)
-        values = {"group": group(), "groups": [group()]} | more.pop("values", {})
-        return context(cloud, values=values, **more)
 
 
 @pytest.mark.parametrize("copy", ["Inaccessible", ""])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from .test_put_back import BY_GROUP, BY_HAND, HUB, NEW, ZONE, Azure, planned, put_back
+from unit.actions.fake_endpoints import BY_GROUP, BY_HAND, HUB, NEW, ZONE, Azure, planned, put_back
 
 OTHER_ZONE = ZONE.replace("/net/", "/other/")
 OTHER = replace(

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 from support.fake_reads import context
+from unit.actions.fake_reseed import FIRST, FOG, NOW, SINCE, VIEW, A, Azure, B
 
 from drengine.actions.sql.group_history import (
     FORCED,
@@ -18,8 +19,6 @@ from drengine.actions.sql.group_history import (
 )
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.times import utc_seconds
-
-from .test_reseed import FIRST, FOG, NOW, SINCE, VIEW, A, Azure, B
 
 GROUP = RecordedGroup("fog", A, B, "west", "north", SINCE)
 JUST_NOW = utc_seconds(NOW)

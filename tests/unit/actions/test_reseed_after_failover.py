@@ -8,17 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-
-from drengine.actions.action import Busy, Undecidable
-from drengine.actions.estate.plan_reseed import observe_reseed
-from drengine.actions.estate.reseed import DROP_COPIES
-from drengine.actions.sql.lost_copies import DISCARD_TAG, Pair
-from drengine.model.cloud import KeyLoss
-from drengine.model.run import StepState
-from drengine.model.times import MINUTE_MS, utc_seconds
-from drengine.rules.failover import warn_of_dropped_copies
-
-from .test_reseed import (
+from unit.actions.fake_reseed import (
     COPIED,
     FIRST,
     FOG,
@@ -33,6 +23,15 @@ from .test_reseed import (
     roles,
     step,
 )
+
+from drengine.actions.action import Busy, Undecidable
+from drengine.actions.estate.plan_reseed import observe_reseed
+from drengine.actions.estate.reseed import DROP_COPIES
+from drengine.actions.sql.lost_copies import DISCARD_TAG, Pair
+from drengine.model.cloud import KeyLoss
+from drengine.model.run import StepState
+from drengine.model.times import MINUTE_MS, utc_seconds
+from drengine.rules.failover import warn_of_dropped_copies
 
 
 def ago(minutes: int) -> str:

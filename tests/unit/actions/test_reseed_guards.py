@@ -11,22 +11,8 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 from support.fake_reads import closed_hsm, context
-
-from drengine.actions.action import PastRun
-from drengine.actions.estate.compare_instances import instance_key_changes
-from drengine.actions.estate.plan_reseed import discover_reseed
-from drengine.actions.estate.reseed import DELETE_GROUP, DROP_COPIES
-from drengine.actions.registry import REGISTRY
-from drengine.errors import AzureError, GuardError
-from drengine.model.azure_actions import LOCK_LEVELS, Restriction
-from drengine.model.canonical import sha256_hex
-from drengine.model.cloud import Database, OperationState, OperationStatus, Protector
-from drengine.model.findings import all_hold
-from drengine.model.resources import Next
-from drengine.model.times import utc_seconds
-
-from . import test_copies as copies
-from .test_reseed import (
+from unit.actions import fake_copies as copies
+from unit.actions.fake_reseed import (
     COPIES,
     FOG,
     GROUP,
@@ -47,6 +33,19 @@ from .test_reseed import (
     send,
     step,
 )
+
+from drengine.actions.action import PastRun
+from drengine.actions.estate.compare_instances import instance_key_changes
+from drengine.actions.estate.plan_reseed import discover_reseed
+from drengine.actions.estate.reseed import DELETE_GROUP, DROP_COPIES
+from drengine.actions.registry import REGISTRY
+from drengine.errors import AzureError, GuardError
+from drengine.model.azure_actions import LOCK_LEVELS, Restriction
+from drengine.model.canonical import sha256_hex
+from drengine.model.cloud import Database, OperationState, OperationStatus, Protector
+from drengine.model.findings import all_hold
+from drengine.model.resources import Next
+from drengine.model.times import utc_seconds
 
 LOCK = f"{B}/databases/orders/providers/Microsoft.Authorization/locks/keep"
 LOCKED = Restriction(

@@ -8,27 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-
-from drengine.actions.action import Absent, Busy, Present, Undecidable
-from drengine.actions.estate.reseed import (
-    CREATE_GROUP,
-    DELETE_GROUP,
-    DROP_COPIES,
-    PROVE_SEEDED,
-    REVALIDATE_COPIES,
-)
-from drengine.actions.sql.group_history import FORCED, PLANNED
-from drengine.actions.sql.lost_copies import Pair
-from drengine.errors import AzureError, GuardError
-from drengine.model.cloud import KeyLoss, OperationState, OperationStatus
-from drengine.model.endpoints import Endpoint
-from drengine.model.findings import all_hold
-from drengine.model.follow_up import item_id
-from drengine.model.resources import Change, Next
-from drengine.model.run import StepState, manual_tasks
-from drengine.model.times import utc_seconds, utc_text
-
-from .test_reseed import (
+from unit.actions.fake_reseed import (
     COPIED,
     FOG,
     GROUP,
@@ -49,6 +29,25 @@ from .test_reseed import (
     send,
     step,
 )
+
+from drengine.actions.action import Absent, Busy, Present, Undecidable
+from drengine.actions.estate.reseed import (
+    CREATE_GROUP,
+    DELETE_GROUP,
+    DROP_COPIES,
+    PROVE_SEEDED,
+    REVALIDATE_COPIES,
+)
+from drengine.actions.sql.group_history import FORCED, PLANNED
+from drengine.actions.sql.lost_copies import Pair
+from drengine.errors import AzureError, GuardError
+from drengine.model.cloud import KeyLoss, OperationState, OperationStatus
+from drengine.model.endpoints import Endpoint
+from drengine.model.findings import all_hold
+from drengine.model.follow_up import item_id
+from drengine.model.resources import Change, Next
+from drengine.model.run import StepState, manual_tasks
+from drengine.model.times import utc_seconds, utc_text
 
 MINUTE = 60_000
 HEALED = both("Online", COPIED)

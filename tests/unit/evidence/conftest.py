@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from support.memory_store import MemoryStore
+from support.stamp_authority import Authority
 
 from drengine.evidence.facts.collect import collect
 
@@ -134,4 +135,4 @@ def forger(honest, tmp_path, cast, make_bundle, tell, forging):
 def make_authority(tools):
     """Make a time-stamp authority in a folder."""
     tools("openssl")
-    return load("test_evidence_stamps").Authority
+    return Authority

@@ -6,6 +6,7 @@ import re
 from dataclasses import replace
 
 import pytest
+from support.told_estate import ELSEWHERE, FOLLOW_UP, INCIDENT, LOCK, RECOVERY, Estate
 
 from drengine.app.evidence.report import actions_document
 from drengine.app.home import Home
@@ -26,8 +27,6 @@ from drengine.model.listeners import (
     listener_outputs,
 )
 from drengine.model.records import RecordType as R
-
-from .test_evidence_protection import ELSEWHERE, FOLLOW_UP, INCIDENT, LOCK, RECOVERY, Estate
 
 LISTENER, HOST = "fog.zone.database.windows.net", "mi-a.zone.database.windows.net"
 LOST = LostListener.of_group("fog", "mi-a", HOST, is_serving=True)

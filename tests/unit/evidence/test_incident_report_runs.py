@@ -1,19 +1,18 @@
 """Which incident `report` chooses, and which runs belong to it."""
 
-# ruff: noqa: F811 - pytest passes the imported fixture as a parameter
-
 from __future__ import annotations
 
 import shutil
 
 from support import kits
 from support.told_estate import ELSEWHERE, INCIDENT, RECOVERY
+from unit.evidence.incident_night import TASK, night, shown
 
 from drengine.app.kit.history import accept
 from drengine.app.kit.journals import KitCopy
 from drengine.app.kit.results import record_result
 
-from .test_incident_report import TASK, night, shown  # noqa: F401 - a fixture
+__all__ = ["night"]  # a fixture
 
 
 def publish(night, story):

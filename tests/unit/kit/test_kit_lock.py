@@ -1,92 +1,35 @@
 """`drengine.lock`, words that last, chains without their first versions, and runbooks."""
 
 import shutil
-from contextlib import contextmanager
 from dataclasses import replace
 
 import pytest
-from support.kits import CONFIG, Site, public_key, signer, with_person
+from support.kit_changes import (
+    add,
+    change_people,
+    check_out,
+    delete,
+    opened,
+    revoke,
+    runbook,
+    sign_as_released,
+    standby,
+    store,
+)
+from support.kits import CONFIG, Site, public_key, signer
 
 from drengine.app.check.findings import kit_findings
 from drengine.app.kit.identity import with_job_key
 from drengine.app.kit.kit import Anchor
 from drengine.app.kit.lock import lock_path, write_lock
-from drengine.app.kit.open import KitUse, open_kit
-from drengine.app.kit.options import KitOptions
+from drengine.app.kit.open import KitUse
 from drengine.app.kit.publish import countersign
 from drengine.app.kit.review import changes_to_sign
 from drengine.app.library import find_shipped
-from drengine.app.reporter import Reporter
-from drengine.app.sign_in import SignIn
 from drengine.errors import KitRefused, KitUnavailable
 from drengine.kit.chain import verify_chain, why_words_outdated
-from drengine.kit.people import change_roles, remove
-from drengine.kit.signed import file_bytes, sign_document
-from drengine.kit.version import read_version, sign_version
-
-
-class Heard(Reporter):
-    def __init__(self):
-        self.text = ""
-
-    def notice(self, text):
-        self.text += f"{text}\n"
-
-
-def add(name, *roles):
-    return lambda content: with_person(content, name, *roles)
-
-
-def change_people(change, *arguments, **options):
-    return lambda content: replace(content, people=change(content.people, *arguments, **options))
-
-
-def revoke(name):
-    return change_people(remove, name, 1, is_compromised=True)
-
-
-def standby(name):
-    return lambda content: replace(content, config=replace(content.config, standby=name))
-
-
-def runbook(text):
-    return lambda content: replace(content, runbooks={"ours.yaml": text})
-
-
-def sign_as_released(previous, content, *names):
-    """Sign a version as 8990b2c6 did: without the kit's id and the rule for runbooks."""
-    place = {"number": 1, "previous": ""}
-    if previous:
-        place = {"number": previous.number + 1, "previous": previous.digest}
-    document = {**place, "at_ms": 1, **content.to_json()}
-    version = read_version(file_bytes(sign_document("version", document, signer(names[0]))))
-    for name in names[1:]:
-        version = version.countersign(signer(name))
-    return version
-
-
-def store(site, version, name=""):
-    (site.root / "versions" / (name or f"{version.number:06}.json")).write_bytes(
-        file_bytes(version.envelope)
-    )
-
-
-def delete(site, *numbers):
-    for number in numbers:
-        (site.root / f"versions/{number:06}.json").unlink()
-
-
-def check_out(site):
-    config = site.write_config()
-    write_lock(lock_path(config), site.chain)
-    return config
-
-
-@contextmanager
-def opened(site, name, use=KitUse.READ, **options):
-    options = KitOptions(**{"address": site.address, **options})
-    with open_kit(site.home(name), options, SignIn(), use, Heard()) as kit:
-        yield kit
+from drengine.kit.people import change_roles
+from drengine.kit.version import sign_version
 
 
 def put_inventory_record(site, by):

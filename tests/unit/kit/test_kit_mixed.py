@@ -3,8 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from support.kits import Site, first_content, signer
-from unit.kit.test_kit_lock import (
+from support.kit_changes import (
     add,
     check_out,
     delete,
@@ -15,6 +14,7 @@ from unit.kit.test_kit_lock import (
     standby,
     store,
 )
+from support.kits import Site, first_content, signer
 
 from drengine.app.check.findings import kit_findings, restore_domain_file
 from drengine.app.kit import open as opening

@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 from support import kits
 from support.gated_run import Person, Place
-from unit.kit.test_kit_lock import runbook, sign_as_released, store
+from support.kit_changes import runbook, sign_as_released, store
 
 from drengine.app.approvers import current_approvers, with_approvers
 from drengine.app.kit.journals import KitCopy, kit_runs, newest_head

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from support import kits
-from support.gated_run import Person, Place
+from support.unverified_sender import ADA, BEN, CYD, DORA, current_call, identity, it, send, sender
 
 from drengine.app.decisions.waiting import check_nothing_is_hidden, open_gates
-from drengine.app.kit.identity import Identity, save_identity
+from drengine.app.kit.identity import save_identity
 from drengine.app.kit.journals import kit_runs
 from drengine.app.kit.messages import open_calls, queue_call
 from drengine.app.kit.options import KitOptions
@@ -22,7 +21,7 @@ from drengine.app.kit.unsigned_recoveries import unsigned_incidents, unverified_
 from drengine.app.recover.options import REBUILD, RecoveryOption
 from drengine.app.recover.people import needs_second_person
 from drengine.app.reporter import SILENT
-from drengine.app.runs.calls import UnverifiedSender, ask_gates_again, build_call
+from drengine.app.runs.calls import ask_gates_again
 from drengine.app.runs.kit_transfer import copy_to_kit
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.runs.with_kit import RunKit
@@ -30,61 +29,14 @@ from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
 from drengine.engine.request_gate import unverified_terms
 from drengine.errors import GuardError, InputFileError, UsageError
-from drengine.kit.call import CeremonyCall, sign_unverified_call
-from drengine.kit.people import JoinRequest, admit, change_roles, remove
+from drengine.kit.call import sign_unverified_call
+from drengine.kit.people import remove
 from drengine.model.known import KIT
 from drengine.model.records import RecordType as R
 from drengine.model.run import UnverifiedMark, UnverifiedOperator
 from drengine.model.runbook import RunClass
 
-ROLE = "security-officer"
-ADA, BEN, CYD = Person("ada", ROLE), Person("ben"), Person("cyd")
-
-
-def identity(name):
-    return Identity(name, "p256", "", kits.public_key(name).public)
-
-
-DORA = UnverifiedOperator("dora", identity("dora").key.keyid)
-
-
-def with_people(content):
-    people = content.people
-    for person in (ADA, BEN, CYD):
-        people = admit(people, JoinRequest(person.name, person.key, 0), 0)
-    return replace(content, people=change_roles(people, "ada", 0, add=[ROLE]))
-
-
-@pytest.fixture
-def it(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    site = kits.Site(tmp_path, with_people(kits.first_content()))
-    with ExitStack() as stack:
-        kit, adas = (
-            stack.enter_context(site.open(name, words=site.words)) for name in ("dora", "ada")
-        )
-        store, register = stack.enter_context(kit.home.open()), kit.content.people.register
-        now = kit.home.clock().now_ms()
-        place = Place(store=store, register=register, now=now, unverified=DORA)
-        store.put_document(run := place.chain.run, "approvers", register.to_json())
-        yield SimpleNamespace(
-            site=site, kit=kit, adas=adas, store=store, place=place, run=run, stack=stack
-        )
-
-
-def sender(it, name="dora", says=""):
-    me = replace(identity(name), name=says or name)
-    return UnverifiedSender.with_join_request(it.kit, me, kits.signer(name))
-
-
-def current_call(it):
-    call = build_call(it.kit, it.store, it.place.world.plan, read_run(it.store, it.run))
-    return replace(call, ceremonies=(CeremonyCall(it.run, "blob", "hsm", "", "PEM"),))
-
-
-def send(it, by):
-    by.announce(it.kit, it.store, read_run(it.store, it.run), current_call(it))
-    it.kit.flush()
+__all__ = ["it"]  # a fixture
 
 
 def pass_gate(it):

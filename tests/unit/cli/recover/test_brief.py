@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from unit.app.recover.test_options import FILES, SHOP, purged  # noqa: F401 - `purged` is a fixture
+from support.purged_hsm import FILES, SHOP, purged
 
 from drengine.app.recover.compare import AssessedLoss
 from drengine.app.status.events import Event, condense_event
@@ -21,7 +21,8 @@ from drengine.model.marks import Mark, MarkKind
 from drengine.model.outcome import KeyCount
 from drengine.model.records import RecordType
 
-# ruff: noqa: F811 - the tests take the imported fixture
+__all__ = ["purged"]  # a fixture
+
 
 STOPPED = warn("stopped", "dev is stopped")
 LOCK_OUT = warn("H09", "the restore locks you out")

@@ -1,0 +1,27 @@
+"""The records of a step that has sent a request."""
+
+from __future__ import annotations
+
+from drengine.model.records import RecordType as R
+
+
+def of(step, *records):
+    return [(kind, {"step": step, **(body[0] if body else {})}) for kind, *body in records]
+
+
+def sent(step="create-hsm"):
+    return of(
+        step,
+        (R.STEP_BEGUN, {"attempt": 1}),
+        (R.PROBE_ABSENT,),
+        (R.GUARDS_HELD,),
+        (R.INTENT, {"action": "hsm.create"}),
+    )
+
+
+def unknown(step="create-hsm"):
+    error = {"message": "not known"}
+    return [
+        *sent(step),
+        *of(step, (R.ANSWER_LOST, {"why": "reset"}), (R.OUTCOME_UNKNOWN, {"error": error})),
+    ]

@@ -1,0 +1,46 @@
+"""Run a command at a terminal, and answer its questions."""
+
+from __future__ import annotations
+
+import os
+import pty
+import subprocess
+import sys
+from pathlib import Path
+
+from drengine.lab import commands
+
+PACKAGE = str(Path(__file__).resolve().parents[2])
+
+
+def typed(lab, folder, answers, *arguments):
+    """Return exit code and output of a command whose questions are answered at a terminal.
+
+    `answers` has the beginning of each question.
+    """
+    terminal, inside = pty.openpty()
+    process = subprocess.Popen(
+        [sys.executable, "-m", "drengine", *map(str, arguments)],
+        env={**commands.env(lab), "PYTHONPATH": PACKAGE, "TERM": "dumb"},
+        stdin=inside,
+        stdout=inside,
+        stderr=inside,
+        cwd=folder,
+        start_new_session=True,
+    )
+    os.close(inside)
+    said, left = b"", dict(answers)
+    try:
+        while True:
+            try:
+                more = os.read(terminal, 65536)
+            except OSError:  # the process has ended
+                break
+            said += more
+            for question in [one for one in left if one.encode() in said]:
+                os.write(terminal, f"{left.pop(question)}\n".encode())
+        return process.wait(timeout=20), said.decode()
+    finally:
+        process.kill()
+        process.wait(timeout=20)
+        os.close(terminal)

@@ -1,0 +1,61 @@
+"""An incident's runs in a state directory with a kit, and the text of its report."""
+
+from __future__ import annotations
+
+import json
+import re
+from types import SimpleNamespace
+
+import pytest
+from support import kits
+from support.told_estate import Estate
+
+from drengine.app.evidence.seal import SealOptions, seal
+from drengine.app.home import bundle_folder
+from drengine.app.kit.unpack import trust_folder
+from drengine.cli.main import run
+
+TASK = "owners of applications: replace the old address: az graph query -q old"
+
+
+@pytest.fixture
+def night(tell, tmp_path, monkeypatch, capsys):
+    """Olga's home with its runs, a kit that she has opened, and the command line of each person."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("DRENGINE_LAB", raising=False)
+    site = kits.Site(tmp_path)
+
+    def command(*words, code=0, name="olga"):
+        monkeypatch.setenv("DRENGINE_HOME", str(site.home(name).folder))
+        capsys.readouterr()
+        assert run([*map(str, words)]) == code
+        said = capsys.readouterr()
+        return json.loads(said.out) if "json" in words else " ".join((said.out + said.err).split())
+
+    def folder(*words, name="olga"):
+        return tmp_path / command("report", *words, "-o", "json", name=name)["folder"]
+
+    def sealed(story):
+        out = bundle_folder(site.home().folder, story.run)
+        seal(site.home(), story.run, kits.signer("olga"), out, SealOptions())
+        return story
+
+    with site.open() as kit, site.home().open() as store:
+        trust = ("--trust", trust_folder(kit), "--unsigned-decisions")
+        yield SimpleNamespace(
+            site=site,
+            kit=kit,
+            store=store,
+            estate=Estate(tell, store, "incident"),
+            command=command,
+            folder=folder,
+            sealed=sealed,
+            trust=trust,
+        )
+
+
+def shown(folder, element):
+    """Return the text of an element of the report, up to the next one that has an id."""
+    page = (folder / "report.html").read_text()
+    part = re.split(r"<\w+ [^<>]*\bid=", page.partition(f'id="{element}"')[2])[0].partition(">")[2]
+    return " ".join(re.sub(r"<[^>]*>", " ", part).split())
