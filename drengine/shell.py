@@ -1,4 +1,4 @@
-"""Write commands for messages so that they can be pasted into a shell.
+"""Write command lines: for messages, so that they can be pasted, and for child processes.
 
 The shell is PowerShell on Windows, and a POSIX shell elsewhere.
 """
@@ -150,3 +150,9 @@ def new_version_command(hsm: str, key: str, expires: str = "") -> str:
 def expires_option(expires: str) -> str:
     """Return the option of `az keyvault key create` for a UTC time; empty if there is none."""
     return command(" --expires {}", expires) if expires else ""
+
+
+def module_command(module: str, *arguments: str) -> list[str]:
+    """Return the command line that runs one of drengine's modules in a new process."""
+    # -P: nothing that happens to be in the current folder is imported.
+    return [sys.executable, "-P", "-m", module, *arguments]

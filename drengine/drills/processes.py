@@ -16,7 +16,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Final
 
-from drengine import system
+from drengine import shell
 from drengine.drills.turns import IdleReport
 from drengine.errors import StepFailed
 
@@ -175,7 +175,7 @@ def _start_process(
     """
     with log.open("wb") as stream:
         return subprocess.Popen(  # noqa: S603 - our own interpreter and package
-            system.module_command(module, *arguments),
+            shell.module_command(module, *arguments),
             env={**environment, "PYTHONPATH": _PACKAGE},
             stdin=subprocess.PIPE if uses_pipes else subprocess.DEVNULL,
             stdout=subprocess.PIPE if uses_pipes else stream,

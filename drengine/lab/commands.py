@@ -19,7 +19,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from drengine import system
+from drengine import shell
 from drengine.errors import InputError, StepFailed
 from drengine.lab.client import LoopbackClient
 from drengine.lab.clock import LabHomeClock
@@ -34,7 +34,6 @@ from drengine.lab.settings import (
 )
 from drengine.lab.spec import EstateSpec
 from drengine.lab.store import read_calls, reading
-from drengine.shell import command
 
 INHERITED_VARIABLES: Final = (
     *("PATH", "HOME", "LANG", "TERM", "DRENGINE_CRASHES"),
@@ -186,7 +185,7 @@ def _start_module(
     descriptor = os.open(lab.log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     with os.fdopen(descriptor, "ab") as log_file:
         return subprocess.Popen(  # noqa: S603 - our own interpreter and module
-            system.module_command(module, *arguments),
+            shell.module_command(module, *arguments),
             env={**environment, "PYTHONPATH": package_root},
             stdin=subprocess.DEVNULL,
             stdout=log_file,
@@ -425,7 +424,7 @@ def _send_control_request(
     except OSError as error:
         raise StepFailed(
             f"asking the lab in {lab.root}: it does not answer ({error}).",
-            hint=command("Run 'drengine lab up --home {}'.", lab.root),
+            hint=shell.command("Run 'drengine lab up --home {}'.", lab.root),
         ) from error
     document = dict(json.loads(response.body))
     if "error" in document:

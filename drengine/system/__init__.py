@@ -172,12 +172,6 @@ def user_id() -> str:
     return windows.user_sid() if IS_WINDOWS else str(os.getuid())
 
 
-def module_command(module: str, *arguments: str) -> list[str]:
-    """Return the command line that runs one of drengine's modules in a new process."""
-    # -P: nothing that happens to be in the current folder is imported.
-    return [sys.executable, "-P", "-m", module, *arguments]
-
-
 def prepare_process() -> None:
     """Set up the process of a command: no core dumps, or on Windows the console and PATH search."""
     if IS_WINDOWS:

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from drengine import system
+from drengine import shell
 from drengine.app.notify.addresses import address_name, with_secrets
 from drengine.app.notify.send import SECONDS, Address, SendResult
 from drengine.app.secrets import SecretResolver
@@ -112,7 +112,7 @@ class SendAttempt:
         """Run the child process until it ends, and return its result, or why it gave none."""
         # The secrets go through a pipe: a process's arguments and environment can be read.
         with subprocess.Popen(  # noqa: S603 - our own interpreter and module
-            system.module_command("drengine.app.notify.send"),
+            shell.module_command("drengine.app.notify.send"),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
