@@ -10,9 +10,9 @@ from drengine.app.copy_folder import refuse_if_copy_is_ahead, update_copy
 from drengine.app.home import Home
 from drengine.app.reporter import Reporter
 from drengine.engine.chain import note_ignored, refuse_if_handed_over
-from drengine.engine.core.fold import fold
 from drengine.engine.core.signals import NOTES, IgnoredSignal
 from drengine.engine.inbox import judge_note
+from drengine.engine.run_state import read_state
 from drengine.errors import Locked
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
@@ -76,7 +76,7 @@ def locked_run(
     """
     lease = store.acquire(run, home.process_name())
     try:
-        state = fold(store.read(run))
+        state = read_state(store, run)
         yield lease, state
         update_copy(store, run, state.copies_to, reporter)
     finally:

@@ -15,11 +15,11 @@ from typing import Final, TypeVar
 
 from drengine.app.add_approvers import how_to_add_approvers
 from drengine.app.run_versions import first_record_of, versions_of
-from drengine.engine.core.fold import fold
 from drengine.engine.core.signals import SignalCheck
 from drengine.engine.environment import Judge, RunSetup
 from drengine.engine.inbox import check_deliverer, check_signature, check_stored_note
 from drengine.engine.run_documents import add_kit_version, stored_starters, version_numbers
+from drengine.engine.run_state import read_state
 from drengine.errors import (
     GuardError,
     InputFileError,
@@ -138,7 +138,7 @@ def _check_later_submit(
         GuardError: a gate has enough approvers only if a submitter is counted.
     """
     run = env.plan.run_id
-    state = fold(env.store.read(run))
+    state = read_state(env.store, run)
     starters = (state.first_record["initiator"], *state.begun_by, *stored_starters(env.store, run))
     approvers_before = [
         person for person in _eligible_approvers(register, env) if not person.is_starter(*starters)

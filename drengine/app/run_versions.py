@@ -11,14 +11,14 @@ from drengine.kit.chain import Chain, why_not_after, why_not_next
 from drengine.kit.people import share_holders
 from drengine.kit.version import Version, read_version
 from drengine.model.canonical import canonical
-from drengine.model.first_record import FirstRecord, as_first_record
+from drengine.model.first_record import FirstRecord
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import KIT_VERSION
 
 
 def first_record_of(store: JournalStore, run: RunId) -> FirstRecord | None:
     """Return the body of a run's record 0; None if the run hasn't been created."""
-    return as_first_record(next(iter(store.read(run)))) if store.exists(run) else None
+    return store.first_record(run) if store.exists(run) else None
 
 
 def versions_of(store: JournalStore, run: RunId) -> Chain:

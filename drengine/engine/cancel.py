@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from drengine.clock import Clock
 from drengine.engine.chain import append, draft, note_ignored, refuse_if_handed_over
-from drengine.engine.core.fold import fold
 from drengine.engine.core.signals import NOTES, AcceptedSignal, IgnoredSignal, Judgement
 from drengine.engine.environment import Judge
 from drengine.engine.inbox import judge_note
+from drengine.engine.run_state import read_state
 from drengine.errors import JournalError
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
@@ -45,7 +45,7 @@ def cancel(
     """
     lease = store.acquire(run, owner)
     try:
-        state = fold(store.read(run))
+        state = read_state(store, run)
         refuse_if_handed_over(state)
         if state.must_clean_up:
             raise JournalError(

@@ -15,10 +15,11 @@ from typing import Any, Final
 
 import drengine
 from drengine.clock import Clock
-from drengine.engine.core.fold import apply, fold, preview
+from drengine.engine.core.fold import apply, preview
 from drengine.engine.core.signals import IgnoredSignal
 from drengine.engine.environment import Environment
 from drengine.engine.run_documents import stored_starters
+from drengine.engine.run_state import read_state
 from drengine.errors import (
     GuardError,
     HandedOver,
@@ -174,7 +175,7 @@ class Chain:
             GuardError: the run has begun as another principal.
         """
         lease = env.store.acquire(run, env.owner)
-        chain = cls(env, lease, fold(env.store.read(run)))
+        chain = cls(env, lease, read_state(env.store, run))
         try:
             refuse_if_handed_over(chain.state)
             if not chain.state.status.is_over:
@@ -272,7 +273,7 @@ def hand_over(
         )
     lease = store.acquire(run, owner)
     try:
-        state = fold(store.read(run))
+        state = read_state(store, run)
         if state.handed_to:
             raise HandedOver(
                 f"run {run} was handed over to {state.handed_to} already; nothing was done",

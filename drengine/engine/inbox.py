@@ -201,7 +201,7 @@ def check_deliverer(
     step_state = state.steps[str(signal.body["step"])]
     if approvers is None or step_state.request_seq < 0:
         return SignalCheck("the run has no trust folder, or asks for no file")
-    request = next(iter(store.read(state.run, step_state.request_seq - 1)))
+    request = store.record(state.run, step_state.request_seq)
     sha256 = str(signal.body.get("sha256"))
     try:
         file: JsonObject = {"sha256": sha256, "size": len(store.get_object(sha256))}
@@ -255,7 +255,7 @@ def judge_note(
 
 def note_request_of(store: JournalStore, note: Signal) -> Asked:
     """Return what the author of a note signs: its text and file, and the run's record 0."""
-    record_0 = next(iter(store.read(note.run)))
+    record_0 = store.record(note.run, 0)
     text = str(note.body.get("text", ""))
     first_record = as_first_record(record_0)
     return asked_to_note(str(note.run), first_record, record_0.sha256, text, note.body)

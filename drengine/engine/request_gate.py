@@ -12,9 +12,9 @@ from drengine.engine.context import (
     record_failure,
     record_step,
 )
-from drengine.engine.core.fold import fold
 from drengine.engine.core.scope import confirms_operator, evaluate_text, expression_scope
 from drengine.engine.environment import Environment
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError
 from drengine.model.canonical import digest
 from drengine.model.records import RecordType, with_excerpts
@@ -128,5 +128,5 @@ def _run_and_ancestors(env: Environment, state: RunState) -> Iterator[RunState]:
     """Yield the state of a run, then that of each parent up to the root."""
     yield state
     while parent := state.first_record["parent"]:
-        state = fold(env.store.read(parent))
+        state = read_state(env.store, parent)
         yield state

@@ -93,7 +93,7 @@ def _list_findings(store: JournalStore, view: RunView) -> Iterator[str]:
     run = view.root_run
     errors = [str(error.get("message", "")) for *_, error in stuck_steps(view)]
     if view.root.status is RunStatus.FINISHED:
-        if is_check(store.read(run)):
+        if is_check(store.first_record(run)):
             yield from (finding.message for finding in read_check(store.read(run)).todo)
         return
     yield from errors

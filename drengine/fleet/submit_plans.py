@@ -16,8 +16,8 @@ from drengine.app.runs.options import Outputs, Start
 from drengine.app.sign_in import SignIn
 from drengine.app.status.view import WORKERS
 from drengine.app.store import find_run
-from drengine.engine.core.fold import fold
 from drengine.engine.run_documents import add_starters
+from drengine.engine.run_state import read_state
 from drengine.errors import InputError, InputFileError
 from drengine.fleet.open import open_fleet, warn_without_workers
 from drengine.journal.store import JournalStore
@@ -70,7 +70,7 @@ def submit(
             [plan for plan in plans if not store.exists(plan.run_id)], outputs, reporter
         )
         for plan in plans:
-            state = fold(store.read(plan.run_id)) if store.exists(plan.run_id) else None
+            state = read_state(store, plan.run_id) if store.exists(plan.run_id) else None
             if state and state.status.is_over:
                 reporter.notice(f"Run {plan.run_id} has already ended; it is left out.")
                 continue

@@ -120,6 +120,21 @@ def records_until(lines: Iterator[bytes], run: RunId, start: Head, end: Head) ->
     )
 
 
+def record_after(line: bytes | None, run: RunId, start: Head, end: Head) -> Record:
+    """Return the record that follows `start` in a chain that ends at `end`.
+
+    Parameters:
+        line: the stored line after `start`; None if there is none.
+
+    Raises:
+        JournalDamaged: the record is missing or does not follow.
+    """
+    if line is None or start.seq >= end.seq:
+        reason = f"is missing: the store has record {end.seq} as the chain's end"
+        codec.raise_damaged(run, start.seq + 1, reason)
+    return next(records_until(iter([line]), run, start, end))
+
+
 def new_records(
     chain: ArrivingChain, local_lines: Iterator[bytes]
 ) -> Iterator[tuple[Record, bytes]]:

@@ -126,6 +126,10 @@ class CombinedStore(SqliteStore):
         """Yield the checked records after seq `after`."""
         return self._store_of(run).read(run, after)
 
+    def record(self, run: RunId, seq: int) -> Record:
+        """Return one checked record."""
+        return self._store_of(run).record(run, seq)
+
     def lines(self, run: RunId, after: int = -1) -> Iterator[bytes]:
         """Yield the stored lines after seq `after`."""
         return self._store_of(run).lines(run, after)

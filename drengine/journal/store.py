@@ -28,11 +28,13 @@ from drengine.journal.chain import (
     extend,
     listing_order,
     new_records,
+    record_after,
     records_until,
 )
 from drengine.journal.outbox import Outbox
 from drengine.journal.tables import Connection, Transactions
 from drengine.model.canonical import JsonObject, sha256_hex
+from drengine.model.first_record import FirstRecord, as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Draft, Head, Lease, Record, Signal
 
@@ -173,17 +175,24 @@ class JournalStore(ABC):
             JournalError: there is no such run.
             JournalDamaged: names the first record that is missing or does not follow.
         """
-        with self._database.reading(f"reading run {run}") as db:
-            end = tables.run_row(db, run).head
-            start = BEFORE_FIRST_RECORD
-            if after >= 0:
-                line = tables.line_at(db, run, after)
-                if line is None:
-                    codec.raise_damaged(
-                        run, after, f"is missing: the chain ends at record {end.seq}"
-                    )
-                start = Head(after, sha256_hex(line))
+        start, end = self._bounds(run, after)
         return records_until(self._stored_lines(run, start.seq), run, start, end)
+
+    def record(self, run: RunId, seq: int) -> Record:
+        """Return one record, checked to follow from the line before; no later line is read.
+
+        Raises:
+            JournalError: there is no such run.
+            JournalDamaged: the record is missing or does not follow.
+        """
+        start, end = self._bounds(run, seq - 1)
+        with self._database.reading(f"reading run {run}") as db:
+            line = tables.line_at(db, run, seq)
+        return record_after(line, run, start, end)
+
+    def first_record(self, run: RunId) -> FirstRecord:
+        """Return the body of a run's record 0; see `record`."""
+        return as_first_record(self.record(run, 0))
 
     def lines(self, run: RunId, after: int = -1) -> Iterator[bytes]:
         """Yield the stored lines after seq `after`, byte for byte, newline included, unchecked.
@@ -413,6 +422,17 @@ class JournalStore(ABC):
         Raises:
             Locked: a running process holds the run.
         """
+
+    def _bounds(self, run: RunId, after: int) -> tuple[Head, Head]:
+        """Return the number and hash of record `after`, and those of the chain's last record."""
+        with self._database.reading(f"reading run {run}") as db:
+            end = tables.run_row(db, run).head
+            if after < 0:
+                return BEFORE_FIRST_RECORD, end
+            line = tables.line_at(db, run, after)
+        if line is None:
+            codec.raise_damaged(run, after, f"is missing: the chain ends at record {end.seq}")
+        return Head(after, sha256_hex(line)), end
 
     def _stored_lines(self, run: RunId, after: int) -> Iterator[bytes]:
         """Yield a run's lines after record number `after`, unchecked, reading them in batches."""

@@ -156,7 +156,7 @@ class SignIns:
 
 def _written_at_ms(store: JournalStore, run: RunId, seq: int) -> int:
     """Return when a record was written, by the machine's clock."""
-    record = next(iter(store.read(run, seq - 1)))
+    record = store.record(run, seq)
     return record.at_ms if record.wall_ms is None else record.wall_ms
 
 

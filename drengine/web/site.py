@@ -20,7 +20,6 @@ from drengine.app.reporter import SILENT, Reporter
 from drengine.evidence.report.render import render_page
 from drengine.evidence.text import hsm_names
 from drengine.journal.store import JournalStore
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import root_of
 from drengine.web.sign_in import InvitedPerson, SignIns
 
@@ -63,7 +62,7 @@ class Site:
     def hsm_of(self, run: str) -> str:
         """Return the source and target HSM of a run; a child run has those of its root."""
         with self.store() as store:
-            return hsm_names(as_first_record(next(store.read(root_of(run))))["inputs"])
+            return hsm_names(store.first_record(root_of(run))["inputs"])
 
     def refuse(
         self,

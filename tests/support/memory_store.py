@@ -23,9 +23,11 @@ from drengine.journal.chain import (
     extend,
     listing_order,
     new_records,
+    record_after,
     records_until,
 )
 from drengine.journal.locks import Owner
+from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical, parse_canonical, sha256_hex
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Draft, Head, Lease, Record, Signal
@@ -133,13 +135,15 @@ class MemoryStore:
 
     def read(self, run: RunId, after: int = -1) -> Iterator[Record]:
         """Yield the records after seq `after`, each checked (see `SqliteStore.read`)."""
-        kept = self._run(run)
-        end, start = kept.row.head, BEFORE_FIRST_RECORD
-        if after >= 0:
-            if after >= len(kept.lines):
-                codec.raise_damaged(run, after, f"is missing: the chain ends at record {end.seq}")
-            start = Head(after, sha256_hex(kept.lines[after]))
-        return records_until(iter(kept.lines[start.seq + 1 :]), run, start, end)
+        start, end = self._bounds(run, after)
+        return records_until(self.lines(run, start.seq), run, start, end)
+
+    def record(self, run: RunId, seq: int) -> Record:
+        """Return one checked record (see `SqliteStore.record`)."""
+        start, end = self._bounds(run, seq - 1)
+        return record_after(next(self.lines(run, start.seq), None), run, start, end)
+
+    first_record = JournalStore.first_record
 
     def lines(self, run: RunId, after: int = -1) -> Iterator[bytes]:
         """Yield the stored lines (see `SqliteStore.lines`)."""
@@ -291,6 +295,15 @@ class MemoryStore:
         if run not in self.disk.runs:
             raise errors.no_run(run)
         return self.disk.runs[run]
+
+    def _bounds(self, run: RunId, after: int) -> tuple[Head, Head]:
+        kept = self._run(run)
+        end = kept.row.head
+        if after < 0:
+            return BEFORE_FIRST_RECORD, end
+        if after >= len(kept.lines):
+            codec.raise_damaged(run, after, f"is missing: the chain ends at record {end.seq}")
+        return Head(after, sha256_hex(kept.lines[after])), end
 
     def _length(self, run: RunId) -> int:
         return len(self.disk.runs[run].lines) if run in self.disk.runs else 0

@@ -59,7 +59,6 @@ from drengine.kit.config import without_secrets
 from drengine.kit.succession import ProductionHsm
 from drengine.model.canonical import parse_strict
 from drengine.model.findings import Severity
-from drengine.model.first_record import as_first_record
 from drengine.model.forecast import Forecast
 from drengine.model.ids import RunId
 from drengine.model.key_users import CONSUMER_KEY
@@ -253,7 +252,7 @@ def _administrator_remarks(store: JournalStore, check: ReadinessCheck) -> list[s
     """Return a remark if the check's inventory shows that it ran as an administrator."""
     if not check.inventory:
         return []
-    first_record = as_first_record(next(store.read(RunId(check.run))))
+    first_record = store.first_record(RunId(check.run))
     inventory = parse_inventory(store.get_object(check.inventory), check.inventory)
     return list(findings.administrator_remarks(inventory, first_record["cloud"]["principal"]))
 

@@ -36,7 +36,6 @@ from drengine.engine.inbox import note_request_of
 from drengine.errors import InputError
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, sha256_hex
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Signal
 from drengine.shell import command
@@ -88,7 +87,7 @@ def open_question(home: Home, store: JournalStore, run: str, step: str) -> StepQ
 
 def why_no_passkeys(store: JournalStore, root: RunId, address: str) -> str:
     """Return why a run accepts no passkey signatures from pages at an address; empty if it does."""
-    first_record = as_first_record(next(iter(store.read(root))))
+    first_record = store.first_record(root)
     run_class, lab = str(first_record["class"]), first_record["cloud"]["lab"] is True
     return why_not_at(
         address, current_approvers(store, root).addresses, run_class=run_class, lab=lab
@@ -126,7 +125,7 @@ def subject_of(store: JournalStore, question: StepQuestion, file: bytes = b"") -
     if question.gate is not None:
         return question.approval_request()
     run, state = question.run, question.state
-    request_record = next(iter(store.read(run, state.steps[question.step].request_seq - 1)))
+    request_record = store.record(run, state.steps[question.step].request_seq)
     delivered: JsonObject = {"sha256": sha256_hex(file), "size": len(file)}
     position = (request_record.seq, request_record.sha256)
     return asked_to_deliver(str(run), state.first_record, request_record.body, position, delivered)

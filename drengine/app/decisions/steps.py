@@ -5,7 +5,6 @@ from __future__ import annotations
 from drengine.app.status.view import RunView, read_run
 from drengine.errors import InputError
 from drengine.journal.store import JournalStore
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.run import StepState
 from drengine.shell import command
@@ -26,7 +25,7 @@ def locate_step(store: JournalStore, run: RunId, step: str, program: str) -> tup
     child = RunId(f"{run}/{path}")
     if path and store.exists(child):
         return child, last
-    if step not in as_first_record(next(iter(store.read(run))))["steps"]:
+    if step not in store.first_record(run)["steps"]:
         _refuse_step_of_child(store, run, step, program)
     return run, step
 

@@ -83,7 +83,7 @@ def all_facts(store: JournalStore, reporter: Reporter = SILENT) -> list[Evidence
     facts = []
     for root in (row.run for row in store.roots(routine=False)):
         try:
-            if not is_check(store.read(root)):
+            if not is_check(store.first_record(root)):
                 facts.append(read_sources(store, root).facts())
         except DrError as error:
             reporter.notice(f"⚠ {root} was left out: {error.message}")

@@ -36,7 +36,7 @@ from drengine.app.status.recoveries import (
     list_runs,
     successor_of,
 )
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError, InputError, KitUnavailable
 from drengine.evidence.corrective_actions_store import (
     ACCEPTS,
@@ -421,7 +421,7 @@ def _read_outcomes(store: JournalStore, reporter: Reporter) -> dict[bool, list[R
     outcomes: dict[bool, list[RunOutcome]] = {False: [], True: []}
     for row in store.roots(routine=False):
         try:
-            state = fold(store.read(row.run))
+            state = read_state(store, row.run)
             if state.run_class is RunClass.TABLETOP:
                 continue
             outcome = summarize_run(store, state)
@@ -442,7 +442,7 @@ def _read_checks(store: JournalStore) -> list[ReadinessCheck]:
     real_hsms = set()
     for row in store.runs():
         with suppress(DrError):  # `_read_outcomes` reports a damaged run
-            if root_of(row.run) == row.run and is_check(store.read(row.run)):
+            if root_of(row.run) == row.run and is_check(store.first_record(row.run)):
                 checks.append(read_check(store.read(row.run)))
                 if row.status != RunStatus.CANCELLED:
                     real_hsms.add(checks[-1].hsm.lower())
@@ -454,11 +454,11 @@ def _read_refresh_times(store: JournalStore) -> dict[str, int]:
     began_ms: dict[str, int] = {}
     for row in store.runs():
         with suppress(DrError):  # `_read_outcomes` reports a damaged run
-            record = next(iter(store.read(row.run)))
+            record = store.record(row.run, 0)
             first_record = as_first_record(record)
             if purpose_of(first_record) is not Purpose.REFRESH:
                 continue
-            steps = fold(store.read(row.run)).steps
+            steps = read_state(store, row.run).steps
             # The steps that write the standby's tags; a refresh counts once one of them has
             # succeeded.
             tagging_steps = steps_that(first_record, MARKS_STANDBY)

@@ -33,7 +33,7 @@ from drengine.app.status.result import RunResult, read_facts, verdict_of
 from drengine.app.status.run_marks import note_daily_check, note_signature
 from drengine.app.status.view import RunView, read_run
 from drengine.clock import Clock
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError, JournalDamaged, KitRefused
 from drengine.evidence.report.outcome import DatabaseCount, count_databases
 from drengine.journal.combined import CombinedStore, CopyStore, temporary_store
@@ -401,7 +401,7 @@ def _runs_current_here(home: Home, runs: set[RunId], heads: Mapping[RunId, CopyH
 def _was_continued_elsewhere(store: JournalStore, head: CopyHead) -> bool:
     """Return whether the kit's head shows that another machine has continued a local, open run."""
     try:
-        state = fold(store.read(head.run))
+        state = read_state(store, head.run)
     except JournalDamaged:  # a copy would hide that from the commands that act on this journal
         return False
     if state.status.is_over or head.is_retired:

@@ -19,7 +19,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.run_link import domain_input
 from drengine.azure.blocking_calls import DaemonThreads
 from drengine.ceremony.documents.domain import DESCRIPTION_SCHEMA
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import (
     DrError,
     HandedOver,
@@ -215,7 +215,7 @@ class KitCopy:
             JournalError: the kit's copy has records that this machine lacks.
         """
         if not self._holder and self._store.exists(self._run):
-            self._holder = fold(self._store.read(self._run)).holder
+            self._holder = read_state(self._store, self._run).holder
         self._listed = listed = next(iter(kit_runs(self._kit, self._run)), None)
         # A retired key can't stop a run that has begun. The next update replaces its copy.
         if listed is None or (listed.is_retired and self._holder):
@@ -246,7 +246,7 @@ class KitCopy:
         """Return whether this machine's journal of a run has record `seq`, with this digest."""
         if not self._store.exists(run) or self._store.head(run).seq < seq:
             return False
-        return next(iter(self._store.read(run, seq - 1))).sha256 == sha256
+        return self._store.record(run, seq).sha256 == sha256
 
     def update(self, *, whole: bool = False) -> None:
         """Copy the new records to the kit or, with `whole`, all records, to replace a damaged copy.

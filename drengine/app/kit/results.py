@@ -19,7 +19,7 @@ from drengine.app.status.copy_left import UnpurgedHsm, unpurged_hsm
 from drengine.app.status.protection import Protection, protection_of
 from drengine.app.status.recoveries import closing_inventory, finished_ms, recovery_of
 from drengine.app.status.run_marks import note_daily_check
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError
 from drengine.evidence.bundle.folder import read_sources
 from drengine.evidence.facts.purpose import RESTORES_BACKUP, actions_of, needs_protection
@@ -131,10 +131,7 @@ def summarize_run(store: JournalStore, state: RunState) -> RunOutcome:
         return outcome
 
     outcome = replace(outcome, inventory=closing_inventory(store, state.run))
-    if store.exists(recovery):
-        first_record = as_first_record(next(store.read(recovery)))
-    else:
-        first_record = state.first_record
+    first_record = store.first_record(recovery) if store.exists(recovery) else state.first_record
     if first_record["class"] != RunClass.INCIDENT:  # a drill's source may still be in production
         return outcome
 
@@ -183,7 +180,7 @@ def record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> 
     have left a copy of the keys. Nothing is queued if the outcome is unchanged, the signer isn't an
     operator, or the run is routine or a tabletop exercise.
     """
-    state = fold(store.read(run))
+    state = read_state(store, run)
     operator = kit.content.people.signer_in_role(signer.keyid, OPERATOR)
     if not operator or state.run_class in (RunClass.ROUTINE, RunClass.TABLETOP):
         return
@@ -340,7 +337,7 @@ def record_durations(
     kit: Kit, store: JournalStore, run: RunId, hsms: Iterable[str], signer: Signer
 ) -> None:
     """Queue the durations of a finished run and its children for `Kit.flush`."""
-    states = [fold(store.read(row.run)) for row in store.runs(run)]
+    states = [read_state(store, row.run) for row in store.runs(run)]
     longest_ms: dict[str, int] = {}
     for state in states:
         for name, action in state.first_record.get("actions", {}).items():

@@ -126,7 +126,7 @@ def find_checked_inventory(store: JournalStore, hsm: str, *, is_lab: bool) -> Pa
     """Return the newest inventory that a check in this state directory has taken of an HSM."""
     for run in reversed(store.search_first_records(f'"{hsm}"'.encode())):
         with suppress(DrError):  # a damaged run must not fail every later check
-            if not is_check(store.read(run)):
+            if not is_check(store.first_record(run)):
                 continue
             check = read_check(store.read(run))
             is_same_hsm = check.hsm.lower() == hsm.lower() and check.is_lab == is_lab

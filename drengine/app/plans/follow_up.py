@@ -15,7 +15,7 @@ from drengine.app.status.planned import runbook_of
 from drengine.app.status.recoveries import KnownRun, follow_ups, hsms_in, list_runs
 from drengine.app.status.view import read_run
 from drengine.app.store import LATEST
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError, InputError, InputFileError, PlanStale
 from drengine.evidence.facts.proofs import protection_in
 from drengine.evidence.facts.purpose import steps_that
@@ -23,7 +23,6 @@ from drengine.files import read_file
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json, JsonObject
 from drengine.model.catalogue import READ_ACCESS
-from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import protect_command
 from drengine.model.ids import RunId, group_of, root_of
 from drengine.model.inventory import Inventory
@@ -136,7 +135,7 @@ def loss_of(store: JournalStore, run: RunId) -> tuple[str, int]:
     If the run has no incident time, the time of its creation is used.
     """
     incident_ms = instant_ms(_inputs_of(store, run).get("incident_at"))
-    return hsms_in(_inputs_of(store, run))[0], incident_ms or fold(store.read(run)).created_ms
+    return hsms_in(_inputs_of(store, run))[0], incident_ms or read_state(store, run).created_ms
 
 
 def _was_protected(store: JournalStore, recovery: RunId) -> bool:
@@ -264,7 +263,7 @@ def follows_recovery(runbook: Runbook) -> bool:
 
 
 def _inputs_of(store: JournalStore, run: RunId) -> JsonObject:
-    return as_first_record(next(store.read(run)))["inputs"]
+    return store.first_record(run)["inputs"]
 
 
 def _has_proved_keys(store: JournalStore, run: RunId) -> bool:
@@ -315,7 +314,7 @@ def refuse_if_superseded(store: JournalStore, plan: Plan) -> None:
         return
     cancel_command = ""
     if store.exists(run):
-        state = fold(store.read(run))
+        state = read_state(store, run)
         is_ending = any(signal.kind in ("cancel", "rollback") for signal in store.peek_signals(run))
         if state.status.is_over or state.rolling_back or is_ending:
             return
@@ -366,7 +365,7 @@ def _inherited_inputs(store: JournalStore, run: RunId) -> dict[str, Json]:
 
 def _triaged_hsm_id(store: JournalStore, run: RunId) -> str:
     """Return the resource id of the HSM that a triage has read; empty for any other run."""
-    state = fold(store.read(run))
+    state = read_state(store, run)
     for step in steps_that(state.first_record, (READ_ACCESS,)):
         return str(state.steps[step].outputs.get("hsm_id") or "")
     return ""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -10,10 +10,9 @@ from drengine.actions.action import PastRun
 from drengine.actions.lookup.lineage import lineage_of_run
 from drengine.app.status.planned import runbook_of
 from drengine.engine.context import steps_by_action
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError, InputError
 from drengine.journal.store import JournalStore
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.known_inputs import KnownValues
 from drengine.model.lineage import Lineage
@@ -29,8 +28,7 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
     Raises:
         InputError: this version can't read its plan.
     """
-    records = list(store.read(run))
-    state = fold(records)
+    state = read_state(store, run)
     runbook = runbook_of(store, state)
     if runbook is None:
         raise InputError(
@@ -39,11 +37,11 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
         )
     plan = Plan.from_json(store.get_document(root_of(state.run), "plan"))
     discovery = plan.part(tuple(state.first_record["path"])).discovery
-    incident_at = _find_incident_time(records, plan)
+    incident_at = _find_incident_time(store.read(run), plan)
     return PastRun(state, steps_by_action(runbook, state), KnownValues(discovery), incident_at)
 
 
-def _find_incident_time(records: Sequence[Record], plan: Plan) -> str:
+def _find_incident_time(records: Iterable[Record], plan: Plan) -> str:
     """Return the time of the incident that a person has named last; empty if no one has."""
     planned = plan.root.inputs.get("incident_at")
     # If no one named a time, the input defaults to the plan's creation, which doesn't count.
@@ -83,20 +81,19 @@ def _runs_with_inputs(store: JournalStore) -> Iterator[tuple[RunId, Mapping[str,
         if row.run == root_of(row.run) and row.run not in with_target:
             continue  # such as years of daily checks
         with suppress(DrError):
-            inputs = as_first_record(next(iter(store.read(row.run))))["inputs"]
+            inputs = store.first_record(row.run)["inputs"]
             if inputs.keys().isdisjoint(("group", "consumer")):
                 yield row.run, inputs
 
 
 def _lineage_of(store: JournalStore, run: RunId) -> Lineage:
     """Return the predecessors and restore points that a run shows; none without its runbook."""
-    records = list(store.read(run))
-    state = fold(records)
+    state = read_state(store, run)
     runbook = runbook_of(store, state)
     if runbook is None:
         return Lineage()
     # A step that was repeated has taken several backups, and its state has only the last one.
-    outputs: list[Any] = [record.body.get("outputs") or {} for record in records]
+    outputs: list[Any] = [record.body.get("outputs") or {} for record in store.read(run)]
     backup_folders = {str(output["folder"]) for output in outputs if output.get("folder")}
     inputs = state.first_record["inputs"]
     return lineage_of_run(inputs, steps_by_action(runbook, state), backup_folders)

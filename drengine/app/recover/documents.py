@@ -24,7 +24,7 @@ from drengine.ceremony.documents.terraform import (
     select_embedded_domain,
 )
 from drengine.ceremony.domain_file import domain_reference, read_input_file, split_reference
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError, InputFileError
 from drengine.evidence.report.readiness import is_check, read_check
 from drengine.files import is_litter
@@ -34,7 +34,6 @@ from drengine.model.backup_folders import (
     primary_url,
 )
 from drengine.model.canonical import Json, sha256_hex
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.inventory import SecurityDomainEntry
 from drengine.model.lineage import Lineage, backups_for, lineage_of
@@ -211,7 +210,7 @@ class RecoveryDocuments:
         roots = [row for row in rows if root_of(row.run) == row.run]
         for root in roots[:_MAX_RUNS]:
             with suppress(DrError):  # `drengine journal verify` names a damaged run
-                inputs = as_first_record(next(store.read(root.run)))["inputs"]
+                inputs = store.first_record(root.run)["inputs"]
                 hsm_inputs = ("source_hsm", "target_hsm", "hsm")
                 if name in {str(inputs.get(input_name)).lower() for input_name in hsm_inputs}:
                     self._add_run(store, root.run, inputs)
@@ -229,7 +228,7 @@ class RecoveryDocuments:
         that is already known isn't replaced.
         """
         checked_inventory = (
-            read_check(store.read(run)).inventory if is_check(store.read(run)) else ""
+            read_check(store.read(run)).inventory if is_check(store.first_record(run)) else ""
         )
         for file in ({"sha256": checked_inventory}, inputs.get("inventory"), inputs.get("sd_file")):
             sha256 = str((file or {}).get("sha256"))
@@ -246,10 +245,10 @@ class RecoveryDocuments:
     def _add_closing_inventory(self, store: JournalStore, runs: Iterable[RunId]) -> None:
         """Add the new inventories and the backups that a recovery and its child runs have taken."""
         for run in runs:
-            inputs = as_first_record(next(iter(store.read(run))))["inputs"]
+            inputs = store.first_record(run)["inputs"]
             if not inputs.keys().isdisjoint(("group", "consumer")):
                 continue  # a child run for one failover group or consumer takes no inventory
-            for step in fold(store.read(run)).steps.values():
+            for step in read_state(store, run).steps.values():
                 taken_ms = step.outputs.get("taken_ms")
                 if isinstance(taken_ms, int) and taken_ms:
                     folder = str(step.outputs.get("folder"))

@@ -27,9 +27,9 @@ from drengine.app.runs.options import Outputs, Start
 from drengine.app.sign_in import USUAL_AUTH, SignIn
 from drengine.app.store import claim_run_for_store
 from drengine.engine.chain import refuse_if_handed_over
-from drengine.engine.core.fold import fold
 from drengine.engine.create_run import create_run, reserved_targets
 from drengine.engine.environment import RunSetup
+from drengine.engine.run_state import read_state
 from drengine.files import read_file
 from drengine.installation import tool_facts
 from drengine.journal.store import JournalStore
@@ -82,7 +82,7 @@ def check_plan(home: Home, store: JournalStore, plan: Plan, reporter: Reporter =
     check_lab(plan.cloud, lab=home.lab is not None, reporter=reporter)
     is_resuming = store.exists(plan.run_id)
     if is_resuming:
-        refuse_if_handed_over(fold(store.read(plan.run_id)))
+        refuse_if_handed_over(read_state(store, plan.run_id))
     else:
         check_incident(plan, home.clock().now_ms())
     check_files(plan, store, resuming=is_resuming)

@@ -24,9 +24,9 @@ from drengine.actions.standby.refresh import RestoreStandby
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.status.home_runs import is_open_here
 from drengine.app.status.view import read_run
-from drengine.engine.core.fold import fold
 from drengine.engine.create_run import reserved_targets
 from drengine.engine.environment import RunSetup
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError, Locked
 from drengine.evidence.facts.purpose import PROVES_PROTECTION
 from drengine.model.ids import RunId, root_of
@@ -153,7 +153,7 @@ def refuse_during_recovery(env: RunSetup) -> None:
 
 def _has_proved_keys(env: RunSetup, run: RunId, plan: Plan) -> bool:
     """Return whether a step of the run has proved that the recovered keys work."""
-    states = fold(env.store.read(run)).steps
+    states = read_state(env.store, run).steps
     proofs = (
         step
         for step, action in _steps_with_actions(env, plan.root)
@@ -204,7 +204,7 @@ def _gives_way(env: RunSetup, run: RunId, plan: Plan) -> bool:
         return False
     if not _plan_restores_standby(env):
         return True
-    states = fold(env.store.read(run)).steps
+    states = read_state(env.store, run).steps
     restores = (
         step
         for step, action in _steps_with_actions(env, plan.root)
@@ -257,7 +257,7 @@ def unneeded_standbys(env: RunSetup, plan: Plan) -> set[str]:
     """
     if not is_follow_up(env, plan) or not env.store.exists(plan.run_id):
         return set()
-    steps = fold(env.store.read(plan.run_id)).steps
+    steps = read_state(env.store, plan.run_id).steps
     standbys = set()
     for name, child in plan.root.children.items():
         attaches = any(_is_standby_restore(env, step.action) for step in env.load(child).steps)

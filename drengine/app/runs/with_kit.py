@@ -37,15 +37,14 @@ from drengine.app.status.run_marks import (
     note_signature,
     require_and_note_review,
 )
-from drengine.engine.core.fold import fold
 from drengine.engine.environment import Judge
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError, GuardError, KitRefused, KitUnavailable, NotCopied, UsageError
 from drengine.journal.codec import ENDINGS
 from drengine.journal.store import JournalStore
 from drengine.kit.changes import first_loss_after
 from drengine.kit.people import read_request
 from drengine.kit.version import OPERATOR
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.known import SignedEstate
 from drengine.model.plan import Plan
@@ -259,7 +258,7 @@ class RunKit:
         driven the run since it was imported.
         """
         kit = self.kit
-        state = fold(self.store.read(self.plan.run_id))
+        state = read_state(self.store, self.plan.run_id)
         needs_operator = lacks_operator(self.store, state)
         if kit is None:  # an outage must not be a way around the second person
             has_gates = self.plan.summary.get("gates")
@@ -308,7 +307,7 @@ class RunKit:
         if not self.plan.summary.get("gates"):
             return False
         if self.store.exists(run):
-            first_record = as_first_record(next(self.store.read(run)))
+            first_record = self.store.first_record(run)
             return is_signed_register(kit, first_record.get("approvers"))
         register = read_trust(start.approvers).register if start.approvers else None
         return register is not None and is_signed_register(kit, register.digest)

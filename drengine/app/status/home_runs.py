@@ -6,12 +6,11 @@ from typing import Any
 
 from drengine.app.status.run_marks import taken_over_at
 from drengine.engine.chain import refuse_if_handed_over
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError, JournalDamaged
 from drengine.evidence.facts.purpose import SCHEDULED, purpose_of
 from drengine.journal.chain import RunRow
 from drengine.journal.store import JournalStore
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.runbook import RunClass
 
@@ -19,7 +18,7 @@ from drengine.model.runbook import RunClass
 def is_scheduled(store: JournalStore, run: RunId) -> bool:
     """Whether a run is a daily check or a standby refresh; False if it can't be read."""
     try:
-        return purpose_of(as_first_record(next(store.read(run)))) in SCHEDULED
+        return purpose_of(store.first_record(run)) in SCHEDULED
     except DrError:
         return False
 
@@ -34,7 +33,7 @@ def is_open_here(store: JournalStore, run: RunId, *, if_damaged: bool = False) -
         if_damaged: the result for a run whose journal is damaged.
     """
     try:
-        state = fold(store.read(run))
+        state = read_state(store, run)
         refuse_if_handed_over(state)  # this state directory would never learn of the run's end
     except DrError as error:
         return if_damaged and isinstance(error, JournalDamaged)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from drengine.app.status.recoveries import follow_ups, list_runs, recovery_of, superseded_by
 from drengine.app.status.run_marks import is_not_followed, signature_ms, unsigned_starter
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import JournalDamaged
 from drengine.evidence.facts.proofs import RECOVERY, protection_in
 from drengine.evidence.text import (
@@ -26,7 +26,6 @@ from drengine.evidence.text import (
     protection_sentence,
 )
 from drengine.journal.store import JournalStore
-from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import accepted_missing_ids, protect_command
 from drengine.model.ids import RunId
 from drengine.model.outcome import MissingFacts, ProtectionFacts
@@ -193,7 +192,7 @@ def protection_of(
         protection = _protection_from_follow_up(store, follow_up_runs[-1])
         protection = replace(protection, first=_first_protected(store, follow_up_runs))
     else:
-        first_record = as_first_record(next(store.read(recovery_run)))
+        first_record = store.first_record(recovery_run)
         follow_up_command = protect_command(recovery_run, run_class or first_record["class"])
         protection = Protection(recovery_run, ProtectionStage.NOT_BEGUN, follow_up_command)
     protection = _with_signature_time(store, protection)
@@ -234,7 +233,7 @@ def waits_for_signature(store: JournalStore, run: RunId) -> bool:
     if not store.exists(run):
         return False
     try:
-        state = fold(store.read(run))
+        state = read_state(store, run)
         recovery = recovery_of(store, state) if state.status is RunStatus.FINISHED else None
     except JournalDamaged:
         return False
@@ -276,7 +275,7 @@ def _with_daily_check(store: JournalStore, protection: Protection) -> Protection
     """
     if protection.kit_task or not is_not_followed(store, protection.recovery):
         return protection
-    inputs = as_first_record(next(store.read(protection.recovery)))["inputs"]
+    inputs = store.first_record(protection.recovery)["inputs"]
     return _with_kit_task(protection, not_followed_task(inputs["target_hsm"]))
 
 

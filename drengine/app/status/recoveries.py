@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import Any, Final
 
 from drengine.app.status.planned import runbook_of
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError
 from drengine.evidence.facts import purpose
 from drengine.evidence.facts.purpose import Purpose
@@ -20,7 +20,7 @@ from drengine.journal.chain import RunRow
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import canonical
 from drengine.model.findings import Findings, warn
-from drengine.model.first_record import FirstRecord, as_first_record
+from drengine.model.first_record import FirstRecord
 from drengine.model.follow_up import follow_recoveries
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
@@ -183,12 +183,12 @@ def _read_runs(store: JournalStore, naming: Sequence[str]) -> list[KnownRun]:
 
 def _read_run(store: JournalStore, row: RunRow) -> KnownRun | None:
     """Return a run as a `KnownRun`; None if it has nothing to do with an incident."""
-    first_record = as_first_record(next(store.read(row.run)))
+    first_record = store.first_record(row.run)
     kind = _kind_of(store, row.run, first_record)
     if kind is None:
         return None
     # A listing's status may be out of date, unless it says that the run has ended.
-    status = RunStatus(row.status) if row.is_over else fold(store.read(row.run)).status
+    status = RunStatus(row.status) if row.is_over else read_state(store, row.run).status
     inputs = first_record["inputs"]
     source, target = hsms_in(inputs)
     return KnownRun(
@@ -235,7 +235,7 @@ def _kind_of(store: JournalStore, run: RunId, first_record: FirstRecord) -> Inci
     inputs = first_record["inputs"]
     actions = purpose.actions_of(first_record)
     if "actions" not in first_record:  # earlier releases have the actions only in the plan
-        runbook = runbook_of(store, fold(store.read(run)))
+        runbook = runbook_of(store, read_state(store, run))
         if runbook:
             actions = [step.action for step in runbook.steps]
     if purpose.steps_that(first_record, purpose.PROVES_PROTECTION):
@@ -277,7 +277,7 @@ def follow_ups(store: JournalStore, recovery: RunId) -> list[RunState]:
         for follow_up in list_runs(store, recovery)
         if follow_up.run_class != RunClass.TABLETOP
     )
-    return [fold(store.read(follow_up.run)) for follow_up in runs if follow_up.follows == recovery]
+    return [read_state(store, follow_up.run) for follow_up in runs if follow_up.follows == recovery]
 
 
 def incident_runs(store: JournalStore, recovery: RunId) -> list[RunId]:
@@ -392,9 +392,9 @@ def finished_ms(store: JournalStore, run: RunId) -> int:
 
 def closing_inventory(store: JournalStore, run: RunId) -> str:
     """Return the SHA-256 of the last inventory that a recovery took; empty if it took none."""
-    state = fold(store.read(run))
+    state = read_state(store, run)
     runs = store.runs(run) if "child_actions" in state.first_record else ()
-    states = (*(fold(store.read(row.run)) for row in runs), state)
+    states = (*(read_state(store, row.run) for row in runs), state)
     outputs = [step.outputs for part in states for step in part.steps.values()]
     inventories = [output for output in outputs if output.get(NEW_INVENTORY)]
     return str(inventories[-1].get("sha256") or "") if inventories else ""

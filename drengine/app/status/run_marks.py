@@ -10,10 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import GuardError, JournalDamaged
 from drengine.journal.store import JournalStore
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.run import RunState, UnverifiedOperator, unverified_operator
 
@@ -38,9 +37,9 @@ def unsigned_starter(store: JournalStore, run: RunId) -> UnverifiedOperator | No
     if not store.exists(run) or _SIGNED in store.documents(run):
         return None
     try:
-        return fold(store.read(run)).unverified
+        return read_state(store, run).unverified
     except JournalDamaged:  # the damage must not hide the result of a follow-up run
-        return unverified_operator(as_first_record(next(store.read(run))))
+        return unverified_operator(store.first_record(run))
 
 
 def note_signature(store: JournalStore, run: RunId, at_ms: int) -> None:
@@ -49,7 +48,7 @@ def note_signature(store: JournalStore, run: RunId, at_ms: int) -> None:
     Nothing is stored if the run is open, if no unverified person drove it, or if a time is already
     stored.
     """
-    state = fold(store.read(run))
+    state = read_state(store, run)
     if state.unverified and state.status.is_over and _SIGNED not in store.documents(run):
         store.put_document(run, _SIGNED, {"at_ms": at_ms})
 
@@ -110,7 +109,7 @@ def require_and_note_review(
     Raises:
         GuardError: the run needs a review, and there is no `confirm`.
     """
-    state = fold(store.read(run))
+    state = read_state(store, run)
     documents = set(store.documents(run))
     for mark in reversed(state.unverified_marks):
         if f"{_REVIEWED}{mark.seq}" in documents:

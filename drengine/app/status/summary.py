@@ -19,14 +19,13 @@ from drengine.app.status.unreached import unreached_notifications
 from drengine.app.status.view import RunFollower, RunView, read_run
 from drengine.app.status.waits import RunWait, waits_json, waits_of
 from drengine.clock import Clock
-from drengine.engine.core.fold import fold
 from drengine.engine.core.retry import current_outage
+from drengine.engine.run_state import read_state
 from drengine.errors import DrError, JournalDamaged
 from drengine.evidence.text import hsm_names
 from drengine.journal.chain import RunRow
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import plain
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import expand_excerpts
 from drengine.model.run import OVER, RunState, RunStatus, StepState
@@ -80,7 +79,7 @@ def remarks_on(
     judged = {row.run for row in finished[-MOST_JUDGED:]}
     for row in rows:
         if not row.is_over:
-            yield row, unpurged_hsm_lines(fold(store.read(row.run)), clock.now_ms())
+            yield row, unpurged_hsm_lines(read_state(store, row.run), clock.now_ms())
         else:
             verdict = _bad_verdict(store, row.run) if row.run in judged else ""
             yield row, [verdict] if verdict else []
@@ -282,7 +281,7 @@ class Overview:
         An open run gets its progress and what it waits for, and a finished run its verdict.
         """
         if listed.is_over:
-            first_record = as_first_record(next(store.read(listed.run)))
+            first_record = store.first_record(listed.run)
             listed = replace(listed, hsm=hsm_names(first_record["inputs"]))
             return (
                 self._add_verdict(store, listed) if listed.status == RunStatus.FINISHED else listed

@@ -39,7 +39,6 @@ from drengine.evidence.facts.purpose import (
 )
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical
-from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import EARLIER_RECOVERIES
 from drengine.model.ids import RunId, root_of
 from drengine.model.incident import NOTED, SEALED, done_text
@@ -510,7 +509,7 @@ class RunFollower:
         """
         comparisons = []
         for run in self.store.search_first_records(canonical(recovery), with_routine=False):
-            first_record = as_first_record(next(self.store.read(run)))
+            first_record = self.store.first_record(run)
             earlier = as_names(first_record["inputs"].get(EARLIER_RECOVERIES))
             if recovery in earlier and steps_that(first_record, PROVES_PROTECTION):
                 comparisons.append(replace(self._tasks_of(run), tasks=(), listeners=()))

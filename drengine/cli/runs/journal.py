@@ -104,7 +104,7 @@ def copy_command(
     from drengine.app.runs.kit_transfer import copy_to_kit  # noqa: PLC0415 - loads the engine
     from drengine.app.status.run_marks import unsigned_starter  # noqa: PLC0415 - as above
     from drengine.cli.runs.kit_journals import confirm_review  # noqa: PLC0415 - as above
-    from drengine.engine.core.fold import fold  # noqa: PLC0415 - as above
+    from drengine.engine.run_state import read_state  # noqa: PLC0415 - as above
 
     home = Home.from_environment()
     access = kit_access(home, kit, passphrase, output_format)
@@ -112,7 +112,7 @@ def copy_command(
         run_id = root_of(find_run(store, run))
         review = partial(confirm_review, confirmed=confirm, output_format=output_format)
         address = copy_to_kit(home, store, run_id, access, Terminal(home), review)
-        has_ended = fold(store.read(run_id)).status.is_over
+        has_ended = read_state(store, run_id).status.is_over
         # Until an operator signs a run that was driven without a key, the kit gets only its end.
         is_only_closed = has_ended and unsigned_starter(store, run_id)
     if output_format == "json":

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from drengine.engine.core.fold import fold
+from drengine.engine.run_state import read_state
 from drengine.errors import InputError
 from drengine.evidence.bundle.layout import FOLDER, SUMS, row_documents_of, write_sums
 from drengine.evidence.facts.collect import collect
@@ -29,7 +29,6 @@ from drengine.journal.codec import records_of
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.facts import EvidenceFacts
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of, run_file_name
 from drengine.model.records import Record
 
@@ -161,10 +160,10 @@ def _terraform_instructions(store: JournalStore, run: RunId) -> dict[str, bytes]
 
     The result is empty if the run wrote none, or the store no longer has them.
     """
-    steps = steps_that(as_first_record(next(store.read(run))), WRITES_INSTRUCTIONS)
+    steps = steps_that(store.first_record(run), WRITES_INSTRUCTIONS)
     if not steps:
         return {}
-    sha256 = str(fold(store.read(run)).steps[steps[-1]].outputs.get("sha256") or "")
+    sha256 = str(read_state(store, run).steps[steps[-1]].outputs.get("sha256") or "")
     if not sha256 or not store.has_object(sha256):
         return {}
     return {TERRAFORM: store.get_object(sha256)}

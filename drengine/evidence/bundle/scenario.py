@@ -8,7 +8,6 @@ from drengine.evidence.facts.purpose import origin_of
 from drengine.journal.chain import RunRow
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
-from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.runbook import RunClass
 
@@ -41,7 +40,7 @@ def scenario_document(store: JournalStore, run: RunId, every_ms: int | None) -> 
 def _runbook_of(store: JournalStore, run: RunId) -> str:
     """Return the shipped runbook that a run's is based on, or else its name; empty if damaged."""
     try:
-        return origin_of(as_first_record(next(iter(store.read(run)))))
+        return origin_of(store.first_record(run))
     except DrError:
         return ""  # a damaged run is not a test; the commands that read it report the damage
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from itertools import islice
 from typing import Any, Final
 
 from drengine.evidence.facts.purpose import (
@@ -21,7 +20,7 @@ from drengine.evidence.facts.purpose import (
 from drengine.evidence.text import utc
 from drengine.model.canonical import sha256_hex
 from drengine.model.findings import STOPS, Acceptance, format_count, format_names
-from drengine.model.first_record import as_first_record
+from drengine.model.first_record import FirstRecord, as_first_record
 from drengine.model.forecast import Forecast
 from drengine.model.ids import part_of_id
 from drengine.model.keep_known import KEPT_RESOURCES, UNREAD, UNSEARCHED_USERS
@@ -459,10 +458,8 @@ class HsmReadiness:
         return sorted(gone, key=lambda row: -row[1])
 
 
-def is_check(records: Iterable[Record]) -> bool:
-    """Whether a journal is that of a readiness check. A tabletop exercise doesn't count."""
-    (first,) = islice(records, 1)
-    first_record = as_first_record(first)
+def is_check(first_record: FirstRecord) -> bool:
+    """Whether a run is a readiness check. A tabletop exercise doesn't count."""
     is_tabletop = first_record["class"] == str(RunClass.TABLETOP)
     return purpose_of(first_record) is Purpose.CHECK and not is_tabletop
 

@@ -130,7 +130,7 @@ def derived(name: str) -> dict[str, Any]:
         "adopt": [nameless(step.text) for step in adopt_commands(state)],
         "plan again": nameless(replan_command(state)),
         "HSM left": left and (left.name, left.holds),
-        "counts for ready": is_check(store.read(run)),
+        "counts for ready": is_check(store.first_record(run)),
         "coverage": [(row.id, row.level, row.missing) for row in coverage_of(all_facts(store))],
         "barred from campaigns": list(production_changes(load(name), CATALOGUE, load)),
     }

@@ -67,11 +67,12 @@ def test_a_run_id_that_is_not_fit_for_a_file_name_is_refused(store, draft, bad):
     assert not store.exists(RunId(bad))
 
 
-@pytest.mark.parametrize("ask", ["head", "read", "lines", "acquire"])
+@pytest.mark.parametrize("ask", ["head", "read", "first_record", "lines", "acquire"])
 def test_asking_for_a_run_that_is_not_there_says_so(store, ask):
     calls = {
         "head": lambda: store.head(RUN),
         "read": lambda: list(store.read(RUN)),
+        "first_record": lambda: store.first_record(RUN),
         "lines": lambda: list(store.lines(RUN)),
         "acquire": lambda: store.acquire(RUN, "x"),
     }
@@ -91,6 +92,32 @@ def test_appended_records_are_read_back_as_they_were_returned(store, writer, dra
     assert store.head(RUN) == chain.head
     # The fold must see one order, whether a record is new or read again.
     assert list(wrote[1].body["b"][1]) == ["a", "z"]
+
+
+def test_each_record_can_be_read_alone(store, writer):
+    chain = writer(store, RUN)
+    chain.note(x=1)
+    chain.note(x=2)
+    assert [store.record(RUN, seq) for seq in range(3)] == list(store.read(RUN))
+    assert store.first_record(RUN) == {"of": RUN}
+
+
+@pytest.mark.parametrize("seq", [2, 3])
+def test_a_record_after_the_end_is_missing(store, writer, seq):
+    writer(store, RUN).note()
+    with pytest.raises(JournalDamaged, match="record 2: is missing"):
+        store.record(RUN, seq)
+
+
+@pytest.mark.parametrize("seq", [0, 1, 2])
+@pytest.mark.parametrize("line", [None, b"{}\n"])
+def test_a_record_that_is_read_alone_is_checked(host, store, writer, seq, line):
+    chain = writer(store, RUN)
+    chain.note(x=1)
+    chain.note(x=2)
+    host.damage(RUN, seq, line)
+    with pytest.raises(JournalDamaged, match=f"record {seq}"):
+        store.record(RUN, seq)
 
 
 def test_lines_are_the_bytes_that_were_hashed(store, writer):

@@ -123,7 +123,7 @@ def test_the_daily_check_backs_up_the_target_of_a_stuck_recovery_once_its_keys_a
         refuse_during_recovery(env_of(store, only_backs_up))
     state = fold(store.read(recovery.run_id))
     proved = {**state.steps, "prove-keys": StepState("prove-keys", StepStatus.SUCCEEDED)}
-    monkeypatch.setattr(give_way, "fold", lambda _: replace(state, steps=proved))
+    monkeypatch.setattr(give_way, "read_state", lambda *_: replace(state, steps=proved))
     refuse_during_recovery(env_of(store, only_backs_up))
     with pytest.raises(Locked):
         refuse_during_recovery(env_of(store, refresh))
@@ -187,7 +187,7 @@ def test_a_refresh_runs_beside_a_follow_up_only_after_the_attachment(store, foll
         store.claim(refresh.run_id, resolve_reservations(env, wanted))
     state = fold(store.read(follow_up.run_id))
     done = {**state.steps, "standby": StepState("standby", StepStatus.SUCCEEDED)}
-    monkeypatch.setattr(give_way, "fold", lambda _: replace(state, steps=done))
+    monkeypatch.setattr(give_way, "read_state", lambda *_: replace(state, steps=done))
     assert resolve_reservations(env, wanted) == ["hsm:spare"]
     store.claim(refresh.run_id, ["hsm:spare"])
     assert store.holders(refresh.run_id, ["group"]) == [follow_up.run_id]
