@@ -13,11 +13,10 @@ import uuid
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
+from support.recordings import KEY_VAULT_RECORDINGS, needs_recordings
 
-RECORDINGS = Path(__file__).resolve().parents[3] / "shared" / "azure" / "recordings" / "keyvault"
-pytestmark = pytest.mark.skipif(not RECORDINGS.exists(), reason="the recordings are not here")
+pytestmark = needs_recordings
 
 URL = "https://contoso--hsm.managedhsm.azure.net"
 ARM = "https://management.azure.com"
@@ -27,7 +26,7 @@ NUMBERED_ERROR = ("code", "message")
 
 
 def interactions(file: str) -> list[dict[str, Any]]:
-    loaded = yaml.load((RECORDINGS / file).read_text(), Loader=yaml.CSafeLoader)
+    loaded = yaml.load((KEY_VAULT_RECORDINGS / file).read_text(), Loader=yaml.CSafeLoader)
     return list(loaded["interactions"])
 
 

@@ -27,6 +27,7 @@ import pytest
 import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
+from support.recordings import KEY_VAULT_RECORDINGS, SQL_RECORDINGS, VECTORS, needs_recordings
 
 from drengine.azure.clean_answer import ResponseCleaner
 from drengine.ceremony.crypto.jwe import SoftwareKey
@@ -36,12 +37,7 @@ from drengine.drills import answer_differences
 from drengine.lab import commands, spec
 from drengine.lab.hsm.jose import derive, seal_direct, seal_to
 
-AZURE = Path(__file__).resolve().parents[4] / "shared" / "azure"
-RECORDINGS = AZURE / "recordings"
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(not RECORDINGS.exists(), reason="the recordings are not here"),
-]
+pytestmark = [pytest.mark.slow, needs_recordings]
 
 SUBSCRIPTION = "00000000-0000-0000-0000-000000000000"
 ZONE = ".managedhsm.azure.net"
@@ -50,11 +46,7 @@ HEADERS = ("azure-asyncoperation", "location", "www-authenticate")
 RUNNING = frozenset({"InProgress", "Provisioning", "Updating", "Deleting", "Restoring"})
 LONG_SECONDS = 4000
 CLEANER = ResponseCleaner(b"any")
-FILES = (
-    sorted(file.stem for file in (RECORDINGS / "keyvault").glob("*.yaml"))
-    if RECORDINGS.exists()
-    else []
-)
+FILES = sorted(file.stem for file in KEY_VAULT_RECORDINGS.glob("*.yaml"))
 
 OLD = "the service of 2020 answered so; the lab answers as the one of 2023 does"
 LATER = (
@@ -277,8 +269,8 @@ def kind(value: Any) -> str:
 def keys_and_certificates() -> list[tuple[Any, x509.Certificate]]:
     found = []
     for number in (1, 2, 3):
-        der = base64.b64decode((AZURE / f"vectors/custodian_{number}.pkcs8.b64").read_text())
-        pem = (AZURE / f"vectors/custodian_{number}.cer").read_bytes()
+        der = base64.b64decode((VECTORS / f"custodian_{number}.pkcs8.b64").read_text())
+        pem = (VECTORS / f"custodian_{number}.cer").read_bytes()
         key = serialization.load_der_private_key(der, None)
         found.append((key, x509.load_pem_x509_certificate(pem)))
     return found
@@ -510,7 +502,7 @@ def check(replay: Replay) -> None:
 
 @pytest.mark.parametrize("name", FILES)
 def test_a_recording_of_managed_hsm(replay_lab: Any, name: str) -> None:
-    exchanges = load(RECORDINGS / "keyvault" / f"{name}.yaml")
+    exchanges = load(KEY_VAULT_RECORDINGS / f"{name}.yaml")
     replay = Replay(replay_lab, name)
     seed(replay, exchanges)
     for one in exchanges:
@@ -542,7 +534,7 @@ def seed_vault(replay: Replay, name: str) -> None:
 
 @pytest.mark.parametrize("name", ["test_sql_mi_tdebyok", "test_sql_instance_failover_group_mgmt"])
 def test_a_recording_of_sql(replay_lab: Any, name: str) -> None:
-    exchanges = load(RECORDINGS / "sql" / f"{name}.trimmed.json")
+    exchanges = load(SQL_RECORDINGS / f"{name}.trimmed.json")
     replay = Replay(replay_lab, name)
     replay.active.update(urlsplit(one.url).hostname or "" for one in exchanges)
     if name == "test_sql_mi_tdebyok":

@@ -6,16 +6,14 @@ import base64
 import json
 import random
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 import pytest
 import yaml
+from support.recordings import KEY_VAULT_RECORDINGS, needs_recordings
 
 from drengine.azure.clean_answer import ResponseCleaner
-
-RECORDINGS = Path(__file__).resolve().parents[4] / "shared" / "azure" / "recordings" / "keyvault"
 
 GUID = "0b1f6471-1bf0-4dda-aec3-cb9272f09590"
 ID = f"/subscriptions/{GUID}/resourceGroups/contoso-dr/providers/Microsoft.KeyVault/managedHSMs"
@@ -205,7 +203,7 @@ def test_a_listing_of_storage_keeps_its_members() -> None:
     assert found["EnumerationResults"]["NextMarker"] is None
 
 
-@pytest.mark.skipif(not RECORDINGS.exists(), reason="the recordings are not here")
+@needs_recordings
 def test_the_members_of_recorded_answers_keep_their_names() -> None:
     def names(value: Any) -> Iterator[str]:
         if isinstance(value, dict):
@@ -218,7 +216,9 @@ def test_the_members_of_recorded_answers_keep_their_names() -> None:
                 yield from names(part)
 
     cleaner = ResponseCleaner(b"key")
-    for file in sorted(RECORDINGS.glob("2023*.yaml")):
+    files = sorted(KEY_VAULT_RECORDINGS.glob("2023*.yaml"))
+    assert files
+    for file in files:
         for each in yaml.load(file.read_text(), Loader=yaml.CSafeLoader)["interactions"]:
             body = each["response"]["body"] or ""
             if isinstance(body, str) and body.startswith("{"):

@@ -6,7 +6,6 @@ import base64
 import json
 import os
 from itertools import combinations, permutations
-from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.serialization import (
@@ -15,6 +14,7 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     load_der_private_key,
 )
+from support.recordings import VECTORS, needs_recordings
 
 from drengine.ceremony.crypto.certificates import load_certificate, thumbprint_of
 from drengine.ceremony.crypto.jwe import SoftwareKey
@@ -27,14 +27,10 @@ from drengine.ceremony.crypto.recover import (
 from drengine.ceremony.documents.domain import inspect_restore_blob, parse_security_domain
 from drengine.ceremony.session.combine import KeySource, combine
 
-VECTORS = Path(__file__).parents[4] / "shared" / "azure" / "vectors"
 SIZES = {"2021-02": [8148, 869, 2925], "2023-07": [8516, 968, 3105]}
 ERAS = sorted(SIZES)
 
-pytestmark = pytest.mark.skipif(
-    not VECTORS.is_dir(),
-    reason="the recorded security domains (../shared/azure/vectors) are absent",
-)
+pytestmark = needs_recordings
 
 
 def custodians():

@@ -7,16 +7,11 @@ they do not.
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
-import pytest
+from support.recordings import SQL_RECORDINGS, needs_recordings
 
-RECORDINGS = Path(__file__).resolve().parents[5] / "shared" / "azure" / "recordings" / "sql"
-
-pytestmark = pytest.mark.skipif(
-    not RECORDINGS.is_dir(), reason="the recordings of Azure are not beside the repository"
-)
+pytestmark = needs_recordings
 
 
 def shape(value: Any) -> Any:
@@ -28,7 +23,7 @@ def shape(value: Any) -> Any:
 
 
 def recorded(name: str, fragment: str) -> dict[str, Any]:
-    document = json.loads((RECORDINGS / f"{name}.trimmed.json").read_bytes())
+    document = json.loads((SQL_RECORDINGS / f"{name}.trimmed.json").read_bytes())
     found = [one for one in document["interactions"] if fragment in one["command"]]
     assert found, fragment
     return dict(found[0]["response"])
@@ -110,7 +105,7 @@ def test_an_instance(world: Any) -> None:
     assert ours["properties"].pop("keyId") == "str"
     theirs["tags"], ours["tags"] = {}, {}
     assert ours == theirs
-    creating = json.loads((RECORDINGS / "managed_instance_creating.json").read_bytes())["body"]
+    creating = json.loads((SQL_RECORDINGS / "managed_instance_creating.json").read_bytes())["body"]
     assert list(shown) == list(creating)
 
 
@@ -137,7 +132,7 @@ def test_a_failure_in_the_body_of_a_poll(world: Any) -> None:
     uri = world.key_uri("contoso--hsm", "sqlmi-tde-hr")
     world.link("sqlmi-a", uri)
     ended = world.protect("sqlmi-a", uri)
-    file = RECORDINGS / "lro_failed_SameKeyMaterialNotFoundOnRemoteServer.json"
+    file = SQL_RECORDINGS / "lro_failed_SameKeyMaterialNotFoundOnRemoteServer.json"
     real = json.loads(file.read_bytes())["poll_response"]
     assert shape(ended) == shape(real)
     assert list(ended) == list(real)
