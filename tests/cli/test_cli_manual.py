@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import re
 from pathlib import Path
 from typing import Any
@@ -14,26 +13,11 @@ from drengine.cli.runbooks.manual import find_page, glossary
 from drengine.installation import manual_pages
 
 ROOT = Path(__file__).resolve().parents[2]
-PATH = re.compile(r"\w+/[\w-]+\.md\b")
 RELEASED_PAGES = (
     "approve ceremony check design fleet formats guide infrastructure-as-code init key-register kit"
     " kit-runs lab like-the-source networks notifications pipelines recover recovery-plan reference"
     " runbooks schedule security serve setup subscriptions testing what-if windows"
 )
-
-
-def messages(module: Path) -> str:
-    """Return the texts of a module but its docstrings, which are for developers."""
-    nodes = list(ast.walk(ast.parse(module.read_text("utf-8"))))
-    alone = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
-    found = (node for node in nodes if isinstance(node, ast.Constant) and id(node) not in alone)
-    return "\n".join(str(node.value) for node in found)
-
-
-def test_no_text_names_a_page_by_its_path_in_a_checkout() -> None:
-    texts = {str(path): messages(path) for path in (ROOT / "drengine").rglob("*.py")}
-    texts["the help texts"] = (ROOT / "share/man/man1/drengine.1").read_text("utf-8")
-    assert {name: found for name, text in texts.items() if (found := PATH.findall(text))} == {}
 
 
 @pytest.mark.parametrize("name", manual_pages())
@@ -56,15 +40,6 @@ def test_a_section_ends_where_the_next_one_begins(command: Any) -> None:
     text = command("explain", "notifications").out
     assert re.findall(r"^## .*", text, re.MULTILINE) == ["## Notifications"]
     assert "### Receive a webhook" in text
-
-
-def test_every_topic_that_a_text_names_can_be_explained(command: Any) -> None:
-    texts = [messages(path) for path in (ROOT / "drengine").rglob("*.py")]
-    texts += [path.read_text("utf-8") for path in ROOT.glob("runbooks/*.yaml")]
-    texts.append(manual_pages()["commands"].read_text("utf-8"))
-    topics = set(re.findall(r"drengine explain ([a-z][a-z-]+)(?=[`'\n]|\.\s)", "\n".join(texts)))
-    assert {"permissions", "fleet"} <= topics
-    assert [topic for topic in topics if command("explain", topic).code] == []
 
 
 def test_without_a_topic_the_pages_are_listed(command: Any) -> None:

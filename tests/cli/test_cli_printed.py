@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import ast
 import os
 import pty
 import re
 import shlex
 import signal
-import sys
 from contextlib import suppress
-from pathlib import Path
 from types import SimpleNamespace
 
 import click
 import pytest
+from support import launcher
 
-from drengine.cli import main
 from drengine.cli.ceremony.combine import session_result_text
 from drengine.cli.lab.drill_screen import DrillScreen
 from drengine.cli.main import COMMANDS, cli
@@ -218,10 +215,11 @@ def test_what_follows_a_take_over_is_what_moves_the_run_on(command, story):
 
 def on_terminal(arguments, home, until, columns=60):
     """Return what a command line writes to a terminal, until a text comes or it ends."""
+    command = launcher.command(*arguments)
     pid, terminal = pty.fork()
     if pid == 0:
         os.environ |= {"DRENGINE_HOME": str(home), "TERM": "xterm", "COLUMNS": str(columns)}
-        os.execv(sys.executable, [sys.executable, "-m", "drengine", *arguments])  # noqa: S606
+        os.execv(command[0], command)  # noqa: S606
     said = b""
     with suppress(OSError):  # the terminal of a process that has ended
         while until not in said and (more := os.read(terminal, 65536)):
@@ -280,18 +278,6 @@ def test_a_command_that_was_pasted_with_its_comment_is_taken(command, story):
     run = story().plans().run
     pasted = ("status", run, "#", "what", "it", "waits", "for,", "--no-such-option")
     assert command(*pasted).out == command("status", run).out
-
-
-def test_no_comment_behind_a_command_means_something_to_a_shell_that_reads_it():
-    wrong = {}
-    for path in Path(main.__file__).parent.rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
-            parts = node.values if isinstance(node, ast.JoinedStr) else [node]
-            texts = [part.value for part in parts if isinstance(part, ast.Constant)]
-            text = "".join(each if isinstance(each, str) else "" for each in texts)
-            if found := re.findall(r"\S   # .*[;'\"()?*\[\]|&<>!`$].*", text):
-                wrong[f"{path.name}:{node.lineno}"] = found
-    assert wrong == {}
 
 
 def test_a_step_that_looks_again_shows_its_attempt_and_nothing_loose(command, story):

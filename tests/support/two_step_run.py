@@ -215,7 +215,10 @@ class Small:
         def listen(_: object, record: Record) -> None:
             if copy is not None:
                 copy.follow(record.run, record.type)
-            if self.dies_at == (record.type, self.kinds().count(record.type)):
+            if self.dies_at is None:
+                return
+            kind, count = self.dies_at
+            if record.type is kind and self.kinds().count(kind) == count:
                 raise StoreFailed("the process dies here, as far as the run can see")
 
         return listen

@@ -8,6 +8,7 @@ import json
 import re
 import textwrap
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from types import FunctionType
 from typing import Any
@@ -36,7 +37,18 @@ PROPERTIES = {
 """Parts of the context that read an input."""
 
 
-def functions(start: Any) -> Iterator[ast.AST]:
+@cache
+def nodes_of(function: FunctionType) -> list[ast.AST]:
+    """Return the nodes of a function's code that can name or read something."""
+    try:
+        tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
+    except OSError:  # written by `dataclass`
+        return []
+    kinds = (ast.Name, ast.Attribute, ast.Subscript, ast.Call, ast.Compare, ast.Dict)
+    return [node for node in ast.walk(tree) if isinstance(node, kinds)]
+
+
+def functions(start: Any) -> Iterator[list[ast.AST]]:
     """Yield the code of a function or class, and of all that it names in actions and rules."""
     seen, left = set(), [type(start), start.action] if isinstance(start, OnSource) else [start]
     left = [type(one) if isinstance(one, Action) else one for one in left]
@@ -51,15 +63,12 @@ def functions(start: Any) -> Iterator[ast.AST]:
         if isinstance(one, type):
             left += [member for base in one.__mro__ for member in vars(base).values()]
         else:
-            try:
-                tree = ast.parse(textwrap.dedent(inspect.getsource(one)))
-            except OSError:  # written by `dataclass`
-                continue
-            names = [node.id for node in ast.walk(tree) if isinstance(node, ast.Name)]
+            nodes = nodes_of(one)
+            names = [node.id for node in nodes if isinstance(node, ast.Name)]
             left += [one.__globals__[name] for name in names if name in one.__globals__]
-            members = [node.attr for node in ast.walk(tree) if isinstance(node, ast.Attribute)]
+            members = [node.attr for node in nodes if isinstance(node, ast.Attribute)]
             left += [PROPERTIES[name] for name in members if name in PROPERTIES]
-            yield tree
+            yield nodes
 
 
 def read_name(start: Any, of: ast.AST, key: ast.AST) -> str:
@@ -73,14 +82,16 @@ def read_name(start: Any, of: ast.AST, key: ast.AST) -> str:
     return str(name) if where in ("inputs", "given") and name in KNOWN_INPUTS else ""
 
 
-def read_by(start: Any) -> tuple[set[str], set[str]]:
+@cache
+def read_by(reader: str) -> tuple[set[str], set[str]]:
     """Return what is read by `[...]`, and what is looked for first, so that it may be absent.
 
     What is put into a copy of the inputs on the way counts as looked for.
     """
+    start = READERS[reader]
     read, looked_for = set(), set()
-    for tree in functions(start):
-        for node in ast.walk(tree):
+    for nodes in functions(start):
+        for node in nodes:
             match node:
                 case ast.Subscript(of, key):
                     read.add(read_name(start, of, key))
@@ -96,7 +107,7 @@ def read_by(start: Any) -> tuple[set[str], set[str]]:
 @pytest.mark.parametrize("reader", READERS)
 def test_a_reader_says_what_it_cannot_do_without(reader: str) -> None:
     needs = NEEDS.get(reader, Needs())
-    read, looked_for = read_by(READERS[reader])
+    read, looked_for = read_by(reader)
     assert read - looked_for <= {*needs.always, *needs.at_times} <= read
 
 
@@ -115,7 +126,7 @@ OF_ANY_TYPE = {
 @pytest.mark.parametrize("reader", READERS)
 def test_a_reader_says_what_it_reads_if_it_is_given(reader: str) -> None:
     needs = NEEDS.get(reader, Needs())
-    read, looked_for = read_by(READERS[reader])
+    read, looked_for = read_by(reader)
     rest = (read | looked_for) - {"", *needs.always, *needs.at_times}
     said = {name for name, readers in READ_IF_GIVEN.items() if reader in readers}
     assert said == {name for name in rest if (reader, name) not in OF_ANY_TYPE}

@@ -1,0 +1,106 @@
+"""Outside `actions/` and `rules/`, no code decides by the name of a runbook, action or step.
+
+A decision by name treats a copy of a runbook, or a plugin's action, differently from the original.
+Ask the action's spec, the plan or `evidence.facts.purpose` instead.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from functools import cache
+
+from architecture.source import Module
+
+from drengine.app.library import Library, catalogue, shipped_runbook_names
+
+DEFINE_THE_NAMES = ("actions/", "rules/", "lab/")
+
+EXCEPTIONS = {
+    "runbook": {
+        "app/recover/options.py": "its job is to choose one of the shipped runbooks",
+        "app/init/roles.py": "lists the runbooks that each custom role must allow",
+        "app/decisions/standing.py": "the default of `approval standing --runbook`",
+        "app/check/run.py": "the runbook of `drengine check`",
+        "cli/ceremony/open.py": "the default of `ceremony script --runbook`",
+        "drills/situations.py": "each shipped runbook has its own drill",
+        "drills/rehearsal.py": "suggests a shipped runbook for a disaster in the lab",
+        "evidence/facts/earlier_plans.py": "the frozen lists for runs of earlier releases",
+        "runbook/recovery.py": "copies of released runbooks that lack the key `recovers`",
+    },
+    "action": {
+        "runbook/recovery.py": "copies of released runbooks that lack the key `recovers`",
+        "model/catalogue.py": "commands and manual tasks are part of the runbook format",
+        "app/plans/follow_up.py": "finds the proof of the keys in a recovery's journal",
+        "app/decisions/prose/wording.py": "the approver's sentences about what an action grants",
+        "app/plans/routine.py": "lists the changes that a routine run may make",
+        "app/status/copy_left.py": "the hint about an HSM that a clean-up action has yet to purge",
+        "evidence/controls/predicates.py": "finds the evidence that a restore wrote",
+        "evidence/facts/earlier_plans.py": "the frozen lists for runs of earlier releases",
+        "evidence/facts/proofs.py": "finds the evidence that a proof or a search for consumers wrote",
+        "evidence/facts/purpose.py": "finds an action's steps in a journal, without loading it",
+        "evidence/facts/trace.py": "the report's sentences about what an action left behind",
+        "evidence/facts/verdict.py": "finds the evidence that a restore wrote, for the RPO",
+        "evidence/report/summary.py": "the report's sentences about what each action did",
+    },
+    "step": {
+        "app/recover/people.py": "leaves out the approvers of two gates that few runs reach",
+        "app/status/checklist.py": "a kind of resource that has the same name as a step",
+        "evidence/report/outcome.py": "a kind of resource that has the same name as a step",
+        "evidence/facts/earlier_plans.py": "the frozen lists for runs of earlier releases",
+        "runbook/extension_gates.py": "an extension's approvals also cover a later shipped gate",
+        "runbook/extension.py": "an extension's steps also hold back later shipped steps",
+    },
+}
+"""Kind of name -> file below `drengine/` -> why it may contain such names."""
+
+
+@cache
+def names() -> dict[str, set[str]]:
+    """Return the shipped names of each kind."""
+    known = catalogue()
+    library = Library(known)
+    actions = {name for name in known.actions if "." in name and name not in known.others}
+    return {
+        "runbook": set(shipped_runbook_names()),
+        "action": actions | {f"{name.partition('.')[0]}." for name in actions},
+        "step": {
+            step.id for name in shipped_runbook_names() for step in library.by_name(name).steps
+        },
+    }
+
+
+def strings(node: ast.AST) -> Iterator[ast.Constant]:
+    for each in ast.walk(node):
+        if isinstance(each, ast.Constant) and isinstance(each.value, str):
+            yield each
+
+
+def step_lookups(module: Module) -> Iterator[ast.AST]:
+    """Yield what is compared with a step's id, or looked up among steps."""
+    for node in module.nodes:
+        match node:
+            case ast.Subscript(value=ast.Attribute(attr="steps"), slice=key):
+                yield key
+            case ast.Call(
+                func=ast.Attribute(attr="step")
+                | ast.Attribute(value=ast.Attribute(attr="steps"), attr="get"),
+                args=[key, *_],
+            ):
+                yield key
+            case ast.Compare(
+                left=ast.Attribute(attr="id" | "step")
+                | ast.Subscript(slice=ast.Constant(value="step")),
+                comparators=[other],
+            ) if isinstance(other, (ast.Constant, ast.Tuple, ast.Set, ast.List)):
+                yield other
+
+
+def names_in(module: Module) -> dict[str, set[str]]:
+    """Return the names that a module uses as whole strings; a hint's sentence is not one."""
+    every = {node.value for node in module.constants if isinstance(node.value, str)}
+    # Step ids such as "restore" are ordinary words too, and some are also facts or commands.
+    ambiguous = catalogue().observations | {"take-over"}
+    steps = {each.value for lookup in step_lookups(module) for each in strings(lookup)}
+    steps |= {text for text in every - ambiguous if "-" in str(text)}
+    return {kind: known & (steps if kind == "step" else every) for kind, known in names().items()}

@@ -1,0 +1,48 @@
+"""The modules of the package, parsed."""
+
+from __future__ import annotations
+
+import ast
+from functools import cached_property
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+PACKAGE = ROOT / "drengine"
+
+
+class Module:
+    """The syntax tree of a module, walked only once."""
+
+    def __init__(self, source: str) -> None:
+        self.tree = ast.parse(source)
+        self.nodes = list(ast.walk(self.tree))
+
+    @cached_property
+    def constants(self) -> list[ast.Constant]:
+        return [node for node in self.nodes if isinstance(node, ast.Constant)]
+
+    @cached_property
+    def texts(self) -> list[str]:
+        """The module's strings; an f-string is one, with a NUL for each value in it."""
+        formatted = [node for node in self.nodes if isinstance(node, ast.JoinedStr)]
+        inside = {part for node in formatted for part in node.values}
+        plain = [node.value for node in self.constants if node not in inside]
+        texts = [value for value in plain if isinstance(value, str)]
+        for node in formatted:
+            parts = (part.value if isinstance(part, ast.Constant) else "\0" for part in node.values)
+            texts.append("".join(parts))
+        return texts
+
+    @cached_property
+    def messages(self) -> str:
+        """The module's constants without its docstrings, which are for developers."""
+        alone = {node.value for node in self.nodes if isinstance(node, ast.Expr)}
+        return "\n".join(str(node.value) for node in self.constants if node not in alone)
+
+
+def parse_package() -> dict[str, Module]:
+    """Return each module by its path below `drengine/`."""
+    return {
+        path.relative_to(PACKAGE).as_posix(): Module(path.read_text(encoding="utf-8"))
+        for path in sorted(PACKAGE.rglob("*.py"))
+    }

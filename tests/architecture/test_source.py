@@ -1,0 +1,147 @@
+"""Rules for the source of the whole package.
+
+They are in one file because one worker runs a file: so the package is parsed only once.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+
+import pytest
+from architecture.named_commands import unknown_in, unquoted_in
+from architecture.shipped_names import DEFINE_THE_NAMES, EXCEPTIONS, names_in
+from architecture.source import ROOT, Module, parse_package
+
+from drengine.cli.main import run
+from drengine.installation import manual_pages
+
+HOME_VARIABLES = {"DRENGINE_HOME", "DRENGINE_LAB", "DRENGINE_DATABASE"}
+TERMINAL = {"print", "input", "sys.exit", "sys.stdout", "sys.stderr", "signal.signal"}
+MESSAGES_OF_OTHER_PROGRAMS = {
+    "THESE PACKAGES DO NOT MATCH THE HASHES",
+    "No matching distribution found",
+    "ensurepip is not available",
+    "Client address is not authorized",
+}
+
+
+@pytest.fixture(scope="module")
+def modules():
+    return parse_package()
+
+
+def test_every_module_says_what_it_is_for(modules):
+    assert [file for file, module in modules.items() if not ast.get_docstring(module.tree)] == []
+
+
+# The application layer gets its surroundings from its caller.
+
+
+def test_only_the_home_and_the_lab_name_the_variables_of_a_home(modules):
+    files = {
+        file
+        for file, module in modules.items()
+        if any(node.value in HOME_VARIABLES for node in module.constants)
+    }
+    assert {file for file in files if not file.startswith("lab/")} == {"app/home.py"}
+
+
+def uses_terminal(node):
+    match node:
+        case ast.Name(name):
+            return name in TERMINAL
+        case ast.Attribute(attr="add_signal_handler"):
+            return True
+        case ast.Attribute(ast.Name(owner), name):
+            return f"{owner}.{name}" in TERMINAL
+    return False
+
+
+def test_app_neither_prints_nor_exits_nor_handles_signals(modules):
+    assert any(map(uses_terminal, modules["cli/output.py"].nodes))
+    files = {
+        file
+        for file, module in modules.items()
+        if file.startswith("app/") and any(map(uses_terminal, module.nodes))
+    }
+    # The sender of notifications is a program of its own, which answers on its standard output.
+    assert files == {"app/notify/send.py"}
+
+
+# No code decides by the name of a runbook, action or step; see shipped_names.py.
+
+
+@pytest.fixture(scope="module")
+def names_by_file(modules):
+    verifier = Module((ROOT / "templates" / "verify.py").read_text(encoding="utf-8"))
+    return {
+        file: names_in(module)
+        for file, module in {**modules, "templates/verify.py": verifier}.items()
+        if not file.startswith(DEFINE_THE_NAMES)
+    }
+
+
+@pytest.mark.parametrize("kind", EXCEPTIONS)
+def test_only_the_listed_files_contain_a_name(names_by_file, kind):
+    found = {file: each[kind] for file, each in names_by_file.items() if each[kind]}
+    assert {file: each for file, each in found.items() if file not in EXCEPTIONS[kind]} == {}
+    assert sorted(EXCEPTIONS[kind].keys() - found.keys()) == [], "no longer needs an exception"
+
+
+# Every command that a text names can be typed.
+
+
+@pytest.fixture(scope="module")
+def texts(modules):
+    return [(file, text) for file, module in modules.items() for text in module.texts]
+
+
+def test_every_command_that_a_text_of_the_package_names_exists(texts):
+    assert [f"{file}: {name}" for file, text in texts for name in unknown_in(text)] == []
+
+
+def test_every_value_in_a_printed_command_is_quoted_by_one_function(texts):
+    """`drengine.shell.command` quotes; an f-string would print a path as it is."""
+    unquoted = [(file, text) for file, text in texts if unquoted_in(text)]
+    # Names of custodians behind a command in quotes.
+    assert [(file, text) for file, text in unquoted if file != "cli/ceremony/ready.py"] == []
+
+
+def test_no_comment_behind_a_command_means_something_to_a_shell_that_reads_it(texts):
+    comment = re.compile(r"\S   # .*[;'\"()?*\[\]|&<>!`$].*")
+    of_commands = [
+        (file, text.replace("\0", "")) for file, text in texts if file.startswith("cli/")
+    ]
+    assert [(file, text) for file, text in of_commands if comment.search(text)] == []
+
+
+# The source and the manual agree, also for someone who installed a wheel.
+
+
+def test_no_text_names_a_page_by_its_path_in_a_checkout(modules):
+    path = re.compile(r"\w+/[\w-]+\.md\b")
+    texts = {file: module.messages for file, module in modules.items()}
+    texts["the help texts"] = (ROOT / "share/man/man1/drengine.1").read_text("utf-8")
+    assert {name: found for name, text in texts.items() if (found := path.findall(text))} == {}
+
+
+def test_every_topic_that_a_text_names_can_be_explained(modules, tmp_path, monkeypatch):
+    monkeypatch.setenv("DRENGINE_HOME", str(tmp_path))
+    texts = [module.messages for module in modules.values()]
+    texts += [path.read_text("utf-8") for path in ROOT.glob("runbooks/*.yaml")]
+    texts.append(manual_pages()["commands"].read_text("utf-8"))
+    topics = set(re.findall(r"drengine explain ([a-z][a-z-]+)(?=[`'\n]|\.\s)", "\n".join(texts)))
+    assert {"permissions", "fleet"} <= topics
+    assert [topic for topic in topics if run(["explain", topic])] == []
+
+
+def test_every_message_that_the_troubleshooting_page_quotes_is_in_the_source(modules):
+    page = (ROOT / "docs" / "troubleshooting.md").read_text("utf-8")
+    headings = "\n".join(re.findall(r"^### .*", page, re.MULTILINE))
+    quoted = set(re.findall(r'"(.+?)"', headings)) - MESSAGES_OF_OTHER_PROGRAMS
+    texts = "\n".join(str(node.value) for module in modules.values() for node in module.constants)
+    assert len(quoted) > 20
+    # The name of the configuration file is a variable in its messages.
+    parts = {part for message in quoted for part in message.split("drengine.yaml")}
+    assert {part for part in parts if part not in texts} == set()
