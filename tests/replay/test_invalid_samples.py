@@ -1,0 +1,52 @@
+"""Evidence that a release wrote because of a bug. Never rewrite a sample.
+
+`gate-bypassed`: a takeover's gate was rejected, but the step after it had been marked as done, and
+so the run switched a protector. The gate was approved hours later, and the run was sealed.
+"""
+
+from __future__ import annotations
+
+import tarfile
+from pathlib import Path
+
+import pytest
+from replay.promised.samples import SECRET
+
+from drengine.journal import codec
+from drengine.journal.archive import lines_in
+from drengine.model.records import RecordType as R
+from drengine.trust.register import read_trust
+
+
+@pytest.fixture
+def bypass(tmp_path):
+    with tarfile.open(Path(__file__).parent / "invalid" / "gate-bypassed.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    return tmp_path
+
+
+def test_the_bypass_sends_a_protector_s_request_between_the_rejection_and_the_approval(bypass):
+    records = [
+        record
+        for journal in (bypass / "bundle" / "journals").iterdir()
+        for record in codec.records_of(lines_in(journal.read_bytes()))
+    ]
+    story = [
+        (record.type, record.body["step"])
+        for record in sorted(records, key=lambda record: record.at_ms)
+        if record.type in (R.STEP_MARKED, R.GATE_REJECTED, R.GATE_APPROVED)
+        or (record.type is R.INTENT and record.body["action"] == "sql.set_protector")
+    ]
+    assert story == [
+        (R.STEP_MARKED, "mark-standby"),
+        (R.GATE_REJECTED, "approve-takeover"),
+        (R.INTENT, "switch-primary"),
+        (R.GATE_APPROVED, "approve-takeover"),
+    ]
+
+
+def test_the_bypass_has_its_trust_folder_and_no_secret(bypass):
+    people = read_trust(bypass / "trust").register.people
+    assert sorted(person.name for person in people) == ["ines", "olga"]
+    files = [path for path in bypass.rglob("*") if path.is_file()]
+    assert [path for path in files if SECRET.search(path.read_bytes())] == []
