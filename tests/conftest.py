@@ -24,10 +24,12 @@ from typing import Any
 
 import hypothesis
 import pytest
+from support import launcher
+from support.launcher import GUARD, LEAK_LOG, shortcuts
 from support.postgres_server import NoPostgres, PostgresServer, running
 
 from drengine.cli import output
-from drengine.lab import commands
+from drengine.keyfiles import encryption
 
 hypothesis.settings.register_profile(
     "busy", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
@@ -39,8 +41,7 @@ hypothesis.settings.load_profile("busy")
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-GUARD = Path(__file__).parent / "support" / "network_guard"
-LEAK_LOG = "DRENGINE_LEAK_LOG"
+_REAL_ROUNDS = encryption.ROUNDS
 _found = pytest.StashKey[list[str]]()
 
 
@@ -131,18 +132,19 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _labs_reuse_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Have the labs of this process share their RSA keys; see support/reused_keys.py."""
-    stock, start = tmp_path_factory.mktemp("rsa-keys"), commands._start_module
-
-    def start_with_stock(lab: Any, module: str, arguments: Any, *more: Any, **named: Any) -> Any:
-        if module == "drengine.lab.serve":
-            module, arguments = "tests.support.reused_keys", [str(stock), *arguments]
-        return start(lab, module, arguments, *more, **named)
-
+def _shortcuts() -> Iterator[None]:
+    """Make drengine as cheap in this process as it is in the launcher's forks."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(commands, "_start_module", start_with_stock)
+        shortcuts.use_cheap_passphrases(patch.setattr)
+        shortcuts.fork_own_children(launcher.module_command, patch.setattr)
         yield
+    launcher.close_shared()
+
+
+@pytest.fixture
+def real_passphrase_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Encrypt the key files of this process as strongly as the product does."""
+    monkeypatch.setattr(encryption, "ROUNDS", _REAL_ROUNDS)
 
 
 @pytest.fixture(autouse=True)

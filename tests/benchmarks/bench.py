@@ -34,6 +34,7 @@ import psutil
 import serve_bench
 import side_by_side
 from reporting import Figure, show
+from support import launcher
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +58,7 @@ def seconds(command: list[str]) -> float:
 
 
 def startup() -> list[Figure]:
-    ours = [sys.executable, "-m", "drengine", "--version"]
+    ours = launcher.real_command("--version")
     other = [sys.executable, "-c", "import click"]
     seconds(ours), seconds(other)  # warm the caches
     pairs = [(seconds(ours), seconds(other)) for _ in range(ROUNDS)]
@@ -87,7 +88,7 @@ def drilled() -> Drilled:
     peaks: dict[str, float] = {}
     folder = tempfile.TemporaryDirectory(prefix="bench-drill-")
     out = Path(folder.name) / "e"
-    command = [sys.executable, "-m", "drengine", "drill", "--out", str(out)]
+    command = launcher.real_command("drill", "--out", str(out))
     began = time.perf_counter()
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     while process.poll() is None:

@@ -17,6 +17,8 @@ import time
 from pathlib import Path
 from typing import Any
 
+from support import launcher
+
 ROOT = Path(__file__).parents[2]
 QUORUM, CUSTODIANS = 3, 10
 ROUNDS = 3
@@ -109,7 +111,7 @@ def ceremony() -> dict[str, float]:
     if az is None:
         return {}
     taken: dict[str, list[tuple[float, float]]] = {"one_machine": [], "az": []}
-    ours = [sys.executable, "-m", "drengine", "ceremony"]
+    ours = launcher.real_command("ceremony")
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         keys = write_ceremony(folder)

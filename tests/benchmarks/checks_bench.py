@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 
 from reporting import Figure, show
+from support import launcher
 from support.checked_estate import Estate, checked_estate
 from support.kits import signer
 
@@ -57,7 +57,7 @@ def add_history(estate: Estate, days: int) -> None:
 
 
 def seconds(estate: Estate, name: str) -> float:
-    began, command = time.perf_counter(), [sys.executable, "-m", "drengine", name]
+    began, command = time.perf_counter(), launcher.real_command(name)
     done = subprocess.run(command, env=estate.environment, capture_output=True, check=False)
     if done.returncode not in (0, 10) or b"stopped" in done.stderr:
         raise SystemExit(done.stderr.decode())

@@ -24,6 +24,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from support import launcher
 from support.memory_store import MemoryStore
 
 from drengine.evidence.bundle.seal import SealRequest, seal
@@ -103,7 +104,7 @@ def of_drill(out: Path) -> dict[str, float]:
     seal(store, SealRequest(run, out / "again", cast.sealer))
     sealed = time.perf_counter() - began
     found = _verified(bundle, out / "trust", bundle)
-    command = [sys.executable, "-m", "drengine", "verify", str(bundle), "--trust"]
+    command = launcher.real_command("verify", str(bundle), "--trust")
     began = time.perf_counter()
     subprocess.run([*command, str(out / "trust")], check=True, stdout=subprocess.DEVNULL)
     whole = time.perf_counter() - began

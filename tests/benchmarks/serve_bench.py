@@ -23,6 +23,7 @@ from pathlib import Path
 
 from cli.conftest import Story
 from reporting import Figure, show
+from support import launcher
 
 from drengine.engine.core.fold import fold, fold_one
 from drengine.journal.sqlite import SqliteStore
@@ -102,7 +103,7 @@ def served(home: Path) -> Iterator[int]:
     """Serve a home; give the port."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    command = [sys.executable, "-m", "drengine", "serve", "--port", str(port)]
+    command = launcher.real_command("serve", "--port", str(port))
     environment = {**os.environ, "DRENGINE_HOME": str(home)}
     with subprocess.Popen(
         command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL

@@ -48,6 +48,7 @@ from typing import Any, Final
 
 from ceremony_bench import az_command
 from reporting import Figure, show
+from support import launcher
 
 from drengine.app.status.view import RunFollower
 from drengine.drills.people import PlayedPeople, create_cast
@@ -58,7 +59,7 @@ from drengine.model.ids import run_id_of
 
 TARGET: Final = "contoso--hsm-new"
 ROOT: Final = Path(__file__).parents[2]
-DRENGINE: Final = (sys.executable, "-m", "drengine")
+DRENGINE: Final = launcher.real_command()
 DIVIDE: Final = 600.0
 HINT_MS: Final = 40
 GOALS: Final = {"fast": 0.25, "plain": 0.1}

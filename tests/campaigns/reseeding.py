@@ -27,6 +27,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from support import launcher
+
 from drengine.azure.auth import open_session
 from drengine.azure.cloud import AzureCloud
 from drengine.engine.chain import Chain
@@ -168,7 +170,7 @@ class Scene:
         """Run drengine as a client of the lab."""
         program = ("campaigns.reseeding", str(self.seen)) if deadly else ("drengine",)
         return subprocess.run(
-            [sys.executable, "-m", *program, *arguments],
+            launcher.module_command(*program, *arguments),
             env=commands.env(self.lab),
             cwd=Path(__file__).parents[1],
             capture_output=True,

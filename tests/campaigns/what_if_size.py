@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 
+from support import launcher
 from support.checked_estate import checked_estate
 
 from drengine.lab import commands
@@ -29,7 +29,7 @@ def measure(lab: Path) -> None:
     """Run a check, with the lab's clock in real time from when it starts to plan ahead."""
     status = commands.up(lab, fast=True, estate=ESTATE, speed=30)
     with checked_estate(lab, status, lab.parent / "site") as estate:
-        line, started = [sys.executable, "-m", "drengine", "check"], None
+        line, started = launcher.real_command("check"), None
         with subprocess.Popen(
             line, env=estate.environment, stderr=subprocess.PIPE, text=True
         ) as check:

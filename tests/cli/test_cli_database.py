@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import psycopg
 import pytest
+from support import launcher
 
 from drengine.errors import InputError
 
@@ -27,7 +27,7 @@ def drengine(postgres, tmp_path):
 
     def run(*arguments: object, code: int = 0) -> str:
         done = subprocess.run(
-            [sys.executable, "-m", "drengine", *map(str, arguments)],
+            launcher.command(*arguments),
             env=environment,
             cwd=Path(__file__).parents[2],
             capture_output=True,
@@ -53,7 +53,7 @@ def test_a_recovery_is_driven_followed_and_proved_from_a_database(drengine, post
     ended = json.loads(drengine("drill", "--keep", "--out", tmp_path / "out", "-o", "json"))
     lab = Path(ended["lab"]) / "lab"
     try:
-        inside = ("lab", "exec", "--home", lab, "--", sys.executable, "-m", "drengine")
+        inside = ("lab", "exec", "--home", lab, "--", *launcher.command())
         rows = json.loads(drengine(*inside, "status", "--all", "-o", "json"))["runs"]
         runs = (ended["run"], ended["follow_up"]["run"])
         assert {one["run"]: one["status"] for one in rows} == dict.fromkeys(runs, "finished")

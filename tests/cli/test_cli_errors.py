@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 from contextlib import asynccontextmanager
@@ -14,6 +15,7 @@ from types import SimpleNamespace
 
 import click
 import pytest
+from support import launcher
 
 from drengine import engine, errors
 from drengine.app.evidence import inventory
@@ -216,7 +218,7 @@ def test_an_interrupt_is_exit_130(command, monkeypatch):
 
 def test_a_reader_that_goes_away_is_no_error():
     done = subprocess.run(
-        ["sh", "-c", f"{sys.executable} -m drengine explain exit-codes | head -1"],
+        ["sh", "-c", f"{shlex.join(launcher.command())} explain exit-codes | head -1"],
         capture_output=True,
         text=True,
         check=False,
@@ -227,7 +229,7 @@ def test_a_reader_that_goes_away_is_no_error():
 def test_a_stream_without_symbols_gets_ascii(tmp_path):
     environment = {**os.environ, "PYTHONIOENCODING": "ascii", "DRENGINE_HOME": str(tmp_path)}
     done = subprocess.run(
-        [sys.executable, "-m", "drengine", "validate", "sqlmi-repoint"],
+        launcher.real_command("validate", "sqlmi-repoint"),
         env=environment,
         capture_output=True,
         check=False,

@@ -25,7 +25,6 @@ from drengine.app.kit.storage import Folder
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.ceremony.register.store import read_register
 from drengine.errors import KitRefused, KitUnavailable
-from drengine.keyfiles import encryption
 from drengine.trust.keys import save_key
 from drengine.trust.register import read_trust
 
@@ -50,7 +49,6 @@ def site(tmp_path, monkeypatch):
     for name in ("other.json", "sd.json"):
         (tmp_path / name).write_bytes(data := writer.write_domain(holders[:3], 2).data)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(encryption, "ROUNDS", 1000)
     monkeypatch.setenv("PASSPHRASE", PASSPHRASE)
     monkeypatch.setenv("DRENGINE_KEY_PASSPHRASE_REF", "env:PASSPHRASE")
     return Site(tmp_path, first_content(domain=describe_domain(data)))

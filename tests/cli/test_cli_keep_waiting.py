@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
 from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
+from support import launcher
 from support.ceremony_people import AtTerminal
 from support.kit_requests import FAILED, RUN, request
 
@@ -37,7 +37,9 @@ runpy.run_module("drengine", run_name="__main__")
 
 
 class Approver(AtTerminal):
-    program = (sys.executable, "-c", MAIN, "approve")
+    @property
+    def program(self):
+        return launcher.code_command(MAIN, "approve")
 
 
 class Desk:

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from support import launcher
 
 from drengine.errors import JournalError
 from drengine.journal.sqlite import SqliteStore
@@ -49,8 +50,13 @@ def no_room() -> None:
 @pytest.mark.parametrize("words", [("status", RUN), ("watch", RUN), ("journal", "verify", RUN)])
 def test_a_full_disk_hides_no_run(home, words):
     ended = subprocess.run(
-        [sys.executable, "-B", "-m", "drengine", *words],
-        env={**os.environ, "PYTHONPATH": PACKAGE, "DRENGINE_HOME": str(home)},
+        launcher.real_command(*words),
+        env={
+            **os.environ,
+            "PYTHONPATH": PACKAGE,
+            "DRENGINE_HOME": str(home),
+            "PYTHONDONTWRITEBYTECODE": "1",
+        },
         preexec_fn=no_room,
         capture_output=True,
         text=True,

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support import launcher
 
 from drengine.cli.streams import Stream
 
@@ -67,7 +68,7 @@ def test_a_full_disk_under_its_log_does_not_end_a_run(tmp_path):
 def drengine(tmp_path: Path, *words: str, **how: object) -> subprocess.CompletedProcess[str]:
     places = {"PYTHONPATH": PACKAGE, "DRENGINE_HOME": str(tmp_path / "home")}
     return subprocess.run(
-        [sys.executable, "-m", "drengine", *words],
+        launcher.command(*words),
         env={**os.environ, **places},
         stderr=subprocess.PIPE,
         text=True,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -14,8 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from campaigns.faults.fixtures import living, quick_stage, zygote  # noqa: F401 - for the tests of this folder
+from campaigns.faults.fixtures import launcher, living, quick_stage  # noqa: F401 - for the tests of this folder
 from campaigns.faults.people import said_already
+from support.launcher import Command, command
 
 from drengine.app.status.view import RunFollower
 from drengine.drills.drill import DrillDisplay, DrillRequest, _Stage
@@ -39,8 +39,8 @@ class Process:
     def __init__(self, arguments: list[str], environment: dict[str, str], log: Path) -> None:
         self.log = log
         with log.open("wb") as stream:
-            self.popen = subprocess.Popen(
-                [sys.executable, "-m", "drengine", *arguments],
+            self.popen = Command(
+                command(*arguments),
                 env={**environment, "PYTHONPATH": str(ROOT)},
                 stdin=subprocess.DEVNULL,
                 stdout=stream,

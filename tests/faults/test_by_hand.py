@@ -36,7 +36,7 @@ def run_until(host: Host, step: str, status: StepStatus) -> int:
         people, follower = People(host.stage, store, host.folder), RunFollower(store, host.run)
         pid = host.begin("run", str(host.stage.plan), "--wait")
         while True:
-            assert host.zygote.poll(pid) is None, host.log()
+            assert host.launcher.poll(pid) is None, host.log()
             if follower.advance():
                 if follower.view.root.steps[step].status is status:
                     return pid
@@ -50,9 +50,9 @@ def stop(host: Host, pid: int) -> None:
 
 
 def test_a_rollback_deletes_the_hsm_that_the_run_created_and_ends_with_11(
-    quick_stage, zygote, tmp_path
+    quick_stage, launcher, tmp_path
 ):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         stop(host, run_until(host, "exchange-key", StepStatus.SUCCEEDED))
         assert host.do("rollback", host.run, "--reason", "wrong region") == 0, host.log()
         assert host.do("resume", host.run) == ROLLED_BACK, host.log()
@@ -66,8 +66,8 @@ def test_a_rollback_deletes_the_hsm_that_the_run_created_and_ends_with_11(
         assert host.do("resume", host.run) == ROLLED_BACK, "and it stays so"
 
 
-def test_a_gate_is_never_skipped_and_a_refusal_leaves_a_note(quick_stage, zygote, tmp_path):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+def test_a_gate_is_never_skipped_and_a_refusal_leaves_a_note(quick_stage, launcher, tmp_path):
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         pid = host.begin("run", str(quick_stage.plan), "--wait")
         wait_for(host.waits)
         assert host.do("skip", host.run, "declare", "--reason", "in a hurry") == INPUT
@@ -88,14 +88,14 @@ def _notes(host: Host, kind: str) -> list[dict]:
         return [dict(r.body) for r in store.read(host.run) if r.body.get("ignored") == kind]
 
 
-def test_a_paused_run_sends_nothing_until_it_is_continued(quick_stage, zygote, tmp_path):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+def test_a_paused_run_sends_nothing_until_it_is_continued(quick_stage, launcher, tmp_path):
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         pid = host.begin("run", str(quick_stage.plan), "--wait")
         wait_for(host.waits)
         assert host.do("pause", host.run, "--reason", "the board meets") == 0
         wait_for(lambda: state_of(host).status is RunStatus.PAUSED)
-        wait_for(lambda: zygote.poll(pid) is not None)
-        assert zygote.poll(pid) == WAITING, host.log(1)
+        wait_for(lambda: launcher.poll(pid) is not None)
+        assert launcher.poll(pid) == WAITING, host.log(1)
         with SqliteStore(host.home) as store:
             follower = RunFollower(store, host.run)
             follower.advance()
@@ -107,8 +107,8 @@ def test_a_paused_run_sends_nothing_until_it_is_continued(quick_stage, zygote, t
         assert host.effects().count("hsm.restore") == 1
 
 
-def test_a_run_that_nobody_drives_is_cancelled_at_once(quick_stage, zygote, tmp_path):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+def test_a_run_that_nobody_drives_is_cancelled_at_once(quick_stage, launcher, tmp_path):
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         assert host.do("run", str(quick_stage.plan)) == WAITING, host.log()
         assert host.do("cancel", host.run, "--reason", "no longer needed") == 0, host.log()
         assert "is cancelled" in host.log()

@@ -68,10 +68,10 @@ def _hits(canaries: list[str], texts: dict[str, bytes]) -> list[str]:
     ]
 
 
-def test_no_canary_is_found_after_a_faulted_run(quick_stage, zygote, tmp_path):
+def test_no_canary_is_found_after_a_faulted_run(quick_stage, launcher, tmp_path):
     fault = Fault(proxy=("garbage", "change", 4))
     folder = tmp_path / "host"
-    with host_in(quick_stage, zygote, folder, fault) as host:
+    with host_in(quick_stage, launcher, folder, fault) as host:
         sas = str(quick_stage.status["storage"]["sas"])
         host.plan_with_sas(tmp_path, sas)
         codes = [host.finish(point="journal.after_sync:30:kill")]
@@ -131,9 +131,9 @@ def _family(pid: int) -> list[int]:
 
 
 def test_a_run_starts_no_process_and_no_canary_stands_on_its_command_line(
-    quick_stage, zygote, tmp_path
+    quick_stage, launcher, tmp_path
 ):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         secret = host.environment["AZURE_CLIENT_SECRET"]
         hits, looks, stop = [], [], threading.Event()
         process = _engine_process(host)
@@ -166,12 +166,12 @@ def test_a_run_starts_no_process_and_no_canary_stands_on_its_command_line(
         assert hits == []
 
 
-def test_a_crash_of_the_engine_leaves_no_core_file(quick_stage, zygote, tmp_path):
+def test_a_crash_of_the_engine_leaves_no_core_file(quick_stage, launcher, tmp_path):
     def allow_cores() -> None:
         hard = resource.getrlimit(resource.RLIMIT_CORE)[1]
         resource.setrlimit(resource.RLIMIT_CORE, (hard, hard))
 
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         place = tmp_path / "here"
         place.mkdir()
         process = _engine_process(host, cwd=place, preexec_fn=allow_cores)

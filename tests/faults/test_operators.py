@@ -30,15 +30,15 @@ LOCKED, WAITING, UNKNOWN = Locked.exit_code, 5, 12
 
 
 @pytest.mark.timeout(120 + 30 * ROUNDS)
-def test_of_8_processes_started_together_exactly_one_proceeds(quick_stage, zygote, tmp_path):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+def test_of_8_processes_started_together_exactly_one_proceeds(quick_stage, launcher, tmp_path):
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         for played in range(ROUNDS):
             pids = [host.begin("run", str(quick_stage.plan), "--wait") for _ in range(8)]
-            wait_for(lambda pids=pids: sum(zygote.poll(pid) is not None for pid in pids) == 7)
-            codes = sorted(str(zygote.poll(pid)) for pid in pids)
+            wait_for(lambda pids=pids: sum(launcher.poll(pid) is not None for pid in pids) == 7)
+            codes = sorted(str(launcher.poll(pid)) for pid in pids)
             assert codes == [str(LOCKED)] * 7 + ["None"]
             wait_for(host.waits)
-            (winner,) = (pid for pid in pids if zygote.poll(pid) is None)
+            (winner,) = (pid for pid in pids if launcher.poll(pid) is None)
             os.kill(winner, signal.SIGKILL)
             host.end(winner)
             print(f"{played + 1} of {ROUNDS} rounds: exactly one proceeded", flush=True)
@@ -50,10 +50,10 @@ def test_of_8_processes_started_together_exactly_one_proceeds(quick_stage, zygot
 
 def test_the_second_plan_for_one_target_is_refused_before_its_first_send(
     quick_stage,
-    zygote,
+    launcher,
     tmp_path,
 ):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         first = host.begin("run", str(quick_stage.plan), "--wait")
         wait_for(host.waits)
         other = tmp_path / "other.json"
@@ -69,16 +69,16 @@ def test_the_second_plan_for_one_target_is_refused_before_its_first_send(
             c for c in commands.log(host.lab)[before:] if c["effect"] not in (None, "entra.token")
         ]
         assert sent == []
-        assert zygote.poll(first) is None
+        assert launcher.poll(first) is None
 
 
 def test_a_zombie_is_fenced_and_its_open_intent_is_never_sent_again(
     quick_stage,
-    zygote,
+    launcher,
     tmp_path,
 ):
     run = quick_stage.run
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         zombie = stopped_before_the_restore(host)
         # The lock is lost without the zombie noticing, as when a home is copied while it sleeps.
         (host.home / "locks" / f"{run}.lock").unlink()
@@ -98,9 +98,9 @@ def test_a_zombie_is_fenced_and_its_open_intent_is_never_sent_again(
         assert verdict.is_good, verdict
 
 
-def test_a_take_over_ends_the_frozen_process_first(quick_stage, zygote, tmp_path):
+def test_a_take_over_ends_the_frozen_process_first(quick_stage, launcher, tmp_path):
     run = quick_stage.run
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         zombie = stopped_before_the_restore(host)
         assert host.do("resume", run) == LOCKED
         assert host.do("take-over", run, "--reason", "it hangs") == 0, host.log()
@@ -119,12 +119,12 @@ def test_a_take_over_ends_the_frozen_process_first(quick_stage, zygote, tmp_path
 @pytest.mark.parametrize("moment", [0.0, 0.15, 0.4])
 def test_a_signal_ends_it_within_two_seconds_and_says_how_to_go_on(
     quick_stage,
-    zygote,
+    launcher,
     tmp_path,
     number,
     moment,
 ):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         pid = host.begin("run", str(quick_stage.plan), "--wait")
         wait_for(host.waits)
         with SqliteStore(host.home) as store:

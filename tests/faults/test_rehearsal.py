@@ -26,9 +26,9 @@ def stage(living):
 @pytest.mark.parametrize(
     "moment", ["create-hsm/request:1", "restore/answer.operation:1", "purge-copy/request:1"]
 )
-def test_a_killed_rehearsal_leaves_nothing(stage, zygote, tmp_path, moment):
+def test_a_killed_rehearsal_leaves_nothing(stage, launcher, tmp_path, moment):
     fault = Fault((f"{KILL}{moment}",))
-    ended, problems = attempt(stage, zygote, tmp_path / "trial", fault)
+    ended, problems = attempt(stage, launcher, tmp_path / "trial", fault)
     assert problems == [], f"replay: make rehearsals FAULTS_ARGS=\"--only '{fault}'\""
     assert ended.kills == 1
 
@@ -36,9 +36,9 @@ def test_a_killed_rehearsal_leaves_nothing(stage, zygote, tmp_path, moment):
 @pytest.mark.faults
 @pytest.mark.slow
 @pytest.mark.timeout(180)
-def test_a_killed_practice_leaves_neither_of_its_hsms(living, zygote, tmp_path):
+def test_a_killed_practice_leaves_neither_of_its_hsms(living, launcher, tmp_path):
     fault = Fault((f"{KILL}delete-source/request:1",))
-    ended, problems = attempt(living("mhsm-practice"), zygote, tmp_path / "trial", fault)
+    ended, problems = attempt(living("mhsm-practice"), launcher, tmp_path / "trial", fault)
     assert problems == [], (
         f"replay: make rehearsals FAULTS_ARGS=\"--runbook mhsm-practice --only '{fault}'\""
     )
@@ -48,8 +48,8 @@ def test_a_killed_practice_leaves_neither_of_its_hsms(living, zygote, tmp_path):
 @pytest.mark.faults
 @pytest.mark.slow
 @pytest.mark.timeout(180)
-def test_an_hsm_with_the_copys_name_and_its_copied_tags_is_never_deleted(stage, zygote, tmp_path):
-    with host_in(stage, zygote, tmp_path / "host") as host:
+def test_an_hsm_with_the_copys_name_and_its_copied_tags_is_never_deleted(stage, launcher, tmp_path):
+    with host_in(stage, launcher, tmp_path / "host") as host:
         while host.finish(silent_on="restore-blob") != WAITS or left_in(host.lab) != [COPY]:
             pass
         made = Stranger(host).replaces()
@@ -63,8 +63,8 @@ def test_an_hsm_with_the_copys_name_and_its_copied_tags_is_never_deleted(stage, 
 @pytest.mark.faults
 @pytest.mark.slow
 @pytest.mark.timeout(180)
-def test_an_hsm_that_another_run_has_made_is_never_deleted(stage, zygote, tmp_path):
-    with host_in(stage, zygote, tmp_path / "host") as host:
+def test_an_hsm_that_another_run_has_made_is_never_deleted(stage, launcher, tmp_path):
+    with host_in(stage, launcher, tmp_path / "host") as host:
         Stranger(host).replaces({"drengine-run": "r-000000000000"})
         host.finish(silent_on="restore-blob")
         assert host.finish(silent_on="restore-blob") != 0
@@ -75,9 +75,9 @@ def test_an_hsm_that_another_run_has_made_is_never_deleted(stage, zygote, tmp_pa
 
 @pytest.mark.faults
 @pytest.mark.slow
-def test_what_the_campaign_looks_for_is_seen(stage, zygote, tmp_path):
+def test_what_the_campaign_looks_for_is_seen(stage, launcher, tmp_path):
     """A judge that finds nothing must be able to find something."""
-    with host_in(stage, zygote, tmp_path / "host") as host:
+    with host_in(stage, launcher, tmp_path / "host") as host:
         source = str(stage.status["source_hsm"]["name"])
         assert done_to_the_source(host.lab, source, 0)["wrapkey"] > 0, "the inventory's canaries"
         Stranger(host).replaces()

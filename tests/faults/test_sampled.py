@@ -44,8 +44,8 @@ def _sample() -> list[Fault]:
 @pytest.mark.slow
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("fault", _sample(), ids=str)
-def test_a_fault_doubles_nothing_and_loses_nothing(quick_stage, zygote, tmp_path, fault):
-    verdict = attempt(quick_stage, zygote, tmp_path, SEED, fault, keep=False)
+def test_a_fault_doubles_nothing_and_loses_nothing(quick_stage, launcher, tmp_path, fault):
+    verdict = attempt(quick_stage, launcher, tmp_path, SEED, fault, keep=False)
     assert verdict.is_good, failure(SEED, fault, verdict)
     assert verdict.starts <= len(fault.points) + 3, "it should not take so many starts"
 
@@ -53,17 +53,19 @@ def test_a_fault_doubles_nothing_and_loses_nothing(quick_stage, zygote, tmp_path
 @pytest.mark.faults
 @pytest.mark.slow
 @pytest.mark.timeout(180)
-def test_a_recovery_goes_on_from_an_image_of_a_point_as_after_a_kill(quick_stage, zygote, tmp_path):
+def test_a_recovery_goes_on_from_an_image_of_a_point_as_after_a_kill(
+    quick_stage, launcher, tmp_path
+):
     number = SEED % WORLDS
     world = Fault(world=number)
     with closing(Camera(tmp_path / "images", number)) as camera:
-        whole = attempt(quick_stage, zygote, tmp_path, SEED, world, keep=False, camera=camera)
+        whole = attempt(quick_stage, launcher, tmp_path, SEED, world, keep=False, camera=camera)
     assert whole.is_good, failure(SEED, world, whole)
     assert camera.missing() == "", "every point of the world has its image"
     assert len(camera.images) > 20, "every kind of point has its share of a world"
     for image in camera.images[:: len(camera.images) // 3][:3]:
         fault = image.fault(world)
-        verdict = attempt(quick_stage, zygote, tmp_path, SEED, fault, keep=True, image=image)
+        verdict = attempt(quick_stage, launcher, tmp_path, SEED, fault, keep=True, image=image)
         assert verdict.is_good, failure(SEED, fault, verdict)
         (log,) = tmp_path.glob("*/engine-*.log")
         assert log.name == "engine-1.log", "the first process is the one of the image"

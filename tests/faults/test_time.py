@@ -35,8 +35,8 @@ REFUSED_SENDS = (2, 3, 6) if LONG else (3,)
 
 
 @pytest.mark.parametrize("seconds", JUMPS, ids=str)
-def test_a_machine_whose_clock_jumps_goes_on_all_the_same(quick_stage, zygote, tmp_path, seconds):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+def test_a_machine_whose_clock_jumps_goes_on_all_the_same(quick_stage, launcher, tmp_path, seconds):
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         assert host.finish(point="journal.after_sync:24:kill") == -9
         host.skew_ms = seconds * 1000
         code = host.finish()
@@ -53,9 +53,9 @@ def test_a_machine_whose_clock_jumps_goes_on_all_the_same(quick_stage, zygote, t
         assert list(report.problems) == []
 
 
-def test_tokens_that_live_two_seconds_are_renewed_in_mid_poll(quick_stage, zygote, tmp_path):
+def test_tokens_that_live_two_seconds_are_renewed_in_mid_poll(quick_stage, launcher, tmp_path):
     # The engine renews 300 s before the end: of 301 s, one second is left.
-    with host_in(quick_stage, zygote, tmp_path / "host", token_lifetime=301) as host:
+    with host_in(quick_stage, launcher, tmp_path / "host", token_lifetime=301) as host:
         assert host.finish() in (0, 10), host.log()
         effects = host.effects()
         assert effects.count("entra.token") >= 4
@@ -65,10 +65,10 @@ def test_tokens_that_live_two_seconds_are_renewed_in_mid_poll(quick_stage, zygot
 
 @pytest.mark.parametrize("number", REFUSED_SENDS)
 def test_a_token_refused_in_the_middle_is_known_not_to_have_acted(
-    quick_stage, zygote, tmp_path, number
+    quick_stage, launcher, tmp_path, number
 ):
     fault = Fault(proxy=("401", "change", number))
-    with host_in(quick_stage, zygote, tmp_path / "host", fault) as host:
+    with host_in(quick_stage, launcher, tmp_path / "host", fault) as host:
         codes = [host.finish()]
         while codes[-1] not in (0, 10) and len(codes) < 4:
             codes.append(host.finish())
@@ -78,7 +78,7 @@ def test_a_token_refused_in_the_middle_is_known_not_to_have_acted(
             assert host.effects().count(once) == 1
 
 
-def through_eight_days(host, stage, zygote) -> int:
+def through_eight_days(host, stage, launcher) -> int:
     """Play the people of a run, eight days passing at the gate before the restore; its code.
 
     The backup of the target and the service's check run beside that gate. They are over before the
@@ -87,7 +87,7 @@ def through_eight_days(host, stage, zygote) -> int:
     with SqliteStore(host.home) as store:
         people, follower = People(stage, store, host.folder), RunFollower(store, host.run)
         pid, jumped = host.begin("run", str(host.plan), "--wait"), False
-        while (code := zygote.poll(pid)) is None:
+        while (code := launcher.poll(pid)) is None:
             if follower.advance():
                 steps = follower.view.root.steps
                 if steps["approve-restore"].gate and not jumped:
@@ -102,11 +102,11 @@ def through_eight_days(host, stage, zygote) -> int:
 
 
 def test_a_sas_that_ends_in_the_middle_is_waited_for_and_a_new_one_goes_on(
-    quick_stage, zygote, tmp_path
+    quick_stage, launcher, tmp_path
 ):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         host.plan_with_sas(tmp_path, str(quick_stage.status["storage"]["sas"]))
-        assert through_eight_days(host, quick_stage, zygote) == WAITING, host.log()
+        assert through_eight_days(host, quick_stage, launcher) == WAITING, host.log()
         assert "the SAS env:STORAGE_SAS expired at" in host.log()
         assert f"Next: drengine resume {host.run}" in host.log()
         before = len(host.effects())
@@ -120,11 +120,11 @@ def test_a_sas_that_ends_in_the_middle_is_waited_for_and_a_new_one_goes_on(
 
 
 def test_a_sas_that_the_operators_sign_in_makes_is_made_anew_and_never_waited_for(
-    quick_stage, zygote, tmp_path
+    quick_stage, launcher, tmp_path
 ):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         host.plan_with_reference(tmp_path, USER_DELEGATION)
-        code = through_eight_days(host, quick_stage, zygote)
+        code = through_eight_days(host, quick_stage, launcher)
         assert code == OBJECTIVE_MISSED, host.log()  # by the days
         with SqliteStore(host.home) as store:
             out = write_evidence(store, host.run, tmp_path / "evidence")
@@ -155,9 +155,9 @@ def _new_sas(host) -> str:
 
 
 def test_a_resume_without_the_secret_waits_before_it_talks_to_anybody(
-    quick_stage, zygote, tmp_path
+    quick_stage, launcher, tmp_path
 ):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         host.plan_with_sas(tmp_path, str(quick_stage.status["storage"]["sas"]))
         assert host.do("run", str(host.plan)) == WAITING, host.log()
         before = len(commands.log(host.lab))
@@ -177,8 +177,8 @@ FOREIGN = {
 }
 
 
-def test_a_plan_for_another_place_is_refused_before_the_first_call(quick_stage, zygote, tmp_path):
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+def test_a_plan_for_another_place_is_refused_before_the_first_call(quick_stage, launcher, tmp_path):
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         doc = json.loads(quick_stage.plan.read_bytes())
         del doc["digest"]
         for field, foreign in FOREIGN.items():

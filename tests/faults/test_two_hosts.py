@@ -28,9 +28,9 @@ WAITS = 5
 ONCE = ("hsm.create", "hsm.domain.upload", "hsm.restore")
 
 
-def test_a_host_that_handed_its_run_over_sends_nothing_more(quick_stage, zygote, tmp_path):
+def test_a_host_that_handed_its_run_over_sends_nothing_more(quick_stage, launcher, tmp_path):
     run = quick_stage.run
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         with SqliteStore(host.home) as store:
             waiting_for_the_restore(host, store)
         out, other = tmp_path / "run.tar", tmp_path / "other-host"
@@ -58,10 +58,10 @@ def test_a_host_that_handed_its_run_over_sends_nothing_more(quick_stage, zygote,
 
 
 def test_a_dead_host_that_comes_back_is_stopped_by_the_tag_before_its_send(
-    quick_stage, zygote, tmp_path
+    quick_stage, launcher, tmp_path
 ):
     run = quick_stage.run
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         zombie = stopped_before_the_restore(host)
         out, other = tmp_path / "run.tar", tmp_path / "other-host"
         assert host.do("journal", "export", run, "--out", str(out)) == 0, host.log()
@@ -91,10 +91,10 @@ def test_a_dead_host_that_comes_back_is_stopped_by_the_tag_before_its_send(
 
 
 def test_a_dead_host_is_taken_over_from_the_copy_that_it_kept_elsewhere(
-    quick_stage, zygote, tmp_path
+    quick_stage, launcher, tmp_path
 ):
     run = quick_stage.run
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         share, other = tmp_path / "share", tmp_path / "other-host"
         zombie = stopped_before_the_restore(host, "--copy-to", str(share))
         take = ("journal", "import", str(share / run), "--take-over", "alpha is gone")
@@ -106,9 +106,9 @@ def test_a_dead_host_is_taken_over_from_the_copy_that_it_kept_elsewhere(
         assert [host.effects().count(effect) for effect in ONCE] == [1, 1, 1]
 
 
-def test_a_living_hsm_is_restored_into_by_the_host_that_took_the_run_over_alone(zygote, tmp_path):
+def test_a_living_hsm_is_restored_into_by_the_host_that_took_the_run_over_alone(launcher, tmp_path):
     stage = prepare(tmp_path / "stage", runbook="mhsm-rollback-restore", **QUICK)
-    with host_in(stage, zygote, tmp_path / "host") as host:
+    with host_in(stage, launcher, tmp_path / "host") as host:
         assert host.finish(silent_on="approve-rollback") == WAITS, host.log()
         out, other = tmp_path / "run.tar", tmp_path / "other-host"
         assert host.do("journal", "export", stage.run, "--out", str(out)) == 0, host.log()
@@ -120,10 +120,10 @@ def test_a_living_hsm_is_restored_into_by_the_host_that_took_the_run_over_alone(
 
 
 def test_a_home_put_back_from_a_backup_goes_on_only_with_what_the_copy_has(
-    quick_stage, zygote, tmp_path
+    quick_stage, launcher, tmp_path
 ):
     run = quick_stage.run
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         share, backup = tmp_path / "share", tmp_path / "backup"
         with SqliteStore(host.home) as store:
             waiting_for_the_restore(host, store, "--copy-to", str(share))
@@ -151,9 +151,9 @@ def test_a_home_put_back_from_a_backup_goes_on_only_with_what_the_copy_has(
             assert verify_run(store, run) == []
 
 
-def test_a_hand_over_that_nobody_took_is_taken_back(quick_stage, zygote, tmp_path):
+def test_a_hand_over_that_nobody_took_is_taken_back(quick_stage, launcher, tmp_path):
     run = quick_stage.run
-    with host_in(quick_stage, zygote, tmp_path / "host") as host:
+    with host_in(quick_stage, launcher, tmp_path / "host") as host:
         with SqliteStore(host.home) as store:
             waiting_for_the_restore(host, store)
         give = ("journal", "export", run, "--hand-over", "--out", str(tmp_path / "run.tar"))

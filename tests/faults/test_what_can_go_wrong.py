@@ -23,12 +23,12 @@ Begin = Callable[..., AbstractContextManager[Host]]
 
 
 @pytest.fixture
-def begin(living, zygote, tmp_path) -> Begin:
+def begin(living, launcher, tmp_path) -> Begin:
     """Return a function that gives the host of a runbook; its lab has settings and a fault."""
 
     @contextmanager
     def begun(runbook: str, settings: dict[str, Any] | None = None, **fault: Any) -> Iterator[Host]:
-        with host_in(living(runbook), zygote, tmp_path / "host", **settings or {}) as host:
+        with host_in(living(runbook), launcher, tmp_path / "host", **settings or {}) as host:
             if fault:
                 commands.add_fault(host.lab, **fault)
             yield host

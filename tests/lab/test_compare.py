@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from support import launcher
 
 from drengine.drills import drill
 from drengine.drills.repeat_commands import Repeatable, repeat_in_lab
@@ -23,7 +23,7 @@ def silently(*_):
 
 def compare_with_lab(answers: Path, tmp_path: Path):
     done = subprocess.run(
-        [sys.executable, "-m", "drengine", "lab", "compare", answers, "-o", "json"],
+        launcher.command("lab", "compare", answers, "-o", "json"),
         cwd=tmp_path,
         env={"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)},
         capture_output=True,

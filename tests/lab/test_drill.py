@@ -1,4 +1,7 @@
-"""The main job, whole: the embedded drill, from an empty folder to evidence that verifies."""
+"""The main job, whole: the embedded drill, from an empty folder to evidence that verifies.
+
+The first whole drill runs in new interpreters, as it does for a user.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from support import launcher
 from support.databases import silent_databases
 
 from drengine.lab import commands
@@ -52,7 +56,7 @@ def test_the_drill_recovers_under_the_other_value_of_each_open_question(
     """Many at once; in faulty runs, and by seed, they are the campaign of `make faults`."""
     words = [word for value in values for word in ("--set", value)]
     done = subprocess.run(
-        [sys.executable, "-m", "drengine", "drill", "--out", "evidence", *words],
+        launcher.command("drill", "--out", "evidence", *words),
         cwd=tmp_path,
         env={"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)},
         capture_output=True,
@@ -68,7 +72,7 @@ def test_the_drill_recovers_under_the_other_value_of_each_open_question(
 def test_the_drill_recovers_everything_and_its_evidence_verifies(tmp_path: Path) -> None:
     environment = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
     done = subprocess.run(
-        [sys.executable, "-m", "drengine", "drill", "--out", "evidence", "--keep"],
+        launcher.real_command("drill", "--out", "evidence", "--keep"),
         cwd=tmp_path,
         env=environment,
         capture_output=True,
@@ -96,8 +100,8 @@ def test_the_drill_recovers_everything_and_its_evidence_verifies(tmp_path: Path)
 @pytest.mark.skipif(not os.environ.get("DRENGINE_DRILLS"), reason="make drills runs it")
 def test_a_slow_creation_misses_the_window_and_the_secondary_is_reseeded(tmp_path: Path) -> None:
     environment = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
-    drill = ("-m", "drengine", "drill", "--out", tmp_path / "evidence", "--set", "create_hsm=900")
-    done = python(drill, environment)
+    drill = launcher.command("drill", "--out", tmp_path / "evidence", "--set", "create_hsm=900")
+    done = run(drill, environment)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "protected, with losses" in done.stdout
     facts = json.loads((bundle_of(tmp_path) / "facts.json").read_bytes())
@@ -120,8 +124,8 @@ def answers(port: int) -> bool:
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL])
 def test_a_drill_that_ends_early_takes_its_lab_with_it(tmp_path: Path, how: signal.Signals) -> None:
-    with subprocess.Popen(
-        [sys.executable, "-m", "drengine", "drill", "--out", "evidence"],
+    with launcher.Command(
+        launcher.command("drill", "--out", "evidence"),
         cwd=tmp_path,
         env={"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)},
         stdout=subprocess.PIPE,
@@ -144,7 +148,7 @@ def test_the_drill_recovers_where_azure_is_as_strict_as_its_documents(tmp_path: 
     """The source was closed to all but private endpoints, which the new HSM does not have yet."""
     done = subprocess.run(
         [
-            *(sys.executable, "-m", "drengine", "drill", "--out", "evidence", "--keep"),
+            *launcher.command("drill", "--out", "evidence", "--keep"),
             *("--set", "strict=true"),
         ],
         cwd=tmp_path,
@@ -224,8 +228,8 @@ def check_polls(home: Path) -> None:
 
 
 def check_evidence(folder: Path, trust: Path, environment: dict[str, str]) -> None:
-    command = ("-m", "drengine", "verify", folder, "--trust", trust, "-o", "json")
-    verified = python(command, environment)
+    command = launcher.command("verify", folder, "--trust", trust, "-o", "json")
+    verified = run(command, environment)
     assert verified.returncode == 0, verified.stdout
     assert json.loads(verified.stdout)["verdict"] == "recovered"
     facts = json.loads((folder / "facts.json").read_bytes())
@@ -245,22 +249,22 @@ def check_evidence(folder: Path, trust: Path, environment: dict[str, str]) -> No
 def check_redaction(bundle: Path, trust: Path, environment: dict[str, str]) -> None:
     """What a regulator is given can be checked with drengine and without."""
     shown = bundle.parent / "regulator"
-    redact = ("-m", "drengine", "evidence", "redact", bundle, "--out", shown)
-    assert python((*redact, "--profile", "regulator"), environment).returncode == 0
-    checked = python(("-m", "drengine", "evidence", "check", shown, "--trust", trust), environment)
+    redact = launcher.command("evidence", "redact", bundle, "--out", shown)
+    assert run((*redact, "--profile", "regulator"), environment).returncode == 0
+    checked = run(launcher.command("evidence", "check", shown, "--trust", trust), environment)
     assert checked.returncode == 0, checked.stderr
     assert "DRILL  LAB" in checked.stdout
     assert re.search(r"  gate\.approved  approve-restore  simulated:approver:", checked.stdout)
     assert "operation.polled" not in checked.stdout
-    alone = python((shown / "verify.py", shown, trust), environment)
+    alone = run((sys.executable, shown / "verify.py", shown, trust), environment)
     assert alone.returncode == 0, alone.stdout + alone.stderr
     assert "OK  DRILL in a LAB" in alone.stdout
 
 
-def python(
+def run(
     arguments: Iterable[str | Path], environment: dict[str, str]
 ) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, *map(str, arguments)]
+    command = [*map(str, arguments)]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
@@ -272,7 +276,7 @@ def test_a_restore_refused_for_a_young_backup_is_tried_again_until_that_is_old_e
 ) -> None:
     done = subprocess.run(
         [
-            *(sys.executable, "-m", "drengine", "drill", "--out", "evidence"),
+            *launcher.command("drill", "--out", "evidence"),
             *("--set", "backup_age_rule=at-least-30-minutes", "--verbose"),
         ],
         cwd=tmp_path,

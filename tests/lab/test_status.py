@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 import urllib.parse
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support import launcher
 
 from drengine.lab import commands
 
@@ -53,7 +53,7 @@ PROMISED: dict[str, Any] = {
 @pytest.fixture(scope="module")
 def printed(lab: Any) -> dict[str, Any]:
     """What the command prints, as a program reads it."""
-    command = [sys.executable, "-m", "drengine", "lab", "status", "--home", str(lab.home)]
+    command = launcher.command("lab", "status", "--home", str(lab.home))
     done = subprocess.run([*command, "-o", "json"], capture_output=True, text=True, check=True)
     found = json.loads(done.stdout)
     return dict(found)

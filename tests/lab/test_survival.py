@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support import launcher
 
 import drengine
 from drengine.errors import InputError, InputFileError, StepFailed
@@ -232,7 +233,7 @@ def test_exec_without_a_lab_says_how_to_make_one(tmp_path: Path) -> None:
 def _exec(home: Path, script: str, *more: str) -> subprocess.CompletedProcess[str]:
     words = ["lab", "exec", "--home", str(home), "--", "sh", "-c", script, *more]
     return subprocess.run(
-        [sys.executable, "-m", "drengine", *words],
+        launcher.command(*words),
         capture_output=True,
         text=True,
         check=False,

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import re
 import signal
-import sys
 import termios
 from collections.abc import Mapping
 from pathlib import Path
 
+from support import launcher
 from support.ceremony_people import AtTerminal
 from support.night import PASS
 
@@ -31,8 +31,12 @@ def commands_of(block: str) -> list[str]:
 
 def environment_of(home: Path) -> dict[str, str]:
     """Return the variables of a user who has only installed drengine."""
-    programs = f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}"
-    return {"HOME": str(home), "PATH": programs, "PYTHONPATH": str(ROOT), "TERM": "dumb"}
+    return {
+        "HOME": str(home),
+        "PATH": launcher.search_path(),
+        "PYTHONPATH": str(ROOT),
+        "TERM": "dumb",
+    }
 
 
 class Shell(AtTerminal):

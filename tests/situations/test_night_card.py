@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import sys
 from contextlib import closing
-from pathlib import Path
 
 import pytest
+from support import launcher
 from support.card import commands_on, text_of_page
 from support.ceremony_people import AtTerminal
 from support.night import PASS, Night
@@ -56,7 +54,7 @@ def type_card(night, card, *, has_key=True, **more_answers):
     """Return a shell of an empty machine in which the card's commands are running."""
     environment, empty = night.place("empty")
     environment["HOME"] = str(empty)
-    environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}"
+    environment["PATH"] = launcher.search_path()
     if has_key:
         shutil.copyfile(night.home.folder / "me/person.key", empty / "person.key")
     answers = {"Start option 1": "y", "Your name": "dora", "reached at night": ""}

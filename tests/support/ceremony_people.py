@@ -6,9 +6,9 @@ import os
 import pty
 import re
 import select
-import subprocess
-import sys
 from contextlib import suppress
+
+from support import launcher
 
 WORDS = r"((?:[a-z]+ ){11}[a-z]+)\n"
 _SILENCE_SECONDS = 120
@@ -17,13 +17,14 @@ _SILENCE_SECONDS = 120
 class AtTerminal:
     """A drengine command in a pseudo-terminal. `answers` maps routine prompts to what is typed."""
 
-    program = (sys.executable, "-m", "drengine")
+    program = ()
+    """The command line before the words, if it isn't drengine's."""
 
     def __init__(self, env, *words, answers=None, cwd=None):
         self.answers, self.said, self._matched, self._answered = answers or {}, "", 0, 0
         self._terminal, other = self._open()
-        self.process = subprocess.Popen(
-            [*self.program, *map(str, words)],
+        self.process = launcher.Command(
+            [*(self.program or launcher.command()), *map(str, words)],
             stdin=other,
             stdout=other,
             stderr=other,

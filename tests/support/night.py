@@ -18,6 +18,7 @@ from drengine.app.library import Library, catalogue
 from drengine.app.status.view import read_run
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
+from support import launcher
 from support.ceremony_people import WORDS, AtTerminal, Combiner, Custodian
 
 PASS = "correct horse battery"
@@ -56,7 +57,7 @@ class Night:
 
     def do(self, name, *words, codes=(0,)):
         env, cwd = self.place(name)
-        line = [sys.executable, "-m", "drengine", *map(str, words), "-o", "json"]
+        line = launcher.command(*words, "-o", "json")
         done = subprocess.run(line, env=env, cwd=cwd, capture_output=True, check=False)
         assert done.returncode in codes, done
         return json.loads(done.stdout)

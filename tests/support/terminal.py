@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import os
 import pty
-import subprocess
-import sys
 from pathlib import Path
 
 from drengine.lab import commands
+from support import launcher
 
 PACKAGE = str(Path(__file__).resolve().parents[2])
 
@@ -19,8 +18,8 @@ def typed(lab, folder, answers, *arguments):
     `answers` has the beginning of each question.
     """
     terminal, inside = pty.openpty()
-    process = subprocess.Popen(
-        [sys.executable, "-m", "drengine", *map(str, arguments)],
+    process = launcher.Command(
+        launcher.command(*arguments),
         env={**commands.env(lab), "PYTHONPATH": PACKAGE, "TERM": "dumb"},
         stdin=inside,
         stdout=inside,

@@ -6,7 +6,6 @@ import os
 import shutil
 import socket
 import subprocess
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,6 +17,7 @@ from selenium import webdriver
 from selenium.webdriver.chrome.options import Options
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.support.ui import WebDriverWait
+from support import launcher
 
 FLAGS = (
     "--headless=new",
@@ -112,8 +112,8 @@ class Served:
             self.port = free.getsockname()[1]
         self.address = f"http://localhost:{self.port}"
         self.environment = {**os.environ, **environment}
-        self.process = subprocess.Popen(
-            [sys.executable, "-m", "drengine", "serve", "--port", str(self.port), *options],
+        self.process = launcher.Command(
+            launcher.command("serve", "--port", str(self.port), *options),
             env=self.environment,
             stdout=subprocess.PIPE,
             text=True,
@@ -124,7 +124,7 @@ class Served:
     def run(self, *options: str) -> str:
         """Call `drengine serve` with options while it runs; return what it prints."""
         return subprocess.run(
-            [sys.executable, "-m", "drengine", "serve", *options],
+            launcher.command("serve", *options),
             env=self.environment,
             capture_output=True,
             text=True,

@@ -6,12 +6,12 @@ import json
 import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
 import pytest
+from support import launcher
 from web.conftest import faults_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -28,7 +28,7 @@ EDGES = "const box = arguments[0].getBoundingClientRect(); return [box.right, bo
 def test_the_first_screen_answers_a_manager_and_the_folder_verifies(browser, tmp_path):
     def drengine(*words):
         environment = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
-        line = [sys.executable, "-m", "drengine", *map(str, words), "-o", "json"]
+        line = launcher.command(*words, "-o", "json")
         done = subprocess.run(line, env=environment, capture_output=True, check=False)
         assert done.returncode == 0, done
         return json.loads(done.stdout)

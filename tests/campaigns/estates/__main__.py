@@ -13,6 +13,8 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import cache, partial
 from pathlib import Path
 
+from support.launcher import PRODUCT, Launcher
+
 from campaigns.estates import single_runs
 from campaigns.estates.incidents.play import Played, play
 from campaigns.estates.incidents.story import (
@@ -26,7 +28,6 @@ from campaigns.estates.incidents.story import (
 )
 from campaigns.estates.incidents.terminals import Machines
 from campaigns.estates.teams import AZ
-from campaigns.faults.zygote import PRODUCT
 from drengine.drills.processes import raise_on_termination
 
 _BATCH = 50
@@ -98,7 +99,7 @@ def _parse_arguments() -> argparse.Namespace:
 
 @cache
 def _machines(product: Path) -> Machines:
-    return Machines(product.resolve())
+    return Machines(Launcher(product.resolve()))
 
 
 def _play(story: Story, keep: Path | None, product: Path) -> tuple[Played, float]:

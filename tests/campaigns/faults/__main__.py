@@ -22,11 +22,12 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from support.launcher import Launcher
+
 from campaigns.faults import images, proxy
 from campaigns.faults.judge import Verdict, judge, summary
 from campaigns.faults.stage import MEMORY, QUICK, Stage, prepare, reopen
 from campaigns.faults.trial import Ended, Fault, Trial, exchanges
-from campaigns.faults.zygote import Zygote
 from drengine import failpoints
 
 KILLED_AT = (*failpoints.PLACES,)
@@ -63,12 +64,12 @@ def switches(seed: int, fault: Fault) -> dict[str, Any]:
     return {name: rng.choice(values) for name, values in SWITCHES.items()}
 
 
-def points_of(stage: Stage, zygote: Zygote, folder: Path) -> tuple[Counter[str], Counter[str]]:
+def points_of(stage: Stage, launcher: Launcher, folder: Path) -> tuple[Counter[str], Counter[str]]:
     """Run the recovery without a fault; count its failpoints and its exchanges."""
     counted = folder / "points"
-    dry = Trial(stage, zygote, folder / "dry", Fault((f"*:0:count={counted}",))).play()
+    dry = Trial(stage, launcher, folder / "dry", Fault((f"*:0:count={counted}",))).play()
     _must_be_good(dry, stage)
-    seen = Trial(stage, zygote, folder / "dry", Fault(proxy=("", "change", 0))).play()
+    seen = Trial(stage, launcher, folder / "dry", Fault(proxy=("", "change", 0))).play()
     _must_be_good(seen, stage)
     traffic = Counter(str(line["which"]) for line in exchanges(folder / "dry"))
     return Counter(counted.read_text().split()), traffic
@@ -119,37 +120,44 @@ Job = tuple[int, Fault]
 def work(stage_folder: str, folder: str, jobs: Any, results: Any, keep: bool) -> None:
     """Be one worker: take jobs until there are none."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    zygote = Zygote()
+    launcher = Launcher()
     stage, place = reopen(Path(stage_folder)), Path(folder)
     place.mkdir(parents=True, exist_ok=True)
-    with closing(zygote), contextlib.suppress(queue.Empty):
+    with closing(launcher), contextlib.suppress(queue.Empty):
         while (job := jobs.get()) is not None:
             seed, fault = job
             if fault.world is not None and not fault.points:
-                for verdict in one_world(stage, zygote, place, seed, fault, keep=keep):
+                for verdict in one_world(stage, launcher, place, seed, fault, keep=keep):
                     results.put((seed, Fault.parse(verdict.fault), verdict))
             else:
-                results.put((seed, fault, attempt(stage, zygote, place, seed, fault, keep=keep)))
+                results.put((seed, fault, attempt(stage, launcher, place, seed, fault, keep=keep)))
             results.put(None)
 
 
 def one_world(
-    stage: Stage, zygote: Zygote, place: Path, seed: int, fault: Fault, *, keep: bool
+    stage: Stage, launcher: Launcher, place: Path, seed: int, fault: Fault, *, keep: bool
 ) -> Iterator[Verdict]:
     """Play one recovery of a world, and go on from each image that was taken of it."""
     assert fault.world is not None
     with closing(images.Camera(place / f"images-{seed}-{fault.world}", fault.world)) as camera:
-        whole = attempt(stage, zygote, place, seed, fault, keep=keep, camera=camera)
+        whole = attempt(stage, launcher, place, seed, fault, keep=keep, camera=camera)
     if missing := camera.missing():
         whole.problems.append(f"no image was taken at {missing}")
     yield whole
     for image in camera.images:
-        yield attempt(stage, zygote, place, seed, image.fault(fault), keep=keep, image=image)
+        yield attempt(stage, launcher, place, seed, image.fault(fault), keep=keep, image=image)
     shutil.rmtree(camera.folder)
 
 
 def attempt(
-    stage: Stage, zygote: Zygote, place: Path, seed: int, fault: Fault, *, keep: bool, **given: Any
+    stage: Stage,
+    launcher: Launcher,
+    place: Path,
+    seed: int,
+    fault: Fault,
+    *,
+    keep: bool,
+    **given: Any,
 ) -> Verdict:
     """Play one trial and judge it; its folder stays only where something is wrong.
 
@@ -157,7 +165,7 @@ def attempt(
         given: a camera, or an image: see `Trial`.
     """
     name = hashlib.sha256(f"{seed}/{fault}".encode()).hexdigest()[:12]
-    trial = Trial(stage, zygote, place / name, fault, settings=switches(seed, fault), **given)
+    trial = Trial(stage, launcher, place / name, fault, settings=switches(seed, fault), **given)
     try:
         ended = trial.play()
         verdict = judge(ended, stage.run, with_evidence=int(name[0], 16) < 2)
@@ -261,10 +269,10 @@ def main() -> int:
     options = arguments()
     folder = options.folder or Path(tempfile.mkdtemp(prefix="drengine-faults-", dir=MEMORY))
     began = time.monotonic()
-    zygote = Zygote()
+    launcher = Launcher()
     stage = prepare(folder / "stage", **QUICK)
-    points, traffic = points_of(stage, zygote, folder)
-    zygote.close()
+    points, traffic = points_of(stage, launcher, folder)
+    launcher.close()
     jobs = chosen(options, points, traffic)
     print(f"commit {commit()}  seeds from {options.seed}  folder {folder}")
     print(f"points of one recovery: {dict(points)}; exchanges {dict(traffic)}")

@@ -1,4 +1,4 @@
-"""What a zygote forks: an engine whose time jumps, the lab's server, the fault proxy.
+"""What the launcher forks for a trial: an engine whose time jumps, the lab's server, the fault proxy.
 
 The engine is `drengine.cli.main.run`, unchanged, with two things exchanged: it sleeps on
 the lab's clock by moving that clock (so a recovery of hours takes a second or two), and
@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import gc
 import json
 import os
 import time
@@ -77,22 +76,19 @@ class JumpingClock(LabClock):
 
 def engine(
     argv: list[str],
-    environment: dict[str, str],
     failpoint: str,
     skew_ms: int = 0,
     camera: tuple[str, int, str] | None = None,
 ) -> int:
-    """Be `drengine ARGV` in the lab of `environment`, on a machine whose clock is off.
+    """Be `drengine ARGV` in the environment's lab, on a machine whose clock is off.
 
     Parameters:
         camera: the socket of who takes images of a world, that world, and where to count points.
     """
-    os.environ.clear()
-    os.environ.update(environment)
     moments.arm(failpoint)
     if camera:
         failpoints.reach = images.stand_still_at_points(*camera)
-    _exchange_clock(Path(environment["DRENGINE_LAB"]), skew_ms)
+    _exchange_clock(Path(os.environ["DRENGINE_LAB"]), skew_ms)
     from drengine.cli.main import run
 
     return run(argv)
@@ -151,23 +147,3 @@ def wait_for_lab(home: Path, pid: int, seconds: float = 20.0) -> int:
             return int(found["port"])
         time.sleep(0.003)
     raise RuntimeError(f"the lab in {home} did not start")
-
-
-def warm() -> None:
-    """Import what the children need."""
-    from drengine.actions import registry
-    from drengine.app import connect, store
-    from drengine.app.runs import drive
-    from drengine.azure import auth
-    from drengine.cli import main
-    from drengine.cli.decisions import approve
-    from drengine.evidence.facts import collect
-    from drengine.lab import serve
-
-    loaded = (registry, auth, main, approve, drive, connect, store, collect, serve)
-    import azure.identity.aio
-    import azure.keyvault.administration.aio
-
-    assert loaded
-    assert azure
-    gc.freeze()  # the children do not walk through what they only inherit

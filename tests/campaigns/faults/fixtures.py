@@ -1,20 +1,19 @@
-"""Fixtures for tests that play trials: one stopped lab and one zygote for a whole worker."""
+"""Fixtures for tests that play trials: one stopped lab and one launcher for a whole worker."""
 
 from __future__ import annotations
 
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import closing
 from functools import cache
 from pathlib import Path
 
 import pytest
+from support.launcher import Launcher, shared
 
 from campaigns.faults.host import planned
 from campaigns.faults.rehearsal import prepared
 from campaigns.faults.stage import MEMORY, QUICK, Stage, prepare
-from campaigns.faults.zygote import Zygote
 
 
 @pytest.fixture(scope="session")
@@ -28,14 +27,13 @@ def quick_stage() -> Iterator[Stage]:
 
 
 @pytest.fixture(scope="session")
-def zygote() -> Iterator[Zygote]:
-    """Start what forks engines, labs and proxies."""
-    with closing(Zygote()) as found:
-        yield found
+def launcher() -> Launcher:
+    """Return what forks engines, labs and proxies."""
+    return shared()
 
 
 @pytest.fixture(scope="session")
-def living(zygote: Zygote) -> Iterator[Callable[[str], Stage]]:
+def living(launcher: Launcher) -> Iterator[Callable[[str], Stage]]:
     """Return a function runbook -> the stage of a living HSM, with a plan; all have one lab."""
     folder = Path(tempfile.mkdtemp(prefix="drengine-living-", dir=MEMORY))
 
@@ -43,7 +41,7 @@ def living(zygote: Zygote) -> Iterator[Callable[[str], Stage]]:
     def stage(runbook: str) -> Stage:
         if runbook == "mhsm-rehearsal":
             return prepared(folder / "stage")
-        return planned(stage("mhsm-rehearsal"), zygote, folder / runbook, runbook)
+        return planned(stage("mhsm-rehearsal"), launcher, folder / runbook, runbook)
 
     try:
         yield stage

@@ -12,10 +12,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from support.launcher import Launcher
+
 from campaigns.faults.people import People
 from campaigns.faults.stage import AUTH, Stage
 from campaigns.faults.trial import Fault, Trial
-from campaigns.faults.zygote import Zygote
 from drengine.app.status.view import RunFollower, RunView
 from drengine.drills.situations import SITUATIONS
 from drengine.engine.core.fold import fold
@@ -36,10 +37,10 @@ class Host:
     """
 
     def __init__(
-        self, stage: Stage, zygote: Zygote, folder: Path, fault: Fault, settings: dict[str, Any]
+        self, stage: Stage, launcher: Launcher, folder: Path, fault: Fault, settings: dict[str, Any]
     ) -> None:
-        self.stage, self.zygote, self.folder = stage, zygote, folder
-        self.trial = Trial(stage, zygote, folder, fault)
+        self.stage, self.launcher, self.folder = stage, launcher, folder
+        self.trial = Trial(stage, launcher, folder, fault)
         self.lab = folder / "lab"
         stage.copy(self.lab, settings)
         self.home = self.lab / "drengine"
@@ -83,7 +84,7 @@ class Host:
     def end(self, pid: int, seconds: float = 60.0) -> int:
         """Wait for a process and return its code."""
         until = time.monotonic() + seconds
-        while (code := self.zygote.poll(pid)) is None:
+        while (code := self.launcher.poll(pid)) is None:
             assert time.monotonic() < until, f"process {pid} does not end"
             time.sleep(0.01)
         return code
@@ -110,7 +111,7 @@ class Host:
             people.silent_on = silent_on
             argv = ["resume", self.run] if store.exists(self.run) else ["run", str(self.plan)]
             pid = self.begin(*argv, *([] if silent_on else ["--wait"]), point=point, home=home)
-            while (code := self.zygote.poll(pid)) is None:
+            while (code := self.launcher.poll(pid)) is None:
                 if follower.advance():
                     people.answer(follower.view)
                 time.sleep(0.012)
@@ -119,26 +120,26 @@ class Host:
     def close(self) -> None:
         """End everything on this host."""
         for pid in self.trial._pids:
-            self.zygote.kill(pid)
+            self.launcher.kill(pid)
 
 
 @contextmanager
 def host_in(
-    stage: Stage, zygote: Zygote, folder: Path, fault: Fault | None = None, **settings: Any
+    stage: Stage, launcher: Launcher, folder: Path, fault: Fault | None = None, **settings: Any
 ) -> Iterator[Host]:
     """Give a host for the length of a test."""
-    host = Host(stage, zygote, folder, fault or Fault(), settings)
+    host = Host(stage, launcher, folder, fault or Fault(), settings)
     try:
         yield host
     finally:
         host.close()
 
 
-def planned(stage: Stage, zygote: Zygote, folder: Path, runbook: str) -> Stage:
+def planned(stage: Stage, launcher: Launcher, folder: Path, runbook: str) -> Stage:
     """Return the stage with another runbook's plan, made in a copy of its lab."""
     values = json.loads((stage.folder / "inputs.json").read_text())
     values["resource_group"] = stage.status["resource_group"]
-    with host_in(stage, zygote, folder) as host:
+    with host_in(stage, launcher, folder) as host:
         inputs, plan = folder / "inputs.json", folder / "plan.json"
         inputs.write_text(json.dumps(SITUATIONS[runbook].inputs(values)))
         words = ("--class", "drill", "--inputs", str(inputs), "--out", str(plan))
@@ -188,7 +189,7 @@ def waiting_for_the_restore(host: Host, store: SqliteStore, *options: str) -> Pe
     follower = RunFollower(store, host.stage.run)
     pid = host.begin("run", str(host.stage.plan), "--wait", *options)
     while True:
-        assert host.zygote.poll(pid) is None, host.log()
+        assert host.launcher.poll(pid) is None, host.log()
         if follower.advance():
             people.answer(follower.view)
             steps = follower.view.root.steps

@@ -19,10 +19,11 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from support.launcher import Launcher
+
 from campaigns.faults.moments import KILL, LIST
 from campaigns.faults.stage import MEMORY, QUICK, Stage, prepare
 from campaigns.faults.trial import Ended, Fault, Trial
-from campaigns.faults.zygote import Zygote
 from drengine.engine.core.fold import fold
 from drengine.evidence.bundle.folder import write_evidence
 from drengine.evidence.bundle.verify_folder import verify_folder
@@ -93,14 +94,16 @@ def wrong_in(ended: Ended, stage: Stage, after: int) -> list[str]:
     return problems
 
 
-def attempt(stage: Stage, zygote: Zygote, folder: Path, fault: Fault) -> tuple[Ended, list[str]]:
+def attempt(
+    stage: Stage, launcher: Launcher, folder: Path, fault: Fault
+) -> tuple[Ended, list[str]]:
     """Play one rehearsal with a fault; return how it went, and what is wrong."""
     after = max((call["seq"] for call in commands.log(stage.home)), default=0)
-    ended = Trial(stage, zygote, folder, fault).play()
+    ended = Trial(stage, launcher, folder, fault).play()
     return ended, wrong_in(ended, stage, after)
 
 
-def kills_of(stage: Stage, zygote: Zygote, folder: Path) -> list[Fault]:
+def kills_of(stage: Stage, launcher: Launcher, folder: Path) -> list[Fault]:
     """Return a kill after each moment, and one more after each of the clean-up that follows a kill.
 
     Raises:
@@ -109,7 +112,7 @@ def kills_of(stage: Stage, zygote: Zygote, folder: Path) -> list[Fault]:
 
     def moments_of(name: str, *kills: str) -> list[str]:
         counted = folder / f"moments-{name}"
-        _, problems = attempt(stage, zygote, folder / name, Fault((*kills, f"{LIST}{counted}")))
+        _, problems = attempt(stage, launcher, folder / name, Fault((*kills, f"{LIST}{counted}")))
         if problems:
             raise SystemExit(f"the run fails without the kills to come: {problems}")
         return [f"{KILL}{moment}" for moment in counted.read_text().split()]
@@ -151,10 +154,10 @@ def play(stage: Stage, folder: Path, faults: Sequence[Fault], jobs: int) -> list
     began = time.monotonic()
 
     def play_share(first: int) -> None:
-        with closing(Zygote()) as zygote:
+        with closing(Launcher()) as launcher:
             for number in range(first, len(faults), jobs):
                 place, fault = folder / str(number), faults[number]
-                ended, problems = attempt(stage, zygote, place, fault)
+                ended, problems = attempt(stage, launcher, place, fault)
                 if ended.kills < len(fault.points):
                     problems.append(f"it was killed {ended.kills} times only")
                 done.append((fault, ended, problems))
@@ -186,8 +189,8 @@ def main() -> int:
     stage = prepared(folder / "stage", options.runbook)
     faults = [Fault.parse(text) for text in options.only or ()]
     if not faults:
-        with closing(Zygote()) as zygote:
-            faults = kills_of(stage, zygote, folder)
+        with closing(Launcher()) as launcher:
+            faults = kills_of(stage, launcher, folder)
     if options.sample:
         chosen = random.Random(options.seed).sample(range(len(faults)), options.sample)
         faults = [faults[number] for number in sorted(chosen)]

@@ -11,11 +11,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from campaigns.faults import children
+from support.launcher import Launcher
+
+from campaigns.faults import children, proxy
 from campaigns.faults.images import Camera, Image
 from campaigns.faults.people import People, said_already
 from campaigns.faults.stage import AUTH, Stage
-from campaigns.faults.zygote import Zygote
 from drengine.app.status.view import RunFollower
 from drengine.engine.core.fold import fold
 from drengine.journal.sqlite import SqliteStore
@@ -90,7 +91,7 @@ class Trial:
     def __init__(
         self,
         stage: Stage,
-        zygote: Zygote,
+        launcher: Launcher,
         folder: Path,
         fault: Fault,
         settings: dict[str, Any] | None = None,
@@ -99,7 +100,7 @@ class Trial:
         image: Image | None = None,
     ) -> None:
         self._camera, self._image = camera, image
-        self._stage, self._zygote, self._fault = stage, zygote, fault
+        self._stage, self._launcher, self._fault = stage, launcher, fault
         self._settings = settings or {}
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
@@ -115,7 +116,7 @@ class Trial:
             self.ended.trouble = str(error)
         finally:
             for pid in self._pids:
-                self._zygote.kill(pid)
+                self._launcher.kill(pid)
             self.ended.seconds = time.monotonic() - began
         return self.ended
 
@@ -147,8 +148,8 @@ class Trial:
 
     def _open(self, home: Path) -> dict[str, str]:
         folder = self.ended.folder
-        pid = self._zygote.spawn(
-            "lab", folder / "lab.log", home=str(home), key=str(self._stage.key)
+        pid = self._launcher.spawn(
+            children.lab, folder / "lab.log", home=str(home), key=str(self._stage.key)
         )
         self._pids.append(pid)
         self._lab = pid
@@ -158,7 +159,7 @@ class Trial:
             fault, which, number = self._fault.proxy
             arguments: dict[str, Any] = {"fault": fault, "which": which, "number": number}
             arguments |= {"home": str(home), "lab_port": port, "folder": str(folder)}
-            self._pids.append(self._zygote.spawn("proxy", folder / "proxy.log", **arguments))
+            self._pids.append(self._launcher.spawn(proxy.serve, folder / "proxy.log", **arguments))
             port = _port_of(folder / "proxy.port")
             for name in ("https_proxy", "http_proxy", "all_proxy"):
                 environment[name] = environment[name.upper()] = f"http://127.0.0.1:{port}"
@@ -180,7 +181,7 @@ class Trial:
         pid = self._engine(
             f"engine-{number}", [*argv, "--wait", *AUTH], environment, point, camera=camera
         )
-        while (code := self._zygote.poll(pid)) is None:
+        while (code := self._launcher.poll(pid)) is None:
             if time.monotonic() > until:
                 self._ask_where()
                 raise TimeoutError(f"still running after {LONGEST_SECONDS:.0f} s")
@@ -196,7 +197,7 @@ class Trial:
     def _ask_where(self) -> None:
         """Have every process write its stacks into its log."""
         for pid in self._pids:
-            if self._zygote.poll(pid) is None:
+            if self._launcher.poll(pid) is None:
                 os.kill(pid, signal.SIGUSR1)
         time.sleep(0.2)
 
@@ -210,11 +211,10 @@ class Trial:
         camera: Camera | None = None,
     ) -> int:
         log = self.ended.folder / f"{name}.log"
-        arguments: dict[str, Any] = {"argv": argv, "environment": environment}
-        arguments |= {"failpoint": point, "skew_ms": skew_ms}
+        arguments: dict[str, Any] = {"argv": argv, "failpoint": point, "skew_ms": skew_ms}
         if camera:
             arguments["camera"] = camera.next_process()
-        pid = self._zygote.spawn("engine", log, **arguments)
+        pid = self._launcher.spawn(children.engine, log, environment, **arguments)
         self._pids.append(pid)
         return pid
 
@@ -230,7 +230,7 @@ class Trial:
                 argv = ["resolve", str(row.run), step.id, "--reason", "looked at the HSM"]
                 argv.append("--found" if found else "--absent")
                 pid = self._engine(f"resolve-{len(self.ended.resolved)}", argv, environment)
-                while (code := self._zygote.poll(pid)) is None and time.monotonic() < until:
+                while (code := self._launcher.poll(pid)) is None and time.monotonic() < until:
                     time.sleep(_LOOK_SECONDS)
                 if code:
                     raise RuntimeError(f"resolve ended with {code}")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
@@ -15,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import psycopg
+from support import launcher
 from support.brokers import Broker
 
 from drengine.app.home import Home
@@ -37,13 +37,15 @@ _OVER: Final = [str(each) for each in RunStatus if each.is_over]
 class Worker:
     """A `drengine fleet worker` with all its processes."""
 
-    def __init__(self, name: str, env: Mapping[str, str], folder: Path, *options: str) -> None:
+    def __init__(
+        self, program: list[str], name: str, env: Mapping[str, str], folder: Path, *options: str
+    ) -> None:
         self.name = name
         self.log = folder / f"{name}.log"
         with self.log.open("ab") as stream:
-            self.process = subprocess.Popen(
+            self.process = launcher.Command(
                 [
-                    *("setpriv", "--pdeathsig", "KILL", sys.executable, "-P", "-m", "drengine"),
+                    *("setpriv", "--pdeathsig", "KILL", *program),
                     *("fleet", "worker", "--name", name, "--runs", "2", *options),
                 ],
                 env={**env, "PYTHONPATH": os.environ.get("PYTHONPATH", "") + f":{ROOT}"},
@@ -55,8 +57,8 @@ class Worker:
 
     def send(self, number: signal.Signals) -> None:
         """Send a signal to all its processes at once, as the loss of a host does."""
-        with suppress(ProcessLookupError):
-            os.killpg(self.process.pid, number)
+        with suppress(ProcessLookupError, FileNotFoundError):
+            os.killpg(self.process.own_pid, number)
 
     def kill(self) -> None:
         self.send(signal.SIGKILL)
@@ -88,6 +90,7 @@ class Stage:
             del self.env["DRENGINE_BROKER_PASSWORD"]
         self.store = PostgresStore(url, folder / "home", self.schema)
         self.lab = commands.status(home)
+        self.worker_program = launcher.command()
         self.workers: list[Worker] = []
         self._followers: dict[RunId, RunFollower] = {}
         self._answered: dict[RunId, Head] = {}
@@ -96,7 +99,7 @@ class Stage:
     def do(self, *words: object, code: int | None = 0) -> str:
         """Run a command to its end."""
         done = subprocess.run(
-            [sys.executable, "-P", "-m", "drengine", *map(str, words)],
+            launcher.command(*words),
             env={**self.env, "PYTHONPATH": os.environ.get("PYTHONPATH", "") + f":{ROOT}"},
             capture_output=True,
             text=True,
@@ -108,8 +111,8 @@ class Stage:
 
     def begin(self, *words: object) -> subprocess.Popen[bytes]:
         """Start a command."""
-        return subprocess.Popen(
-            [sys.executable, "-P", "-m", "drengine", *map(str, words)],
+        return launcher.Command(
+            launcher.command(*words),
             env={**self.env, "PYTHONPATH": os.environ.get("PYTHONPATH", "") + f":{ROOT}"},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
@@ -133,7 +136,7 @@ class Stage:
         return file
 
     def start(self, name: str, *options: str) -> Worker:
-        worker = Worker(name, self.env, self.folder, *options)
+        worker = Worker(self.worker_program, name, self.env, self.folder, *options)
         self.workers.append(worker)
         return worker
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
+
+from support import launcher
 
 ROOT = Path(__file__).resolve().parents[3]
 TAIL = 15
@@ -41,7 +42,7 @@ class Process:
         self._usage = usage
         with log.open("ab") as stream:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "drengine", *arguments],
+                launcher.real_command(*arguments),
                 env={**env, "PYTHONPATH": str(ROOT)},
                 stdin=subprocess.DEVNULL,
                 stdout=stream,

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from support import launcher
+
 from drengine.drills.processes import raise_on_termination
 
 MOST_DIFFERENCE = 0.05
@@ -19,7 +21,7 @@ MOST_DIFFERENCE = 0.05
 def drill_seconds() -> dict[str, float]:
     """Hold the default drill, and return its simulated times since the loss."""
     with tempfile.TemporaryDirectory(prefix="drengine-load-") as folder:
-        command = [sys.executable, "-m", "drengine", "drill", "--out", f"{folder}/evidence"]
+        command = launcher.real_command("drill", "--out", f"{folder}/evidence")
         done = subprocess.run([*command, "-o", "json"], stdout=subprocess.PIPE, check=True)
         result = json.loads(done.stdout)
         recovery, follow_up = (

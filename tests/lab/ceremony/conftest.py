@@ -7,7 +7,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -15,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support import launcher
 
 from drengine.lab import commands
 
@@ -51,9 +51,11 @@ class World:
         **more: Any,
     ) -> str:
         env = self.environment(role, **more.pop("env", {}))
-        prefix = self.wrapped[role]() if role in self.wrapped else []
+        command = launcher.command(*words)
+        if role in self.wrapped:  # the wrapper must see the process itself
+            command = [*self.wrapped[role](), *launcher.real_command(*words)]
         done = subprocess.run(
-            [*prefix, sys.executable, "-m", "drengine", *map(str, words)],
+            command,
             env=env,
             cwd=self.folder / role,
             capture_output=True,
@@ -67,8 +69,8 @@ class World:
         return done.stdout
 
     def open(self, *words: object) -> subprocess.Popen[bytes]:
-        running = subprocess.Popen(
-            [sys.executable, "-m", "drengine", "ceremony", "open", *map(str, words)],
+        running = launcher.Command(
+            launcher.command("ceremony", "open", *words),
             env=self.environment("combiner"),
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,

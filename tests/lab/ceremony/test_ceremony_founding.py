@@ -10,6 +10,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
+from support import launcher
 
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.lab import commands
@@ -28,7 +29,7 @@ def living(prepare_home):
 
         def run(*words, code=0):
             done = subprocess.run(
-                [sys.executable, "-m", "drengine", *map(str, words)],
+                launcher.command(*words),
                 env=env,
                 capture_output=True,
                 text=True,

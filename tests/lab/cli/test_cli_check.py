@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import time
 from contextlib import closing
 
 import pytest
+from support import launcher
 from support.checked_estate import checked_estate
 from support.operator_site import WAITS, Site
 
@@ -85,9 +84,7 @@ def test_neither_a_missing_job_key_nor_a_missing_kit_stops_the_backup(estate):
 def test_the_next_check_ends_one_that_was_killed(estate, lab):
     estate.wipe()
     assert statuses(estate) == []
-    with subprocess.Popen(
-        [sys.executable, "-m", "drengine", "check"], env=estate.environment
-    ) as job:
+    with launcher.Command(launcher.command("check"), env=estate.environment) as job:
         while not statuses(estate) and job.poll() is None:
             time.sleep(0.01)
         job.kill()

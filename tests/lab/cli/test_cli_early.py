@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import re
 import signal
-import subprocess
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support import launcher
 
 from drengine.lab import commands
 from drengine.model.ids import run_id_of
@@ -49,11 +48,13 @@ def changes(place: Any, name: str) -> list[str]:
 
 def killed_at(place: Any, effect: str, name: str, *words: object) -> None:
     """Carry out a command in a process of its own, and kill it once the lab logs that effect."""
-    words, said = (sys.executable, "-m", "drengine", *map(str, words)), place.folder / "killed.log"
+    said = place.folder / "killed.log"
     environment = commands.env(place.folder / "lab")
     with (
         said.open("wb") as log,
-        subprocess.Popen(words, env=environment, stdout=log, stderr=log) as process,
+        launcher.Command(
+            launcher.command(*words), env=environment, stdout=log, stderr=log
+        ) as process,
     ):
         while effect not in changes(place, name) and process.poll() is None:
             time.sleep(0.05)

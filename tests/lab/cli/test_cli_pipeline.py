@@ -6,11 +6,11 @@ import json
 import os
 import re
 import subprocess
-import sys
 from contextlib import closing
 from pathlib import Path
 
 import pytest
+from support import launcher
 from support.checked_estate import checked_estate
 from support.operator_site import WAITS, Site
 from support.schemas import conforming
@@ -44,7 +44,7 @@ def environment(lab, tmp_path):
         "DRENGINE_HOME": str(tmp_path / "home"),
         "HSM": lab.status["source_hsm"]["name"],
         "PHRASE": "a long enough passphrase",
-        "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+        "PATH": launcher.search_path(os.environ["PATH"]),
     }
 
 

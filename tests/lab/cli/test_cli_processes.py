@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 import pytest
+from support import launcher
 
 from drengine.lab import commands
 
@@ -22,8 +23,8 @@ PACKAGE = str(Path(__file__).resolve().parents[3])
 
 def start(place, *arguments):
     environment = {**commands.env(place.folder / "lab"), "PYTHONPATH": PACKAGE}
-    return subprocess.Popen(
-        [sys.executable, "-m", "drengine", *arguments],
+    return launcher.Command(
+        launcher.command(*arguments),
         env=environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -61,12 +62,12 @@ def test_a_run_is_held_by_one_process_and_let_go_when_that_is_asked_to_stop(plac
     holder = start(place, "run", str(path), "--wait")
     try:
         status = until(place, run, is_waiting)
-        assert f"/{holder.pid}" in status["held_by"]
+        assert f"/{holder.own_pid}" in status["held_by"]
         refused, said = place.run("resume", run)
         assert refused == 7
-        assert str(holder.pid) in said
+        assert str(holder.own_pid) in said
 
-        os.kill(holder.pid, number)
+        holder.send_signal(number)
         out, _ = holder.communicate(timeout=20)
     finally:
         holder.kill()
@@ -85,7 +86,7 @@ def test_a_terminal_and_a_reader_that_go_away_do_not_end_a_run(place):
     try:
         until(place, run, is_waiting)
         holder.stdout.close()
-        os.kill(holder.pid, signal.SIGHUP)
+        holder.send_signal(signal.SIGHUP)
         assert place.run("pause", run)[0] == 0
         assert holder.wait(timeout=20) == 5, "it heard the pause, and rests"
     finally:
@@ -99,7 +100,7 @@ def test_a_run_outlives_the_window_that_shows_it(place):
     run = f"r-{json.loads(path.read_bytes())['digest'][:12]}"
     window, inside = pty.openpty()
     holder = subprocess.Popen(
-        [sys.executable, "-c", IN_A_WINDOW, sys.executable, "run", str(path), "--wait"],
+        [sys.executable, "-c", IN_A_WINDOW, *launcher.real_command("run", path, "--wait")],
         env={**commands.env(place.folder / "lab"), "PYTHONPATH": PACKAGE, "TERM": "xterm"},
         stdin=inside,
         stdout=inside,
@@ -123,7 +124,7 @@ def test_a_run_outlives_the_window_that_shows_it(place):
 IN_A_WINDOW = """
 import fcntl, os, sys, termios
 fcntl.ioctl(0, termios.TIOCSCTTY, 0)
-os.execv(sys.argv[1], [sys.argv[1], "-m", "drengine", *sys.argv[2:]])
+os.execv(sys.argv[1], sys.argv[1:])
 """
 
 
@@ -157,7 +158,7 @@ def test_a_run_moves_to_another_home_and_goes_on_there(place, tmp_path):
 
     def other(*arguments):
         return subprocess.run(
-            [sys.executable, "-m", "drengine", *arguments],
+            launcher.command(*arguments),
             env=environment,
             capture_output=True,
             text=True,

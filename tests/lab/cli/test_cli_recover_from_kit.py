@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support import kits
+from support import kits, launcher
 from support.landing_zone import keep_only_instances
 from support.operator_site import Site
 
@@ -67,8 +67,8 @@ class SplitCeremony(Site):
         file, place = ("--sd-file", domain["file"]), ("--session", session)
         words = ("--target", "contoso--new", "--combiner", "Olga", "--purpose", "drill")
         words += ("--class", "drill", "--exchange-cert", self.folder / "request/exchange.cer")
-        with subprocess.Popen(
-            [sys.executable, "-m", "drengine", "ceremony", "open", *place, *file, *words],
+        with launcher.Command(
+            launcher.command("ceremony", "open", *place, *file, *words),
             env=commands.env(self.lab.home) | {"PYTHONPATH": str(Path(__file__).parents[3])},
             stdout=subprocess.PIPE,
         ) as combiner:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from support import launcher
 
 from drengine.app.home import Home
 from drengine.app.status.view import read_run
@@ -33,8 +33,8 @@ class Machine:
             "DRENGINE_HOME": str(self.folder / "home"),
             "DRENGINE_AUTH": "environment",
         }
-        line = [sys.executable, "-m", "drengine", *map(str, words)]
-        return subprocess.Popen(line, env=env, cwd=self.folder, stdin=subprocess.DEVNULL)
+        line = launcher.command(*words)
+        return launcher.Command(line, env=env, cwd=self.folder, stdin=subprocess.DEVNULL)
 
     def views(self):
         with Home(self.folder / "home", self.lab).open() as store:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
-from support import kits
+from support import kits, launcher
 
 from drengine.app.kit.identity import identity_with_key, save_identity
 from drengine.app.kit.inventories import put_inventory
@@ -23,7 +23,6 @@ from drengine.kit.config import Config
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec, SubscriptionSpec
 from drengine.model.known import entries_to_sign
-from drengine.model.secret import Secret
 from drengine.trust.keys import save_key
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
@@ -57,7 +56,7 @@ class Night:
             "PASS": PASS,
             "TERM": "dumb",
         }
-        line = [sys.executable, "-c", MAIN, *map(str, words)]
+        line = launcher.code_command(MAIN, *words)
         return subprocess.Popen(line, env=env, cwd=self.folder, start_new_session=True, **streams)
 
     def views(self, machine):
@@ -140,7 +139,7 @@ def night(lab, tmp_path):
     site.write_config()
     for name in ("ines", "olga"):
         save_key(kits.private_key(name), tmp_path / f"{name}.key", PASS.encode())
-    olga = identity_with_key(site.home(), "olga", tmp_path / "olga.key", Secret(PASS))
+    olga = identity_with_key("olga", tmp_path / "olga.key", kits.private_key("olga"))
     for machine in ("first", "second", "third"):
         save_identity(site.home(machine), olga)
         night.views(machine)

@@ -5,10 +5,9 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import sys
-from pathlib import Path
 
 import pytest
+from support import launcher
 
 pytestmark = pytest.mark.slow
 
@@ -16,7 +15,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def shell(tmp_path):
     """Paste a line into a shell outside the lab, and return the commands offered next."""
-    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    path = launcher.search_path(os.environ["PATH"])
     clean = {"HOME": str(tmp_path), "PATH": path, "LANG": "C.UTF-8"}
 
     def paste(line: str, expected: int = 0) -> list[str]:

@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-import sys
 import time
 import uuid
 from dataclasses import replace
@@ -11,11 +10,18 @@ from itertools import dropwhile
 from pathlib import Path
 
 import pytest
+from support import launcher
 from support.kits import Site, first_content
 
 from drengine.app.home import Home
 from drengine.app.init.roles import job_role
-from drengine.app.kit.identity import create_job_key, identity_with_key, save_identity
+from drengine.app.kit.identity import (
+    create_job_key,
+    create_own_key,
+    default_key_file,
+    identity_with_key,
+    save_identity,
+)
 from drengine.app.kit.inventories import newest_inventory
 from drengine.app.recover.coverage import with_recorded_roles
 from drengine.app.schedule.estate import READING_ROLES, REFRESH_ROLES
@@ -63,8 +69,8 @@ def hold_only(lab, roles):
 
 def start(site, who, *words):
     own = {"DRENGINE_HOME": str(site.home(who).folder), "PASS": PASSPHRASE}
-    return subprocess.Popen(
-        [sys.executable, "-m", "drengine", *words, "-o", "json"],
+    return launcher.Command(
+        launcher.command(*words, "-o", "json"),
         cwd=site.folder,
         env={**commands.env(site.lab), "PYTHONPATH": os.environ["PYTHONPATH"], **own},
         stdout=subprocess.PIPE,
@@ -99,7 +105,8 @@ def site(lab, tmp_path_factory):
     domain = describe_domain(Path(status["security_domain"]["file"]).read_bytes())
     content = first_content(config=config, domain=domain, is_lab=True)
     home = Home(folder / "homes" / "ada")
-    save_identity(home, ada := identity_with_key(home, "ada", None, Secret(PASSPHRASE)))
+    key = create_own_key(home, Secret(PASSPHRASE))
+    save_identity(home, ada := identity_with_key("ada", default_key_file(home), key))
     people = admit(content.people, JoinRequest("ada", ada.key, 0), 0)
     people = change_roles(people, "ada", 0, add=["security-officer"])
     people = replace(people, job_keys=(create_job_key(Home(folder / "homes" / "olga")),))

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support import launcher
 
 from drengine.drills.processes import Engine
 from drengine.installation import manual_pages
@@ -151,7 +152,7 @@ class Site:
             )
             path.chmod(0o700)
         (self.folder / "refresh.yaml").write_text(json.dumps(self.inputs()))
-        programs = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        programs = launcher.search_path(os.environ["PATH"])
         environment = {**os.environ, **commands.env(self.lab.home), "PATH": programs}
         return subprocess.run([self.folder / name], env=environment, check=False).returncode
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 import time
 from collections import Counter
 from contextlib import closing
 
 import pytest
+from support import launcher
 from support.otlp_collector import collecting
 
 from drengine.drills.processes import Engine
@@ -37,9 +37,10 @@ def test_two_processes_make_one_trace_with_the_requests_that_the_lab_saw(own_lab
     home, plan = own_lab.home, tmp_path / "plan.json"
 
     def in_lab(*words):
-        drengine = (sys.executable, "-m", "drengine")
         return subprocess.run(
-            [*drengine, "lab", "exec", "--home", home, "--", sys.executable, "-c", PATIENT, *words],
+            launcher.command(
+                "lab", "exec", "--home", home, "--", *launcher.code_command(PATIENT, *words)
+            ),
             env={**os.environ, "OTEL_EXPORTER_OTLP_ENDPOINT": collector.url},
             capture_output=True,
             text=True,

@@ -6,12 +6,12 @@ import asyncio
 import os
 import shlex
 import subprocess
-import sys
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support import launcher
 from support.fake_reads import context, ours
 
 from drengine.actions.estate.put_back import KINDS
@@ -30,7 +30,7 @@ def lab(running_lab: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     folder = tmp_path_factory.mktemp("undelete")
     drill = ("drill", "mhsm-recover-deleted", "--estate", "landing-zone", "--keep")
     done = subprocess.run(
-        [sys.executable, "-m", "drengine", *drill, "--out", "evidence"],
+        launcher.command(*drill, "--out", "evidence"),
         cwd=folder,
         env={"PATH": os.environ["PATH"], "HOME": str(folder), "TMPDIR": str(folder)},
         capture_output=True,

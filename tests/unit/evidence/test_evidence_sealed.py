@@ -8,10 +8,10 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+from support import launcher
 
 from drengine.cli.main import run
 from drengine.errors import InputError
@@ -168,9 +168,7 @@ def test_every_command_of_the_report_works_as_written_from_the_bundles_folder(
     assert [line for line in lines if line.startswith("drengine verify")]
     shutil.copytree(honest, tmp_path / "bundle")
     shutil.copytree(cast.trust, tmp_path / "trust")
-    (tmp_path / "drengine").write_text(f'#!/bin/sh\nexec {sys.executable} -m drengine "$@"\n')
-    (tmp_path / "drengine").chmod(0o755)
-    path = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "PYTHONPATH": str(HERE.parents[2])}
+    path = {"PATH": launcher.search_path(os.environ["PATH"])}
     for line in lines:
         done = subprocess.run(
             ["bash", "-o", "pipefail", "-c", line],

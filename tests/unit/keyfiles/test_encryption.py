@@ -16,6 +16,8 @@ from drengine.errors import InputError
 from drengine.keyfiles.encryption import ROUNDS, encrypt_private_key
 from drengine.trust.keys import load_key, make_key, save_key
 
+pytestmark = pytest.mark.usefixtures("real_passphrase_rounds")
+
 PHRASE = "fünf Wörter — 五".encode()
 KEYS = {
     "rsa": lambda: rsa.generate_private_key(65537, 3072),

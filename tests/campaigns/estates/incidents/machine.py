@@ -1,4 +1,4 @@
-"""Run one command of drengine as a fork of a process that has already imported it.
+"""Run one command of drengine in a fork of the launcher.
 
 The command is unchanged, except that it pauses less between polls and retries, and reports when its
 run only waits. This module also runs beside older versions of drengine, so it must not import the
@@ -9,29 +9,19 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
-import gc
 import importlib
 import inspect
 import json
 import os
-import pkgutil
-import signal
 import sys
 import termios
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from jinja2 import TemplateError
-
-import drengine
-from campaigns.faults import zygote
 from drengine import clock
-from drengine.app import library
 from drengine.app.home import Home
 from drengine.azure.pipeline import Pipeline
 from drengine.cli.main import main
-from drengine.evidence.report import render
 
 _PAUSES = {
     "app.runs.relay": ("_FOLDER_SECONDS", "_KIT_SECONDS", "_OUTAGE_SECONDS"),
@@ -42,8 +32,6 @@ _PAUSES = {
 _PAUSE_SECONDS = 0.2
 _HASTE = 50
 """A failed read is repeated so many times sooner. In a lost region, hundreds fail."""
-_PACKAGES = ("cli", "app", "actions", "azure", "engine", "evidence", "ceremony", "kit", "trust")
-_LIBRARIES = ("azure.identity.aio", "azure.keyvault.administration.aio", "azure.storage.blob.aio")
 
 
 class _TurnsOfEachRun:
@@ -72,14 +60,10 @@ def takes_turns() -> bool:
     return hasattr(clock, "ACTIVITY")
 
 
-def run_command(
-    words: list[str], environment: dict[str, str], folder: str, terminal: str, pipes: list[str]
-) -> int:
+def run_command(words: list[str], folder: str, terminal: str, pipes: list[str]) -> int:
     """Be `drengine WORDS`: at a terminal or, without one, with the result alone in the log."""
-    os.environ.clear()
-    os.environ.update(environment)
+    _hurry()
     os.chdir(folder)
-    signal.signal(signal.SIGINT, signal.default_int_handler)
     descriptor = os.open(terminal, os.O_RDWR)
     os.dup2(descriptor, 2)
     if "json" not in words:
@@ -100,15 +84,7 @@ def run_command(
     return 0
 
 
-def _import_product() -> None:
-    for package in _PACKAGES:
-        path, prefix = [f"{drengine.__path__[0]}/{package}"], f"drengine.{package}."
-        for module in pkgutil.walk_packages(path, prefix):
-            with suppress(ImportError):  # an extra that isn't installed
-                if not module.name.endswith("__main__"):
-                    importlib.import_module(module.name)
-    for name in _LIBRARIES:
-        importlib.import_module(name)
+def _hurry() -> None:
     # A PDF would take seconds, and nobody reads it here.
     sys.modules["weasyprint"] = None
     if takes_turns():
@@ -118,16 +94,3 @@ def _import_product() -> None:
             setattr(sys.modules[f"drengine.{module}"], name, _PAUSE_SECONDS)
     patience = inspect.signature(Pipeline).parameters["patience"].default
     object.__setattr__(patience, "sleep", lambda seconds: asyncio.sleep(seconds / _HASTE))
-    library.roles_of_gates()  # loads every shipped runbook
-    for is_html in (True, False):
-        templates = render._environment(is_html=is_html)
-        for name in templates.list_templates(extensions=["j2"]):
-            with suppress(TemplateError):  # it belongs to another environment
-                templates.get_template(name)
-    gc.freeze()
-
-
-if __name__ == "__main__":
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # it ends with the campaign
-    _import_product()
-    zygote.serve({"command": run_command, "takes-turns": takes_turns})

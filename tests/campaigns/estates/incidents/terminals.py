@@ -17,7 +17,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from campaigns.faults.zygote import PRODUCT, Zygote
+from support.launcher import Launcher
+
+from campaigns.estates.incidents import machine
 from drengine.drills.timekeeper import SteppedClock
 from drengine.model.times import utc_text
 
@@ -37,15 +39,12 @@ class DeadEnd(Exception):
     """A person can't go on with what their screen shows."""
 
 
-class Machines(Zygote):
-    """Starts the commands of one version of drengine."""
+class Machines:
+    """The launcher of one version of drengine, and whether its runs report that they only wait."""
 
-    def __init__(self, product: Path = PRODUCT) -> None:
-        super().__init__("campaigns.estates.incidents.machine", product)
-        question = self.spawn("takes-turns", Path(os.devnull))
-        while (answer := self.poll(question)) is None:
-            time.sleep(_TICK_SECONDS)
-        self.take_turns = bool(answer)
+    def __init__(self, launcher: Launcher) -> None:
+        self.launcher = launcher
+        self.take_turns = bool(launcher.wait(launcher.spawn(machine.takes_turns, Path(os.devnull))))
 
 
 class Terminal:
@@ -69,17 +68,17 @@ class Terminal:
         self.code: int | None = None
         self.began = time.monotonic()
         self.is_waiting, self.wakes_ms = False, None
-        self._machines, self._result, self._answered = machines, result, 0
+        self._launcher, self._result, self._answered = machines.launcher, result, 0
         self._keyboard, self._device = pty.openpty()
         fcntl.ioctl(self._keyboard, termios.TIOCSWINSZ, _SIZE)
         self._reports, self._own_reports = os.pipe()
         self._own_replies, self._replies = os.pipe()
         pipes = [f"/proc/{os.getpid()}/fd/{end}" for end in (self._own_reports, self._own_replies)]
-        self._pid = machines.spawn(
-            "command",
+        self._pid = self._launcher.spawn(
+            machine.run_command,
             result,
+            environment,
             words=list(words),
-            environment=dict(environment),
             folder=str(folder),
             terminal=os.ttyname(self._device),
             pipes=pipes,
@@ -131,7 +130,7 @@ class Terminal:
         os.write(self._keyboard, b"\x03")
 
     def kill(self) -> None:
-        self._machines.kill(self._pid)
+        self._launcher.kill(self._pid)
         self.update()
 
     def proceed(self) -> None:
@@ -144,7 +143,7 @@ class Terminal:
         """Read what the command has printed and reported, and answer its prompt."""
         if not self.is_running:
             return
-        self.code = self._machines.poll(self._pid)
+        self.code = self._launcher.poll(self._pid)
         printed = b""
         while select.select([self._keyboard], [], [], 0)[0]:
             printed += os.read(self._keyboard, 65536)

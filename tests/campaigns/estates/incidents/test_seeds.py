@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import closing
-
 import pytest
+from support import launcher
 
 from campaigns.estates.incidents.journal import FOLLOW_UP
 from campaigns.estates.incidents.play import Played, play
@@ -17,8 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.tools(str(AZ)), pytest.mark.timeout(
 
 @pytest.fixture(scope="module")
 def machines():
-    with closing(Machines()) as started:
-        yield started
+    return Machines(launcher.shared())
 
 
 @pytest.fixture
@@ -32,7 +30,6 @@ def played(tmp_path, machines):
     return without_fault
 
 
-@pytest.mark.situations
 def test_a_deputy_undeletes_a_private_hsm_and_a_new_outage_comes_before_the_follow_up(played):
     ended = played(0)
     assert {"deputy", "private", "new-outage"} <= ended.happened
@@ -46,7 +43,6 @@ def test_a_purged_hsm_is_rebuilt_with_carried_files_while_the_kit_is_down(played
     assert (ended.ending, ended.runbooks) == ("protected", ["mhsm-full-recovery", FOLLOW_UP])
 
 
-@pytest.mark.situations
 def test_after_a_lost_region_and_an_old_card_drengine_names_what_is_lost_for_good(played):
     ended = played(62)
     assert "old-card" in ended.happened

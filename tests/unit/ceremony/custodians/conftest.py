@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from support import launcher
 
 ROOT = Path(__file__).parents[4]
 NAMES = ["Ada", "Ben", "Cleo", "Dora"]
@@ -54,7 +55,7 @@ class Ceremony:
     def command(self, *words, **options):
         options.setdefault("env", self.environment)
         return subprocess.run(
-            [sys.executable, "-m", "drengine", "ceremony", *map(str, words)],
+            launcher.command("ceremony", *words),
             capture_output=True,
             timeout=110,
             check=False,
@@ -68,9 +69,9 @@ class Ceremony:
             words = (*words, "--accept-unenrolled")
         # Under nohup the tests ignore it, and with them what they start.
         ignored = signal.signal(signal.SIGHUP, signal.SIG_DFL)
-        self.running = subprocess.Popen(
+        self.running = launcher.Command(
             [
-                *(sys.executable, "-m", "drengine", "ceremony", "open"),
+                *launcher.command("ceremony", "open"),
                 *("--session", self.folder / session, "--sd-file", self.folder / domain),
                 *("--exchange-cert", self.folder / exchange, "--target", "contoso-dr"),
                 *("--combiner", "Olga", "--purpose", "drill 7", *words),

@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support import launcher
 from support.memory_search import inverted
 
 ROOT = Path(__file__).parents[4]
@@ -30,7 +31,7 @@ def keys_opened(trace, folder):
 
 
 def traced(ceremony, trace, *words):
-    command = [sys.executable, "-m", "drengine", "ceremony", *map(str, words)]
+    command = launcher.real_command("ceremony", *words)
     done = subprocess.run(
         ["strace", "-f", "-qq", "-e", "trace=open,openat", "-o", trace, *command],
         env=ceremony.environment,
@@ -66,7 +67,7 @@ def test_the_session_its_keeper_and_its_children_open_no_key(ceremony, plain):
     running = subprocess.Popen(
         [
             *wrapped,
-            *(sys.executable, "-m", "drengine", "ceremony", "open", "--class", "drill"),
+            *launcher.real_command("ceremony", "open", "--class", "drill"),
             *("--session", ceremony.session, "--sd-file", ceremony.folder / "sd.json"),
             *("--exchange-cert", ceremony.folder / "exchange.cer", "--target", "t"),
             *("--combiner", "Olga", "--purpose", "p"),

@@ -6,13 +6,13 @@ import json
 import os
 import pty
 import subprocess
-import sys
 import time
 
 import pytest
 from click.testing import CliRunner
 from cryptography.hazmat.primitives.asymmetric import ed25519
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from support import launcher
 
 from drengine.ceremony.register.store import read_register
 from drengine.cli.ceremony.init_domain import init_domain_command
@@ -261,8 +261,8 @@ def test_init_domain_shows_thumbprints_and_refuses_who_is_not_enrolled(enrolled,
 def typed_into(ceremony, lines, *words):
     """Run a command on a terminal of its own and answer each question about a passphrase."""
     terminal, ours = pty.openpty()
-    running = subprocess.Popen(
-        [sys.executable, "-m", "drengine", "ceremony", *map(str, words)],
+    running = launcher.Command(
+        launcher.command("ceremony", *words),
         env={**ceremony.environment, "TERM": "dumb"},
         stdin=ours,
         stdout=ours,
