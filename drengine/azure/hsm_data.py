@@ -10,7 +10,6 @@ import base64
 import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence
-from enum import Enum
 from functools import partial
 from hashlib import sha256
 from http import HTTPStatus
@@ -44,7 +43,7 @@ from drengine.model.times import utc_seconds
 from drengine.text import decode_text
 
 if TYPE_CHECKING:
-    from azure.keyvault.administration import KeyVaultRoleAssignment, KeyVaultRoleDefinition
+    from azure.keyvault.administration import KeyVaultRoleDefinition
 
 T = TypeVar("T")
 
@@ -284,13 +283,10 @@ class AzureHsmData:
     async def _roles_at(self, scope: str) -> Sequence[RoleAssignment]:
         """Return the role assignments listed at a scope; none if its key does not exist."""
         what = f"listing the role assignments at {scope} of {self._uri}"
-
-        async def read_pages() -> list[RoleAssignment]:
-            listed = self.client.roles.list_role_assignments(scope)
-            return [_parse_role_assignment(assignment) async for assignment in listed]
-
+        path = f"{scope.rstrip('/')}/providers/Microsoft.Authorization/roleAssignments"
         try:
-            return await self._pipeline.read(what, read_pages, listing=True)
+            # Not the SDK's list: it builds models of all the HSM's assignments again for each key.
+            return await self.client.collect(what, path, _parse_role_assignment)
         except AzureError as error:
             if scope != "/" and error.status == _NOT_FOUND and error.service_code:
                 return ()
@@ -475,27 +471,20 @@ def _allowed_key_operations(role: KeyVaultRoleDefinition) -> frozenset[str]:
     return frozenset(allowed)
 
 
-def _parse_role_assignment(assignment: KeyVaultRoleAssignment) -> RoleAssignment:
-    """Convert the SDK's model, in which a missing member is None.
+def _parse_role_assignment(listed: Mapping[str, Any]) -> RoleAssignment:
+    """Convert an entry of a list of role assignments.
 
     Raises:
-        ValueError: a member is missing.
+        ValueError: a member is missing, or isn't text.
     """
-    properties = assignment.properties
-    if not (
-        assignment.name
-        and properties
-        and properties.scope
-        and properties.role_definition_id
-        and properties.principal_id
-    ):
+    properties = listed.get("properties") or {}
+    name = listed.get("name", "")
+    scope = properties.get("scope", "")
+    role = properties.get("roleDefinitionId", "")
+    principal = properties.get("principalId", "")
+    if not all(member and isinstance(member, str) for member in (name, scope, role, principal)):
         raise ValueError("a role assignment is incomplete")
-    role = _role_guid(properties.role_definition_id)
-    # The SDK returns `/` and `/keys` as members of an enum, whose `str()` is the member's name.
-    scope = properties.scope.value if isinstance(properties.scope, Enum) else properties.scope
-    return RoleAssignment(
-        name=assignment.name, scope=scope, role=role, principal=properties.principal_id
-    )
+    return RoleAssignment(name=name, scope=scope, role=_role_guid(role), principal=principal)
 
 
 def download_body(certificates: Sequence[bytes], required: int) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import pytest
 from drengine.actions.cached_reads import CachedReads
 from drengine.azure import storage, transport
 from drengine.errors import AzureError, GuardError
-from drengine.model.cloud import StorageTarget
+from drengine.model.cloud import RoleAssignment, StorageTarget
 
 HSM = "https://lab--hsm.managedhsm.azure.net"
 ARM = "https://management.azure.com"
@@ -277,3 +277,46 @@ async def test_a_role_assignment_without_a_principal_is_an_error(azure, cloud, n
 
     with pytest.raises(AzureError, match="is not understood"):
         await cloud.hsm(HSM).role_assignments()
+
+
+def listed_role(name: str, scope: str, principal: object = "p") -> dict[str, Any]:
+    properties = {"roleDefinitionId": "roles/R1", "scope": scope, "principalId": principal}
+    return {"name": name, "properties": properties}
+
+
+async def test_role_assignments_are_read_from_every_page(azure, cloud, new_reply):
+    second_page = f"{HSM}/providers/Microsoft.Authorization/roleAssignments?$skiptoken=a%2Bb"
+    azure.answer(
+        new_reply(200, body={"value": [listed_role("a", "/")], "nextLink": second_page}),
+        new_reply(200, body={"value": [listed_role("b", "/keys")], "nextLink": None}),
+    )
+
+    assignments = await cloud.hsm(HSM).role_assignments()
+
+    assert assignments == [
+        RoleAssignment(name="a", scope="/", role="r1", principal="p"),
+        RoleAssignment(name="b", scope="/keys", role="r1", principal="p"),
+    ]
+    assert "skiptoken=a%2Bb" in azure.authorised()[-1].target
+
+
+async def test_a_key_that_is_gone_has_no_role_assignments(azure, cloud, new_reply):
+    whole_hsm = new_reply(200, body={"value": [listed_role("a", "/")]})
+    gone = new_reply(404, body={"error": {"code": "KeyNotFound", "message": "m"}})
+    azure.script = lambda arrival: gone if arrival.target.startswith("/keys/") else whole_hsm
+
+    assignments = await cloud.hsm(HSM).role_assignments("k")
+
+    assert [assignment.name for assignment in assignments] == ["a"]
+
+
+@pytest.mark.parametrize(
+    "listed", [{"name": "a"}, {"name": "a", "properties": "none"}, listed_role("a", "/", ["p"])]
+)
+async def test_a_malformed_role_assignment_is_a_transient_error(listed, azure, cloud, new_reply):
+    azure.script = lambda _: new_reply(200, body={"value": [listed]})
+
+    with pytest.raises(AzureError) as caught:
+        await cloud.hsm(HSM).role_assignments()
+
+    assert caught.value.transient
