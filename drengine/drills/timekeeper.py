@@ -21,7 +21,7 @@ from drengine.errors import StepFailed
 from drengine.lab import commands
 from drengine.lab.client import LoopbackClient
 from drengine.lab.clock import LabHomeClock
-from drengine.lab.store import LabJob, reading
+from drengine.lab.store import JobQueue
 from drengine.model.catalogue import COMMANDS
 from drengine.model.run import StepStatus as S
 
@@ -46,6 +46,7 @@ class SteppedClock:
     def __init__(self, lab: Mapping[str, Any]) -> None:
         self._home = Path(lab["home"])
         self._clock = LabHomeClock(self._home / "clock.json")
+        self._jobs = JobQueue(self._home / "lab.db")
         self._client = LoopbackClient(int(lab["proxy"].rpartition(":")[2]), self._home / "ca.pem")
 
     def now_ms(self) -> int:
@@ -57,14 +58,9 @@ class SteppedClock:
         if speed != self._clock.speed:
             self._clock.set(speed=speed)
 
-    def jobs(self) -> list[LabJob]:
-        """Return the lab's pending jobs, the earliest first."""
-        with reading(self._home / "lab.db", self.now_ms()) as tx:
-            return tx.jobs()
-
     def next_due_ms(self) -> int | None:
         """Return when the lab's next job is due; None if it has no job."""
-        return min((job.due_ms for job in self.jobs()), default=None)
+        return self._jobs.next_due_ms()
 
     def move(self, until_ms: int) -> None:
         """Move the clock forward, and stop on the way until the lab has done each job that is due.
@@ -87,8 +83,8 @@ class SteppedClock:
             self._clock.set(now_ms=until_ms)
 
     def _advance_to_job(self, due_ms: int) -> None:
-        # A request makes the lab begin the job at once. It rounds down to whole milliseconds.
         """Ask the lab to advance its clock to `due_ms`; raise `StepFailed` if it is unreachable."""
+        # A request makes the lab begin the job at once. It rounds down to whole milliseconds.
         seconds = (due_ms - self.now_ms() + 0.5) / 1000
         body = json.dumps({"advance_seconds": seconds}).encode()
         try:
@@ -180,18 +176,20 @@ class Timekeeper:
             wakes_ms: when the run has something to do again; None if it waits only for people.
             cpu_ms: the run's processor time, which is added to the clock first.
         """
-        self._clock.move(self._clock.now_ms() + cpu_ms)
-        answers_before = people.answers
-        _let_answer(view, people)
-        if people.answers > answers_before:
-            return  # the engine reads them before any more time passes
+        now_ms = self._clock.now_ms() + cpu_ms
+        # Only people read the clock in the middle of a turn. Without them, one move is enough.
+        if _waits_for_people(view):
+            self._clock.move(now_ms)
+            answers_before = people.answers
+            _let_answer(view, people)
+            if people.answers > answers_before:
+                return  # the engine reads them before any more time passes
         events_ms = [*people.pending.values()]
         if wakes_ms is not None:
             events_ms.append(wakes_ms)
         speed = self._speed
         if not events_ms or _waits_for_real_person(view, people):
             speed = min(speed, _PERSON_SPEED)
-        now_ms = self._clock.now_ms()
         longest_ms = speed * _LONGEST_TURN_SECONDS * 1000
         distances_ms = [at_ms - now_ms for at_ms in events_ms]
         step_ms = round(max(min([longest_ms, *distances_ms]), 0))
@@ -205,6 +203,13 @@ def _let_answer(view: RunView, people: PlayedPeople) -> None:
     while people.is_ceremony_running:
         time.sleep(_PAUSE_SECONDS)
         people.answer(view)
+
+
+def _waits_for_people(view: RunView) -> bool:
+    """Whether a step waits for an approval or a delivery."""
+    return any(
+        step.status.is_waiting for state in view.states.values() for step in state.steps.values()
+    )
 
 
 def _waits_for_real_person(view: RunView, people: PlayedPeople) -> bool:

@@ -14,11 +14,14 @@ import os
 import tempfile
 import threading
 import time
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 
 STANDSTILL_SECONDS = 3600.0
 """How long to wait, while the clock does not move, before reading it again."""
+
+_FileStamp = tuple[int, int]
+"""The modification time and inode of a file. Each setting is written to a new file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,11 +43,11 @@ class LabHomeClock:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._lock = threading.Lock()
-        self._stamp: tuple[int, int] | None = None
-        wall_ms = int(time.time() * 1000)
-        self._setting = ClockSetting(wall_ms, wall_ms, 1.0)
+        # One attribute, so that no thread sees the stamp of one file with the setting of another.
+        self._known: tuple[_FileStamp, ClockSetting] | None = None
         if not file.exists():
-            self._write(self._setting)
+            wall_ms = int(time.time() * 1000)
+            self._write(ClockSetting(wall_ms, wall_ms, 1.0))
 
     def now_ms(self) -> int:
         """Return virtual time in epoch milliseconds."""
@@ -90,23 +93,34 @@ class LabHomeClock:
 
     def _read(self) -> ClockSetting:
         """Return the clock's setting, reading the file again only if it has changed."""
-        status = self._file.stat()
-        stamp = (status.st_mtime_ns, status.st_ino)
-        if stamp != self._stamp:
-            document = json.loads(self._file.read_bytes())
-            self._setting = ClockSetting(
-                document["wall_ms"], document["virtual_ms"], document["speed"]
-            )
-            self._stamp = stamp
-        return self._setting
+        stamp = _stamp_of(self._file.stat())
+        known = self._known
+        if known is not None and known[0] == stamp:
+            return known[1]
+        document = json.loads(self._file.read_bytes())
+        setting = ClockSetting(document["wall_ms"], document["virtual_ms"], document["speed"])
+        self._known = (stamp, setting)
+        return setting
 
     def _write(self, setting: ClockSetting) -> None:
         """Replace the clock's file atomically."""
+        document = {
+            "wall_ms": setting.wall_ms,
+            "virtual_ms": setting.virtual_ms,
+            "speed": setting.speed,
+        }
         handle, temporary = tempfile.mkstemp(dir=self._file.parent, prefix=".clock-")
-        with os.fdopen(handle, "w") as stream:
-            json.dump(asdict(setting), stream)
+        with os.fdopen(handle, "wb") as stream:
+            stream.write(json.dumps(document).encode())
         # Readers detect a change by the modification time. The file system's own timestamps move
         # in ticks of several milliseconds, and a stepped clock is set more often than that.
         now_ns = time.time_ns()
         os.utime(temporary, ns=(now_ns, now_ns))
-        Path(temporary).replace(self._file)
+        written = Path(temporary)
+        stamp = _stamp_of(written.stat())
+        written.replace(self._file)
+        self._known = (stamp, setting)
+
+
+def _stamp_of(status: os.stat_result) -> _FileStamp:
+    return (status.st_mtime_ns, status.st_ino)

@@ -15,6 +15,7 @@ import os
 import sqlite3
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, fields
@@ -328,20 +329,38 @@ class Store:
             self._sql.close()
 
 
-def _connect_read_only(path: Path) -> closing[sqlite3.Connection]:
-    return closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=5))
+def _connect_read_only(path: Path, *, check_same_thread: bool = True) -> sqlite3.Connection:
+    uri = f"file:{path}?mode=ro"
+    return sqlite3.connect(uri, uri=True, timeout=5, check_same_thread=check_same_thread)
 
 
 @contextmanager
 def reading(path: Path, now_ms: int) -> Iterator[Tx]:
     """Open the file for reading only, also while a lab runs; a write in it fails."""
-    with _connect_read_only(path) as connection:
+    with closing(_connect_read_only(path)) as connection:
         yield Tx(connection, now_ms)
+
+
+class JobQueue:
+    """Reads when a running lab's next job is due, through one connection that stays open.
+
+    A drill asks thousands of times, and opening the file costs far more than the query.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._sql = _connect_read_only(path, check_same_thread=False)
+        weakref.finalize(self, self._sql.close)
+
+    def next_due_ms(self) -> int | None:
+        """Return the virtual time of the earliest unfinished job; None if there is none."""
+        # Reading all rows ends the transaction, so the next call sees what was committed since.
+        ((due_ms,),) = self._sql.execute("SELECT min(due_ms) FROM jobs").fetchall()
+        return None if due_ms is None else int(due_ms)
 
 
 def read_calls(path: Path, after: int = 0) -> list[dict[str, Any]]:
     """Return the call log's rows after number `after`, at most 100,000; works while a lab runs."""
-    with _connect_read_only(path) as connection:
+    with closing(_connect_read_only(path)) as connection:
         connection.row_factory = sqlite3.Row
         rows = connection.execute(
             "SELECT * FROM calls WHERE seq > ? ORDER BY seq LIMIT 100000", (after,)

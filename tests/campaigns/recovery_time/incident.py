@@ -25,7 +25,7 @@ from drengine.lab import commands
 from drengine.lab.hsm import network, securitydomain
 from drengine.lab.settings import Settings
 from drengine.lab.spec import EstateSpec
-from drengine.lab.store import LabJob, Store, reading
+from drengine.lab.store import Store, reading
 from drengine.model.ids import run_id_of
 from drengine.model.records import Record
 from drengine.model.times import utc_text
@@ -217,9 +217,11 @@ class NotingClock(SteppedClock):
             since_ms = self.has_key_since.get(name) or now_ms
             self.has_key_since[name] = since_ms if has_key else None
 
-    def jobs(self) -> list[LabJob]:
-        """Return what the lab has yet to do, and note what of it somebody waits for."""
-        now_ms, jobs = self.now_ms(), super().jobs()
+    def next_due_ms(self) -> int | None:
+        """Return when the lab's next job is due, and note which of its jobs somebody waits for."""
+        now_ms = self.now_ms()
+        with reading(self._home / "lab.db", now_ms) as tx:
+            jobs = tx.jobs()
         for job in jobs:
             if job.name not in PERIODIC:
                 # An activation is the service's work until Resource Manager shows it.
@@ -227,7 +229,7 @@ class NotingClock(SteppedClock):
                 self.at_work.setdefault(job.id, (now_ms, job.due_ms + lag_ms))
         if self.hsm:
             self._note_consumers(now_ms)
-        return jobs
+        return min((job.due_ms for job in jobs), default=None)
 
 
 class _Play:

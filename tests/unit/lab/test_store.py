@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from drengine.lab.store import CallRow, Store, read_calls, reading
+from drengine.lab.store import CallRow, JobQueue, Store, read_calls, reading
 
 
 def test_documents_are_found_in_order_by_prefix(store: Store) -> None:
@@ -109,3 +109,18 @@ def test_the_file_is_private_and_survives_being_opened_again(store: Store, tmp_p
         assert tx.get_blob("blob") == b"\0bytes"
         assert tx.delete_blob("blob")
     again.close()
+
+
+def test_an_open_job_queue_sees_each_later_commit(store: Store) -> None:
+    queue = JobQueue(store.path)
+    assert queue.next_due_ms() is None
+
+    with store.transaction() as tx:
+        tx.schedule("later", {}, 2000)
+        earlier = tx.schedule("earlier", {}, 1000)
+        assert queue.next_due_ms() is None
+    assert queue.next_due_ms() == 1000
+
+    with store.transaction() as tx:
+        tx.finish_job(earlier)
+    assert queue.next_due_ms() == 2000
