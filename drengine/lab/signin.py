@@ -50,5 +50,8 @@ def _account(client: str, tenant: str) -> dict[str, Any]:
 
 
 if __name__ == "__main__":
+    # The library's file locks import Redis's client if it is installed. That takes a third of this
+    # program's time, and they don't use it. None in `sys.modules` makes an import fail.
+    sys.modules.setdefault("redis", None)  # type: ignore[arg-type]
     sign_in()
     sys.exit(0)

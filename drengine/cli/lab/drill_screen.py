@@ -101,7 +101,8 @@ class DrillScreen:
                 if key_access_ms:
                     has_shown_keys = True
                     self._print_event(key_access_ms - view.started_ms(), _keys_back_event(view))
-            if state.run == view.root_run:
+            # Records arrive in batches, and the view already has the whole batch.
+            if state.run == view.root_run and record.seq == view.root.head.seq:
                 show(*states_to_print)
 
         yield listen

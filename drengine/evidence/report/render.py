@@ -228,6 +228,8 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
         trim_blocks=True,
         lstrip_blocks=True,
         finalize=_make_visible,
+        optimized=False,  # folding constants takes longer than rendering a page without it
+        auto_reload=False,  # shipped templates don't change, so their files needn't be checked
     )
     environment.filters.update(
         utc=words.utc,
