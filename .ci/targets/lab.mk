@@ -6,9 +6,7 @@ drills: $(READY)
 # Every runbook from its situation to verified evidence, and with what can go wrong.
 .PHONY: situations
 situations: $(READY)
-	@DRENGINE_SITUATIONS=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile tests/situations \
-		tests/web/test_displays_agree.py tests/lab/test_sizes.py tests/lab/test_compare.py \
-		tests/campaigns/estates/incidents/test_seeds.py
+	@DRENGINE_SITUATIONS=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile tests/situations
 
 # The public estates after three losses each, and seven drills in the built-in landing zone.
 # ESTATE=two-regions and LOSS=purge, undelete or new_name choose among the former.

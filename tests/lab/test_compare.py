@@ -34,7 +34,6 @@ def compare_with_lab(answers: Path, tmp_path: Path):
     return json.loads(done.stdout)
 
 
-@pytest.mark.situations
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*sRGB2014.icc")  # WeasyPrint leaves it open
 @pytest.mark.timeout(400)  # 40 s when nobody else uses the machine
@@ -54,7 +53,6 @@ def test_a_lab_with_another_setting_differs_in_exactly_that(tmp_path: Path) -> N
     assert found["compared"] > 40
 
 
-@pytest.mark.situations
 @pytest.mark.slow
 @pytest.mark.timeout(400)  # 40 s when nobody else uses the machine
 def test_the_first_commands_in_the_landing_zone_differ_in_nothing(tmp_path: Path) -> None:
@@ -74,7 +72,6 @@ def test_the_first_commands_in_the_landing_zone_differ_in_nothing(tmp_path: Path
     assert found["compared"] > 60
 
 
-@pytest.mark.situations
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_a_what_if_with_only_the_domain_file_names_init_and_differs_in_nothing(tmp_path) -> None:

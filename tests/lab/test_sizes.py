@@ -27,7 +27,6 @@ def _silent(*_: Any) -> Iterator[Any]:
     yield lambda *_: None
 
 
-@pytest.mark.situations
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # WeasyPrint's
 @pytest.mark.timeout(900)  # 130 s when nobody else uses the machine
@@ -45,7 +44,6 @@ def test_a_bank_recovers_and_its_evidence_holds_every_key(tmp_path: Path) -> Non
     assert {(row["status"], row["canary"]) for row in rows} == {("present", "unwrapped")}
 
 
-@pytest.mark.situations
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_an_inventory_of_150_instances_keeps_within_azures_budget(tmp_path: Path) -> None:

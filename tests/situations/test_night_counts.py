@@ -12,7 +12,7 @@ from support.night import PASS, Night
 
 from drengine.app.home import Home
 
-pytestmark = [pytest.mark.situations, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 class CountedNight(Night):

@@ -11,7 +11,7 @@ from support.night import ROLES, Night
 
 from drengine.model.records import is_version_note
 
-pytestmark = [pytest.mark.situations, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 LAST_ROLE = "hsm-administrator"
 SECRET = ("--passphrase", "env:PASS")

@@ -9,7 +9,7 @@ from drengine.app.home import Home
 from drengine.app.status.view import read_run
 from drengine.lab import commands
 
-pytestmark = [pytest.mark.situations, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SECRET = ("--passphrase", "env:PASS")
 ANY_EXIT = range(20)

@@ -9,7 +9,7 @@ from support.night import ROLES, TOKEN, Night
 
 from drengine.lab import commands
 
-pytestmark = [pytest.mark.situations, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 OUR_RECOVERY = """\
 apiVersion: drengine/v1

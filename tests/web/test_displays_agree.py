@@ -11,7 +11,7 @@ from support.webhook import SECRET, Hook
 
 from drengine.lab import commands
 
-pytestmark = [pytest.mark.situations, pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 SIGN = ("--passphrase", "env:PASS")
 PEOPLE = ("olga", "dora", "ines", "cleo", "ada", "ben")
