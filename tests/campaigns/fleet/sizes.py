@@ -12,6 +12,7 @@ from dataclasses import replace
 import psutil
 import psycopg
 
+from support import launcher
 from campaigns.fleet.estate import SPEED, Lost, lost
 from campaigns.fleet.stage import Stage
 from drengine.azure.pace import PER_SECOND
@@ -133,6 +134,7 @@ def main() -> int:
     for count in options.hsms:
         began = time.monotonic()
         with lost(replace(one, hsms=count), "rabbitmq", SETTINGS) as estate:
+            estate.fleet.worker_program = launcher.real_command()  # their memory is measured
             built = time.monotonic() - began - estate.planning_seconds
             print(f"{count} HSMs: built in {built:.0f} s, {planning(estate)}", flush=True)
             if options.plan_only:
