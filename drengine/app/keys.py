@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from drengine.trust import passkeys
 from drengine.trust.enroll import KeyToEnrol, Root, add_tsa, enrol, remove
 from drengine.trust.keys import (
     PUBLIC_SUFFIX,
+    PrivateKey,
     extract_public_key,
     keyid_of,
     make_key,
@@ -66,8 +67,17 @@ class TrustFolderKey:
     addresses: tuple[str, ...]
 
 
-def create_key(path: Path, passphrase: Secret) -> tuple[Path, str]:
-    """Write a new encrypted key and its public key; return the public key's path and the key id.
+@dataclass(frozen=True, slots=True)
+class CreatedKey:
+    """A key that was just written to a file, so that it can be used without decrypting that."""
+
+    private_key: PrivateKey = field(repr=False)
+    public_file: Path
+    keyid: str
+
+
+def create_key(path: Path, passphrase: Secret) -> CreatedKey:
+    """Write a new encrypted key and its public key.
 
     Raises:
         InputFileError: a file exists, or can't be written.
@@ -82,7 +92,7 @@ def create_key(path: Path, passphrase: Secret) -> tuple[Path, str]:
     except InputError as error:
         hint = error.hint or "Give a longer one: drengine key init asks for it without --passphrase"
         raise InputError(error.message, hint=hint) from None
-    return public, keyid_of(public_pem(key))
+    return CreatedKey(key, public, keyid_of(public_pem(key)))
 
 
 def public_key_of(path: Path) -> PublicKey:

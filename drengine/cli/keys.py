@@ -48,7 +48,8 @@ def init_command(*, path: Path, passphrase: str | None, output_format: str) -> i
     )
     if passphrase is None:
         confirm_passphrase(secret.reveal(), f"the key {path.name}")
-    public, keyid = create_key(path, secret)
+    created = create_key(path, secret)
+    public, keyid = created.public_file, created.keyid
     note_key_storage(path)
     if output_format == "json":
         facts = {"key": str(path), "public": str(public), "keyid": keyid}

@@ -150,6 +150,15 @@ def _exposure(path: Path) -> Exposure | None:
         return exposure(stream.fileno(), path)
 
 
+def require_private_file(path: Path) -> None:
+    """Raise `InputFileError` if the permissions of a key file let other users read it."""
+    exposed = _exposure(path)
+    if exposed and exposed.has_permissions:
+        raise InputFileError(
+            f"the signing key {path} may be read by others ({exposed.reason})", hint=exposed.remedy
+        )
+
+
 def storage_note(path: Path) -> str:
     """Return a note if a key is on a drive without permissions, such as a FAT stick; else empty."""
     exposed = _exposure(path)
@@ -176,11 +185,7 @@ def load_key(path: Path, passphrase: bytes) -> PrivateKey:
             f"{path} is a public key and cannot sign",
             hint="Give the private key that 'drengine key init' wrote.",
         )
-    exposed = _exposure(path)
-    if exposed and exposed.has_permissions:
-        raise InputFileError(
-            f"the signing key {path} may be read by others ({exposed.reason})", hint=exposed.remedy
-        )
+    require_private_file(path)
     try:
         opened = open_private_key(data, passphrase, str(path))
     except KeyRefused as refused:

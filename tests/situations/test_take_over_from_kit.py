@@ -14,7 +14,12 @@ from support import kits
 from support.operator_site import Site
 
 from drengine.app.home import Home
-from drengine.app.kit.identity import identity_with_key, save_identity
+from drengine.app.kit.identity import (
+    create_own_key,
+    default_key_file,
+    identity_with_key,
+    save_identity,
+)
 from drengine.drills.processes import Engine
 from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.lab import commands
@@ -48,7 +53,8 @@ def team(tmp_path):
         )
         for name in ("ann", "bob", "cyd", "dan"):
             home = Home(tmp_path / name / "home", lab)
-            save_identity(home, me := identity_with_key(home, name, None, Secret(PHRASE)))
+            key = create_own_key(home, Secret(PHRASE))
+            save_identity(home, me := identity_with_key(name, default_key_file(home), key))
             people = admit(content.people, JoinRequest(name, me.key, 0), 0)
             content = replace(
                 content, people=change_roles(people, name, 0, add=("operator", *GATE_ROLES))

@@ -23,7 +23,7 @@ from drengine.model.canonical import canonical, parse_strict
 from drengine.model.secret import Secret
 from drengine.system import FOLDER_MODE
 from drengine.trust.approvers import TrustedPublicKey
-from drengine.trust.keys import PrivateKey, keyid_of, load_key, make_key, public_pem
+from drengine.trust.keys import PrivateKey, keyid_of, make_key, public_pem, require_private_file
 from drengine.trust.register import NAME, describe_invalid_name, key_id
 from drengine.trust.signatures import Signer, key_signer
 
@@ -101,18 +101,23 @@ def valid_name(typed: str) -> str:
     return typed.strip()
 
 
-def identity_with_key(home: Home, name: str, key_file: Path | None, passphrase: Secret) -> Identity:
-    """Return an identity with the key in `key_file`.
+def create_own_key(home: Home, passphrase: Secret) -> PrivateKey:
+    """Write a new key to the `default_key_file`, and return it.
 
-    Without `key_file`, the state directory's own key is used, and is created if it is missing.
+    Raises:
+        InputError: the passphrase is too short.
+        InputFileError: the file exists, can't be written, or can be read by other users.
     """
-    if key_file is None:
-        key_file = default_key_file(home)
-        if not key_file.exists():
-            _create_own_folder(home)
-            create_key(key_file, passphrase)
-    public = public_pem(load_key(key_file, passphrase.reveal().encode()))
-    return Identity(name, "p256", str(key_file.absolute()), public)
+    _create_own_folder(home)
+    created = create_key(default_key_file(home), passphrase)
+    # Some file systems ignore the mode of a new file, and every later command would refuse it.
+    require_private_file(default_key_file(home))
+    return created.private_key
+
+
+def identity_with_key(name: str, key_file: Path, key: PrivateKey) -> Identity:
+    """Return an identity with `key`, which is stored in `key_file`."""
+    return Identity(name, "p256", str(key_file.absolute()), public_pem(key))
 
 
 def _create_own_folder(home: Home) -> Path:

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 
 from drengine.app.home import Home
 from drengine.app.kit.identity import (
     Identity,
+    create_own_key,
     default_key_file,
     identity_with_key,
     read_identity,
@@ -26,10 +26,8 @@ from drengine.errors import InputError, UsageError, Waiting
 from drengine.files import read_file
 from drengine.keyfiles.encryption import require_long_passphrase
 from drengine.model.secret import Secret
-from drengine.trust.keys import WrongPassphrase, load_key
+from drengine.trust.keys import PrivateKey, WrongPassphrase, load_key
 from drengine.trust.signatures import Signer, key_signer, ssh_signer
-
-T = TypeVar("T")
 
 _TRIES: Final = 3
 _IF_FORGOTTEN: Final = (
@@ -41,6 +39,8 @@ _IF_FORGOTTEN: Final = (
 class TerminalPerson:
     """The person at this terminal, who is asked for their passphrase once unless they mistype it.
 
+    Each key file is decrypted once, and its key stays open as long as this object is kept.
+
     Attributes:
         passphrase_ref: the value of `--passphrase`.
         keeps_asking: never give up on a wrong passphrase. A run gives up after three tries,
@@ -51,6 +51,7 @@ class TerminalPerson:
     passphrase_ref: str | None
     keeps_asking: bool = False
     _passphrase: Secret | None = None
+    _open_keys: dict[Path, PrivateKey] = field(default_factory=dict, repr=False)
 
     def passphrase(self, *, is_new: bool = False) -> Secret:
         """Return the passphrase, which is read on first use from `reference` or a prompt.
@@ -108,9 +109,12 @@ class TerminalPerson:
         Without `key_file`, the key in the state directory is used, and created if there is none.
         """
         name = valid_name(name)
-        is_new = not (key_file or default_key_file(self.home).exists())
-        self.passphrase(is_new=is_new)
-        return self._unlock(lambda secret: identity_with_key(self.home, name, key_file, secret))
+        if key_file is None:
+            key_file = default_key_file(self.home)
+            if not key_file.exists():
+                key = create_own_key(self.home, self.passphrase(is_new=True))
+                self._open_keys[key_file.absolute()] = key
+        return identity_with_key(name, key_file, self._open_key(key_file))
 
     def with_new_key(self, name: str) -> Identity:
         """Return an unsaved identity with a new key. The earlier key files are renamed."""
@@ -130,12 +134,18 @@ class TerminalPerson:
         moved = "If it has moved, for example to another drive letter: drengine join --key FILE"
         lost = "If it is lost, an owner must admit a new one: drengine join --new-key"
         read_file(path, "your key", if_missing=f"{moved}\n{lost}")
-        key = self._unlock(lambda secret: load_key(path, secret.reveal().encode()))
+        key = self._open_key(path)
         note_key_storage(path)
         return key_signer(key)
 
-    def _unlock(self, open_key: Callable[[Secret], T]) -> T:
-        """Call `open_key` with the passphrase, and ask again for one that was mistyped.
+    def _open_key(self, path: Path) -> PrivateKey:
+        """Return the key in a file, which is decrypted only on first use, as that is slow."""
+        if path.absolute() not in self._open_keys:
+            self._open_keys[path.absolute()] = self._unlock(path)
+        return self._open_keys[path.absolute()]
+
+    def _unlock(self, path: Path) -> PrivateKey:
+        """Decrypt a key file with the passphrase, and ask again for one that was mistyped.
 
         Raises:
             WrongPassphrase: it came from `reference`, or was wrong three times without
@@ -144,7 +154,7 @@ class TerminalPerson:
         tries = 0
         while True:
             try:
-                return open_key(self.passphrase())
+                return load_key(path, self.passphrase().reveal().encode())
             except WrongPassphrase as error:
                 tries += 1
                 if (

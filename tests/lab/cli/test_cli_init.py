@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import click
 import pytest
 from click.testing import CliRunner
+from support.key_derivations import record_derivations
 from support.lifecycle import expiring_blobs
 
 from drengine.app.home import Home
@@ -121,6 +122,16 @@ def test_the_operators_contact_is_stored_and_can_be_corrected_later():
     assert run("init", "--contact", "+41 1 #4711")["result"] == "unchanged"
     assert run("init", "--contact", "+41 2 #4712", "--yes", *SIGN)["result"] == "signed"
     assert load_config(FILE).config.contacts == {"olga": "+41 2 #4712"}
+
+
+def test_it_derives_a_key_from_the_passphrase_once(monkeypatch):
+    derivations = record_derivations(monkeypatch)
+    run("init", "--kit", "kit", *FIRST)
+    assert derivations == ["encrypt"]
+
+    derivations.clear()
+    run("init", "--contact", "+41 2 #4712", "--yes", *SIGN)
+    assert derivations == ["decrypt"]
 
 
 def test_what_is_missing_or_unsafe_is_named_before_anything_is_written():
