@@ -332,10 +332,15 @@ def cli() -> None:
     """
 
 
-def main() -> None:
-    """Run the command line of this process and exit."""
+def prepare_process() -> None:
+    """Set up a process that runs commands."""
     system.prepare_process()
     gc.set_threshold(200_000, 20, 20)  # modules are never freed, and scanning them often is slow
+
+
+def main() -> None:
+    """Run the command line of this process and exit."""
+    prepare_process()
     streams.prepare()
     code = run(sys.argv[1:])
     streams.finish(soon=code in ENDED_BY_SIGNAL)

@@ -23,8 +23,9 @@ from drengine.drills.turns import IdleReport, Turns
 
 def main() -> None:
     """Run commands until the input ends. A command that is still running then gets SIGTERM."""
-    from drengine.cli.main import run  # noqa: PLC0415 - after the streams are set up
+    from drengine.cli.main import prepare_process, run  # noqa: PLC0415 - after the streams are set up
 
+    prepare_process()
     lines: SimpleQueue[str] = SimpleQueue()
     busy = Event()
     with os.fdopen(os.dup(1), "w", encoding="ascii", buffering=1) as responses:
