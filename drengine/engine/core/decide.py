@@ -118,17 +118,21 @@ class _RunSnapshot:
             return False
         return not why_not_sending(self.state, cleans_up=self.cleans_up)
 
-    @property
-    def why_held(self) -> str:
-        """Why a step that is about to send must go back to pending; empty if it need not.
+    def why_held(self, step: Step) -> str:
+        """Return why a step that is about to send must go back to pending; empty if it need not.
 
         It must if this run is paused, or a parent run allows nothing to start. What was checked
         before may have changed by the time the run continues, so it is checked again.
+
+        A step that was marked as done gets here without having waited for its needs, if its
+        verification finds that more requests are needed.
         """
         if self.session.halted:
             return self.session.halted
         if why_not_sending(self.state, cleans_up=self.cleans_up) == "paused":
             return "the run is paused"
+        if self.state.steps[step.id].marked_by and not self.are_needs_done(step):
+            return "it was marked as done, but has more to send and waits for the steps before it"
         return ""
 
     def spec(self, step: Step) -> ActionSpec:
@@ -142,12 +146,13 @@ class _RunSnapshot:
         if self.cleans_up:
             return may_clean_up(self.runbook, step, self.state)
         for need in step.needs:
-            status = self.state.steps[need].status
-            if not status.is_done:
+            need_state = self.state.steps[need]
+            if not need_state.status.is_done:
                 return False
-            # A skipped step counts only once its own needs are done. Otherwise, skipping it early
-            # would bypass the gates before it.
-            if status is StepStatus.SKIPPED and not self.are_needs_done(self.runbook.step(need)):
+            # A person can skip a step or mark it as done at any time. It counts only once its own
+            # needs are done, or that would bypass the gates before it.
+            may_be_early = need_state.status is StepStatus.SKIPPED or bool(need_state.marked_by)
+            if may_be_early and not self.are_needs_done(self.runbook.step(need)):
                 return False
         return True
 
@@ -339,13 +344,13 @@ def _decide_probing(run: _RunSnapshot, step: Step, step_state: StepState) -> _St
 
 
 def _decide_checking(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
-    """Have a step's guards checked, unless the run is paused or too many responses were lost.
+    """Have a step's guards checked, unless it is held or too many responses were lost.
 
-    A pause, or a parent that allows nothing to start, returns the step to pending. Too many lost
-    requests in a row that had no effect fail it with an error that is retried later.
+    A step that is held returns to pending. Too many lost requests in a row that had no effect fail
+    it with an error that is retried later.
     """
-    if run.why_held:
-        return _record(step, RecordType.STEP_HELD, why=run.why_held)
+    if why := run.why_held(step):
+        return _record(step, RecordType.STEP_HELD, why=why)
     if not run.may_begin:
         return _NOTHING
     if step_state.lost_sends >= max(step.retry.attempts, _MAX_LOST_SENDS):
@@ -363,8 +368,8 @@ def _decide_checking(run: _RunSnapshot, step: Step, step_state: StepState) -> _S
 
 def _decide_cleared(run: _RunSnapshot, step: Step, _step_state: StepState) -> _StepDecision:
     """Start the work of a step whose guards have passed."""
-    if run.why_held:
-        return _record(step, RecordType.STEP_HELD, why=run.why_held)
+    if why := run.why_held(step):
+        return _record(step, RecordType.STEP_HELD, why=why)
     if not run.may_begin:
         return _NOTHING
     if step.kind is StepKind.RUNBOOK:

@@ -24,7 +24,7 @@ from drengine.model.ids import RunId
 from drengine.model.plan import PlanPart
 from drengine.model.records import Head
 from drengine.model.records import RecordType as R
-from drengine.model.run import ChildState, GateState, RunState, RunStatus, StepState
+from drengine.model.run import REJECTED, ChildState, GateState, RunState, RunStatus, StepState
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import Foreach, RunClass
 from drengine.runbook.loader import load_runbook
@@ -278,6 +278,64 @@ def test_a_step_that_was_left_out_ahead_of_its_turn_opens_no_way_around_what_it_
     ahead = state(ask=StepState("ask", asked), change=StepState("change", S.SKIPPED))
     begun = [getattr(each, "step", "") for each in ask(ahead).commands]
     assert ("look" in begun) is (asked is S.SUCCEEDED)
+
+
+REJECTION = {"exit_code": 8, "code": REJECTED, "message": "gate ask was rejected by ines: no"}
+
+
+def marked(status: S, gate: StepState) -> RunState:
+    return state(ask=gate, change=StepState("change", status, marked_by="olga", entered_ms=NOW))
+
+
+@pytest.mark.parametrize(
+    ("gate", "stop_reason", "reason"),
+    [
+        (
+            StepState("ask", S.AWAITING_APPROVAL, gate=GateState(3, "d", {})),
+            StopReason.WAITING,
+            "ask: 0 of 2 approvals",
+        ),
+        (
+            StepState("ask", S.FAILED, failures=1, error=REJECTION),
+            StopReason.FAILED,
+            "ask: gate ask was rejected by ines: no",
+        ),
+    ],
+    ids=["open", "rejected"],
+)
+def test_a_step_that_was_marked_as_done_opens_no_way_around_its_gate(gate, stop_reason, reason):
+    decision = ask(marked(S.SUCCEEDED, gate))
+    assert decision.commands == ()
+    assert (decision.stop_reason, decision.reasons) == (stop_reason, (reason,))
+
+
+def test_a_step_that_was_marked_as_done_counts_once_its_gate_is_approved():
+    (command,) = ask(marked(S.SUCCEEDED, StepState("ask", S.SUCCEEDED))).commands
+    assert (command.step, command.type) == ("look", R.STEP_BEGUN)
+
+
+@pytest.mark.parametrize("statuses", [(S.SUCCEEDED, S.SUCCEEDED), (S.SKIPPED, S.SUCCEEDED)])
+def test_a_row_of_marked_and_skipped_steps_opens_no_way_around_the_gate_before_it(statuses):
+    _, part, specs = make()
+    text = TEXT + "  - id: last\n    action: thing.look\n"
+    runbook = load_runbook(text, "small.yaml", Catalogue(actions=specs, rules=frozenset({"R1"})))
+    steps = {
+        name: StepState(name, status, marked_by="olga" if status is S.SUCCEEDED else "")
+        for name, status in zip(("change", "look"), statuses, strict=True)
+    }
+    early = state(**steps, last=StepState("last"))
+    decision = decide(runbook, part, specs, early, DriverSession(), NOW)
+    assert decision.commands == (StepCommand(Do.REQUEST_GATE, "ask"),)
+
+
+@pytest.mark.parametrize(("status", "do"), [(S.CHECKING, Do.CHECK), (S.CLEARED, Do.SEND)])
+def test_a_marked_step_that_has_more_to_send_waits_for_its_needs(status, do):
+    open_gate = StepState("ask", S.AWAITING_APPROVAL, gate=GateState(3, "d", {}))
+    (command,) = ask(marked(status, open_gate)).commands
+    assert (command.step, command.type) == ("change", R.STEP_HELD)
+    assert ask(marked(S.PENDING, open_gate)).stop_reason is StopReason.WAITING
+    approved = marked(status, StepState("ask", S.SUCCEEDED))
+    assert ask(approved).commands == (StepCommand(do, "change"),)
 
 
 def test_a_run_with_everything_done_is_done():
