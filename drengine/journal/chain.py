@@ -93,8 +93,10 @@ def extend(
     return lines, records, head
 
 
-def records_until(lines: Iterator[bytes], run: RunId, start: Head, end: Head) -> Iterator[Record]:
-    """Yield the records after `start` up to `end`, which the chain must reach exactly.
+def records_until(
+    records: Iterator[Record], run: RunId, start: Head, end: Head
+) -> Iterator[Record]:
+    """Yield `records`, which follow `start`, up to `end`, which the chain must reach exactly.
 
     Raises:
         JournalDamaged: names the first record that does not follow or is missing.
@@ -106,7 +108,7 @@ def records_until(lines: Iterator[bytes], run: RunId, start: Head, end: Head) ->
             )
         return
     last_seq = start.seq
-    for record in codec.records_of(lines, run, start):
+    for record in records:
         last_seq = record.seq
         if last_seq == end.seq and record.sha256 != end.sha256:
             codec.raise_damaged(
@@ -120,19 +122,16 @@ def records_until(lines: Iterator[bytes], run: RunId, start: Head, end: Head) ->
     )
 
 
-def record_after(line: bytes | None, run: RunId, start: Head, end: Head) -> Record:
-    """Return the record that follows `start` in a chain that ends at `end`.
-
-    Parameters:
-        line: the stored line after `start`; None if there is none.
+def record_after(records: Iterator[Record], run: RunId, start: Head, end: Head) -> Record:
+    """Return the first of `records`, which follow `start` in a chain that ends at `end`.
 
     Raises:
         JournalDamaged: the record is missing or does not follow.
     """
-    if line is None or start.seq >= end.seq:
+    if start.seq >= end.seq:
         reason = f"is missing: the store has record {end.seq} as the chain's end"
         codec.raise_damaged(run, start.seq + 1, reason)
-    return next(records_until(iter([line]), run, start, end))
+    return next(records_until(records, run, start, end))
 
 
 def new_records(
@@ -147,7 +146,8 @@ def new_records(
         JournalDamaged: the imported chain is broken, or does not reach its head.
     """
     lines, lines_to_check = tee(chain.lines())
-    for record in records_until(lines_to_check, chain.run, BEFORE_FIRST_RECORD, chain.head):
+    records = codec.records_of(lines_to_check, chain.run)
+    for record in records_until(records, chain.run, BEFORE_FIRST_RECORD, chain.head):
         line = next(lines)
         local_line = next(local_lines, None)
         if local_line is None:

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+from drengine.journal.cache import cached_records
 from drengine.journal.chain import ArrivingChain, RunRow, listing_order
-from drengine.journal.codec import records_of
 from drengine.journal.sqlite import SqliteStore
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, parse_canonical
@@ -49,7 +49,7 @@ def _read_chain(run: RunId, journal: bytes) -> ArrivingChain:
         JournalDamaged: a record is invalid, or doesn't follow from the one before.
     """
     lines = journal.splitlines(keepends=True)
-    records = list(records_of(lines, run))
+    records = list(cached_records(lines, run))
     first = records[0]
     head = Head(records[-1].seq, records[-1].sha256)
     first_record = as_first_record(first)

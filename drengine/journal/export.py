@@ -212,7 +212,8 @@ def _spool_journal(
                 digests.update(digests_in(line))
                 yield line
 
-        for _ in records_until(copy_lines(), row.run, BEFORE_FIRST_RECORD, row.head):
+        records = codec.records_of(copy_lines(), row.run)
+        for _ in records_until(records, row.run, BEFORE_FIRST_RECORD, row.head):
             pass
     return journal
 

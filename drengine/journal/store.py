@@ -18,6 +18,7 @@ from typing import Final, Self
 
 from drengine import failpoints
 from drengine.journal import codec, errors, tables
+from drengine.journal.cache import cached_records
 from drengine.journal.chain import (
     BEFORE_FIRST_RECORD,
     ArrivingChain,
@@ -176,7 +177,8 @@ class JournalStore(ABC):
             JournalDamaged: names the first record that is missing or does not follow.
         """
         start, end = self._bounds(run, after)
-        return records_until(self._stored_lines(run, start.seq), run, start, end)
+        records = cached_records(self._stored_lines(run, start.seq), run, start)
+        return records_until(records, run, start, end)
 
     def record(self, run: RunId, seq: int) -> Record:
         """Return one record, checked to follow from the line before; no later line is read.
@@ -187,8 +189,8 @@ class JournalStore(ABC):
         """
         start, end = self._bounds(run, seq - 1)
         with self._database.reading(f"reading run {run}") as db:
-            line = tables.line_at(db, run, seq)
-        return record_after(line, run, start, end)
+            lines = [line for _, line in tables.lines_after(db, run, start.seq, limit=1)]
+        return record_after(cached_records(lines, run, start), run, start, end)
 
     def first_record(self, run: RunId) -> FirstRecord:
         """Return the body of a run's record 0; see `record`."""

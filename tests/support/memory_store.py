@@ -10,9 +10,11 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
+from itertools import islice
 from pathlib import Path
 
 from drengine.journal import codec, errors
+from drengine.journal.cache import cached_records
 from drengine.journal.chain import (
     BEFORE_FIRST_RECORD,
     ArrivingChain,
@@ -136,12 +138,15 @@ class MemoryStore:
     def read(self, run: RunId, after: int = -1) -> Iterator[Record]:
         """Yield the records after seq `after`, each checked (see `SqliteStore.read`)."""
         start, end = self._bounds(run, after)
-        return records_until(self.lines(run, start.seq), run, start, end)
+        return records_until(
+            cached_records(self.lines(run, start.seq), run, start), run, start, end
+        )
 
     def record(self, run: RunId, seq: int) -> Record:
         """Return one checked record (see `SqliteStore.record`)."""
         start, end = self._bounds(run, seq - 1)
-        return record_after(next(self.lines(run, start.seq), None), run, start, end)
+        lines = islice(self.lines(run, start.seq), 1)
+        return record_after(cached_records(lines, run, start), run, start, end)
 
     first_record = JournalStore.first_record
 

@@ -25,7 +25,7 @@ from drengine.evidence.facts.trace import Load, no_document
 from drengine.evidence.report.render import render_html
 from drengine.evidence.text import where_it_ran
 from drengine.files import sync_folder, write_whole
-from drengine.journal.codec import records_of
+from drengine.journal.cache import cached_records
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.facts import EvidenceFacts
@@ -55,7 +55,7 @@ class Sources:
         Raises:
             JournalDamaged: a chain is broken; the message names the first bad record.
         """
-        return {run: list(records_of(lines, RunId(run))) for run, lines in self.lines.items()}
+        return {run: list(cached_records(lines, RunId(run))) for run, lines in self.lines.items()}
 
     def facts(self) -> EvidenceFacts:
         """Check the chains and compute the facts from them."""

@@ -1,0 +1,91 @@
+"""A process folds each record once, and still gets the state of the journal that it reads."""
+
+from __future__ import annotations
+
+import pytest
+from support.memory_store import MemoryStore
+
+from drengine.engine import run_state
+from drengine.engine.core import fold as folding
+from drengine.engine.core.fold import fold
+from drengine.engine.run_state import MAX_CACHED_STATES, read_state
+from drengine.errors import JournalDamaged
+from drengine.journal.cache import BoundedCache
+from drengine.model.ids import RunId
+from drengine.model.records import Draft
+from drengine.model.records import RecordType as R
+
+RUN = RunId("r-0123456789ab")
+OPENED = Draft(R.RUN_OPENED, "engine", {}, 1, 1)
+BEGUN = Draft(R.STEP_BEGUN, "engine", {"step": "a", "attempt": 1}, 2, 2)
+PAUSED = Draft(R.RUN_PAUSED, "engine", {}, 3, 3)
+
+
+@pytest.fixture(autouse=True)
+def folded(monkeypatch):
+    """The numbers of the records after record 0 that were folded, starting with an empty cache."""
+    numbers = []
+    apply = folding.apply
+
+    def apply_and_note(state, record, apply_changes):
+        numbers.append(record.seq)
+        return apply(state, record, apply_changes)
+
+    monkeypatch.setattr(run_state, "_STATES", BoundedCache(MAX_CACHED_STATES))
+    monkeypatch.setattr(folding, "apply", apply_and_note)
+    return numbers
+
+
+def journal_with(*drafts):
+    store = MemoryStore()
+    created = Draft(R.RUN_CREATED, "engine", {"class": "drill", "steps": ["a"]}, 0, 0)
+    store.create(RUN, "a title", "drill", created)
+    append(store, *drafts)
+    return store
+
+
+def append(store, *drafts):
+    lease = store.acquire(RUN, "the test")
+    store.append(lease, store.head(RUN), drafts)
+    store.release(lease)
+
+
+def test_only_new_records_are_folded(folded):
+    store = journal_with(OPENED)
+    assert read_state(store, RUN) is read_state(store, RUN)
+
+    append(store, BEGUN, PAUSED)
+    state = read_state(store, RUN)
+
+    assert folded == [1, 2, 3]
+    assert state == fold(store.read(RUN))
+
+
+def test_a_state_stays_as_it_was_when_the_journal_grows():
+    store = journal_with(OPENED)
+    state = read_state(store, RUN)
+    status, head, step = state.status, state.head, state.steps["a"].status
+
+    append(store, BEGUN, PAUSED)
+    read_state(store, RUN)
+
+    assert (state.status, state.head, state.steps["a"].status) == (status, head, step)
+
+
+@pytest.mark.parametrize("drafts", [[OPENED], [OPENED, PAUSED], [OPENED, PAUSED, OPENED]])
+def test_another_journal_of_the_same_run_has_its_own_state(drafts):
+    read_state(journal_with(OPENED, BEGUN), RUN)
+    other = journal_with(*drafts)
+
+    assert read_state(other, RUN) == fold(other.read(RUN))
+
+
+@pytest.mark.parametrize("seq", [0, 1, 2])
+def test_a_byte_that_changes_after_the_first_read_is_found(seq):
+    store = journal_with(OPENED, BEGUN)
+    read_state(store, RUN)
+    lines = store.disk.runs[RUN].lines
+    lines[seq] = lines[seq].replace(b'"engine"', b'"Engine"')
+
+    with pytest.raises(JournalDamaged):
+        read_state(store, RUN)
