@@ -21,11 +21,12 @@ from drengine.app.status.recoveries import closing_inventory, finished_ms, recov
 from drengine.app.status.run_marks import note_daily_check
 from drengine.engine.run_state import read_state
 from drengine.errors import DrError
-from drengine.evidence.bundle.folder import read_sources
 from drengine.evidence.facts.purpose import RESTORES_BACKUP, actions_of, needs_protection
 from drengine.evidence.report.readiness import PROTECTION, Todo
+from drengine.journal.cache import BoundedCache
 from drengine.journal.codec import records_of
 from drengine.journal.store import JournalStore
+from drengine.kit.chain import Chain
 from drengine.kit.records import KitRecord
 from drengine.kit.signed import untrusted
 from drengine.kit.succession import (
@@ -37,6 +38,7 @@ from drengine.kit.succession import (
     read_succession,
 )
 from drengine.kit.version import OPERATOR
+from drengine.model.canonical import sha256_hex
 from drengine.model.facts import EvidenceFacts
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
@@ -50,6 +52,12 @@ OUTCOMES: Final = "outcomes"
 _SUCCESSIONS: Final = "successions"
 
 _DURATIONS: Final = "durations"
+
+_VERIFIED: Final[BoundedCache[tuple[str, tuple[str, ...], str], HsmSuccession]] = BoundedCache(64)
+"""The last recoveries that were verified, by the digests of journal and kit versions, and operator.
+
+Nothing else decides the result. So a changed journal or a revoked key is checked again.
+"""
 
 ActionDurations = dict[str, tuple[int, str]]
 """Action -> its duration in milliseconds, and the run in which that was measured."""
@@ -122,6 +130,8 @@ def summarize_run(store: JournalStore, state: RunState) -> RunOutcome:
         return replace(outcome, open_ms=state.created_ms)
     if state.status is not RunStatus.FINISHED or not inputs.get("target_hsm"):
         return outcome
+
+    from drengine.evidence.bundle.folder import read_sources  # noqa: PLC0415 - loads the reports
 
     with suppress(DrError):  # damaged evidence proves no rehearsal, but must not hide a recovery
         facts = read_sources(store, state.run).facts()
@@ -313,6 +323,15 @@ def verified_succession(kit: Kit, journal: bytes, operator: str) -> HsmSuccessio
         ValueError: the journal shows no finished and validly approved recovery of this estate; the
             message says why.
     """
+    key = (sha256_hex(journal), tuple(version.digest for version in kit.chain), operator)
+    succession = _VERIFIED.get(key)
+    if succession is None:
+        succession = _verify_succession(journal, kit.chain, operator)
+        _VERIFIED.put(key, succession)
+    return succession
+
+
+def _verify_succession(journal: bytes, chain: Chain, operator: str) -> HsmSuccession:
     with untrusted():
         records = list(records_of(journal.splitlines(keepends=True)))
         first_record = as_first_record(records[0])
@@ -320,7 +339,7 @@ def verified_succession(kit: Kit, journal: bytes, operator: str) -> HsmSuccessio
             actions_of(first_record), first_record["inputs"], first_record["class"]
         ):
             raise ValueError("its run isn't a recovery")
-        return read_succession(records, kit.chain, operator)
+        return read_succession(records, chain, operator)
 
 
 @dataclass(frozen=True, slots=True)

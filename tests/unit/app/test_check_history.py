@@ -6,6 +6,7 @@ import html
 import itertools
 import json
 from dataclasses import asdict, replace
+from unittest.mock import Mock
 
 import pytest
 from support.gated_run import NOW
@@ -17,6 +18,7 @@ from drengine.app.check import findings
 from drengine.app.check.estate_status import estate_status
 from drengine.app.evidence.readiness import ReadinessRequest, accept_findings, assess_readiness
 from drengine.app.home import Home
+from drengine.app.kit import results
 from drengine.app.kit.history import HsmHistory, accept
 from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.open import KitUse
@@ -155,6 +157,20 @@ def test_a_succession_outlives_its_people_unless_both_keys_were_stolen(site, sto
     site.change(lambda content: replace(content, people=people))
     recover(site, "second", "third", register=site.content.people.register.digest)
     assert served(site).hsm == hsm
+
+
+def test_a_succession_is_verified_once_until_the_kit_changes(site, monkeypatch):
+    recover(site)
+    verify = Mock(wraps=results.read_succession)
+    monkeypatch.setattr(results, "read_succession", verify)
+
+    assert (served(site).hsm, served(site).hsm, verify.call_count) == ("second", "second", 1)
+
+    people, now_ms = site.content.people, site.home().clock().now_ms()
+    for name in ("otto", "ines"):
+        people = remove(people, name, now_ms, is_compromised=True)
+    site.change(lambda content: replace(content, people=people))
+    assert served(site).hsm == HSM
 
 
 def test_the_check_follows_a_recovery_whose_only_approver_was_admitted_during_the_run(site):
