@@ -10,16 +10,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from drengine.errors import InputFileError
 from drengine.installation import runbook_folder
 from drengine.model.catalogue import Catalogue
 from drengine.model.ids import STEP_ID
-from drengine.model.plan import PlanPart
+from drengine.model.plan import DerivedStep, PlanPart
 from drengine.model.runbook import Runbook
-from drengine.runbook.loader import load_planned, load_runbook
 from drengine.runbook.suggest import did_you_mean
+
+if TYPE_CHECKING:
+    from drengine.runbook.extension import Shipped
 
 MAX_RUNBOOK_BYTES: Final = 256 * 1024
 _SUFFIXES: Final = (".yaml", ".yml")
@@ -128,9 +130,21 @@ def _read_document(path: Path) -> Document:
     return Document(str(path), text)
 
 
+def _load(text: bytes, file: str, catalogue: Catalogue, shipped: Shipped | None = None) -> Runbook:
+    from drengine.runbook.loader import load_runbook  # noqa: PLC0415 - not needed to find files
+
+    return load_runbook(text, file, catalogue, shipped)
+
+
 # One daily check asks for the same few runbooks hundreds of times.
-_load_shipped = lru_cache(maxsize=_MOST_CACHED)(load_runbook)
-_load_planned = lru_cache(maxsize=_MOST_CACHED)(load_planned)
+_load_shipped = lru_cache(maxsize=_MOST_CACHED)(_load)
+
+
+@lru_cache(maxsize=_MOST_CACHED)
+def _load_planned(text: str, derived: tuple[DerivedStep, ...], catalogue: Catalogue) -> Runbook:
+    from drengine.runbook.loader import load_planned  # noqa: PLC0415 - not needed to find files
+
+    return load_planned(text, derived, catalogue)
 
 
 class Library:
@@ -158,7 +172,7 @@ class Library:
         if document.is_shipped:
             return _load_shipped(text, file, self._catalogue)
         if text not in self._own:  # an extension also depends on the runbook that it extends
-            self._own[text] = load_runbook(text, file, self._catalogue, self.load_shipped)
+            self._own[text] = _load(text, file, self._catalogue, self.load_shipped)
         return self._own[text]
 
     def load_shipped(self, name: str) -> Runbook:

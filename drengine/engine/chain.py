@@ -11,13 +11,12 @@ continued after all, the holder tag on the target HSM (see `engine/hosts`) stops
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import drengine
 from drengine.clock import Clock
 from drengine.engine.core.fold import apply, preview
 from drengine.engine.core.signals import IgnoredSignal
-from drengine.engine.environment import Environment
 from drengine.engine.run_documents import stored_starters
 from drengine.engine.run_state import read_state
 from drengine.errors import (
@@ -34,6 +33,9 @@ from drengine.model.ids import RunId, root_of
 from drengine.model.records import Draft, Lease, Record, RecordType, Signal
 from drengine.model.run import UNVERIFIED, RunState
 from drengine.shell import command
+
+if TYPE_CHECKING:  # it loads asyncio and the base of the actions, which `status` doesn't need
+    from drengine.engine.environment import Environment
 
 ENGINE = "engine"
 """The actor of the records that no person has caused."""

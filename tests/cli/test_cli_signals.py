@@ -119,7 +119,7 @@ def test_command_line_and_engine_agree_on_every_signal_in_every_state(place, app
         for run, step in product(RunStatus, StepStatus):
             for look in {step, StepStatus.PENDING}:
                 state = state_of(place, run, step, look, approvers)
-                view = RunView(state.run, {state.run: state})
+                view = RunView(state.run, {state.run: state}, plan=place.world.plan)
                 sends = why_ignored(Home.from_environment(), place.store, view, signal) is None
                 chain = Chain(state)
                 record_signals(place.world, chain, runbook)

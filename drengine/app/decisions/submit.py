@@ -14,7 +14,6 @@ from typing import Any, Final
 from drengine.app.approvers import check_signed, rejected_key_hint
 from drengine.app.home import Home
 from drengine.app.status.next_commands import after_signal
-from drengine.app.status.planned import runbook_of
 from drengine.app.status.view import RunView, read_run
 from drengine.engine.chain import refuse_if_handed_over
 from drengine.engine.core.signals import (
@@ -146,7 +145,7 @@ def why_ignored(
     """
     refuse_if_handed_over(view.root)
     state = view.states[signal.run]
-    runbook = runbook_of(store, state)
+    runbook = view.runbook(state)
     at_ms = home.clock().now_ms()
 
     def judge_in(state: RunState) -> tuple[SignalCheck, Judgement]:

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.kit.kit import Kit
 from drengine.errors import InputError
 from drengine.model.inventory import Inventory
@@ -48,6 +47,8 @@ def is_signed_inventory(kit: Kit, inventory: Inventory, sha256: str) -> bool:
 
 def newest_inventory(kit: Kit, hsm: str) -> Inventory:
     """Return an HSM's newest valid inventory; empty if the kit has none."""
+    from drengine.actions.lookup.inventory import parse_inventory  # noqa: PLC0415 - loads the base of the actions
+
     for file in inventory_files(kit, hsm):
         with suppress(InputError):
             return parse_inventory(file.read_bytes(), str(file))

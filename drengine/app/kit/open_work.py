@@ -12,7 +12,6 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
-from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.results import OUTCOMES, RunOutcome
@@ -215,6 +214,8 @@ def previous_inventory(kit: Kit, hsm: str) -> Inventory:
 
 def previous_inventory_file(kit: Kit, hsm: str) -> Path | None:
     """Return a local file with `previous_inventory`; None if the kit has none."""
+    from drengine.actions.inventory.take_inventory import inventory_bytes  # noqa: PLC0415 - loads the actions
+
     inventory = previous_inventory(kit, hsm)
     if not inventory:
         return None

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from drengine.app.library import Library, catalogue, find_document
 from drengine.errors import RunbookError
 from drengine.installation import runbook_folder
+from drengine.runbook.yaml import parse_yaml
 
 _FORMAT_MARK: Final = b"drengine/v1"
+_NOT_VALID: Final = "not valid"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,8 +43,8 @@ def runbooks_in(folder: Path) -> list[ListedRunbook]:
     ]
     own_files = [] if folder.samefile(shipped) else [*folder.glob("*.yaml"), *folder.glob("*.yml")]
     return [
-        *sorted(_list_runbooks(with_manual_page, shipped=True), key=_sort_key),
-        *sorted(_list_runbooks(own_files, shipped=False), key=_sort_key),
+        *sorted(map(_list_shipped, with_manual_page), key=_sort_key),
+        *sorted(_list_own(own_files), key=_sort_key),
     ]
 
 
@@ -50,19 +52,26 @@ def _sort_key(listed: ListedRunbook) -> tuple[str, str]:
     return listed.situation.casefold(), listed.runbook
 
 
-def _list_runbooks(files: list[Path], *, shipped: bool) -> Iterator[ListedRunbook]:
+def _list_shipped(file: Path) -> ListedRunbook:
+    """Return the entry of a shipped runbook. Its steps aren't checked: that loads all actions."""
+    try:
+        document: Any = parse_yaml(find_document(str(file)).text, str(file)).value
+    except RunbookError as error:
+        return ListedRunbook(file.stem, _NOT_VALID, shipped=True, error=error.message)
+    return ListedRunbook(file.stem, document.get("situation") or document["title"], shipped=True)
+
+
+def _list_own(files: list[Path]) -> Iterator[ListedRunbook]:
     """Yield an entry for each file that is a runbook; an invalid one has its error in the entry."""
-    library = Library(catalogue())
     for file in files:
         if not file.is_file():
             continue
         document = find_document(str(file))
-        name = file.stem if shipped else file.name
         if _FORMAT_MARK not in document.text:
             continue  # inputs, or a file of another program
         try:
-            runbook = library.load(document)
+            runbook = Library(catalogue()).load(document)
         except RunbookError as error:
-            yield ListedRunbook(name, "not valid", shipped, error.message)
+            yield ListedRunbook(file.name, _NOT_VALID, shipped=False, error=error.message)
         else:
-            yield ListedRunbook(name, runbook.situation or runbook.title, shipped)
+            yield ListedRunbook(file.name, runbook.situation or runbook.title, shipped=False)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache, lru_cache
+from functools import cache
 from typing import Final, NamedTuple
 
+from drengine.app.library import Library, catalogue
 from drengine.errors import DrError
+from drengine.evidence.facts.planned import outline_of
 from drengine.journal.store import JournalStore
-from drengine.model.catalogue import Catalogue
 from drengine.model.ids import root_of
-from drengine.model.plan import DerivedStep, Plan
+from drengine.model.plan import Plan
 from drengine.model.run import RunState
 from drengine.model.runbook import Runbook, Step
 from drengine.runbook.critical_path import who_does
@@ -20,37 +21,24 @@ UNREADABLE: Final = (DrError, KeyError, TypeError, ValueError, AttributeError)
 
 
 def runbook_of(store: JournalStore, state: RunState) -> Runbook | None:
-    """Return the runbook of a run from its stored plan; None if that is missing or unreadable."""
+    """Return the runbook of a run from its stored plan; None unless this version could run it.
+
+    This loads all actions. To show a run, or to judge an approval, `runbook_in` is enough.
+    """
     try:
         plan = Plan.from_json(store.get_document(root_of(state.run), "plan"))
-        return runbook_in(plan, tuple(state.first_record["path"]))
+        return Library(catalogue()).from_part(plan.part(tuple(state.first_record["path"])))
     except UNREADABLE:
         return None
 
 
-@lru_cache(maxsize=1)
-def _catalogue() -> Catalogue:
-    from drengine.app.library import catalogue  # noqa: PLC0415 - loads the actions
-
-    return catalogue()
-
-
-@lru_cache(maxsize=16)
-def _load_runbook(text: str, derived: tuple[DerivedStep, ...]) -> Runbook:
-    from drengine.runbook.loader import load_planned  # noqa: PLC0415 - slow to import
-
-    return load_planned(text, derived, _catalogue())
-
-
 def runbook_in(plan: Plan, path: tuple[str, ...]) -> Runbook:
-    """Return the runbook of the part of a plan at `path`.
+    """Return the runbook of the part of a plan at `path`, without checking its actions.
 
     Raises:
-        RunbookError: this version can't load it.
-        KeyError: there is no such part.
+        InputError: there is no such part, or this version can't read its runbook.
     """
-    part = plan.part(path)
-    return _load_runbook(part.runbook_text, part.derived)
+    return outline_of(plan, path).runbook
 
 
 def dependent_steps(runbook: Runbook, step: str) -> tuple[list[Step], list[Step]]:
@@ -79,7 +67,7 @@ def poll_limits(plan: Plan | None) -> Callable[[RunState, str], int | None]:
             return None
         try:
             action = runbook_in(plan, tuple(state.first_record["path"])).step(step).action
-            limit_ms = _catalogue().actions[action].timeout_ms
+            limit_ms = catalogue().actions[action].timeout_ms
         except UNREADABLE:
             return None
         step_state = state.steps[step]
@@ -125,7 +113,7 @@ def planned_steps(plan: Plan | None) -> Callable[[RunState, str], PlannedStep]:
             return PlannedStep(name)
         expected_ms = step.expected_ms
         if expected_ms is None:
-            spec = _catalogue().actions.get(step.action)
+            spec = catalogue().actions.get(step.action)
             if spec:
                 expected_ms = spec.expected_ms
         if expected_ms is None:  # for a child runbook, use its critical path

@@ -18,11 +18,7 @@ from drengine.app.status.checklist import (
     task_kinds,
     working_groups,
 )
-from drengine.app.status.planned import (
-    UNREADABLE,
-    runbook_in,
-    runbook_of,
-)
+from drengine.app.status.planned import UNREADABLE, runbook_in
 from drengine.app.status.protection import Protection, protection_of
 from drengine.app.status.recoveries import earlier_recoveries, incident_runs, recovery_of
 from drengine.app.status.run_marks import taken_over_at
@@ -603,7 +599,7 @@ class RunFollower:
         with suppress(*UNREADABLE):  # show the run even if its register is damaged
             for signal in signed:
                 state = view.states[signal.run]
-                runbook = runbook_of(self.store, state) if signal.body.get("break_glass") else None
+                runbook = view.runbook(state) if signal.body.get("break_glass") else None
                 if check_signed(self.store, state, runbook, signal, view.now_ms).refusal:
                     yield signal.id
 

@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import http.client
 import os
 import re
 import tempfile
 import threading
-import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
@@ -194,6 +192,9 @@ def _post(url: str, query: bytes, seconds: float) -> bytes:
     Raises:
         InputFileError: the request failed or timed out, or the response is too large.
     """
+    import http.client  # noqa: PLC0415 - slow to load, and not needed to verify a stamp
+    import urllib.request  # noqa: PLC0415 - as above
+
     request = urllib.request.Request(  # noqa: S310 - the scheme was checked
         url, data=query, headers={"Content-Type": "application/timestamp-query"}, method="POST"
     )

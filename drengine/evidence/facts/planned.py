@@ -22,9 +22,6 @@ from drengine.model.plan import DerivedStep, Plan, PlanPart, with_derived
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import Runbook, Step
-from drengine.runbook.problems import Problems
-from drengine.runbook.schema import RunbookDoc, build_runbook, read_as
-from drengine.runbook.yaml import parse_yaml
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +60,10 @@ def outline_of_part(part: PlanPart) -> Outline:
 @lru_cache(maxsize=64)
 def _parse_runbook(runbook_text: str, name: str, derived: tuple[DerivedStep, ...]) -> Runbook:
     """Parse a plan's runbook, or raise `InputError`. Cached, since many chains share one."""
+    from drengine.runbook.problems import Problems  # noqa: PLC0415 - loads the YAML parser
+    from drengine.runbook.schema import RunbookDoc, build_runbook, read_as  # noqa: PLC0415 - loads pydantic
+    from drengine.runbook.yaml import parse_yaml  # noqa: PLC0415 - as above
+
     try:
         problems = Problems(parse_yaml(runbook_text, name))
         doc = read_as(RunbookDoc, problems)
