@@ -154,7 +154,7 @@ class LabClock(SystemClock):
         # Each change creates a new file, so the inode differs even if the time stamp doesn't.
         stamp = (status.st_mtime_ns, status.st_ino)
         if stamp != self._stamp:
-            doc = json.loads(self._file.read_text(encoding="utf-8"))
+            doc = json.loads(self._file.read_bytes())
             self._wall_ms = float(doc["wall_ms"])
             self._virtual_ms = float(doc["virtual_ms"])
             self._speed = float(doc["speed"])
