@@ -83,6 +83,11 @@ class RunningLab:
         except ValueError:
             return answer.status, answer.headers, answer.body
 
+    def wait_for_due_jobs(self) -> None:
+        """Wait until the lab has done everything that is due at its present time."""
+        while commands.late_seconds(self.home):
+            time.sleep(0.02)
+
     def effects(self, after: int = 0) -> list[str]:
         return [row["effect"] for row in commands.log(self.home, after) if row["effect"]]
 

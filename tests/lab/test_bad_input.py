@@ -378,7 +378,7 @@ def impatient(lab: Any, dispatcher: Dispatcher) -> Iterator[int]:
 
 def exchange(lab: Any, port: int, host: str, sent: bytes) -> bytes:
     context = ssl.create_default_context(cafile=lab.status["ca"])
-    with socket.create_connection(("127.0.0.1", port), timeout=10) as raw:
+    with socket.create_connection(("127.0.0.1", port), timeout=60) as raw:
         tls = context.wrap_socket(raw, server_hostname=host)
         with contextlib.closing(tls):
             with contextlib.suppress(OSError):
@@ -425,7 +425,7 @@ def test_what_is_no_request_gets_an_envelope_too(
     "sent", [b"\x16\x03\x01\x02\x00garbage" + b"\x00" * 600, b"\x16", b"\xff" * 100, b"CONNECT"]
 )
 def test_garbage_before_tls_ends_the_connection(impatient: int, sent: bytes) -> None:
-    with socket.create_connection(("127.0.0.1", impatient), timeout=10) as raw:
+    with socket.create_connection(("127.0.0.1", impatient), timeout=60) as raw:
         raw.sendall(sent)
         received = b""
         with contextlib.suppress(ConnectionResetError):

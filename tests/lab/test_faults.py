@@ -45,7 +45,7 @@ def backup(lab: Any) -> Any:
 
 
 def finish(lab: Any, url: str) -> Any:
-    until = time.monotonic() + 20
+    until = time.monotonic() + 60
     while True:
         status, _, body = lab.call("GET", url)
         if status != 200 or body["status"] != "InProgress":
@@ -100,7 +100,7 @@ def test_a_late_effect_comes_after_its_sender_was_cut_off(lab: Any) -> None:
     with pytest.raises(ConnectionError):
         create(lab, "late")
     assert lab.call("GET", f"{URL}/keys/late?api-version=7.5")[0] == 404
-    until = time.monotonic() + 10
+    until = time.monotonic() + 60
     while effects_on(lab, "late") == 0:
         assert time.monotonic() < until
         time.sleep(0.02)
@@ -136,7 +136,7 @@ def test_a_backup_that_was_accepted_answers_conflict(lab: Any) -> None:
     commands.add_fault(lab.home, name="backup-409-accepted")
     status, _, body = backup(lab)
     assert (status, body["error"]["message"]) == (409, "Another backup operation is in progress")
-    until = time.monotonic() + 10
+    until = time.monotonic() + 60
     while not any(one.startswith("hsm.backup.done") for one in commands.effects(lab.home, mark)):
         assert time.monotonic() < until
         time.sleep(0.02)

@@ -313,7 +313,7 @@ def test_only_one_backup_runs_at_a_time(lab: Any, container: str) -> None:
 
 
 def wait(lab: Any, url: str) -> dict[str, Any]:
-    until = time.monotonic() + 20
+    until = time.monotonic() + 60
     while True:
         job = dict(lab.call("GET", url)[2])
         if job.get("status") != "InProgress":

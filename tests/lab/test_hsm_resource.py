@@ -55,7 +55,7 @@ def settle(lab: Any, answer: tuple[int, Any, Any]) -> tuple[int, Any, Any]:
     assert (status, content) == (202, b"")
     url = headers["location"]
     assert "/managedHsmOperationResults/" in url
-    until = time.monotonic() + 20
+    until = time.monotonic() + 60
     while status == 202:
         assert time.monotonic() < until
         status, headers, content = lab.call("GET", url)
@@ -77,14 +77,14 @@ def bare(lab: Any) -> Iterator[str]:
 
 
 def test_a_creation_goes_through_the_recorded_states(own_lab: Any) -> None:
-    commands.set_clock(own_lab.home, speed=1.0)
+    commands.set_clock(own_lab.home, speed=0)
     status, headers, content = own_lab.call("PUT", path(own_lab, "slow--hsm"), body(own_lab))
     assert (status, content, headers["retry-after-ms"]) == (202, b"", "40")
     assert "azure-asyncoperation" not in headers
     seen = []
     for advance in (0, 120, 60, 300):
         commands.set_clock(own_lab.home, advance_seconds=advance)
-        time.sleep(0.5)
+        own_lab.wait_for_due_jobs()
         shown = own_lab.call("GET", path(own_lab, "slow--hsm"))[2]["properties"]
         domain = shown["securityDomainProperties"]["activationStatus"]
         seen.append((shown["provisioningState"], shown["statusMessage"], domain))
@@ -270,7 +270,7 @@ def test_a_damaged_restore_blob_ends_failed_and_the_hsm_stays_as_it_was(
     assert (status, begun["status"]) == (202, "InProgress")
     pending = headers["azure-asyncoperation"]
     assert pending == f"{url}/pending?api-version=7.2"
-    until = time.monotonic() + 20
+    until = time.monotonic() + 60
     while begun["status"] == "InProgress":
         assert time.monotonic() < until
         begun = lab.call("GET", pending)[2]

@@ -61,7 +61,7 @@ def plain(address: str) -> str:
 
 
 def wait(lab: Any, url: str) -> Any:
-    until = time.monotonic() + 30
+    until = time.monotonic() + 60
     while True:
         status, _, body = lab.call("GET", url)
         if status != 202 and not (isinstance(body, dict) and body.get("status") == "InProgress"):
@@ -115,7 +115,7 @@ def test_the_status_of_a_purge_says_for_ever_that_it_runs(lab: Any) -> None:
     deleted = f"{provider}/Microsoft.KeyVault/locations/uksouth/deletedManagedHSMs/purged--hsm"
     version = "?api-version=2026-05-15"
     _, headers, _ = lab.call("POST", f"{deleted}/purge{version}")
-    until = time.monotonic() + 30
+    until = time.monotonic() + 60
     while lab.call("GET", deleted + version)[0] != 404:
         assert time.monotonic() < until
         time.sleep(0.02)

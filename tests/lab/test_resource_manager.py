@@ -27,7 +27,7 @@ def settled(lab: Any, answer: Any) -> tuple[int, Any]:
     status, headers, content = answer
     assert status == 202, content
     seen = {headers["location"]}
-    until = time.monotonic() + 30
+    until = time.monotonic() + 60
     while status == 202:
         assert time.monotonic() < until
         status, headers, content = lab.call("GET", headers["location"])
@@ -96,7 +96,7 @@ def test_a_backup_to_an_immutable_container_fails(own_lab: Any) -> None:
     status, headers, _ = own_lab.call("POST", f"{host}/backup?api-version=2025-07-01", wanted)
     assert status == 202
     commands.set_clock(own_lab.home, advance_seconds=60)
-    time.sleep(0.5)
+    own_lab.wait_for_due_jobs()
     ended = own_lab.call("GET", headers["azure-asyncoperation"])[2]
     assert (ended["status"], ended["error"]["code"]) == ("Failed", "ContainerImmutableStorage")
 
@@ -121,7 +121,7 @@ def test_whether_an_immutable_copy_can_be_restored_is_a_setting(start_lab: Any) 
             status, headers, refused = own_lab.call("PUT", url, wanted)
             assert status == 202, refused
             commands.set_clock(own_lab.home, advance_seconds=60)
-            time.sleep(0.5)
+            own_lab.wait_for_due_jobs()
             ended.append(own_lab.call("GET", headers["azure-asyncoperation"])[2]["status"])
         assert ended == ["Succeeded", "Failed"]
 

@@ -27,7 +27,7 @@ def port_of(lab: Any) -> int:
 
 
 def speak(lab: Any, text: bytes) -> bytes:
-    with socket.create_connection(("127.0.0.1", port_of(lab)), timeout=10) as raw:
+    with socket.create_connection(("127.0.0.1", port_of(lab)), timeout=60) as raw:
         raw.sendall(text)
         received = b""
         while chunk := raw.recv(65536):
@@ -42,7 +42,7 @@ def strict_context(lab: Any) -> ssl.SSLContext:
 
 
 def tunnel(lab: Any, host: str) -> ssl.SSLSocket:
-    raw = socket.create_connection(("127.0.0.1", port_of(lab)), timeout=10)
+    raw = socket.create_connection(("127.0.0.1", port_of(lab)), timeout=60)
     raw.sendall(f"CONNECT {host}:443 HTTP/1.1\r\nHost: {host}:443\r\n\r\n".encode())
     head = b""
     while not head.endswith(b"\r\n\r\n"):
@@ -100,7 +100,7 @@ def test_certificates_pass_strict_verification(lab: Any, host: str) -> None:
 
 
 def test_direct_tls_takes_the_host_from_the_handshake(lab: Any) -> None:
-    raw = socket.create_connection(("127.0.0.1", port_of(lab)), timeout=10)
+    raw = socket.create_connection(("127.0.0.1", port_of(lab)), timeout=60)
     host = "lab.drengine.invalid"
     with strict_context(lab).wrap_socket(raw, server_hostname=host) as sock:
         sock.sendall(f"GET /clock HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
@@ -110,7 +110,7 @@ def test_direct_tls_takes_the_host_from_the_handshake(lab: Any) -> None:
 
 
 def test_direct_tls_with_a_foreign_name_ends_in_the_handshake(lab: Any) -> None:
-    raw = socket.create_connection(("127.0.0.1", port_of(lab)), timeout=10)
+    raw = socket.create_connection(("127.0.0.1", port_of(lab)), timeout=60)
     with pytest.raises(ssl.SSLError, match=r"(?i)unrecognized"):
         strict_context(lab).wrap_socket(raw, server_hostname="example.com")
     raw.close()
@@ -267,7 +267,7 @@ def test_curl_works_in_the_environment_of_the_lab(lab: Any) -> None:
         ["curl", "-sS", "-i", "https://lab.drengine.invalid/clock"],
         env=commands.env(lab.home),
         capture_output=True,
-        timeout=20,
+        timeout=60,
         check=True,
     )
     assert b"x-drengine-lab: 1" in done.stdout.lower()

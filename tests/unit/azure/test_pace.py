@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import time
+from types import SimpleNamespace
+
+import pytest
+from support.machine_time import MachineTime
 
 from drengine.azure import pace
 from drengine.azure.hsm_data import AzureHsmData
@@ -12,6 +15,15 @@ from drengine.clock import LabClock
 from drengine.lab.clock import LabHomeClock as ClockOfLab
 from drengine.model.cloud import RoleAssignment
 from drengine.model.gather import gather
+
+
+@pytest.fixture
+def machine(monkeypatch):
+    machine = MachineTime()
+    without_real_sleep = SimpleNamespace(**{**vars(asyncio), "sleep": machine.sleep_async})
+    monkeypatch.setattr(pace, "time", machine)
+    monkeypatch.setattr(pace, "asyncio", without_real_sleep)
+    return machine
 
 
 async def test_of_hundreds_of_reads_only_so_many_are_under_way_at_once():
@@ -37,56 +49,58 @@ def test_who_reads_more_than_the_resource_manager_allows_waits_before_it_refuses
 
 
 async def test_a_read_that_was_refused_makes_all_others_wait_as_long_as_the_service_asks(
-    azure, cloud, new_reply, monkeypatch
+    machine, azure, cloud, new_reply, monkeypatch
 ):
     monkeypatch.setattr(pace, "LONGEST_PAUSE_SECONDS", 30.0)
     azure.answer(new_reply(429, {"retry-after": "1"}), new_reply(200, body={"value": []}))
-    began = time.monotonic()
     await cloud.sql.instances()
-    assert time.monotonic() - began >= 1
+    assert machine.passed_ms == 1_000
 
 
-async def test_a_pause_holds_for_every_read_of_that_service_and_for_no_other():
-    shared, pause = Pace(), 0.2
-    shared.slow_down("one", "", pause)
-    began = time.monotonic()
+async def test_a_pause_holds_for_every_read_of_that_service_and_for_no_other(machine):
+    shared = Pace()
+    shared.slow_down("one", "", 0.2)
     async with shared.turn("other"):
-        assert time.monotonic() - began < pause
+        assert machine.passed_ms == 0
     async with shared.turn("one"):
-        assert time.monotonic() - began >= pause
+        assert machine.passed_ms == 200
 
 
-async def test_a_pause_for_one_subscription_holds_up_no_read_of_another():
+async def test_a_pause_for_one_subscription_holds_up_no_read_of_another(machine):
     shared = Pace()
     shared.slow_down("arm", "arm/subscriptions/one", 30.0)
-    began = time.monotonic()
     async with shared.turn("arm", "arm/subscriptions/other"):
-        assert time.monotonic() - began < 20
+        assert machine.passed_ms == 0
 
 
-async def test_reads_that_wait_for_their_turn_keep_a_pause_that_began_meanwhile():
+async def test_reads_that_wait_for_their_turn_keep_a_pause_that_began_meanwhile(machine):
     shared, left = Pace(), []
 
     async def refused() -> None:
         async with shared.turn("one"):
-            left.append(time.monotonic())
+            left.append(machine.passed_ms)
             await asyncio.sleep(0)
         shared.slow_down("one", "", 0.2)
 
     await asyncio.gather(*(refused() for _ in range(pace.UNDER_WAY + 1)))
-    assert left[-1] - left[0] >= 0.2
+    assert left[-1] - left[0] == 200
 
 
-async def test_in_a_lab_whose_time_is_faster_a_pause_is_as_long_as_the_labs_seconds(tmp_path):
+async def test_in_a_lab_whose_time_is_faster_a_pause_is_as_long_as_the_labs_seconds(
+    machine, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("drengine.clock.time", machine)
+    monkeypatch.setattr("drengine.clock._sleep", machine.sleep_async)
+    monkeypatch.setattr("drengine.lab.clock.time", machine)
     lab_clock = LabClock(tmp_path / "clock.json")
     ClockOfLab(tmp_path / "clock.json").set(speed=1_000)
     shared = Pace()
     shared.follow(lab_clock)
     shared.slow_down("one", "", 20.0)
-    began_ms, began = lab_clock.now_ms(), time.monotonic()
+    began_ms = lab_clock.now_ms()
     async with shared.turn("one"):
-        assert lab_clock.now_ms() - began_ms >= 19_000
-        assert time.monotonic() - began < 10
+        assert 19_000 <= lab_clock.now_ms() - began_ms <= 22_000
+        assert 19 <= machine.passed_ms <= 22
 
 
 def test_few_lists_of_roles_are_asked_for_at_once(monkeypatch):

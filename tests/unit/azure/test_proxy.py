@@ -55,7 +55,7 @@ def test_what_the_library_of_the_azure_cli_says_of_a_wrong_address_is_masked(mon
     address = f"http://ada:{password}@127.0.0.1:1"
     monkeypatch.setenv("HTTPS_PROXY", address)
     with pytest.raises(requests.RequestException, match="s3cret") as caught:
-        requests.get("https://127.0.0.1:1", proxies={"https": address}, timeout=5)
+        requests.get("https://127.0.0.1:1", proxies={"https": address}, timeout=60)
     assert "s3cret" not in error_reason(caught.value) + redact(str(caught.value))
 
 

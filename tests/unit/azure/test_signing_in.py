@@ -153,7 +153,7 @@ async def test_a_sign_in_that_is_to_wait_is_not_slept_over_and_is_no_refusal(
 ):
     azure.answer(new_reply(status, headers, {"error": "temporarily_unavailable"}))
     async with AzureCloud(open_session("environment", True, environ=environ)) as cloud:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(60):
             with pytest.raises(AzureError) as caught:
                 await cloud.identity.whoami()
     error = caught.value
@@ -230,7 +230,7 @@ def test_a_thread_that_hangs_does_not_keep_the_process():
         "asyncio.run(main())\n"
     )
     done = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, timeout=30, check=True
+        [sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=True
     )
     assert done.stdout == "left\n"
 

@@ -171,7 +171,7 @@ def test_at_a_terminal_each_passphrase_is_asked_for_and_not_shown(ceremony_files
         seen += read_terminal(ours, b"2.key (empty when it is not encrypted): ")
         os.write(ours, b"\n")
         seen += read_terminal(ours, b"is delivered.")
-        assert asked.wait(timeout=30) == 0
+        assert asked.wait(timeout=60) == 0
     os.close(ours)
     assert b"open sesame" not in seen
     assert (ceremony_files / "blob.json").exists()

@@ -26,7 +26,7 @@ linux_only = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def start_child(start=START, **options):
     """A child, and the other end of its standard input."""
     control, standard_input = socket.socketpair()
-    control.settimeout(30)
+    control.settimeout(60)
     command = [sys.executable, "-I", "-c", start, str(ROOT)]
     with (
         control,

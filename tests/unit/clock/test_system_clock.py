@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 import pytest
+from support.machine_time import MachineTime
 
 from drengine.clock import SystemClock
 
@@ -13,51 +13,51 @@ HOUR_MS = 3_600_000
 
 
 @pytest.fixture
-def set_by(monkeypatch):
-    """Return a function that sets the machine's clock by so many milliseconds."""
-    real = time.time_ns
-
-    def set_clock(ms: int) -> None:
-        monkeypatch.setattr(time, "time_ns", lambda: real() + ms * 1_000_000)
-
-    return set_clock
+def machine(monkeypatch):
+    machine = MachineTime()
+    monkeypatch.setattr("drengine.clock.time", machine)
+    monkeypatch.setattr("drengine.clock._sleep", machine.sleep_async)
+    return machine
 
 
 @pytest.mark.parametrize("by_ms", [HOUR_MS, -24 * HOUR_MS])
-def test_a_clock_that_is_set_does_not_move_the_run(set_by, by_ms):
+def test_a_clock_that_is_set_does_not_move_the_run(machine, by_ms):
     clock = SystemClock()
-    before, wall = clock.now_ms(), clock.wall_ms()
-    set_by(by_ms)
-    assert 0 <= clock.now_ms() - before < 5_000
-    assert wall is None
-    told = clock.wall_ms()
-    assert told is not None, "what it was set to stands in the records"
-    assert abs(told - before - by_ms) < 5_000
+    before = clock.now_ms()
+    assert clock.wall_ms() is None
+    machine.boot_epoch_ms += by_ms
+    machine.passed_ms += 7
+    assert clock.now_ms() == before + 7
+    assert clock.wall_ms() == before + 7 + by_ms, "the records show what it was set to"
 
 
-def test_a_clock_catches_up_while_nothing_is_under_way_and_never_goes_back(set_by):
+def test_a_clock_catches_up_while_nothing_is_under_way_and_never_goes_back(machine):
     """A virtual machine that was halted over night, while somebody was waited for."""
     clock = SystemClock()
-    set_by(9 * HOUR_MS)
+    before = clock.now_ms()
+    machine.boot_epoch_ms += 9 * HOUR_MS
     clock.catch_up()
-    assert clock.wall_ms() is None
-    assert abs(clock.now_ms() - time.time_ns() // 1_000_000) < 1_000
-    ahead = clock.now_ms()
-    set_by(0)
+    assert (clock.now_ms(), clock.wall_ms()) == (before + 9 * HOUR_MS, None)
+    machine.boot_epoch_ms -= 9 * HOUR_MS
     clock.catch_up()
-    assert clock.now_ms() >= ahead
+    assert clock.now_ms() == before + 9 * HOUR_MS
 
 
-def test_the_next_process_takes_the_clock_as_it_finds_it(set_by):
-    set_by(HOUR_MS)
+def test_the_next_process_takes_the_clock_as_it_finds_it(machine):
+    machine.boot_epoch_ms += HOUR_MS
     clock = SystemClock()
-    assert clock.wall_ms() is None
-    assert abs(clock.now_ms() - time.time_ns() // 1_000_000) < 1_000
+    assert (clock.now_ms(), clock.wall_ms()) == (machine.boot_epoch_ms, None)
 
 
-def test_a_sleep_is_as_long_as_it_was_asked_for(set_by):
+def test_a_sleep_is_as_long_as_it_was_asked_for(machine):
     clock = SystemClock()
-    set_by(-HOUR_MS)
-    began = time.monotonic()
+    machine.boot_epoch_ms -= HOUR_MS
     asyncio.run(clock.sleep_until(clock.now_ms() + 30))
-    assert 0.02 < time.monotonic() - began < 5
+    assert machine.passed_ms == 30
+
+
+def test_a_real_sleep_does_not_end_early():
+    clock = SystemClock()
+    before = clock.now_ms()
+    asyncio.run(clock.sleep_until(before + 30))
+    assert clock.now_ms() - before > 20

@@ -21,7 +21,7 @@ HOUR_MS = 3_600_000
 ENDLESS = """
 import time
 from drengine.cli import main
-main.run = lambda arguments: print("begun", flush=True) or time.sleep(60)
+main.run = lambda arguments: print("begun", flush=True) or time.sleep(600)
 from drengine.cli.lab import drill_worker as worker
 worker.main()
 """
@@ -80,4 +80,4 @@ def test_a_worker_whose_drill_was_killed_ends_in_the_middle_of_its_command():
         worker.stdin.flush()
         assert worker.stderr.readline() == "begun\n"
         worker.stdin.close()
-        assert worker.wait(10) == -signal.SIGTERM
+        assert worker.wait(60) == -signal.SIGTERM

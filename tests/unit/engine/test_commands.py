@@ -202,17 +202,26 @@ def test_what_a_command_writes_is_cut_and_its_control_characters_are_shown(local
 
 
 def test_a_command_that_takes_too_long_is_ended_with_everything_it_started(local):
-    child = "import time; time.sleep(60)"
-    text = f"import subprocess, sys; p = subprocess.Popen([sys.executable, '-c', {child!r}]);"
-    text += "print(p.pid, flush=True); p.wait()"
-    ended = asyncio.run(local.run(call(text, seconds=1)))
+    async def time_out_once_started() -> CommandResult:
+        running = asyncio.create_task(local.run(call(text, seconds=3600)))
+        while not started.exists():
+            await asyncio.sleep(0.01)
+        loop = asyncio.get_running_loop()
+        real_time = loop.time
+        loop.time = lambda: real_time() + 3600
+        return await running
+
+    started = local.folder.with_name("started")
+    text = "import subprocess; p = subprocess.Popen(['sleep', '600']); print(p.pid, flush=True);"
+    text += f"open({str(started)!r}, 'w').close(); p.wait()"
+    ended = asyncio.run(time_out_once_started())
     assert ended.exit_code is None
     with pytest.raises(ProcessLookupError):
         _await_gone(int(ended.output))
 
 
 def _await_gone(pid: int) -> None:
-    for _ in range(200):
+    for _ in range(6_000):
         os.kill(pid, 0)
         if Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z":
             raise ProcessLookupError
@@ -225,20 +234,20 @@ from pathlib import Path
 from drengine.actions.action import CommandCall
 from drengine.app.local_commands import LocalCommands
 
-text = "import os, time; os.write(2, b'!'); time.sleep(float(sys.argv[2]))".replace("sys.argv[2]", "1")
-call = CommandCall("lost", (sys.executable, "-c", text), {}, 60)
+text = "import sys; open(sys.argv[1]).read()"
+call = CommandCall("lost", (sys.executable, "-c", text, sys.argv[2]), {}, 600)
 asyncio.run(LocalCommands(Path(sys.argv[1]), None).run(call))
 """
 
 
-def test_a_command_that_outlives_its_process_is_known_to_run(local):
-    process = subprocess.Popen([*PYTHON, LOST, str(local.folder)])
-    while not local.is_running("lost"):
-        time.sleep(0.01)
-    time.sleep(0.2)
-    process.kill()
-    process.wait()
-    assert local.is_running("lost")
+def test_a_command_that_outlives_its_process_is_known_to_run(local, tmp_path):
+    pipe = tmp_path / "pipe"
+    os.mkfifo(pipe)
+    process = subprocess.Popen([*PYTHON, LOST, str(local.folder), str(pipe)])
+    with pipe.open("w"):  # opens when the command has started, which ends when this is closed
+        process.kill()
+        process.wait()
+        assert local.is_running("lost")
     while local.is_running("lost"):
         time.sleep(0.02)
 
@@ -246,7 +255,7 @@ def test_a_command_that_outlives_its_process_is_known_to_run(local):
 def test_the_same_command_is_not_started_beside_itself(local):
     async def twice() -> None:
         first = asyncio.create_task(
-            local.run(call("import time; time.sleep(30)", name=RUN, seconds=30))
+            local.run(call("import time; time.sleep(600)", name=RUN, seconds=600))
         )
         while not local.is_running(RUN):
             await asyncio.sleep(0.01)

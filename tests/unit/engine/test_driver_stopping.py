@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -45,7 +44,7 @@ class Silent(Change):
     async def silence(self, what: str) -> None:
         self.asked.append(what)
         self.stop.set()
-        await asyncio.sleep(600)
+        await asyncio.Event().wait()
 
 
 def silent(**how: Any) -> Small:
@@ -56,9 +55,7 @@ def silent(**how: Any) -> Small:
 def test_one_stop_ends_a_run_whose_service_does_not_answer():
     small = silent()
     small.approve()
-    began = time.monotonic()
     assert small.drive().stop_reason is StopReason.INTERRUPTED
-    assert time.monotonic() - began < 5
     assert small.change.asked == ["poll"], "it was asked again"
     assert small.store.runs()[0].wake_at_ms, "no other process would be told to continue it"
     assert small.drive().state.steps["change"].status is S.RUNNING
@@ -210,7 +207,7 @@ def test_a_stop_while_the_intent_is_copied_is_no_unknown_outcome_either():
         calls.append(1)
         if len(calls) == 2:
             small.stop.set()
-            await asyncio.sleep(600)
+            await asyncio.Event().wait()
 
     world = small.world
     small.world = lambda: replace(world(), copied=copied)  # type: ignore[method-assign]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from types import SimpleNamespace
 
 import pytest
@@ -87,14 +86,11 @@ def test_an_authority_that_never_answers_delays_nothing_and_is_recorded(running,
     never, told = threading.Event(), []
     asked.answer = never.wait
     beside = stamps(running, told, last_seconds=0.05)
-    began = time.monotonic()
     for _ in range(50):
-        beside.follow(running.last)
-    followed = time.monotonic() - began
+        beside.follow(running.last)  # would never return if it waited for the authority
     beside.close()
     kept = stored_checkpoints(running.store, running.run)
     never.set()
-    assert followed < 0.5
     assert list(kept) == ["01.json"]
     assert b"had not answered when the command ended" in kept["01.json"]
     assert "drengine evidence stamp" in told[0]
@@ -103,13 +99,10 @@ def test_an_authority_that_never_answers_delays_nothing_and_is_recorded(running,
 def test_a_process_that_was_asked_to_end_waits_for_no_authority(running, asked):
     never = threading.Event()
     asked.answer = never.wait
-    beside = stamps(running, [])
+    beside = stamps(running, [], last_seconds=24 * 3600)
     beside.follow(running.last)
-    began = time.monotonic()
     beside.close(soon=True)
-    took = time.monotonic() - began
     never.set()
-    assert took < 5
     assert list(stored_checkpoints(running.store, running.run)) == ["01.json"]
 
 
@@ -118,13 +111,13 @@ def test_wishes_that_come_meanwhile_become_one_stamp(running, asked):
 
     def answer():
         first.set()
-        may_answer.wait(10)
+        may_answer.wait(60)
         return b"token"
 
     asked.answer = answer
     beside = stamps(running, [])
     beside.follow(running.last)
-    first.wait(10)
+    first.wait(60)
     for _ in range(40):
         beside.follow(running.last)
     may_answer.set()

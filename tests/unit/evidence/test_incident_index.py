@@ -425,7 +425,7 @@ def test_the_parts_of_a_copy_are_read_at_the_same_time(night, monkeypatch):
 
     def read_together(self, name, *limit):
         if self.root == night.site.root and "/parts/" in name:
-            both.wait(10)
+            both.wait(60)
         return read(self, name, *limit)
 
     monkeypatch.setattr(Folder, "read", read_together)

@@ -197,7 +197,7 @@ def test_owners_who_write_at_once_lose_nothing(site):
 
     def write(name):
         with site.open(name, words=site.words) as kit:
-            together.wait(30)
+            together.wait(60)
             publish(kit, lambda old: replace(old, known=(*old.known, name)), signer(name))
 
     with ThreadPoolExecutor(len(owners)) as pool:

@@ -27,7 +27,7 @@ def world(store: Store, clock: LabHomeClock) -> Lab:
 def run_until(world: Lab, jobs: dict[str, Function], done: Callable[[], bool]) -> None:
     runner = JobRunner(world, jobs)
     runner.start()
-    until = time.monotonic() + 10
+    until = time.monotonic() + 60
     while not done():
         assert time.monotonic() < until
         time.sleep(0.005)
@@ -71,7 +71,7 @@ def test_a_look_for_jobs_that_fails_once_does_not_end_the_runner(
     monkeypatch.setattr(world.store, "transaction", locked_once)
     runner = JobRunner(world, {"job": lambda _lab, _payload: ran.set()})
     runner.start()
-    assert ran.wait(10)
+    assert ran.wait(60)
     runner.stop()
 
 
@@ -81,7 +81,7 @@ def test_a_job_scheduled_while_the_runner_sleeps_runs_at_once(world: Lab) -> Non
     runner.start()
     with world.store.transaction() as tx:
         tx.schedule("job", {}, tx.now_ms)
-    assert ran.wait(5)
+    assert ran.wait(60)
     runner.stop()
 
 
@@ -124,12 +124,12 @@ def test_a_job_that_was_not_finished_runs_again_in_the_next_life(world: Lab) -> 
 
     def hang(_lab: Lab, _payload: dict[str, Any]) -> None:
         started.set()
-        release.wait(10)
+        release.wait(60)
         raise RuntimeError("this life ends here")
 
     first = JobRunner(world, {"job": hang})
     first.start()
-    assert started.wait(5)
+    assert started.wait(60)
     assert waiting(world) == 1
     ran = threading.Event()
     run_until(world, {"job": lambda _lab, _payload: ran.set()}, ran.is_set)

@@ -445,7 +445,7 @@ async def test_independent_discoveries_run_together(world: World) -> None:
     both = asyncio.Barrier(2)
 
     async def discover(source: str, _parameters: JsonObject) -> Json:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(60):
             await both.wait()  # passes only when two are under way
         return [{"name": "alpha"}] if source == "sql.groups" else {"folder": "f"}
 

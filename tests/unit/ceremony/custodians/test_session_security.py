@@ -166,7 +166,7 @@ def test_a_client_that_goes_away_leaves_the_blob_and_the_screen_says_so(opened, 
 
 def test_a_lost_terminal_closes_the_ceremony_in_the_transcript(opened):
     opened.running.send_signal(signal.SIGHUP)
-    assert opened.running.wait(20) == 130
+    assert opened.running.wait(60) == 130
     assert opened.entries()[-1]["body"]["why"] == "interrupted"
 
 

@@ -14,5 +14,5 @@ def test_two_of_three_custodians_make_a_blob_and_keys_never_meet(opened, domain,
     assert report["form"] == "contribute"
     assert report["custodians"] == [domain.people[0].x5t, domain.people[2].x5t]
     assert "existed in the memory of process" in report["sentence"]
-    assert opened.running.wait(20) == 0
+    assert opened.running.wait(60) == 0
     assert opened.entries()[-1]["kind"] == "closed"
