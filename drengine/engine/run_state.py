@@ -1,4 +1,8 @@
-"""Read the state of a run from a store."""
+"""Read the state of a run from a store, without folding what this process has folded before.
+
+A record's hash covers all earlier lines, so it identifies the state after that record. Callers
+share the remembered states, and must not change the mappings in them.
+"""
 
 from __future__ import annotations
 
@@ -7,21 +11,28 @@ from typing import Final
 
 from drengine.engine.core.fold import fold, fold_one
 from drengine.journal.cache import BoundedCache
+from drengine.journal.codec import raise_damaged
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
 from drengine.model.records import Head, Record
 from drengine.model.run import RunState
 
 MAX_CACHED_STATES: Final = 64
+"""For how many runs `read_state` remembers the last state."""
+
+MAX_CACHED_STEPS: Final = 200_000
+"""The total number of steps in the states that `read_history` remembers; about 10 MB."""
+
+_OTHER_FIELDS: Final = 20  # the rest of a state takes about as much memory as this many steps
 
 _STATES: Final[BoundedCache[RunId, RunState]] = BoundedCache(MAX_CACHED_STATES)
+_STATES_BY_HASH: Final[BoundedCache[str, RunState]] = BoundedCache(MAX_CACHED_STEPS)
 
 
 def read_state(store: JournalStore, run: RunId) -> RunState:
     """Return the state of a run after all its records, each of which is checked.
 
-    Only the records that are new since the last call are folded. Callers share the state, and must
-    not change the mappings in it.
+    Only the records that are new since the last call are folded.
 
     Raises:
         JournalError: there is no such run.
@@ -40,11 +51,30 @@ def read_state(store: JournalStore, run: RunId) -> RunState:
     return state
 
 
-def _skip_through(records: Iterator[Record], head: Head) -> bool:
-    """Take the records up to `head`; return whether the chain has it.
+def read_history(
+    store: JournalStore, run: RunId, state: RunState | None = None
+) -> Iterator[tuple[RunState, Record]]:
+    """Yield each record after `state`, or from record 0 on, with the run's state after it.
 
-    Its hash covers all earlier lines, so those are then the same as well.
+    This copies the state for each record. `read_state` is faster if only the last one is needed.
+
+    Raises:
+        JournalError, JournalDamaged: as for `read_state`.
     """
+    for record in store.read(run, state.head.seq if state else -1):
+        # A state that mixes two different chains must not be remembered.
+        if state is not None and record.prev != state.head.sha256:
+            raise_damaged(run, record.seq - 1, "has changed since it was read")
+        next_state = _STATES_BY_HASH.get(record.sha256)
+        if next_state is None:
+            next_state = fold_one(state, record)
+            _STATES_BY_HASH.put(record.sha256, next_state, len(next_state.steps) + _OTHER_FIELDS)
+        state = next_state
+        yield state, record
+
+
+def _skip_through(records: Iterator[Record], head: Head) -> bool:
+    """Take the records up to the number of `head`; return whether that record is `head`."""
     for record in records:
         if record.seq == head.seq:
             return record.sha256 == head.sha256

@@ -23,8 +23,8 @@ from drengine.app.status.protection import Protection, protection_of
 from drengine.app.status.recoveries import earlier_recoveries, incident_runs, recovery_of
 from drengine.app.status.run_marks import taken_over_at
 from drengine.clock import Clock
-from drengine.engine.core.fold import fold_one
 from drengine.engine.run_documents import current_register, stored_starters
+from drengine.engine.run_state import read_history
 from drengine.errors import JournalDamaged
 from drengine.evidence import corrective_actions_store
 from drengine.evidence.facts.purpose import (
@@ -625,10 +625,8 @@ class RunFollower:
 
     def _read_new_records(self, run: RunId) -> list[tuple[RunState, Record]]:
         """Apply one run's new records to the view; return each with the state after it."""
-        state = self.view.states.get(run)
         new_records = []
-        for record in self.store.read(run, state.head.seq if state else -1):
-            state = fold_one(state, record)
+        for state, record in read_history(self.store, run, self.view.states.get(run)):
             self.view.take(state, record)
             new_records.append((state, record))
         return new_records

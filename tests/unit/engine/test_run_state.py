@@ -8,7 +8,7 @@ from support.memory_store import MemoryStore
 from drengine.engine import run_state
 from drengine.engine.core import fold as folding
 from drengine.engine.core.fold import fold
-from drengine.engine.run_state import MAX_CACHED_STATES, read_state
+from drengine.engine.run_state import MAX_CACHED_STATES, MAX_CACHED_STEPS, read_history, read_state
 from drengine.errors import JournalDamaged
 from drengine.journal.cache import BoundedCache
 from drengine.model.ids import RunId
@@ -32,6 +32,7 @@ def folded(monkeypatch):
         return apply(state, record, apply_changes)
 
     monkeypatch.setattr(run_state, "_STATES", BoundedCache(MAX_CACHED_STATES))
+    monkeypatch.setattr(run_state, "_STATES_BY_HASH", BoundedCache(MAX_CACHED_STEPS))
     monkeypatch.setattr(folding, "apply", apply_and_note)
     return numbers
 
@@ -61,6 +62,28 @@ def test_only_new_records_are_folded(folded):
     assert state == fold(store.read(RUN))
 
 
+def test_the_states_after_each_record_are_folded_once(folded):
+    store = journal_with(OPENED)
+    *_, (opened, _) = read_history(store, RUN)
+    append(store, BEGUN, PAUSED)
+
+    new_history = list(read_history(store, RUN, opened))
+    history = list(read_history(store, RUN))
+
+    assert folded == [1, 2, 3]
+    assert history[2:] == new_history
+    records = list(store.read(RUN))
+    assert history == [(fold(records[: record.seq + 1]), record) for record in records]
+
+
+def test_a_history_does_not_continue_from_the_state_of_another_journal():
+    state = read_state(journal_with(OPENED, BEGUN), RUN)
+    other = journal_with(OPENED, PAUSED, OPENED)
+
+    with pytest.raises(JournalDamaged, match="record 2: has changed"):
+        list(read_history(other, RUN, state))
+
+
 def test_a_state_stays_as_it_was_when_the_journal_grows():
     store = journal_with(OPENED)
     state = read_state(store, RUN)
@@ -80,12 +103,13 @@ def test_another_journal_of_the_same_run_has_its_own_state(drafts):
     assert read_state(other, RUN) == fold(other.read(RUN))
 
 
+@pytest.mark.parametrize("read", [read_state, lambda store, run: list(read_history(store, run))])
 @pytest.mark.parametrize("seq", [0, 1, 2])
-def test_a_byte_that_changes_after_the_first_read_is_found(seq):
+def test_a_byte_that_changes_after_the_first_read_is_found(read, seq):
     store = journal_with(OPENED, BEGUN)
-    read_state(store, RUN)
+    read(store, RUN)
     lines = store.disk.runs[RUN].lines
     lines[seq] = lines[seq].replace(b'"engine"', b'"Engine"')
 
     with pytest.raises(JournalDamaged):
-        read_state(store, RUN)
+        read(store, RUN)
