@@ -23,7 +23,14 @@ from drengine.model.canonical import canonical, parse_strict
 from drengine.model.secret import Secret
 from drengine.system import FOLDER_MODE
 from drengine.trust.approvers import TrustedPublicKey
-from drengine.trust.keys import PrivateKey, keyid_of, make_key, public_pem, require_private_file
+from drengine.trust.keys import (
+    PUBLIC_SUFFIX,
+    PrivateKey,
+    keyid_of,
+    make_key,
+    public_pem,
+    require_private_file,
+)
 from drengine.trust.register import NAME, describe_invalid_name, key_id
 from drengine.trust.signatures import Signer, key_signer
 
@@ -86,6 +93,23 @@ def save_identity(home: Home, identity: Identity) -> None:
 def default_key_file(home: Home) -> Path:
     """Return the path of the person's private key in the state directory; it need not exist."""
     return own_folder(home) / "person.key"
+
+
+def signing_key_file(home: Home) -> Path:
+    """Return the path of the key with which this machine's custodian signs in a ceremony."""
+    return own_folder(home) / "signing.key"
+
+
+def set_keys_aside(home: Home) -> None:
+    """Rename this person's key files, so that new keys are created.
+
+    The files aren't deleted, because the old keys may still be needed to open something.
+    """
+    key_file = default_key_file(home)
+    now_ms = home.clock().now_ms()
+    for path in (key_file, key_file.with_suffix(PUBLIC_SUFFIX), signing_key_file(home)):
+        if path.exists():
+            path.rename(path.with_name(f"old-{now_ms}-{path.name}"))
 
 
 def valid_name(typed: str) -> str:

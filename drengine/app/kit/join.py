@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from drengine.app.home import Home
-from drengine.app.kit.identity import default_key_file, own_folder
+from drengine.app.kit.identity import signing_key_file
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.unpack import REQUESTS
 from drengine.ceremony.documents.domain import SecurityDomain, parse_security_domain
@@ -18,7 +18,6 @@ from drengine.errors import DomainError, InputError, KitRefused, ShareError
 from drengine.kit.people import Custody, JoinRequest, read_request
 from drengine.kit.version import has_end
 from drengine.model.secret import Secret
-from drengine.trust.keys import PUBLIC_SUFFIX
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,23 +92,6 @@ def prove_custody(
             hint="Give the key whose certificate was used when the security domain was downloaded.",
         )
     return Custody(enrolment, proof, domain.sha256 if domain else "")
-
-
-def signing_key_file(home: Home) -> Path:
-    """Return the path of the key with which this machine's custodian signs in a ceremony."""
-    return own_folder(home) / "signing.key"
-
-
-def set_keys_aside(home: Home) -> None:
-    """Rename this person's key files, so that new keys are created.
-
-    The files aren't deleted, because the old keys may still be needed to open something.
-    """
-    key_file = default_key_file(home)
-    now_ms = home.clock().now_ms()
-    for path in (key_file, key_file.with_suffix(PUBLIC_SUFFIX), signing_key_file(home)):
-        if path.exists():
-            path.rename(path.with_name(f"old-{now_ms}-{path.name}"))
 
 
 def request_name(request: JoinRequest) -> str:

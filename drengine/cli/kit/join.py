@@ -18,7 +18,13 @@ from drengine.app.ceremony.own_files import remember_own_files
 from drengine.app.home import Home
 from drengine.app.keys import public_key_of
 from drengine.app.kit import join
-from drengine.app.kit.identity import Identity, read_identity, save_identity, valid_name
+from drengine.app.kit.identity import (
+    Identity,
+    read_identity,
+    save_identity,
+    signing_key_file,
+    valid_name,
+)
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import KitUse
 from drengine.app.kit.options import KitOptions
@@ -360,7 +366,7 @@ def _custodian_key_source(
     if not params["custodian_key"]:
         return None
     # Without an existing signing key, one will be created, so the passphrase is typed twice.
-    is_new = not (params["signing_key"] or join.signing_key_file(person.home).exists())
+    is_new = not (params["signing_key"] or signing_key_file(person.home).exists())
     secret = resolve.read_untrimmed(reference) if reference else person.passphrase(is_new=is_new)
     return KeySource(params["custodian_key"], params["cert"], secret.reveal().encode())
 
@@ -425,7 +431,7 @@ def _print_result(
     admitted = kit is not None and is_admitted(kit.content.people, request)
     lines = [f"✓ Your key is {identity.key_file}. Keep a copy of it."]
     if custody := request.custody:
-        signing_key = params["signing_key"] or join.signing_key_file(home)
+        signing_key = params["signing_key"] or signing_key_file(home)
         lines.append(f"✓ Your custodian key works. In a ceremony you sign with {signing_key}.")
         if custody.domain:
             lines.append(

@@ -15,9 +15,9 @@ from drengine.app.kit.identity import (
     default_key_file,
     identity_with_key,
     read_identity,
+    set_keys_aside,
     valid_name,
 )
-from drengine.app.kit.join import set_keys_aside
 from drengine.app.secrets import SecretResolver
 from drengine.cli import output, streams
 from drengine.cli.asking import repeat_until_valid, show_mistake

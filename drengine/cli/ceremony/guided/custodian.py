@@ -11,7 +11,7 @@ import click
 from drengine.app.ceremony.custodian import Requests, enrolment_of, send_share
 from drengine.app.ceremony.mailbox import Mailbox, NeededCeremony
 from drengine.app.ceremony.own_files import OwnFiles, own_files, remember_own_files
-from drengine.app.kit.join import signing_key_file
+from drengine.app.kit.identity import signing_key_file
 from drengine.ceremony.documents.register import Enrolment
 from drengine.ceremony.documents.request import CeremonyRequest
 from drengine.ceremony.register.enroll import Keys, prove_possession

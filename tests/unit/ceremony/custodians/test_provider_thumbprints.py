@@ -10,7 +10,8 @@ import pytest
 from support.kits import public_key
 
 from drengine.app.home import Home
-from drengine.app.kit.join import Custodian, prove_custody, signing_key_file
+from drengine.app.kit.identity import signing_key_file
+from drengine.app.kit.join import Custodian, prove_custody
 from drengine.ceremony.crypto.certificates import load_certificate
 from drengine.ceremony.crypto.recover import refuse_custodian_certificate
 from drengine.ceremony.documents.domain import describe_domain, parse_security_domain
