@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from copy import deepcopy
+from functools import cache
 from pathlib import Path
 
 import grimp
@@ -39,6 +40,7 @@ def options_of(name):
     return found
 
 
+@cache  # most cases first check the unchanged graph
 def is_kept(name, graph):
     options = options_of(name)
     contract = TYPES[options["type"]](name, CONFIGURATION["session_options"], options)

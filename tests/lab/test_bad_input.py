@@ -362,12 +362,10 @@ def test_no_body_brings_a_service_down(
 
 
 @pytest.fixture(scope="module")
-def impatient(lab: Any, dispatcher: Dispatcher) -> Iterator[int]:
-    """A port of the same lab that waits half a second only, and takes small bodies."""
+def strict_port(lab: Any, dispatcher: Dispatcher) -> Iterator[int]:
+    """A port of the same lab that takes only small bodies."""
     anchor = open_lab(LabHome(lab.home)).tls
     patch = pytest.MonkeyPatch()
-    patch.setattr(server, "STALL_SECONDS", 0.5)
-    patch.setattr(server, "LINGER_SECONDS", 0.1)
     patch.setattr(server, "MAX_BODY_BYTES", 8000)
     door = server.LabServer(dispatcher, anchor)
     threading.Thread(target=door.serve_forever, daemon=True).start()
@@ -376,16 +374,23 @@ def impatient(lab: Any, dispatcher: Dispatcher) -> Iterator[int]:
     patch.undo()
 
 
-def exchange(lab: Any, port: int, host: str, sent: bytes) -> bytes:
+def is_complete(response: bytes) -> bool:
+    head, _, body = response.partition(b"\r\n\r\n")
+    return bool(body) and b"content-length: %d" % len(body) in head.lower().split(b"\r\n")
+
+
+def exchange(lab: Any, port: int, host: str, sent: bytes, *, stalls: bool) -> bytes:
     context = ssl.create_default_context(cafile=lab.status["ca"])
     with socket.create_connection(("127.0.0.1", port), timeout=60) as raw:
         tls = context.wrap_socket(raw, server_hostname=host)
-        with contextlib.closing(tls):
+        with contextlib.closing(tls), pytest.MonkeyPatch.context() as patch:
+            if stalls:  # only now: on a busy machine, the handshake may take longer
+                patch.setattr(server, "STALL_SECONDS", 0.05)
             with contextlib.suppress(OSError):
                 tls.sendall(sent)
             received = b""
             with contextlib.suppress(OSError):
-                while part := tls.recv(65536):
+                while not is_complete(received) and (part := tls.recv(65536)):
                     received += part
     return received
 
@@ -409,9 +414,9 @@ def exchange(lab: Any, port: int, host: str, sent: bytes) -> bytes:
     ],
 )
 def test_what_is_no_request_gets_an_envelope_too(
-    lab: Any, impatient: int, host: str, sent: bytes, status: int
+    lab: Any, strict_port: int, host: str, sent: bytes, status: int
 ) -> None:
-    received = exchange(lab, impatient, host, sent)
+    received = exchange(lab, strict_port, host, sent, stalls=status == 408)
     head, _, body = received.partition(b"\r\n\r\n")
     assert head.startswith(f"HTTP/1.1 {status} ".encode()), received[:300]
     assert b"x-drengine-lab: 1" in head
@@ -424,8 +429,12 @@ def test_what_is_no_request_gets_an_envelope_too(
 @pytest.mark.parametrize(
     "sent", [b"\x16\x03\x01\x02\x00garbage" + b"\x00" * 600, b"\x16", b"\xff" * 100, b"CONNECT"]
 )
-def test_garbage_before_tls_ends_the_connection(impatient: int, sent: bytes) -> None:
-    with socket.create_connection(("127.0.0.1", impatient), timeout=60) as raw:
+def test_garbage_before_tls_ends_the_connection(
+    strict_port: int, sent: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "STALL_SECONDS", 0.05)
+    monkeypatch.setattr(server, "LINGER_SECONDS", 0.05)
+    with socket.create_connection(("127.0.0.1", strict_port), timeout=60) as raw:
         raw.sendall(sent)
         received = b""
         with contextlib.suppress(ConnectionResetError):

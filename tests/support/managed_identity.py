@@ -47,7 +47,7 @@ def managed_identity(env: Mapping[str, str], principal: str) -> Iterator[dict[st
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         url = f"http://127.0.0.1:{server.server_port}"
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
         try:
             yield {
                 **{name: url if value == lab else value for name, value in env.items()},

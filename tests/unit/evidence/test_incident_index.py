@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from concurrent.futures import Future
 from dataclasses import replace
 from itertools import count
 from threading import Barrier, Event
@@ -11,6 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import kits
+from support.machine_time import MachineTime
 from support.told_estate import ELSEWHERE, INCIDENT, LOCK, RECOVERY, Estate
 
 from drengine.app.check import estate_status
@@ -344,7 +346,7 @@ def test_status_shows_a_run_of_this_home_before_a_hanging_kit_responds(night, st
     say_wrapped = output.say_wrapped
 
     def hang(*_):
-        assert is_shown.wait(30)
+        assert is_shown.wait(60)
         return estate_status.EstateStatus()
 
     monkeypatch.setattr(estate_status, "estate_status", hang)
@@ -360,7 +362,7 @@ def test_status_and_watch_say_so_if_they_show_protection_without_the_kit(
     warning, say_wrapped = "Only this machine's runs were read", output.say_wrapped
 
     def hang(*_):
-        assert is_shown.wait(30)
+        assert is_shown.wait(60)
         return estate_status.EstateStatus()
 
     monkeypatch.setattr(estate_status, "estate_status", hang)
@@ -373,22 +375,40 @@ def test_status_and_watch_say_so_if_they_show_protection_without_the_kit(
 
 @pytest.fixture
 def hang(night, monkeypatch):
-    """Return a function after which the kit doesn't respond for names that have some text."""
+    """Return a function after which the kit doesn't respond at all."""
     released = Event()
 
-    def hang_at(text=""):
+    def hang_from_now():
         for method in ("names", "read"):
 
             def hanging(self, name, *limit, original=getattr(Folder, method)):  # noqa: B008
-                if self.root == night.site.root and text in name:
+                if self.root == night.site.root:
                     released.wait(60)
                 return original(self, name, *limit)
 
             monkeypatch.setattr(Folder, method, hanging)
-        monkeypatch.setattr(remote, "_SECONDS" if text else "_SECONDS_TO_CONNECT", 2 if text else 0)
+        monkeypatch.setattr(remote, "_SECONDS_TO_CONNECT", 0)
 
-    yield hang_at
+    yield hang_from_now
     released.set()
+
+
+def use_up_time_at(text, monkeypatch):
+    """Have a request whose name has `text` take all the time that it is given, and others none."""
+    machine = MachineTime()
+
+    class Unanswered(Future):
+        def result(self, timeout):
+            machine.passed_ms += round(timeout * 1000)
+            raise TimeoutError
+
+    for method in ("names", "read"):
+
+        def request(self, name, *limit, original=getattr(remote._Share, method)):  # noqa: B008
+            return self._wait(Unanswered(), 0) if text in name else original(self, name, *limit)
+
+        monkeypatch.setattr(remote._Share, method, request)
+    monkeypatch.setattr(remote, "time", machine)
 
 
 def test_with_a_hanging_kit_status_shows_what_it_has_read_and_says_what_is_unknown(
@@ -407,10 +427,12 @@ def test_with_a_hanging_kit_status_shows_what_it_has_read_and_says_what_is_unkno
     assert "Can't tell whether there is an incident" in capsys.readouterr().err
 
 
-def test_if_time_runs_out_status_has_the_newest_incident_and_names_the_unread(night, status, hang):
+def test_if_time_runs_out_status_has_the_newest_incident_and_names_the_unread(
+    night, status, monkeypatch
+):
     older = night.publish(night.estate.recover(**ELSEWHERE))
     newer = night.publish(night.estate.recover(**UNDELETE))
-    hang(f"{older.run}/parts")
+    use_up_time_at(f"{older.run}/parts", monkeypatch)
     document = json.loads(status("owner", "-o", "json").out)
     assert [incident["incident"] for incident in document["incidents"]] == [newer.run]
     assert document["unreadable_runs"] == [older.run]

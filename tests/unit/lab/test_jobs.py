@@ -24,6 +24,12 @@ def world(store: Store, clock: LabHomeClock) -> Lab:
     return cast("Lab", SimpleNamespace(store=store, clock=clock))
 
 
+def stop(runner: JobRunner) -> None:
+    """Wait for the running jobs too; what they print after the test would not be captured."""
+    runner.stop()
+    runner._workers.shutdown(wait=True)
+
+
 def run_until(world: Lab, jobs: dict[str, Function], done: Callable[[], bool]) -> None:
     runner = JobRunner(world, jobs)
     runner.start()
@@ -31,7 +37,7 @@ def run_until(world: Lab, jobs: dict[str, Function], done: Callable[[], bool]) -
     while not done():
         assert time.monotonic() < until
         time.sleep(0.005)
-    runner.stop()
+    stop(runner)
 
 
 def waiting(world: Lab) -> int:
@@ -72,7 +78,7 @@ def test_a_look_for_jobs_that_fails_once_does_not_end_the_runner(
     runner = JobRunner(world, {"job": lambda _lab, _payload: ran.set()})
     runner.start()
     assert ran.wait(60)
-    runner.stop()
+    stop(runner)
 
 
 def test_a_job_scheduled_while_the_runner_sleeps_runs_at_once(world: Lab) -> None:
@@ -82,7 +88,7 @@ def test_a_job_scheduled_while_the_runner_sleeps_runs_at_once(world: Lab) -> Non
     with world.store.transaction() as tx:
         tx.schedule("job", {}, tx.now_ms)
     assert ran.wait(60)
-    runner.stop()
+    stop(runner)
 
 
 def test_a_job_that_fails_is_tried_again(world: Lab, capsys: Any) -> None:
@@ -117,7 +123,7 @@ def test_a_job_that_never_succeeds_is_given_up_and_logged(
     assert "on purpose" in capsys.readouterr().err
 
 
-def test_a_job_that_was_not_finished_runs_again_in_the_next_life(world: Lab) -> None:
+def test_a_job_that_was_not_finished_runs_again_in_the_next_life(world: Lab, capsys: Any) -> None:
     with world.store.transaction() as tx:
         tx.schedule("job", {}, tx.now_ms)
     started, release = threading.Event(), threading.Event()
@@ -135,3 +141,5 @@ def test_a_job_that_was_not_finished_runs_again_in_the_next_life(world: Lab) -> 
     run_until(world, {"job": lambda _lab, _payload: ran.set()}, ran.is_set)
     first.stop()
     release.set()
+    stop(first)
+    assert "this life ends here" in capsys.readouterr().err
