@@ -34,6 +34,7 @@ from reporting import Figure, show
 from side_by_side import DIVIDE, DRENGINE, LOOK_SECONDS, ByDrengine, Twin, twin
 
 from drengine.engine.core.fold import fold
+from drengine.journal import cache
 from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands
 from drengine.model.ids import RunId
@@ -211,8 +212,9 @@ def long_run(home: Path, records: int) -> None:
         store.release(lease)
 
 
-def read_back(home: Path) -> float:
-    """Return the seconds from opening the store until the state is known."""
+def read_back(home: Path, cached_bytes: int = cache.MAX_CACHED_BYTES) -> float:
+    """Return the seconds from opening the store until the state is known, as in a new process."""
+    cache._RECORDS = cache.BoundedCache(cached_bytes)
     began = time.perf_counter()
     with SqliteStore(home) as store:
         lease = store.acquire(RUN, "bench")
@@ -222,10 +224,10 @@ def read_back(home: Path) -> float:
     return seconds
 
 
-def peak_bytes(home: Path) -> int:
+def peak_bytes(home: Path, cached_bytes: int) -> int:
     tracemalloc.start()
     try:
-        read_back(home)
+        read_back(home, cached_bytes)
         return tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
@@ -239,14 +241,15 @@ def reading_back() -> list[Figure]:
         used = time.process_time()
         seconds = [read_back(many) for _ in range(5)]
         used = (time.process_time() - used) / len(seconds)
-        peak_bytes(few)  # what is loaded once is not counted
-        small, large = peak_bytes(few), peak_bytes(many)
+        peak_bytes(few, 0)  # what is loaded once is not counted
+        small, large = peak_bytes(few, 0), peak_bytes(many, 0)
+        with_cache = peak_bytes(many, cache.MAX_CACHED_BYTES)
     return [
         Figure("10,000 records read and folded (best)", min(seconds), "s", at_most=0.5),
         Figure("10,000 records read and folded (median)", statistics.median(seconds), "s"),
         Figure("10,000 records: processor", used, "s"),
-        Figure("peak memory of 10,000 records", large / 1e6, "MB"),
-        Figure("peak of 10,000 over that of 1,000", large / small, at_most=1.2),
+        Figure("peak memory of 10,000 records", with_cache / 1e6, "MB"),
+        Figure("without the cache, over that of 1,000", large / small, at_most=1.2),
     ]
 
 
