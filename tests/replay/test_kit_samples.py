@@ -110,7 +110,9 @@ def operator(request, tmp_path_factory):
     with closing(Program(ROOT, folder, plain_environment(folder) | env)) as program:
         now = {name: program.json(*words) for name, words in READINGS.items()}
         then = json.loads((folder / "printed.json").read_bytes())
-        yield SimpleNamespace(folder=folder, say=program.json, then=then, now=now)
+        yield SimpleNamespace(
+            release=request.param, folder=folder, say=program.json, then=then, now=now
+        )
 
 
 def test_there_are_samples_of_the_first_release_with_a_kit():
@@ -162,11 +164,13 @@ def test_a_signed_extension_merges_with_today_s_runbook(kit):
     assert steps.index(OWN_STEP) > steps.index("prove-databases")
 
 
-def test_a_call_names_its_gates_and_an_unread_reply_verifies(kit, operator):
-    (call,) = open_calls(kit)
+def test_a_call_names_its_gates_and_an_unread_reply_verifies(operator, tmp_path):
+    with open_in_home(unpack_release(operator.release, tmp_path), "empty-home") as kit:
+        (call,) = open_calls(kit)
+        ((name, _),) = new_replies(kit, call.run, ReplyKind.DECISION, set())
+        assert (kit.skipped, kit.problem) == ({}, None)
     assert {gate.request["asked"]["step"] for gate in call.gates} == FOLLOW_UP_GATES
     assert (call.operator, {gate.people for gate in call.gates}) == ("olga", {("ines", "ivan")})
-    ((name, _),) = new_replies(kit, call.run, ReplyKind.DECISION, set())
     operator.say("people", "--export", "exported")
     shown = operator.say("approval", "show", f"kit/{name}", "--trust", "exported/trust")
     assert (shown["by"], shown["step"], shown["decision"]) == ("ines", ANSWERED_GATE, "approve")

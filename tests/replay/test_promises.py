@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from replay.promised import kit_samples
+from replay.promised import incident_samples, kit_samples
 from replay.promised.aside import tell_everything
 from replay.promised.comparing import breaches, shape_breaches
 from replay.promised.kit_story import tell_with_a_kit, told_with_a_kit
@@ -59,6 +59,7 @@ def today() -> Iterator[Told]:
         with told_with_a_kit(ROOT, Path(made) / "estate") as estate:
             # The commands that write the samples print JSON, too.
             tell_with_a_kit(estate, at_the_gates=lambda: kit_samples.write(estate, Path(made)))
+            incident_samples.write(estate, Path(made))
         with told(ROOT, Path(made), beside=estate.program) as story:
             tell_everything(story, ROOT / "runbooks", at_the_gate=lambda: None)
             program = story.operator
@@ -87,7 +88,7 @@ def test_the_json_of_every_command_is_listed_or_it_is_said_why_not(today):
 
 
 def test_there_is_a_list_of_each_release():
-    assert {"c56006c", "7725837a", "8990b2c6"} <= set(RELEASED)
+    assert {"c56006c", "7725837a", "8990b2c6", "2d533f87"} <= set(RELEASED)
 
 
 @pytest.mark.parametrize("release", RELEASED)

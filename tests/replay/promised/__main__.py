@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from replay.promised import kit_samples, release, samples
+from replay.promised import incident_samples, kit_samples, release, samples
 from replay.promised.aside import tell_everything
 from replay.promised.kit_story import tell_with_a_kit, told_with_a_kit
 from replay.promised.listing import offered_by_a_run, offered_without_a_run, write_list
@@ -33,6 +33,7 @@ def main(commit: str) -> None:
         release.extract(commit, root)
         with told_with_a_kit(root, Path(made) / "estate") as estate:
             tell_with_a_kit(estate, at_the_gates=lambda: kit_samples.write(estate, place))
+            incident_samples.write(estate, place)
         with told(root, folder, beside=estate.program) as story:
             kept = folder / "waiting"
             tell_everything(

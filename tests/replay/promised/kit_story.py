@@ -151,6 +151,10 @@ def tell_with_a_kit(story: KitStory, *, at_the_gates: Callable[[], object]) -> N
     story.say("olga", "recover")
     story.recover(until=FOLLOW_UP_GATES)
     at_the_gates()
+    # A run takes an answer at any moment. Only while none runs does the list show each for certain.
+    for request in story.requests("ines").values():
+        story.approve("ines", request)
+    story.requests("ines")
     story.recover()
     story.say("olga", "journal", "copy", "@latest", *UNLOCK)
 
