@@ -150,6 +150,7 @@ def test_nobody_signed_in_by_the_environment_is_exit_13(command, monkeypatch):
     assert "AZURE_CLIENT_ID" in ended.err
 
 
+@pytest.mark.slow
 def test_nobody_signed_in_by_the_cli_is_exit_13(tmp_path):
     environment = {
         "PATH": os.environ["PATH"],

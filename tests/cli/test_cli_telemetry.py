@@ -273,6 +273,7 @@ def cancelled_elsewhere(run, first="pass"):
     return done.stderr.splitlines(), done.stdout.endswith("True\n")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("collector")
 def test_a_dead_collector_costs_a_process_one_line(story, monkeypatch):
     with socket.socket() as deaf:
@@ -282,6 +283,7 @@ def test_a_dead_collector_costs_a_process_one_line(story, monkeypatch):
     assert line.startswith("⚠ Sending traces")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("collector")
 def test_without_the_extra_one_line_says_how_to_get_it(story):
     [line], _ = cancelled_elsewhere(story(), "sys.modules['opentelemetry'] = None")
@@ -289,6 +291,7 @@ def test_without_the_extra_one_line_says_how_to_get_it(story):
     assert "opentelemetry-sdk" in line
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("collector")
 def test_without_an_endpoint_nothing_of_the_library_is_loaded(story, monkeypatch):
     monkeypatch.delenv(ENDPOINT)

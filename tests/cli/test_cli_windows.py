@@ -68,6 +68,7 @@ def python_beside_bundle(home, tmp_path):
     return python
 
 
+@pytest.mark.slow
 def test_the_commands_for_windows_import_nothing_that_only_posix_has(python_beside_bundle):
     done = python_beside_bundle("-c", WITHOUT_POSIX)
     assert done.returncode == 0, done.stderr.decode()

@@ -181,6 +181,7 @@ def acknowledged(lines: list[str]) -> list[Head]:
     return [Head(int(seq), sha256) for seq, sha256 in words]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("round_", range(ROUNDS))
 def test_every_acknowledged_append_is_there_after_kill_9(place, round_):
     rng = random.Random(f"{SEED}/{round_}")
@@ -219,6 +220,7 @@ def test_a_full_disk_loses_nothing_that_was_acknowledged(tmp_path, limit):
         assert store.append(lease, store.head(RUN), [draft()])[0].seq == chain[-1].seq + 1
 
 
+@pytest.mark.slow
 def test_of_20_processes_started_together_exactly_one_acquires(place):
     children = [start(RACER, place, stdin=subprocess.PIPE) for _ in range(20)]
     try:

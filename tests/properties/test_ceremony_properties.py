@@ -138,6 +138,7 @@ def test_a_cut_or_grown_segment_never_opens(plaintext, segment, count, data):
         open_direct(parse_jwe(".".join(segments), KeyAgreement.DIRECT), CEK)
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(deadline=None, max_examples=25)
 def test_any_quorum_of_any_domain_gives_a_blob_that_holds_the_same_parts(data):

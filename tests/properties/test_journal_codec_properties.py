@@ -99,6 +99,7 @@ foreign_bodies = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.dictionaries(texts, foreign_bodies, max_size=3))
 @settings(max_examples=400)
 def test_a_body_is_written_as_canonical_json_or_not_at_all(body):
@@ -128,6 +129,7 @@ def lines_and_changed_ones(draw):
     return line, line[:start] + draw(st.binary(max_size=6)) + line[end:]
 
 
+@pytest.mark.slow
 @given(lines_and_changed_ones())
 @settings(max_examples=300)
 def test_bytes_put_anywhere_into_a_line_are_refused_or_are_a_whole_other_line(pair):
@@ -222,6 +224,7 @@ def test_a_line_longer_than_any_is_refused_before_it_is_read(monkeypatch):
         list(codec.records_of([long], RUN))
 
 
+@pytest.mark.slow
 @given(lines_and_changed_ones())
 @settings(max_examples=300)
 def test_the_quick_reader_takes_nothing_that_the_careful_one_would_refuse(pair):
@@ -342,6 +345,7 @@ def flipped(bit: int) -> bytes:
     return bytes(changed)
 
 
+@pytest.mark.slow
 def test_every_single_flipped_bit_is_refused():
     """With the head as an anchor, all; without it, all but flips inside the very last line."""
     last_line = len(WHOLE) - len(LINES[-1])

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
 from campaigns.journal_damage.mutations import MUTATIONS, campaign
 
 
+@pytest.mark.slow
 def test_no_mutation_of_a_journal_goes_unseen():
     result = campaign(12_000, seed=20261122)
     assert set(result.tried) == set(MUTATIONS)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -131,6 +132,7 @@ def test_any_text_can_be_quoted_as_a_literal(text: str) -> None:
     assert evaluate(text.replace("${", "$${"), {}) == text
 
 
+@pytest.mark.slow
 @settings(SLOW_MACHINE)
 @given(st.dictionaries(names, values, min_size=1), st.data())
 def test_paths_find_what_stands_in_the_scope(inputs: dict[str, Json], data: st.DataObject) -> None:

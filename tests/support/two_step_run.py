@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -224,13 +225,7 @@ class Small:
         return listen
 
     def load(self, text: str) -> Runbook:
-        catalogue = Catalogue(
-            actions={"thing.change": SPEC, **self.specs},
-            rules=frozenset({"G1", "G2"}),
-            observations=frozenset({"backup"}),
-            discoveries={"things": ()},
-        )
-        return load_runbook(text, "small.yaml", catalogue)
+        return _load(text, self.specs) if self.specs else _load_once(text)
 
     def _guard(self, facts: Any, ctx: Any) -> Any:
         del facts
@@ -262,6 +257,21 @@ class Small:
 
     def kinds(self) -> list[R]:
         return [record.type for record in self.store.read(RUN)]
+
+
+def _load(text: str, specs: dict[str, ActionSpec]) -> Runbook:
+    catalogue = Catalogue(
+        actions={"thing.change": SPEC, **specs},
+        rules=frozenset({"G1", "G2"}),
+        observations=frozenset({"backup"}),
+        discoveries={"things": ()},
+    )
+    return load_runbook(text, "small.yaml", catalogue)
+
+
+@cache
+def _load_once(text: str) -> Runbook:
+    return _load(text, {})
 
 
 @contextmanager

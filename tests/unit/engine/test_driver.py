@@ -116,6 +116,7 @@ def _once(name: str, what: str, fate: Fate):
     return happens
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_a_service_that_shows_a_new_exchange_key_at_each_read_needs_one_ceremony(seed):
     fate = Fate(0) if seed == 0 else None

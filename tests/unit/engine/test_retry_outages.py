@@ -19,6 +19,7 @@ def recovery(troubles: Troubles, *, groups: int = 0) -> Story:
     return story
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", [40, 120, 200])
 @pytest.mark.parametrize("kind", Kind)
 def test_nine_minutes_without_a_service_are_waited_out(kind, at):
@@ -40,6 +41,7 @@ def test_a_role_that_counts_after_ten_minutes_needs_nobody():
     assert recovery(Troubles(new_role_ms=10 * MINUTE_MS)).stop_reasons == UNDISTURBED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", range(100, 110))
 def test_a_place_for_the_copies_that_is_gone_for_a_minute_ends_no_run(at):
     assert recovery(Troubles(copies_gone=Gone(at, MINUTE_MS))).stop_reasons == UNDISTURBED
@@ -49,6 +51,7 @@ def test_a_run_whose_output_nobody_reads_goes_on():
     assert recovery(Troubles(mute=True)).stop_reasons == UNDISTURBED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_name", ["link", "ask", "switch"])
 def test_all_other_instances_are_recovered_where_one_refuses_for_good(request_name):
     story = recovery(Troubles(ill=request_name), groups=5)

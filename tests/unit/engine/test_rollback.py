@@ -26,6 +26,7 @@ def test_a_rollback_before_anything_was_sent_sends_nothing():
     assert story.cloud.ledger == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_a_rollback_survives_crashes_and_lost_answers(seed):
     story = simulate(seed, roll_back_at="approve-restore")

@@ -66,6 +66,7 @@ def test_a_run_is_left_when_its_wait_begins_and_not_when_that_is_over(monkeypatc
     assert statistics.median(left_for) >= 1_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("idle_ms", "ends"), [(2_000, float("inf")), (10**9, 0)])
 def test_runs_that_are_left_again_and_again_do_nothing_twice(monkeypatch, idle_ms, ends):
     monkeypatch.setattr(hosts, "IDLE_MS", idle_ms)

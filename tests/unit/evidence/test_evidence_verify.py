@@ -476,6 +476,7 @@ def test_a_record_whose_body_makes_no_sense_is_a_problem_and_no_crash(folder, jo
     assert problems(folder)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "field", ["steps", "class", "path", "inputs", "cloud", "objectives", "initiator", "item"]
 )

@@ -115,6 +115,7 @@ def late_recovery(night):
     return night.sealed(night.estate.finish(story))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lacking", "is_restored"),
     [

@@ -239,6 +239,7 @@ def use_the_kit(site, name, options, use=KitUse.READ):
         assert_secrets_go_only_where_signed(kit, request)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_machine_that_has_seen_the_kit_is_never_misled_and_can_always_plan(tmp_path, seed):
     tampered = Tampered(tmp_path, seed)
@@ -250,6 +251,7 @@ def test_a_machine_that_has_seen_the_kit_is_never_misled_and_can_always_plan(tmp
         use_the_kit(tampered.site, "olga", KitOptions(address=tampered.site.address))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_an_empty_machine_with_the_newest_words_refuses_or_is_not_misled(tmp_path, seed):
     tampered = Tampered(tmp_path, seed)

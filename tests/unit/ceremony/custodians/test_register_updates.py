@@ -258,11 +258,8 @@ def test_an_entry_dated_after_now_says_clock_wrong(write, ada, keys):
 
 
 @pytest.fixture
-def ask(domain, exchange):
-    from cryptography.hazmat.primitives.asymmetric import rsa
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
-    one_time = rsa.generate_private_key(65537, 3072).public_key()
+def ask(domain, exchange, one_time_key):
+    _, combiner_key = one_time_key
 
     def make(register, run_class="drill", **occasion):
         given = {"combiner": "Olga", "witnesses": ("Wanda",), **occasion}
@@ -271,7 +268,7 @@ def ask(domain, exchange):
             domain=domain.data,
             exchange_certificate=exchange.certificate_pem,
             register=register,
-            combiner_key=one_time.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo),
+            combiner_key=combiner_key,
             combiner_signs=bytes(32),
             host="offline",
             now_ms=NOW,
