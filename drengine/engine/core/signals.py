@@ -398,6 +398,8 @@ def _steps_using_approval(runbook: Runbook | None, gate_id: str, state: RunState
     """
     if runbook is None:
         return []
+    if state.steps[gate_id].status is not StepStatus.SUCCEEDED:
+        return []  # a step that was skipped or marked as done early still waits for the gate
     # `runbook.added` has the steps that a company has added to a shipped runbook.
     is_shipped_gate = gate_id not in runbook.added
     step_ids = []

@@ -154,6 +154,14 @@ def test_an_approval_can_be_withdrawn_before_it_is_used(place):
     assert place.gate is None
 
 
+@pytest.mark.parametrize("override", [R.STEP_SKIPPED, R.STEP_MARKED])
+def test_a_step_that_was_overridden_before_its_gate_passed_prevents_no_withdrawal(place, override):
+    ada = place.people[0]
+    place.chain.append(override, {"step": "look", "reason": "by hand", "evidence": "0" * 64})
+    place.decide(ada)
+    assert place.decide(ada, "withdraw", role="").type is R.GATE_VOIDED
+
+
 def test_nobody_withdraws_for_another(place):
     ada, bruno = place.people
     place.decide(ada)
