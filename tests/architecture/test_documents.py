@@ -82,6 +82,7 @@ def test_an_option_that_does_not_exist_is_found():
     assert unknown_options(["ceremony", "add", "--session", "s", "--sesion", "x"]) == ["--sesion"]
 
 
+@pytest.mark.slow
 def test_make_bench_finds_what_it_measures():
     environment = f"BIN={Path(sys.executable).parent}"
     done = subprocess.run(

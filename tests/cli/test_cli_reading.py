@@ -47,6 +47,7 @@ def no_room() -> None:
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("status", RUN), ("watch", RUN), ("journal", "verify", RUN)])
 def test_a_full_disk_hides_no_run(home, words):
     ended = subprocess.run(

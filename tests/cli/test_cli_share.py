@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -14,6 +16,7 @@ def texts_under(folder: Path) -> dict[str, str]:
     return {str(path.relative_to(folder)): path.read_text("utf-8") for path in files}
 
 
+@pytest.mark.slow
 def test_the_manual_page_and_the_completions_are_those_of_todays_commands(tmp_path: Path) -> None:
     # In a process of its own: commands keep the help option that another test made them build.
     subprocess.run([sys.executable, ROOT / ".ci" / "share.py", tmp_path], check=True)

@@ -110,6 +110,7 @@ def state_of(
     return replace(state, paused=is_paused, rolling_back=rolls_back)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("approvers", [(), (ADA,)], ids=["nobody approved", "ada approved"])
 def test_command_line_and_engine_agree_on_every_signal_in_every_state(place, approvers):
     runbook = load_runbook(RUNBOOK, "small", CATALOGUE)

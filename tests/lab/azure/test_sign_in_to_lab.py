@@ -7,8 +7,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import drengine
 from drengine.lab import commands
+
+pytestmark = pytest.mark.slow
 
 SCRIPT = """
 import asyncio, json, sys

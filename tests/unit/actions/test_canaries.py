@@ -62,7 +62,11 @@ def material(kty: str, size: int | str) -> bytes:
 
 @pytest.mark.parametrize(
     ("kty", "size"),
-    [("RSA-HSM", size) for size in keystore.RSA_SIZES]
+    # Generating the largest RSA keys takes seconds.
+    [
+        pytest.param("RSA-HSM", size, marks=[pytest.mark.slow] if size > 3072 else [])
+        for size in keystore.RSA_SIZES
+    ]
     + [("EC-HSM", curve) for curve in keystore.CURVES]
     + [("oct-HSM", size) for size in keystore.OCT_SIZES],
 )

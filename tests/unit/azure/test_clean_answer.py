@@ -113,6 +113,7 @@ def assert_absent(secret: str, cleaned: dict[str, Any]) -> None:
         assert piece.lower() not in found or piece in known, (secret, cleaned)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_no_secret_arrives_from_any_place_of_an_answer(seed: int) -> None:
     cleaner, chance = ResponseCleaner(b"key"), random.Random(seed)

@@ -246,6 +246,7 @@ except NotAuthorized:
 """
 
 
+@pytest.mark.slow
 def test_the_cli_loads_no_redis_to_lock_a_file(tmp_path):
     environment = {"AZURE_CONFIG_DIR": str(tmp_path), "HTTPS_PROXY": "http://127.0.0.1:9"}
     done = subprocess.run(

@@ -218,6 +218,7 @@ def test_a_stop_while_the_intent_is_copied_is_no_unknown_outcome_either():
     assert len(small.change.sent) == 1
 
 
+@pytest.mark.slow
 def test_a_run_waits_for_people_as_long_as_it_takes(monkeypatch):
     """A look every fifth of a second comes to ten thousand in half an hour."""
     small = Small()

@@ -48,6 +48,7 @@ def test_sha256sum_agrees(written):
     assert set(told.splitlines()) == {f"{name}: OK" for name in files - {"SHA256SUMS"}}
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(
     shutil.which("dash") is None and shutil.which("sh") is None, reason="no POSIX shell"
 )

@@ -9,6 +9,7 @@ from drengine.evidence.bundle.layout import is_safe_name, read_sums, write_sums
 A, B = "a" * 64, "b" * 64
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(
         st.from_regex(r"[a-z0-9~][a-z0-9._~-]{0,8}(/[a-z0-9][a-z0-9.]{0,5})?", fullmatch=True),

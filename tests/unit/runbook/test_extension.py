@@ -226,6 +226,7 @@ def test_shipped_runbooks_keep_their_step_ids_and_leave_the_prefix_our_to_compan
         assert not [one for one in (*ids, *runbook.inputs) if one.startswith(("our-", "our_"))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", shipped_runbook_names())
 def test_with_a_step_at_every_possible_place_each_shipped_step_is_unchanged(name):
     base, places = LIBRARY.load_shipped(name), []

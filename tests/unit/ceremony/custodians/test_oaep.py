@@ -37,6 +37,7 @@ def raw(key):
     return block_of
 
 
+@pytest.mark.slow
 def test_it_takes_off_what_the_library_put_on(raw):
     for _ in range(500):
         message = secrets.token_bytes(64)

@@ -103,6 +103,7 @@ def forms_of(secret):
     }
 
 
+@pytest.mark.slow
 def test_no_secret_stands_in_any_file_or_output(opened, domain, writer):
     """Canaries: master key, shares, plain parts, a passphrase."""
     words = [domain.master, *(writer.share_words(domain.polynomials, x) for x in (1, 2, 3))]
@@ -143,6 +144,7 @@ print(json.dumps(count(sys.stdin.read())))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_the_parent_keeps_no_copy_of_the_share(opened, domain, writer):
     """Needles cross inverted, and only one live object holds each: the count must be that one."""

@@ -220,6 +220,7 @@ def test_the_primary_of_a_group_follows_after_its_secondary_only(world: Any) -> 
     assert world.canary("sqlmi-a", "orders")[0] == 200
 
 
+@pytest.mark.slow
 def test_a_protector_that_a_client_changes_meanwhile_is_left_to_the_client(
     world: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -48,6 +48,7 @@ def lose(world: Any) -> None:
     world.revive_hsm()
 
 
+@pytest.mark.slow
 def test_a_lost_secondary_is_dropped_and_seeded_again(world: Any) -> None:
     world.set(lost_secondary="stays-lost", late_heal_drops="nothing")
     lose(world)

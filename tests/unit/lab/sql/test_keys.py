@@ -219,6 +219,7 @@ def test_an_unknown_operation_is_a_404(world: Any) -> None:
     assert (status, answer["error"]["code"]) == (404, "OperationIdNotFound")
 
 
+@pytest.mark.slow
 def test_two_hundred_instances_are_checked_with_two_requests_each(world: Any) -> None:
     with world.lab.store.transaction() as tx:
         source = world.instance("sqlmi-c").lower()
