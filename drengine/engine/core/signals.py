@@ -23,6 +23,7 @@ from drengine.model.incident import NOTED, TIMES
 from drengine.model.records import Draft, RecordType, Signal
 from drengine.model.run import REJECTED, Effect, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, RunClass, Step, StepKind
+from drengine.runbook.graph import upstream
 from drengine.shell import command
 
 NOTES: Final = ("note", "incident")
@@ -563,6 +564,8 @@ def _judge_skip(incoming: _StepSignal) -> Judgement:
         return incoming.ignore_for_status(*_IDLE_STATUSES)
     if step is not None and step.kind in _HUMAN_STEPS:
         return IgnoredSignal(_why_only_people(step_state.id), Reason.ATTEMPT)
+    if refusal := _refuse_ending_clean_up(incoming):
+        return refusal
     if step_state.effect is Effect.IN_FLIGHT:
         root = root_of(incoming.state.run)
         return IgnoredSignal(
@@ -611,12 +614,39 @@ def _judge_mark_done(incoming: _StepSignal) -> Judgement:
         return replace(ignored, hint=hint)
     if incoming.step is not None and incoming.step.kind in _HUMAN_STEPS:
         return IgnoredSignal(_why_only_people(step_state.id), Reason.ATTEMPT)
+    if refusal := _refuse_ending_clean_up(incoming):
+        return refusal
     body = {"evidence": str(report.get("evidence")), "reason": report.get("reason", "")}
     is_second_person = step_state.marked_by not in ("", incoming.signal.actor)
     has_same_evidence = step_state.marked_evidence == body["evidence"]
     if is_second_person and has_same_evidence and step_state.status is not StepStatus.PENDING:
         return incoming.accept(RecordType.STEP_ATTESTED, **body, first=step_state.marked_by)
     return incoming.accept(RecordType.STEP_MARKED, **body)
+
+
+def _refuse_ending_clean_up(incoming: _StepSignal) -> IgnoredSignal | None:
+    """Refuse to override the step that ends the clean-up, while a gate before it can be rejected.
+
+    Approvers are told that a rejection deletes what the run has created, and it no longer would.
+    """
+    state = incoming.state
+    runbook = incoming.runbook
+    step_id = incoming.step_state.id
+    if runbook is None or step_id != state.clean_up_until:
+        return None
+    if incoming.step_state.status is not StepStatus.PENDING or incoming.step_state.sends:
+        return None  # it has begun, so its gates had passed
+    earlier_steps = upstream(runbook)[step_id]
+    for step in runbook.steps:
+        is_earlier_gate = step.kind is StepKind.GATE and step.id in earlier_steps
+        if is_earlier_gate and not state.steps[step.id].status.is_done:
+            return IgnoredSignal(
+                f"{step_id} can't be skipped or marked as done before gate {step.id} is approved:"
+                " a rejection would no longer delete what the run has created",
+                Reason.NOT_ALLOWED,
+                command("drengine status {}   # shows who must approve", root_of(state.run)),
+            )
+    return None
 
 
 def _why_only_people(step_id: str) -> str:

@@ -125,6 +125,17 @@ def test_a_no_tells_what_a_resume_does_then(prepare, then):
     assert then in verdict.body["error"]["hint"]
 
 
+@pytest.mark.parametrize("kind", ["skip", "mark"])
+@pytest.mark.parametrize(
+    ("gate", "is_accepted"), [({}, False), (ASKED, False), (REFUSED, False), (FOUND, True)]
+)
+def test_the_step_that_ends_the_clean_up_is_overridden_only_after_its_gate(kind, gate, is_accepted):
+    run = state(ask=gate, prepare=MADE)
+    override = {"step": "make", "reason": "by hand", "evidence": "0" * 64}
+    verdict = judge(Signal("s", run.run, kind, "operator:me", override, NOW), run, RUNBOOK)
+    assert isinstance(verdict, AcceptedSignal) is is_accepted
+
+
 def cancelled(run: RunState) -> R:
     signal = Signal("1", run.run, "cancel", "operator:me", {"reason": "so"}, NOW)
     verdict = judge(signal, run, RUNBOOK)
