@@ -101,6 +101,14 @@ def test_the_network_guard_watches_a_fork_with_an_empty_environment(tmp_path):
     assert (tmp_path / "leaks").read_text().startswith("socket.getaddrinfo example.invalid")
 
 
+@pytest.mark.parametrize("environment", ["None", "{**os.environ, 'PYTHONPATH': 'other'}"])
+def test_the_network_guard_watches_a_new_interpreter_that_a_fork_starts(environment):
+    check = "import sitecustomize; sitecustomize.watch"
+    start = f"subprocess.run([sys.executable, '-c', {check!r}], env={environment}, check=True)"
+    command = ["env", "-i", *launcher.code_command(f"import os, subprocess, sys; {start}")]
+    assert subprocess.run(command, check=False).returncode == 0
+
+
 def test_a_fork_reads_its_own_failpoint():
     code = "from drengine import failpoints; print(failpoints._armed.number)"
     environment = {"DRENGINE_FAILPOINT": "*:3:kill"}

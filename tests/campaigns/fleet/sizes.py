@@ -11,8 +11,8 @@ from dataclasses import replace
 
 import psutil
 import psycopg
-
 from support import launcher
+
 from campaigns.fleet.estate import SPEED, Lost, lost
 from campaigns.fleet.stage import Stage
 from drengine.azure.pace import PER_SECOND

@@ -2,14 +2,21 @@
 
 Importing drengine and Azure's libraries takes seconds; a fork takes milliseconds.
 
-- `command` returns a command line for `subprocess.run`, `lab exec` or a shell, and
-  `Command` runs it in the background. That process only stands in for the fork; see `client.py`.
+- `command` returns a command line for `subprocess.run`, `lab exec` or a shell. It starts a small
+  client, which stands in for the fork. Use `Command` instead of `subprocess.Popen` for it.
 - `search_path` returns a PATH in which `drengine` is such a command.
 - `Launcher.spawn` calls any function in a fork, and returns the fork's own process id.
-- `real_command` starts a new interpreter. Use it to test start-up, installation, resource limits
-  or the strength of key files, and to measure time or memory.
+- `real_command` starts a new interpreter. Use it to measure time or memory, and for a test that
+  depends on one of the differences below.
 
-`shortcuts.py` lists how a fork differs from a new interpreter. Both have the network guard.
+Both kinds have the network guard. A fork differs from a new interpreter in these ways:
+
+- Everything is imported already, so a missing import or an import cycle doesn't show.
+- All forks of a launcher have one hash seed, and so the same order of sets.
+- Key files have few rounds, and labs share RSA keys; see `shortcuts.py`.
+- It doesn't get the client's user, resource limits, tracer, controlling terminal or Python options,
+  and always writes UTF-8.
+- It has its own process group. Killing the client's group kills the fork, but not its children.
 """
 
 from __future__ import annotations

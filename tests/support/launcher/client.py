@@ -2,7 +2,7 @@
 
 The fork gets this process's open files, environment, current folder, umask and ignored signals.
 This process passes signals on, and ends as the fork does. If it is killed, the kernel kills the
-fork. SIGSTOP, resource limits and a controlling terminal are not passed on.
+fork.
 
 It imports as little as it can, because it starts once for each command.
 """

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from drengine import failpoints
-from support.launcher import LEAK_LOG, client, shortcuts
+from support.launcher import GUARD, LEAK_LOG, client, shortcuts
 
 _PR_SET_PDEATHSIG = 1
 _MOST_DESCRIPTORS = 64
@@ -109,6 +109,8 @@ def _replace_environment(environment: dict[str, str]) -> None:
     os.environ.update({LEAK_LOG: leak_log, **environment})
     folders = environment.get("PYTHONPATH", "").split(os.pathsep)
     sys.path[:0] = [folder for folder in folders if folder and folder not in sys.path]
+    if str(GUARD) not in folders:  # for new interpreters that this process starts
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (str(GUARD), *folders)))
     time.tzset()
     tempfile.tempdir = None
 

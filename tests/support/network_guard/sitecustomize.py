@@ -51,13 +51,15 @@ def watch(event: str, arguments: tuple) -> None:
 
 
 def guard_child(env: object) -> None:
-    """Put this folder first on the module path of a child with an environment of its own."""
+    """Put this folder on the module path of a child with an environment of its own."""
     here = os.path.dirname(os.path.abspath(__file__))  # noqa: PTH100, PTH120 - pathlib costs every start
     found = env if isinstance(env, dict) else None
-    if found is None or LEAK_LOG in found or LEAK_LOG not in os.environ:
+    if found is None or LEAK_LOG not in os.environ:
         return
-    found[LEAK_LOG] = os.environ[LEAK_LOG]
-    found["PYTHONPATH"] = os.pathsep.join(filter(None, (here, found.get("PYTHONPATH", ""))))
+    found.setdefault(LEAK_LOG, os.environ[LEAK_LOG])
+    path = str(found.get("PYTHONPATH", ""))
+    if here not in path.split(os.pathsep):
+        found["PYTHONPATH"] = os.pathsep.join(filter(None, (here, path)))
 
 
 def record(event: str, host: str) -> None:
