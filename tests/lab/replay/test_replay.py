@@ -48,6 +48,8 @@ LONG_SECONDS = 4000
 CLEANER = ResponseCleaner(b"any")
 FILES = sorted(file.stem for file in KEY_VAULT_RECORDINGS.glob("*.yaml"))
 
+RECORDINGS = 15
+
 OLD = "the service of 2020 answered so; the lab answers as the one of 2023 does"
 LATER = (
     r"#\d+ \$(\.value\[\])?\.(systemData|properties\."
@@ -545,3 +547,7 @@ def test_a_recording_of_sql(replay_lab: Any, name: str) -> None:
         if replay.operation and not polled:
             wait(replay, replay.operation, arm=False)
     check(replay)
+
+
+def test_no_recording_is_missing():
+    assert len(FILES) == RECORDINGS
