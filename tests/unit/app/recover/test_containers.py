@@ -19,7 +19,7 @@ POINT, OLD, NEW = (f"mhsm-new-202611{day}10120000" for day in (10, 11, 12))
 
 def test_the_next_loss_reads_the_container_that_took_the_closing_backup(monkeypatch):
     monkeypatch.setattr(documents, "is_check", lambda _: False)
-    store: Any = SimpleNamespace(read=lambda _: (), has_object=lambda _: False)
+    store: Any = SimpleNamespace(first_record=lambda _: {}, has_object=lambda _: False)
     inputs = {"source_hsm": "old", "target_hsm": "new", "target_container_url": OTHER}
     old, new = RecoveryDocuments("old"), RecoveryDocuments("new")
     for one in (old, new):
