@@ -125,6 +125,7 @@ def test_no_sample_holds_a_secret(files):
 
 
 @pytest.mark.parametrize("name", READINGS)
+@pytest.mark.slow
 def test_each_result_has_all_members_that_it_had(operator, name):
     assert shape_breaches(shape_of(operator.then[name]), shape_of(operator.now[name])) == []
 
@@ -138,6 +139,7 @@ def test_each_result_has_all_members_that_it_had(operator, name):
         ("notifications", "unreached", "to run id title"),
     ],
 )
+@pytest.mark.slow
 def test_runs_people_and_messages_are_as_the_release_left_them(operator, name, rows, members):
     def values(printed):
         return [[row[member] for member in members.split()] for row in printed[name][rows]]
@@ -145,10 +147,12 @@ def test_runs_people_and_messages_are_as_the_release_left_them(operator, name, r
     assert values(operator.now) == values(operator.then) != []
 
 
+@pytest.mark.slow
 def test_the_words_on_a_printed_card_are_still_the_kit_s(operator):
     assert operator.now["people"]["words"] == operator.then["people"]["words"]
 
 
+@pytest.mark.slow
 def test_the_run_of_a_merged_runbook_verifies_and_shows_its_own_step(operator):
     (run,) = (row["run"] for row in operator.then["runs"]["runs"] if row["status"] == "finished")
     operator.say("journal", "verify", run)
@@ -164,6 +168,7 @@ def test_a_signed_extension_merges_with_today_s_runbook(kit):
     assert steps.index(OWN_STEP) > steps.index("prove-databases")
 
 
+@pytest.mark.slow
 def test_a_call_names_its_gates_and_an_unread_reply_verifies(operator, tmp_path):
     with open_in_home(unpack_release(operator.release, tmp_path), "empty-home") as kit:
         (call,) = open_calls(kit)
@@ -207,6 +212,7 @@ def test_the_plan_s_template_of_that_time_gets_all_that_it_uses(kit, tmp_path, m
         assert kit.version.words in read_plan(kit, HSM).html()
 
 
+@pytest.mark.slow
 def test_card_prints_the_first_page_of_the_recovery_plan_with_or_without_a_run(operator):
     def page_of(*words):
         return (

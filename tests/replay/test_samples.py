@@ -38,6 +38,7 @@ def kept(request, tmp_path_factory):
         yield SimpleNamespace(folder=folder, program=program, say=program.json)
 
 
+@pytest.mark.slow
 def test_a_run_that_waits_says_for_what(kept):
     found = kept.say("status")
     asked = {s["step"]: s["status"] for run in found["runs"] for s in run["steps"] if s["request"]}
@@ -59,6 +60,7 @@ def test_a_sealed_bundle_verifies_and_so_does_a_redacted_one(kept):
     kept.say("evidence", "check", kept.folder / "shown", "--trust", kept.folder / "trust")
 
 
+@pytest.mark.slow
 def test_an_export_is_imported_and_read_in_every_way(kept):
     home = {"DRENGINE_HOME": str(kept.folder / "imported")}
     words = ("--take-over", "its host burned")
@@ -71,12 +73,14 @@ def test_an_export_is_imported_and_read_in_every_way(kept):
     kept.say("coverage", env=home)
 
 
+@pytest.mark.slow
 def test_the_register_and_the_domain_tell_whether_the_quorum_is_ready(kept):
     register = ("--register", kept.folder / "register")
     found = kept.say("ready", "--sd-file", kept.folder / "domain.json", *register)
     assert (found["ready"], found["required"], found["remarks"]) == (3, 2, [])
 
 
+@pytest.mark.slow
 def test_a_ceremony_is_proved_by_its_transcript(kept):
     session = kept.folder / "session"
     words = ("--blob", kept.folder / "blob.json", "--register", kept.folder / "register")
@@ -85,6 +89,7 @@ def test_a_ceremony_is_proved_by_its_transcript(kept):
     kept.say("ceremony", "status", "--session", session)
 
 
+@pytest.mark.slow
 def test_a_trust_folder_takes_in_one_more_person(kept):
     trust = kept.folder / "trust-goes-on"
     shutil.copytree(kept.folder / "trust", trust)
@@ -96,6 +101,7 @@ def test_a_trust_folder_takes_in_one_more_person(kept):
     assert "eve" in {person.name for person in read_trust(trust).register.people}
 
 
+@pytest.mark.slow
 def test_a_template_of_that_time_gets_all_that_it_uses(kept):
     """Whoever has changed a template keeps it: today's code must fill it in."""
     root = kept.folder / "own-templates"

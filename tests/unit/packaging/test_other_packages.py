@@ -68,6 +68,7 @@ def python(tmp_path_factory):
     return run
 
 
+@pytest.mark.slow
 def test_a_runbook_can_name_what_another_package_offers(python, tmp_path):
     (tmp_path / "tell.yaml").write_text(RUNBOOK)
     assert python("-m", "drengine", "validate", str(tmp_path / "tell.yaml")).startswith("✓")
@@ -82,6 +83,7 @@ def test_an_action_that_cannot_be_used_is_explained_by_the_reason(monkeypatch):
         _print_action("pool.drain", "text")
 
 
+@pytest.mark.slow
 def test_its_own_tests_play_crashes_against_it(python):
     told = python("-m", "pytest", "-q", "-p", "no:cacheprovider", str(ROOT / "docs" / "example"))
     assert "1 passed" in told
@@ -136,6 +138,7 @@ print([(lack.reader, lack.name) for lack in lacks(runbook, runbook.steps[-1], CA
 """
 
 
+@pytest.mark.slow
 def test_what_another_package_needs_is_looked_for_in_the_runbook(python, tmp_path):
     (tmp_path / "demanding.py").write_text(DEMANDING)
     info = tmp_path / "demanding-1.dist-info"
