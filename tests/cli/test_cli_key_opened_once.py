@@ -75,7 +75,7 @@ def test_a_person_who_signs_several_times_decrypts_their_key_once(site, derivati
 def test_a_run_does_not_decrypt_the_key_that_it_has_created(site, derivations):
     access = kit_access(site.home("ada"), KitOptions(), REFERENCE, "json")
 
-    identity = access.create_key(None, "ada", "no one has joined")
+    identity = access.create_key(None, "ada", "nobody has joined")
 
     assert access.open_key(identity).keyid == identity.key.keyid
     assert derivations == ["encrypt"]

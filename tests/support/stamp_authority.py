@@ -58,7 +58,7 @@ class Authority:
         (folder / "config").write_text(CONFIG.format(folder=folder, name=name))
 
     def run_out_in(self, seconds: int) -> None:
-        """Have all certificates made anew so that they are valid for so long, and no longer."""
+        """Reissue all certificates, with a validity of exactly this length."""
         root_key = load_pem_private_key((self.folder / "root.key").read_bytes(), None)
         issuer = x509.load_pem_x509_certificate((self.folder / "root.crt").read_bytes()).subject
         now = datetime.now(UTC)

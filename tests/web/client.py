@@ -42,17 +42,17 @@ class Client:
             "query_string": query.encode(),
             "headers": [(name.encode(), value.encode()) for name, value in sent.items()],
         }
-        told: list[dict] = []
+        sent: list[dict] = []
 
         async def receive() -> dict:
             return {"type": "http.request", "body": body or urlencode(form or {}).encode()}
 
         async def send(message: dict) -> None:
-            told.append(message)
+            sent.append(message)
 
         asyncio.run(self.app(scope, receive, send))
-        found = {name.decode(): value.decode() for name, value in told[0]["headers"]}
-        return Answer(told[0]["status"], found, b"".join(m.get("body", b"") for m in told).decode())
+        found = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
+        return Answer(sent[0]["status"], found, b"".join(m.get("body", b"") for m in sent).decode())
 
     def sign_in(self, name: str, run: str = "", **rights: bool) -> Answer:
         answer = self.ask(f"/in/{self.site.people.invite(name, run, **rights)}", form={})

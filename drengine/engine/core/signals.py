@@ -627,7 +627,7 @@ def _judge_mark_done(incoming: _StepSignal) -> Judgement:
 def _refuse_ending_clean_up(incoming: _StepSignal) -> IgnoredSignal | None:
     """Refuse to override the step that ends the clean-up, while a gate before it can be rejected.
 
-    Approvers are told that a rejection deletes what the run has created, and it no longer would.
+    The gate says that a rejection deletes what the run has created, and it no longer would.
     """
     state = incoming.state
     runbook = incoming.runbook
